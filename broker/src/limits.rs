@@ -482,8 +482,9 @@ pub(crate) const LIST_PART: usize = 200;
 /// Columns that a request to the management API may select. A request for more gets status 400.
 pub(crate) const COLUMNS: usize = 100;
 
-/// Concurrent readers of `/api/warren/figures`. Another one gets status 503.
-pub(crate) const FIGURES_AT_ONCE: usize = 16;
+/// Concurrent readers of `/api/warren/figures`. Another one gets status 503. The operator needs one for each namespace
+/// with scaled consumers.
+pub(crate) const FIGURES_AT_ONCE: usize = 128;
 
 /// Queues that a reader of `/api/warren/figures` may select. A request for more gets status 400.
 pub(crate) const FIGURES_QUEUES: usize = 256;

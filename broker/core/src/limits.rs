@@ -230,8 +230,9 @@ pub const HASH_WEIGHT: i64 = 10_000;
 /// RabbitMQ 4.3.
 pub const TOPIC_MULTI_WILDCARDS: usize = 2;
 
-/// Number of global parameters. The broker rejects further ones with 406.
-pub const GLOBAL_PARAMETERS: usize = 128;
+/// Number of global parameters. The broker rejects further ones with 406. The operator needs about one for each
+/// namespace that uses the broker.
+pub const GLOBAL_PARAMETERS: usize = 1_024;
 
 /// Bytes of a global parameter as JSON. The broker rejects longer ones with 406.
 pub const GLOBAL_PARAMETER_BYTES: usize = 16 << 10;

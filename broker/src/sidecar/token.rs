@@ -73,8 +73,13 @@ impl Token {
 
     /// Returns the message for a login that the broker refuses.
     pub(super) fn login_refused(&self, upstream: &str) -> String {
-        let queue = upstream.split('.').next().unwrap_or(upstream);
+        let mut labels = upstream.split('.');
+        let queue = labels.next().unwrap_or(upstream);
+        let home = labels.next().filter(|_| upstream.contains(".svc"));
         match service_account(&self.current.borrow()) {
+            Some((namespace, name)) if home.is_some_and(|home| home != namespace) => format!(
+                "the MessageQueue {queue} does not admit the ServiceAccount {name} of the namespace {namespace}; check its QueueAccess"
+            ),
             Some((namespace, name)) => format!(
                 "the MessageQueue {queue} does not admit the ServiceAccount {name} of the namespace {namespace}; add it to spec.auth.serviceAccounts"
             ),

@@ -282,6 +282,16 @@ impl Topology {
             .is_ok()
     }
 
+    /// Returns true if a user of the topology has a pattern for reading in the virtual host.
+    pub(super) fn has_read_permission(&self, identity: &Identity, vhost: &str) -> bool {
+        let Some(UserPermissions::User(user)) = self.permissions_of(identity) else {
+            return false;
+        };
+        user.permissions
+            .get(vhost)
+            .is_some_and(|permissions| !permissions.pattern(Permission::Read).as_str().is_empty())
+    }
+
     /// Returns true if the user may change everything.
     pub(super) fn is_administrator(&self, identity: &Identity) -> bool {
         self.check(identity, Verb::Administer, Resource::User, "", "")

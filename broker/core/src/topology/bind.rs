@@ -121,6 +121,17 @@ impl Topology {
     }
 }
 
+/// Returns whether the virtual host has this binding to a queue.
+pub(super) fn has_queue_binding(vhost: &Vhost, bind: &Bind) -> bool {
+    let (Some(source), Some((target, destination_logged))) = (
+        vhost.exchange_table(&bind.source),
+        destination(vhost, Entity::Queue, &bind.destination),
+    ) else {
+        return false;
+    };
+    vhost.has_binding(&binding_of(bind, source, target, destination_logged))
+}
+
 /// Creates the binding. It is logged if its source and its destination are.
 fn binding_of(
     bind: &Bind,

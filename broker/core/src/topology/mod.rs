@@ -40,6 +40,7 @@ mod pattern;
 mod permission_records;
 mod policy;
 mod policy_keys;
+mod predeclared;
 mod prepare;
 mod queue_arguments;
 mod queue_type;

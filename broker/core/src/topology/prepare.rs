@@ -32,6 +32,9 @@ impl Topology {
     /// Returns RabbitMQ's reply code and text. Unsupported arguments cause 540, which closes only
     /// the channel.
     pub fn prepare(&self, request: &Request) -> Result<Prepared, Exception> {
+        if let Some(prepared) = self.repeated_declaration(request) {
+            return Ok(prepared);
+        }
         match &request.action {
             Action::DeclareExchange(declaration) if declaration.passive => {
                 self.find_exchange(self.vhost_of(request)?, request, declaration)

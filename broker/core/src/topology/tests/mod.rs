@@ -23,6 +23,7 @@ mod delete;
 mod effective_settings;
 mod exchange_types;
 mod policy;
+mod predeclared;
 mod queue_arguments;
 mod replace;
 mod replay;

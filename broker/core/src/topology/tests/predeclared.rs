@@ -1,0 +1,82 @@
+//! Repeated declarations in a virtual host with the tag `predeclared`.
+
+use alloc::vec;
+
+use super::*;
+
+/// A topology with the durable queues `invoices` and `secrets`, of which the first is bound to the exchange `orders`.
+fn declared(tag: &str) -> Fixture {
+    let mut fixture = Fixture::new();
+    let vhost = Administration::PutVhost {
+        description: String::new(),
+        tags: vec![tag.to_string()],
+        default_queue_type: None,
+    };
+    fixture.administer("/", vhost);
+    for name in ["invoices", "secrets"] {
+        fixture.execute(declare_queue(name, |queue| queue.durable = true));
+    }
+    fixture.exchange("orders", "topic");
+    fixture.exchange("refunds", "topic");
+    fixture.bind("orders", "invoices", "paid");
+    fixture
+}
+
+/// Returns the reply code for a user with these permissions. No request may change the topology.
+fn code(fixture: &mut Fixture, [configure, write, read]: [&str; 3], action: Action) -> u16 {
+    let user = fixture.put_user("program", &[]);
+    fixture.permit("program", configure, write, read);
+    match fixture.prepare_in(&user, "/", action) {
+        Ok(prepared) => {
+            assert!(prepared.changes.is_empty());
+            200
+        }
+        Err(Exception::Channel { code, .. }) => code.code(),
+        Err(other) => panic!("{other:?}"),
+    }
+}
+
+const CONSUMER: [&str; 3] = ["", "", "^invoices$"];
+
+fn declarations_of_a_consumer() -> [Action; 3] {
+    [
+        declare_queue("invoices", |_| {}),
+        declare_exchange("orders", "fanout", |_| {}),
+        Action::BindQueue(bind("orders", "invoices", "paid")),
+    ]
+}
+
+#[test]
+fn consumer_repeats_declarations_with_other_arguments_only_with_the_tag() {
+    for (tag, expected) in [("predeclared", 200), ("other", 403)] {
+        for action in declarations_of_a_consumer() {
+            assert_eq!(code(&mut declared(tag), CONSUMER, action), expected);
+        }
+    }
+}
+
+#[test]
+fn new_objects_and_those_of_other_users_are_refused() {
+    let mut fixture = declared("predeclared");
+    for action in [
+        declare_queue("secrets", |_| {}),
+        declare_queue("new", |_| {}),
+        declare_queue("invoices", |queue| queue.exclusive = true),
+        declare_exchange("new", "topic", |_| {}),
+        Action::BindQueue(bind("orders", "invoices", "#")),
+    ] {
+        assert_eq!(code(&mut fixture, CONSUMER, action), 403);
+    }
+    for (exchange, expected) in [("orders", 200), ("refunds", 403)] {
+        let action = declare_exchange(exchange, "topic", |_| {});
+        assert_eq!(code(&mut fixture, ["", "^orders$", ""], action), expected);
+    }
+}
+
+#[test]
+fn user_who_may_declare_learns_of_other_arguments() {
+    let [queue, exchange, _] = declarations_of_a_consumer();
+    for action in [queue, exchange] {
+        assert_eq!(code(&mut declared("predeclared"), [".*"; 3], action), 406);
+    }
+}
