@@ -891,6 +891,53 @@ spec:
                         type: array
                     type: object
                 type: object
+              allowedNamespaces:
+                description: |-
+                  Namespaces that can use this broker with Queues and QueueAccesses. Each has a virtual host
+                  with its name. `{}` selects all namespaces. The broker restarts when the field is added or
+                  removed, unless `auth.serviceAccounts` has entries. Default: none.
+                nullable: true
+                properties:
+                  matchExpressions:
+                    description: >-
+                      matchExpressions is a list of label selector requirements. The requirements are
+                      ANDed.
+                    items:
+                      description: >-
+                        A label selector requirement is a selector that contains values, a key, and an
+                        operator that relates the key and values.
+                      properties:
+                        key:
+                          description: key is the label key that the selector applies to.
+                          type: string
+                        operator:
+                          description: >-
+                            operator represents a key's relationship to a set of values. Valid operators
+                            are In, NotIn, Exists and DoesNotExist.
+                          type: string
+                        values:
+                          description: >-
+                            values is an array of string values. If the operator is In or NotIn, the values
+                            array must be non-empty. If the operator is Exists or DoesNotExist, the values
+                            array must be empty. This array is replaced during a strategic merge patch.
+                          items:
+                            type: string
+                          type: array
+                      required:
+                      - key
+                      - operator
+                      type: object
+                    type: array
+                  matchLabels:
+                    additionalProperties:
+                      type: string
+                    description: >-
+                      matchLabels is a map of {key,value} pairs. A single {key,value} in the
+                      matchLabels map is equivalent to an element of matchExpressions, whose key field is
+                      "key", the operator is "In", and the values array contains only "value". The
+                      requirements are ANDed.
+                    type: object
+                type: object
               auth:
                 default:
                   passwordOverlap: 1h
@@ -1913,6 +1960,45 @@ spec:
                       alerts for single queues need them. Default: true.
                     type: boolean
                 type: object
+              namespaceLimits:
+                description: "Limits for each namespace of `allowedNamespaces`. Default: none."
+                nullable: true
+                properties:
+                  connections:
+                    description: Number of connections.
+                    format: int32
+                    maximum: 1000000.0
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
+                  publishedBytesPerSecond:
+                    description: >-
+                      Size of the messages that all connections can publish in a second, for example
+                      20Mi.
+                    maxLength: 32
+                    nullable: true
+                    x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: a limit of bytes must be a positive number, for example 10Gi
+                      rule: "type(self) == int ? self > 0 : self.matches('^[1-9][0-9]{0,14}$|^[1-9][0-9]{0,5}([.][0-9]{1,3})?([KMGT]i|[kMGT])$')"
+                  queues:
+                    description: Number of queues, including those for dead letters and temporary ones.
+                    format: int32
+                    maximum: 1000000.0
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
+                  storedBytes:
+                    description: |-
+                      Size of the messages in all queues, for example 10Gi. Above it, publishers of this virtual
+                      host wait.
+                    maxLength: 32
+                    nullable: true
+                    x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: a limit of bytes must be a positive number, for example 10Gi
+                      rule: "type(self) == int ? self > 0 : self.matches('^[1-9][0-9]{0,14}$|^[1-9][0-9]{0,5}([.][0-9]{1,3})?([KMGT]i|[kMGT])$')"
+                type: object
               networkPolicy:
                 description: |-
                   Restriction of connections to the broker by a NetworkPolicy, if the cluster's network
@@ -2928,6 +3014,45 @@ spec:
                           description: Description of the virtual host.
                           maxLength: 1024
                           type: string
+                        limits:
+                          description: "Limits of the virtual host. Default: the operator does not change its limits."
+                          nullable: true
+                          properties:
+                            connections:
+                              description: Number of connections.
+                              format: int32
+                              maximum: 1000000.0
+                              minimum: 0.0
+                              nullable: true
+                              type: integer
+                            publishedBytesPerSecond:
+                              description: >-
+                                Size of the messages that all connections can publish in a second, for example
+                                20Mi.
+                              maxLength: 32
+                              nullable: true
+                              x-kubernetes-int-or-string: true
+                              x-kubernetes-validations:
+                              - message: a limit of bytes must be a positive number, for example 10Gi
+                                rule: "type(self) == int ? self > 0 : self.matches('^[1-9][0-9]{0,14}$|^[1-9][0-9]{0,5}([.][0-9]{1,3})?([KMGT]i|[kMGT])$')"
+                            queues:
+                              description: Number of queues, including those for dead letters and temporary ones.
+                              format: int32
+                              maximum: 1000000.0
+                              minimum: 0.0
+                              nullable: true
+                              type: integer
+                            storedBytes:
+                              description: |-
+                                Size of the messages in all queues, for example 10Gi. Above it, publishers of this virtual
+                                host wait.
+                              maxLength: 32
+                              nullable: true
+                              x-kubernetes-int-or-string: true
+                              x-kubernetes-validations:
+                              - message: a limit of bytes must be a positive number, for example 10Gi
+                                rule: "type(self) == int ? self > 0 : self.matches('^[1-9][0-9]{0,14}$|^[1-9][0-9]{0,5}([.][0-9]{1,3})?([KMGT]i|[kMGT])$')"
+                          type: object
                         name:
                           description: Name of the virtual host.
                           maxLength: 128

@@ -36,6 +36,14 @@ objects:
           'prometheusrules': [''],
           'certificates': ['-cert-manager']
         }
+    # The CA of a MessageQueue in a namespace that uses it: <name>.<namespace>-ca.
+    - name: isCopiedCa
+      expression: |-
+        object != null && request.resource.resource == 'configmaps' &&
+        object.metadata.name.matches('^[-a-z0-9]+[.][-a-z0-9]+-ca$') &&
+        object.metadata.?labels[?'app.kubernetes.io/managed-by'].orValue('') == 'warren-operator' &&
+        object.metadata.?ownerReferences.orValue([]).exists(owner,
+          owner.kind == 'QueueAccess' && owner.apiVersion.startsWith('warrenmq.dev/'))
   validations:
     # The label alone is enough: a backup restores objects without their owners. The owner alone is enough:
     # the operator restores labels that were removed.
@@ -51,7 +59,8 @@ objects:
         object.metadata.?ownerReferences.orValue([]).exists(owner,
           owner.kind == 'MessageQueue' && owner.apiVersion.startsWith('warrenmq.dev/') && owner.?controller.orValue(false) &&
           object.metadata.?labels[?'warrenmq.dev/messagequeue'].orValue('') == owner.name &&
-          object.metadata.name in variables.suffixes[request.resource.resource].map(suffix, owner.name + suffix))
+          object.metadata.name in variables.suffixes[request.resource.resource].map(suffix, owner.name + suffix)) ||
+        variables.isCopiedCa
       message: the Warren operator may write only objects with the owner, the labels and the name of a MessageQueue's objects
 
 # Programs such as CoreDNS read ConfigMaps by name, so the operator writes only files that brokers read. Entries that a

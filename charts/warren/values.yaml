@@ -58,7 +58,7 @@ rbac:
   # Allow the operator to give brokers access to the TokenReview API, which spec.auth.serviceAccounts needs. This creates a
   # ClusterRole and a ClusterRoleBinding. auto: only if the operator watches all namespaces. Other values: always, never.
   tokenReviews: auto
-  # Add MessageQueues to the ClusterRoles view, edit and admin of Kubernetes.
+  # Add MessageQueues, Queues and QueueAccesses to the ClusterRoles view, edit and admin of Kubernetes.
   userRoles: true
 
 admissionPolicies:

@@ -114,7 +114,7 @@ spec:
   topology:
     deletionPolicy: Retain     # Delete deletes objects that you remove from these lists, but never a queue with messages
     vhosts:
-      - {name: shop, description: what customers buy}
+      - {name: shop, description: what customers buy, limits: {queues: 1000}}
     exchanges:
       - {vhost: shop, name: events, type: topic, durable: true, autoDelete: false, internal: false, arguments: {alternate-exchange: amq.fanout}}
     queues:
@@ -123,6 +123,9 @@ spec:
       - {vhost: shop, source: events, destination: invoices, destinationType: queue, routingKey: "invoice.#", arguments: {team: billing}}
     policies:
       - {vhost: shop, name: limits, pattern: "^invoices$", applyTo: queues, priority: 1, definition: {max-length: 1000000}}
+  allowedNamespaces:           # namespaces that can use the broker with Queues and QueueAccesses; see teams.yaml
+    matchLabels: {messaging: "yes"}
+  namespaceLimits: {storedBytes: 10Gi, publishedBytesPerSecond: 20Mi, queues: 200, connections: 500}
   migrateFrom:                 # a running RabbitMQ whose queues move to this broker
     managementSecretRef: {name: old-rabbitmq}          # uri, username, password and, for a private CA, ca.crt
     amqpUri: amqp://old-rabbitmq:5672                  # default: the port that the management API reports

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::BoxStream;
@@ -22,6 +23,7 @@ use tokio_util::io::StreamReader;
 use x509_parser::pem::Pem;
 
 use crate::auth::credentials::Credentials;
+use crate::platform::pacer::Pacer;
 use crate::scaling::figures::Figures;
 
 /// Time limit for a connection.
@@ -78,6 +80,9 @@ pub enum BrokerError {
     /// full.
     #[error("the broker reports: {0}")]
     Unavailable(String),
+    /// No call was sent.
+    #[error("no broker pod is ready")]
+    NotReady,
     /// The broker did not respond in time.
     #[error("the broker does not respond within {} s", CALL_TIMEOUT.as_secs())]
     Timeout,
@@ -169,7 +174,10 @@ impl Answer {
 
 /// Client of one broker.
 #[derive(Clone)]
-pub struct BrokerApi(Client);
+pub struct BrokerApi {
+    client: Client,
+    pacer: Option<Arc<Pacer>>,
+}
 
 impl BrokerApi {
     /// Creates a client. It does not connect yet.
@@ -201,14 +209,22 @@ impl BrokerApi {
             ..AuthInfo::default()
         };
         Client::try_from(config)
-            .map(Self)
+            .map(Self::with_client)
             .map_err(BrokerError::connection)
     }
 
     /// A client that sends its calls to `client`.
-    #[cfg(test)]
     pub(crate) fn with_client(client: Client) -> Self {
-        Self(client)
+        Self {
+            client,
+            pacer: None,
+        }
+    }
+
+    /// Limits the calls per second of this client and its clones.
+    pub fn paced(mut self, per_second: u32) -> Self {
+        self.pacer = Some(Arc::new(Pacer::new(per_second)));
+        self
     }
 
     /// Streams the figures of `queues`, each a virtual host and a name, whenever they change.
@@ -282,6 +298,9 @@ impl BrokerApi {
             .header("content-type", "application/json")
             .body(Body::from(body))
             .map_err(BrokerError::invalid_endpoint)?;
+        if let Some(pacer) = &self.pacer {
+            pacer.wait().await;
+        }
         let answer = async { read_answer(path, self.send(request).await?).await };
         timeout(limit, answer)
             .await
@@ -289,7 +308,10 @@ impl BrokerApi {
     }
 
     async fn send(&self, request: Request<Body>) -> Result<Response<Body>, BrokerError> {
-        self.0.send(request).await.map_err(BrokerError::connection)
+        self.client
+            .send(request)
+            .await
+            .map_err(BrokerError::connection)
     }
 
     /// Version of all declared objects in the broker. Each change of an object changes it. Returns

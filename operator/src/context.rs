@@ -21,6 +21,7 @@ use crate::replication::restart::ordinal;
 use crate::resources::{MANAGEMENT_PORT, MANAGEMENT_TLS_PORT};
 use crate::scaling::tasks::{ScalingSpec, ScalingTasks};
 use crate::status::pods::is_ready;
+use crate::teams::SharedBrokers;
 use crate::validate::{Plan, PlannedTls};
 use crate::watch::Watches;
 
@@ -42,6 +43,8 @@ pub struct Context {
     pub declarations: Arc<DeclarationTasks>,
     /// Tasks that scale consumers.
     pub scaling: Arc<ScalingTasks>,
+    /// Brokers for the Queues and QueueAccesses of all namespaces.
+    pub shared_brokers: SharedBrokers,
     /// Right of brokers to use the TokenReview API.
     pub token_reviews: TokenReviews,
     /// Settings that apply to all MessageQueues.
@@ -64,6 +67,7 @@ impl Context {
     pub(crate) fn declare(&self, plan: &Plan, observed: &Observed) {
         self.declarations
             .set(&plan.queue, declaration_spec(plan, observed));
+        self.share_broker(plan, observed);
     }
 
     /// Updates how that task reaches the broker. Users and topology stay those of the last valid
@@ -71,12 +75,20 @@ impl Context {
     pub(crate) fn update_declaration_endpoint(&self, plan: &Plan, observed: &Observed) {
         self.declarations
             .update_endpoint(&plan.queue, declaration_spec(plan, observed));
+        self.share_broker(plan, observed);
+    }
+
+    fn share_broker(&self, plan: &Plan, observed: &Observed) {
+        let permission = self.token_reviews.permission_of(&observed.queue);
+        self.shared_brokers
+            .set(plan, observed, permission.and_then(Result::err));
     }
 
     /// Stops both tasks of a MessageQueue.
     pub(crate) fn stop_tasks(&self, queue: &QueueRef) {
         self.scaling.remove(queue);
         self.declarations.remove(queue);
+        self.shared_brokers.retain(|other| other != queue);
     }
 }
 

@@ -31,6 +31,7 @@ use crate::platform::Shutdown;
 use crate::platform::backoff::{Backoff, jittered};
 use crate::reconcile::{Outcome, ReconcileError, Reconciled, reconcile};
 use crate::scaling::tasks::ScalingTasks;
+use crate::teams::SharedBrokers;
 use crate::watch::optional_apis::{self, InstalledApis};
 use crate::watch::secret_polling;
 use crate::watch::{Watches, all_objects, owned_objects, watch_metadata};
@@ -103,6 +104,8 @@ pub struct ControllerOptions {
     pub metrics: Arc<Metrics>,
     /// Publisher of Events.
     pub recorder: Recorder,
+    /// Brokers for the Queues and QueueAccesses of all namespaces.
+    pub shared_brokers: SharedBrokers,
     /// Right of brokers to use the TokenReview API.
     pub token_reviews: TokenReviews,
     /// Settings that apply to all MessageQueues.
@@ -123,6 +126,7 @@ pub async fn run(options: ControllerOptions, synced: impl FnOnce() + Send, shutd
         scope,
         metrics,
         recorder,
+        shared_brokers,
         token_reviews,
         settings,
     } = options;
@@ -156,6 +160,7 @@ pub async fn run(options: ControllerOptions, synced: impl FnOnce() + Send, shutd
                 changed.clone(),
                 metrics.consumers.clone(),
             )),
+            shared_brokers,
             token_reviews,
             settings,
             metrics,
@@ -185,7 +190,7 @@ pub async fn run(options: ControllerOptions, synced: impl FnOnce() + Send, shutd
         () = optional_apis::discover(&client, installed) => {}
         () = secret_polling::poll(&client, &queues, &changed) => {}
         () = context.token_reviews.run(&scope, &context.watches, &queues, &changed) => {}
-        () = clean_up(&queues, &state) => {}
+        () = clean_up(&scope, &queues, &state) => {}
         () = shutdown_before_start(&queues, shutdown.clone()) => {}
     }
 }
@@ -208,7 +213,7 @@ async fn shutdown_before_start(queues: &Store<QueueMeta>, shutdown: Shutdown) {
 }
 
 /// Ends the tasks of deleted MessageQueues, and drops their state. Never returns.
-async fn clean_up(queues: &Store<QueueMeta>, state: &State) {
+async fn clean_up(scope: &Scope, queues: &Store<QueueMeta>, state: &State) {
     // An incomplete store would look like deletions. The writer is gone only if the controller has
     // ended.
     if queues.wait_until_ready().await.is_err() {
@@ -219,6 +224,9 @@ async fn clean_up(queues: &Store<QueueMeta>, state: &State) {
         tokio::time::sleep(CLEANUP_PERIOD).await;
         context.scaling.retain(|queue| exists(queue, queues));
         context.declarations.retain(|queue| exists(queue, queues));
+        context
+            .shared_brokers
+            .retain(|queue| !scope.contains(&queue.namespace) || exists(queue, queues));
         context.metrics.retain(|queue| exists(queue, queues));
         context.applied.retain(|queue| exists(queue, queues));
         context

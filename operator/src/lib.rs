@@ -6,7 +6,8 @@
 //! `status` are pure, so unit tests cover them without a cluster.
 //!
 //! Two kinds of tasks run beside the reconciles. [`declarations`] keeps users and topology in the
-//! brokers, and [`scaling`] scales consumers.
+//! brokers, and [`scaling`] scales consumers. [`teams`] uses both for the Queues and QueueAccesses
+//! of other namespaces.
 //!
 //! [`resources`] describes only Kubernetes objects. Changes of them that take several steps have
 //! their own modules: [`volumes`], [`upgrade`] and [`managing_operator`]. [`platform`] does not
@@ -36,6 +37,7 @@ pub mod resources;
 pub mod run;
 pub mod scaling;
 pub mod status;
+pub mod teams;
 pub mod tls;
 pub mod upgrade;
 pub mod validate;

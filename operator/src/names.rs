@@ -31,6 +31,9 @@ pub const QUEUE_LABEL: &str = "warrenmq.dev/messagequeue";
 /// in the chart.
 pub const CONNECT_LABEL: &str = "warrenmq.dev/connect";
 
+/// Label of a pod with the namespace of the MessageQueue, if [`CONNECT_LABEL`] has no room for it.
+pub const CONNECT_NAMESPACE_LABEL: &str = "warrenmq.dev/connect-namespace";
+
 /// Name of the StatefulSet's volume claim template, and of the volume in its pods.
 pub const DATA_VOLUME: &str = "data";
 
@@ -69,6 +72,11 @@ impl QueueRef {
     /// The same reference for the controller and its stores.
     pub fn object_ref(&self) -> ObjectRef<QueueMeta> {
         ObjectRef::new(&self.name).within(&self.namespace)
+    }
+
+    /// `<name>.<namespace>`, by which pods of other namespaces name the MessageQueue.
+    pub fn qualified_name(&self) -> String {
+        format!("{}.{}", self.name, self.namespace)
     }
 
     /// Name of the pod with `ordinal`. The StatefulSet controller forms it in the same way.

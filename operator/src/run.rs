@@ -21,6 +21,7 @@ use crate::metrics::Metrics;
 use crate::names::FIELD_MANAGER;
 use crate::platform::Shutdown;
 use crate::platform::leader::Candidate;
+use crate::teams::{self, SharedBrokers, TeamsOptions};
 use crate::watch::optional_apis;
 
 /// Error that ends the operator.
@@ -127,11 +128,23 @@ impl Operator {
         };
         let settings = self.config.settings(has_assigned_ids);
         let scopes = self.scopes.iter();
-        join_all(scopes.map(|scope| self.run_controller(scope, &settings))).await;
+        let brokers = SharedBrokers::default();
+        let teams = teams::run(TeamsOptions {
+            client: self.client.clone(),
+            scopes: self.scopes.clone(),
+            brokers: brokers.clone(),
+            metrics: self.metrics.clone(),
+            recorder: self.recorder.clone(),
+        });
+        tokio::select! {
+            _ = join_all(scopes.map(|scope| self.run_controller(scope, &settings, &brokers))) => {}
+            () = teams => {}
+        }
     }
 
-    async fn run_controller(&self, scope: &Scope, settings: &Settings) {
+    async fn run_controller(&self, scope: &Scope, settings: &Settings, brokers: &SharedBrokers) {
         let options = ControllerOptions {
+            shared_brokers: brokers.clone(),
             client: self.client.clone(),
             scope: scope.clone(),
             metrics: self.metrics.clone(),

@@ -101,6 +101,8 @@ fn settings_hash(plan: &Plan) -> String {
         tls: _,
         auth: _,
         topology: _,
+        allowed_namespaces: _,
+        namespace_limits: _,
         migrate_from: _,
         consumers: _,
         network_policy: _,

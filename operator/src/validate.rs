@@ -157,7 +157,9 @@ impl Plan {
     /// Audience of ServiceAccount tokens that the broker accepts, or `None` if it accepts none. It
     /// is the host that clients connect to, so the broker cannot use a token elsewhere.
     pub fn audience(&self) -> Option<String> {
-        (!self.spec.auth.service_accounts.is_empty()).then(|| self.queue.client_host())
+        self.spec
+            .accepts_service_accounts()
+            .then(|| self.queue.client_host())
     }
 }
 

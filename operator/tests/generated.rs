@@ -10,8 +10,9 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use kube::CustomResourceExt;
+use serde::Deserialize;
 use serde_json::{Value, json};
-use warren_operator::api::{MessageQueue, crds_yaml};
+use warren_operator::api::{MessageQueue, NamespaceQueue, QueueAccess, crds, crds_yaml, yaml_of};
 
 fn root(path: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
@@ -42,7 +43,10 @@ fn check(path: &str, expected: &str) {
 
 #[test]
 fn the_printed_definition_is_checked_in() {
-    check("crds/messagequeues.yaml", &crds_yaml().unwrap());
+    for definition in crds() {
+        let file = format!("crds/{}.yaml", definition.spec.names.plural);
+        check(&file, &yaml_of(&[definition]).unwrap());
+    }
 }
 
 #[test]
@@ -60,34 +64,49 @@ fn closed_standard_output_is_no_error() {
 #[test]
 fn the_printed_definition_means_what_the_types_say() {
     let documents: Vec<Value> = serde_saphyr::from_multiple(&crds_yaml().unwrap()).unwrap();
-    assert_eq!(
-        documents,
-        [serde_json::to_value(MessageQueue::crd()).unwrap()]
-    );
+    assert_eq!(json!(documents), json!(crds()));
+}
+
+/// The API server would add a default to stored objects, and GitOps tools would report a difference.
+#[test]
+fn specifications_of_teams_have_no_defaults() {
+    for definition in &crds()[1..] {
+        let fields = &schema_of(&json!(definition))["properties"];
+        assert!(!fields["spec"].to_string().contains("\"default\":"));
+        assert_eq!(fields["status"]["default"]["observedGeneration"], -1);
+    }
+}
+
+fn schema_of(definition: &Value) -> Value {
+    definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"].clone()
 }
 
 #[test]
 fn sample_names_every_field() {
-    let sample = read("deploy/samples/messagequeue-all-fields.yaml");
-    let is_in_name = |character: char| character.is_ascii_alphanumeric();
-    let words: BTreeSet<&str> = sample.split(|character| !is_in_name(character)).collect();
-    let crd = serde_json::to_value(MessageQueue::crd()).unwrap();
-    let mut fields = BTreeSet::new();
-    add_fields(
-        &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"],
-        &mut fields,
-    );
-    let missing: Vec<&str> = fields
-        .into_iter()
-        .filter(|field| !words.contains(field))
-        .collect();
-    assert!(missing.is_empty(), "the sample lacks {missing:?}");
+    for definition in crds() {
+        let file = match definition.spec.names.kind.as_str() {
+            "MessageQueue" => "deploy/samples/messagequeue-all-fields.yaml",
+            _ => "deploy/samples/teams.yaml",
+        };
+        let sample = read(file);
+        let is_in_name = |character: char| character.is_ascii_alphanumeric();
+        let words: BTreeSet<&str> = sample.split(|character| !is_in_name(character)).collect();
+        let schema = schema_of(&json!(definition));
+        let mut fields = BTreeSet::new();
+        add_fields(&schema["properties"]["spec"], &mut fields);
+        let missing: Vec<&str> = fields
+            .into_iter()
+            .filter(|field| !words.contains(field))
+            .collect();
+        assert!(missing.is_empty(), "{file} lacks {missing:?}");
+    }
 }
 
 /// Adds the names of all fields in `schema`, without those inside types of Kubernetes.
 fn add_fields<'a>(schema: &'a Value, fields: &mut BTreeSet<&'a str>) {
-    const KUBERNETES_TYPES: [&str; 5] = [
+    const KUBERNETES_TYPES: [&str; 6] = [
         "affinity",
+        "allowedNamespaces",
         "namespaceSelector",
         "podSelector",
         "tolerations",
@@ -156,10 +175,11 @@ fn the_chart_carries_the_same_dashboards() {
 
 #[test]
 fn every_field_is_documented() {
-    let crd = serde_json::to_value(MessageQueue::crd()).unwrap();
-    let schema = &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
-    for part in ["spec", "status"] {
-        check_documented(&schema["properties"][part], part);
+    for definition in crds() {
+        let schema = schema_of(&json!(definition));
+        for part in ["spec", "status"] {
+            check_documented(&schema["properties"][part], part);
+        }
     }
 }
 
@@ -236,6 +256,14 @@ fn each_sample_ends_with_its_message_queue() {
             .unwrap_or_else(|error| panic!("{path:?}: {error}"));
         // The types would drop an unknown field.
         check_contained(&sample, &serde_json::to_value(&queue).unwrap(), "");
+        for object in documents {
+            let decoded = match object["kind"].as_str() {
+                Some("Queue") => json!(NamespaceQueue::deserialize(&object).unwrap()),
+                Some("QueueAccess") => json!(QueueAccess::deserialize(&object).unwrap()),
+                _ => continue,
+            };
+            check_contained(&object, &decoded, "");
+        }
     }
 }
 

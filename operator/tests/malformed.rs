@@ -23,6 +23,7 @@ use warren_operator::names::QueueRef;
 use warren_operator::observe::ObserveError;
 use warren_operator::reconcile::{ReconcileError, reconcile};
 use warren_operator::scaling::tasks::ScalingTasks;
+use warren_operator::teams::SharedBrokers;
 use warren_operator::watch::Watches;
 use warren_operator::watch::optional_apis::InstalledApis;
 
@@ -72,6 +73,7 @@ async fn a_message_queue_of_another_definition_is_reported_and_left_alone() {
             unbounded_channel().0,
             metrics.consumers.clone(),
         )),
+        shared_brokers: SharedBrokers::default(),
         token_reviews: TokenReviews::new(client.clone(), metrics.clone(), None, Vec::new()),
         settings: Settings {
             broker_image: "broker".into(),

@@ -12,6 +12,7 @@ mod rotation;
 mod service_account;
 mod sidecar;
 mod stock_clients;
+mod teams;
 mod upgrade;
 
 use std::time::Instant;
@@ -96,6 +97,7 @@ fn no_confirmed_message_is_lost_end_to_end() -> Result<()> {
                     })
                 }),
                 scope.spawn(|| step("programs use localhost", || sidecar::check(cluster))),
+                scope.spawn(|| teams::check(cluster)),
                 scope.spawn(|| step("replicas change", || replicas::check(cluster))),
                 scope.spawn(|| consumers::check(cluster, SampleSizes::of_sample())),
                 scope.spawn(|| match sample::is_full() {
@@ -131,6 +133,19 @@ fn plugin_of_kubectl() -> Result<()> {
         orders.apply()?;
         step("kubectl warren", || plugin::check(orders))
     })
+}
+
+#[test]
+#[ignore = "is a part of the test above"]
+fn teams_share_a_broker() -> Result<()> {
+    with_cluster(|cluster, _| teams::check(cluster))
+}
+
+/// Takes five minutes.
+#[test]
+#[ignore = "takes long, and needs an idle machine"]
+fn measure_teams() -> Result<()> {
+    with_cluster(|cluster, _| teams::measure(cluster))
 }
 
 #[test]

@@ -74,6 +74,14 @@ const BUNDLE_VALIDATOR: Module = Module {
     minutes: 3,
 };
 
+/// The health checks of Flux and Argo CD.
+const HEALTH_CHECKER: Module = Module {
+    folder: "../tests/e2e/teams/health",
+    principal: "github.com/fluxcd/cli-utils",
+    sources: &["main.go"],
+    minutes: 1,
+};
+
 /// Command-line clients, which both providers offer.
 const CLIENTS: [Program; 2] = [
     Program {
@@ -225,6 +233,20 @@ impl Programs {
             &[Program {
                 name: "bundle-validator",
                 package: "warrenmq.dev/release/bundle-validator",
+            }],
+        )
+    }
+
+    /// Finds `health` in the cache, or builds it. It prints the health of an object as Flux and Argo CD compute it.
+    ///
+    /// # Errors
+    /// As for [`Self::clients`].
+    pub fn health_checker() -> Result<Self> {
+        Self::build(
+            &HEALTH_CHECKER,
+            &[Program {
+                name: "health",
+                package: "warrenmq.dev/tests/health",
             }],
         )
     }
@@ -567,7 +589,13 @@ mod tests {
 
     #[test]
     fn modules_have_a_version() {
-        for module in [KUBERNETES, CERT_MANAGER, HISTORY_CHECKER, BUNDLE_VALIDATOR] {
+        for module in [
+            KUBERNETES,
+            CERT_MANAGER,
+            HISTORY_CHECKER,
+            BUNDLE_VALIDATOR,
+            HEALTH_CHECKER,
+        ] {
             assert!(
                 module.version().unwrap().starts_with('v'),
                 "{}",

@@ -64,11 +64,14 @@ These rules allow kinds and verbs. admission-policies.yaml limits the contents o
 */}}
 {{- define "warren.rules" -}}
 - apiGroups: [warrenmq.dev]
-  resources: [messagequeues]
+  resources: [messagequeues, queues, queueaccesses]
   verbs: [get, list, watch]
 - apiGroups: [warrenmq.dev]
-  resources: [messagequeues/status]
+  resources: [messagequeues/status, queues/status, queueaccesses/status]
   verbs: [patch]
+- apiGroups: [""]
+  resources: [namespaces]
+  verbs: [get, list, watch]
 - apiGroups: [apps]
   resources: [statefulsets]
   verbs: [get, list, watch, create, patch, delete]

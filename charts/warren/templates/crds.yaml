@@ -892,6 +892,53 @@ spec:
                         type: array
                     type: object
                 type: object
+              allowedNamespaces:
+                description: |-
+                  Namespaces that can use this broker with Queues and QueueAccesses. Each has a virtual host
+                  with its name. `{}` selects all namespaces. The broker restarts when the field is added or
+                  removed, unless `auth.serviceAccounts` has entries. Default: none.
+                nullable: true
+                properties:
+                  matchExpressions:
+                    description: >-
+                      matchExpressions is a list of label selector requirements. The requirements are
+                      ANDed.
+                    items:
+                      description: >-
+                        A label selector requirement is a selector that contains values, a key, and an
+                        operator that relates the key and values.
+                      properties:
+                        key:
+                          description: key is the label key that the selector applies to.
+                          type: string
+                        operator:
+                          description: >-
+                            operator represents a key's relationship to a set of values. Valid operators
+                            are In, NotIn, Exists and DoesNotExist.
+                          type: string
+                        values:
+                          description: >-
+                            values is an array of string values. If the operator is In or NotIn, the values
+                            array must be non-empty. If the operator is Exists or DoesNotExist, the values
+                            array must be empty. This array is replaced during a strategic merge patch.
+                          items:
+                            type: string
+                          type: array
+                      required:
+                      - key
+                      - operator
+                      type: object
+                    type: array
+                  matchLabels:
+                    additionalProperties:
+                      type: string
+                    description: >-
+                      matchLabels is a map of {key,value} pairs. A single {key,value} in the
+                      matchLabels map is equivalent to an element of matchExpressions, whose key field is
+                      "key", the operator is "In", and the values array contains only "value". The
+                      requirements are ANDed.
+                    type: object
+                type: object
               auth:
                 default:
                   passwordOverlap: 1h
@@ -1914,6 +1961,45 @@ spec:
                       alerts for single queues need them. Default: true.
                     type: boolean
                 type: object
+              namespaceLimits:
+                description: "Limits for each namespace of `allowedNamespaces`. Default: none."
+                nullable: true
+                properties:
+                  connections:
+                    description: Number of connections.
+                    format: int32
+                    maximum: 1000000.0
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
+                  publishedBytesPerSecond:
+                    description: >-
+                      Size of the messages that all connections can publish in a second, for example
+                      20Mi.
+                    maxLength: 32
+                    nullable: true
+                    x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: a limit of bytes must be a positive number, for example 10Gi
+                      rule: "type(self) == int ? self > 0 : self.matches('^[1-9][0-9]{0,14}$|^[1-9][0-9]{0,5}([.][0-9]{1,3})?([KMGT]i|[kMGT])$')"
+                  queues:
+                    description: Number of queues, including those for dead letters and temporary ones.
+                    format: int32
+                    maximum: 1000000.0
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
+                  storedBytes:
+                    description: |-
+                      Size of the messages in all queues, for example 10Gi. Above it, publishers of this virtual
+                      host wait.
+                    maxLength: 32
+                    nullable: true
+                    x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: a limit of bytes must be a positive number, for example 10Gi
+                      rule: "type(self) == int ? self > 0 : self.matches('^[1-9][0-9]{0,14}$|^[1-9][0-9]{0,5}([.][0-9]{1,3})?([KMGT]i|[kMGT])$')"
+                type: object
               networkPolicy:
                 description: |-
                   Restriction of connections to the broker by a NetworkPolicy, if the cluster's network
@@ -2929,6 +3015,45 @@ spec:
                           description: Description of the virtual host.
                           maxLength: 1024
                           type: string
+                        limits:
+                          description: "Limits of the virtual host. Default: the operator does not change its limits."
+                          nullable: true
+                          properties:
+                            connections:
+                              description: Number of connections.
+                              format: int32
+                              maximum: 1000000.0
+                              minimum: 0.0
+                              nullable: true
+                              type: integer
+                            publishedBytesPerSecond:
+                              description: >-
+                                Size of the messages that all connections can publish in a second, for example
+                                20Mi.
+                              maxLength: 32
+                              nullable: true
+                              x-kubernetes-int-or-string: true
+                              x-kubernetes-validations:
+                              - message: a limit of bytes must be a positive number, for example 10Gi
+                                rule: "type(self) == int ? self > 0 : self.matches('^[1-9][0-9]{0,14}$|^[1-9][0-9]{0,5}([.][0-9]{1,3})?([KMGT]i|[kMGT])$')"
+                            queues:
+                              description: Number of queues, including those for dead letters and temporary ones.
+                              format: int32
+                              maximum: 1000000.0
+                              minimum: 0.0
+                              nullable: true
+                              type: integer
+                            storedBytes:
+                              description: |-
+                                Size of the messages in all queues, for example 10Gi. Above it, publishers of this virtual
+                                host wait.
+                              maxLength: 32
+                              nullable: true
+                              x-kubernetes-int-or-string: true
+                              x-kubernetes-validations:
+                              - message: a limit of bytes must be a positive number, for example 10Gi
+                                rule: "type(self) == int ? self > 0 : self.matches('^[1-9][0-9]{0,14}$|^[1-9][0-9]{0,5}([.][0-9]{1,3})?([KMGT]i|[kMGT])$')"
+                          type: object
                         name:
                           description: Name of the virtual host.
                           maxLength: 128
@@ -3359,5 +3484,677 @@ spec:
       scale:
         specReplicasPath: .spec.replicas
         statusReplicasPath: .status.replicas
+      status: {}
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  annotations:
+    helm.sh/resource-policy: keep
+  name: queues.warrenmq.dev
+spec:
+  group: warrenmq.dev
+  names:
+    categories:
+    - warren
+    kind: Queue
+    plural: queues
+    singular: queue
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - description: Name of the MessageQueue
+      jsonPath: .spec.messageQueue.name
+      name: MessageQueue
+      type: string
+    - description: True if the broker matches the specification
+      jsonPath: .status.conditions[?(@.type=="Ready")].status
+      name: Ready
+      type: string
+    - description: Reason of the Ready condition
+      jsonPath: .status.conditions[?(@.type=="Ready")].reason
+      name: Reason
+      type: string
+    - description: Reason for the number of consumer pods
+      jsonPath: .status.consumers.reason
+      name: Consumers
+      type: string
+    - jsonPath: .metadata.creationTimestamp
+      name: Age
+      type: date
+    - description: Problem and its solution
+      jsonPath: .status.conditions[?(@.type=="Ready")].message
+      name: Message
+      priority: 1
+      type: string
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: >-
+          Queue is a durable queue with its exchanges, bindings and dead letters, in the
+          virtual host of its namespace in a MessageQueue.
+        properties:
+          spec:
+            description: Specification of a Queue.
+            properties:
+              arguments:
+                additionalProperties:
+                  maxLength: 255
+                  x-kubernetes-int-or-string: true
+                description: |-
+                  Further arguments as in RabbitMQ, such as x-max-priority. Values are integers or texts; the
+                  texts true and false are booleans. An existing queue keeps its arguments.
+                maxProperties: 16
+                type: object
+                x-kubernetes-validations:
+                - message: "arguments: use the fields type and orderingKey instead of x-queue-type and x-ordering-key"
+                  rule: "!('x-queue-type' in self) && !('x-ordering-key' in self)"
+              bindings:
+                description: Bindings of the queue to exchanges of this namespace.
+                items:
+                  description: A binding of the queue to an exchange.
+                  properties:
+                    arguments:
+                      additionalProperties:
+                        maxLength: 255
+                        x-kubernetes-int-or-string: true
+                      description: Arguments as in RabbitMQ, such as x-match. Values are integers or texts.
+                      maxProperties: 16
+                      type: object
+                    exchange:
+                      description: >-
+                        Name of an exchange that a Queue of this namespace declares, or of one such as
+                        amq.topic.
+                      maxLength: 200
+                      minLength: 1
+                      type: string
+                    routingKey:
+                      description: "Routing key of the binding. Default: empty."
+                      maxLength: 255
+                      type: string
+                  required:
+                  - exchange
+                  type: object
+                maxItems: 32
+                type: array
+              consumers:
+                description: >-
+                  Workload that consumes the queue. The operator scales it by the load of the
+                  queue.
+                nullable: true
+                properties:
+                  cooldown:
+                    description: "Time that the queue must be idle before the last pods are removed. Default: 60s."
+                    maxLength: 32
+                    type: string
+                    x-kubernetes-validations:
+                    - message: "consumers: cooldown must be a time of at most 24h, for example 60s"
+                      rule: self.matches('^([0-9]+(h|m|s))+$') && duration(self) <= duration('24h')
+                  depthPerReplica:
+                    description: |-
+                      Number of messages for each pod, including unacknowledged messages. Cannot be combined with
+                      `drainWithin`.
+                    format: int64
+                    maximum: 1000000000.0
+                    minimum: 1.0
+                    nullable: true
+                    type: integer
+                  drainWithin:
+                    description: |-
+                      Time within which waiting messages must be consumed, for example 30s. Cannot be combined with
+                      `depthPerReplica`.
+                    maxLength: 32
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: "consumers: drainWithin must be a time from 1s to 24h, for example 30s"
+                      rule: >-
+                        self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1s') &&
+                        duration(self) <= duration('24h')
+                  maxReplicas:
+                    description: Maximum number of pods.
+                    format: int32
+                    maximum: 10000.0
+                    minimum: 1.0
+                    type: integer
+                  minReplicas:
+                    description: "Minimum number of pods. With 0, no pod runs while the queue is empty. Default: 0."
+                    format: int32
+                    maximum: 10000.0
+                    minimum: 0.0
+                    type: integer
+                  target:
+                    description: >-
+                      Object that the operator scales, in this namespace. It must have a scale
+                      subresource.
+                    properties:
+                      apiVersion:
+                        description: "API version of the object. Default: apps/v1."
+                        maxLength: 317
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: "consumers: target.apiVersion must be a version, or a group and a version, for example apps/v1"
+                          rule: self.matches('^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?v[0-9][a-z0-9]*$')
+                      kind:
+                        description: Kind of the object, such as Deployment or StatefulSet.
+                        maxLength: 63
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: "consumers: target.kind must be the name of a kind, for example Deployment"
+                          rule: self.matches('^[A-Za-z][A-Za-z0-9]*$')
+                      name:
+                        description: Name of the object.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: "consumers: target.name must be the name of an object: lower-case letters, digits, - and ."
+                          rule: self.matches('^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$')
+                    required:
+                    - kind
+                    - name
+                    type: object
+                required:
+                - maxReplicas
+                - target
+                type: object
+                x-kubernetes-validations:
+                - message: "consumers: set either depthPerReplica or drainWithin"
+                  rule: has(self.depthPerReplica) != has(self.drainWithin)
+                - message: "consumers: minReplicas must not be greater than maxReplicas"
+                  rule: "!has(self.minReplicas) || self.minReplicas <= self.maxReplicas"
+              deadLetters:
+                description: |-
+                  Moves rejected and expired messages to the queue `<name>.dead-letters`, which the operator
+                  declares. Default: the broker drops them.
+                nullable: true
+                properties:
+                  after:
+                    description: |-
+                      Number of failed deliveries after which a message becomes a dead letter. It needs the type
+                      quorum. Default: 21.
+                    format: int32
+                    maximum: 1000000.0
+                    minimum: 1.0
+                    nullable: true
+                    type: integer
+                type: object
+              deletionPolicy:
+                description: |-
+                  Treatment of messages when this object is deleted. With Retain, the queue stays until it has
+                  neither messages nor consumers. Delete deletes it with its messages and dead letters.
+                  Default: Retain.
+                enum:
+                - Retain
+                - Delete
+                type: string
+              exchanges:
+                description: Exchanges of this namespace. Several Queues can declare the same exchange.
+                items:
+                  description: A durable exchange.
+                  properties:
+                    arguments:
+                      additionalProperties:
+                        maxLength: 255
+                        x-kubernetes-int-or-string: true
+                      description: >-
+                        Arguments as in RabbitMQ, such as alternate-exchange. Values are integers or
+                        texts.
+                      maxProperties: 16
+                      type: object
+                    name:
+                      description: Name of the exchange.
+                      maxLength: 200
+                      minLength: 1
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "exchanges: name must consist of printable ASCII characters, and not begin with amq."
+                        rule: self.matches('^[!-~]([ -~]*[!-~])?$') && !self.startsWith('amq.')
+                    openTo:
+                      description: |-
+                        Other namespaces that can publish to the exchange, with `publishTo` in a QueueAccess.
+                        Default: none.
+                      items:
+                        maxLength: 63
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                        type: string
+                      maxItems: 64
+                      type: array
+                    type:
+                      description: |-
+                        Type of the exchange: topic, direct, fanout, headers, x-consistent-hash, x-modulus-hash,
+                        x-random, x-local-random or x-delayed-message. An existing exchange keeps its type. Default:
+                        topic.
+                      maxLength: 64
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "exchanges: type must be direct, fanout, topic, headers, x-consistent-hash, x-modulus-hash, x-random, x-local-random or x-delayed-message"
+                        rule: >-
+                          self in ['direct', 'fanout', 'topic', 'headers', 'x-consistent-hash',
+                          'x-modulus-hash', 'x-random', 'x-local-random', 'x-delayed-message']
+                  required:
+                  - name
+                  type: object
+                maxItems: 8
+                type: array
+                x-kubernetes-list-map-keys:
+                - name
+                x-kubernetes-list-type: map
+              messageQueue:
+                description: >-
+                  MessageQueue that stores the queue. Its `spec.allowedNamespaces` must select
+                  this namespace.
+                properties:
+                  name:
+                    description: Name of the MessageQueue.
+                    maxLength: 52
+                    pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                  namespace:
+                    description: Namespace of the MessageQueue.
+                    maxLength: 63
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                required:
+                - name
+                - namespace
+                type: object
+                x-kubernetes-validations:
+                - message: "messageQueue cannot be changed: create another object"
+                  rule: self == oldSelf
+              name:
+                description: "Name of the queue in the broker. It cannot be changed. Default: the name of this object."
+                maxLength: 200
+                minLength: 1
+                nullable: true
+                type: string
+                x-kubernetes-validations:
+                - message: name must consist of printable ASCII characters, and not begin with amq.
+                  rule: self.matches('^[!-~]([ -~]*[!-~])?$') && !self.startsWith('amq.')
+              orderingKey:
+                description: |-
+                  Key whose messages are delivered in order, one at a time: `routing-key` or `header:NAME`. An
+                  existing queue keeps its key. Default: none.
+                maxLength: 128
+                nullable: true
+                type: string
+                x-kubernetes-validations:
+                - message: orderingKey must be routing-key or header:NAME, for example header:customer
+                  rule: self.matches('^(routing-key|header:.+)$')
+              policy:
+                additionalProperties:
+                  maxLength: 255
+                  x-kubernetes-int-or-string: true
+                description: |-
+                  Settings that can change while the queue exists, with the keys of a policy, such as
+                  max-length and message-ttl.
+                maxProperties: 16
+                type: object
+              type:
+                description: |-
+                  Type of the queue: quorum, classic or stream. Without `deadLetters`, a quorum queue drops a
+                  message that fails more than 20 times. An existing queue keeps its type. Default: quorum.
+                enum:
+                - quorum
+                - classic
+                - stream
+                type: string
+            required:
+            - messageQueue
+            type: object
+            x-kubernetes-validations:
+            - message: "name cannot be changed: create another Queue"
+              rule: "has(self.name) ? has(oldSelf.name) && self.name == oldSelf.name : !has(oldSelf.name)"
+            - message: "deadLetters.after needs the type quorum: other queues do not count deliveries"
+              rule: "!has(self.deadLetters) || !has(self.deadLetters.after) || !has(self.type) || self.type == 'quorum'"
+            - message: "a stream cannot have deadLetters, orderingKey or consumers: it keeps consumed messages"
+              rule: "!has(self.type) || self.type != 'stream' || !has(self.deadLetters) && !has(self.orderingKey) && !has(self.consumers)"
+          status:
+            default:
+              observedGeneration: -1
+            description: >-
+              State of the object. It contains no numbers of messages, because each change
+              would cost a write.
+            nullable: true
+            properties:
+              conditions:
+                description: |-
+                  Conditions of the object. Ready: the broker matches the specification. Reconciling: the
+                  operator waits for the broker or for another object. Stalled: a user must solve a problem.
+                  ConsumersReady: the operator can scale `spec.consumers`.
+                items:
+                  description: >-
+                    Condition contains details for one aspect of the current state of this API
+                    Resource.
+                  properties:
+                    lastTransitionTime:
+                      description: >-
+                        lastTransitionTime is the last time the condition transitioned from one status
+                        to another. This should be when the underlying condition changed.  If that is not
+                        known, then using the time when the API field changed is acceptable.
+                      format: date-time
+                      type: string
+                    message:
+                      description: >-
+                        message is a human readable message indicating details about the transition.
+                        This may be an empty string.
+                      type: string
+                    observedGeneration:
+                      description: >-
+                        observedGeneration represents the .metadata.generation that the condition was
+                        set based upon. For instance, if .metadata.generation is currently 12, but the
+                        .status.conditions[x].observedGeneration is 9, the condition is out of date with
+                        respect to the current state of the instance.
+                      format: int64
+                      type: integer
+                    reason:
+                      description: >-
+                        reason contains a programmatic identifier indicating the reason for the
+                        condition's last transition. Producers of specific condition types may define expected
+                        values and meanings for this field, and whether the values are considered a
+                        guaranteed API. The value should be a CamelCase string. This field may not be empty.
+                      type: string
+                    status:
+                      description: status of the condition, one of True, False, Unknown.
+                      type: string
+                    type:
+                      description: type of condition in CamelCase or in foo.example.com/CamelCase.
+                      type: string
+                  required:
+                  - lastTransitionTime
+                  - message
+                  - reason
+                  - status
+                  - type
+                  type: object
+                type: array
+                x-kubernetes-list-map-keys:
+                - type
+                x-kubernetes-list-type: map
+              consumers:
+                description: Pods of `spec.consumers` of a Queue.
+                nullable: true
+                properties:
+                  currentReplicas:
+                    description: Number of pods that the target requests.
+                    format: int32
+                    type: integer
+                  reason:
+                    description: Reason for the desired number, as in `status.consumers` of a MessageQueue.
+                    type: string
+                  wantedReplicas:
+                    description: Desired number of pods.
+                    format: int32
+                    type: integer
+                required:
+                - currentReplicas
+                - reason
+                - wantedReplicas
+                type: object
+              observedGeneration:
+                description: >-
+                  Generation of the specification that this status describes, or -1 before the
+                  first status.
+                format: int64
+                nullable: true
+                type: integer
+              virtualHost:
+                description: >-
+                  Virtual host of the namespace. Absent until the MessageQueue has accepted this
+                  object.
+                nullable: true
+                type: string
+            type: object
+        required:
+        - spec
+        title: NamespaceQueue
+        type: object
+        x-kubernetes-validations:
+        - message: >-
+            metadata.name is the name of the queue, so it must have at most 200 characters
+            and not begin with amq.; or set spec.name
+          rule: >-
+            has(self.spec.name) || self.metadata.name.size() <= 200 &&
+            !self.metadata.name.startsWith('amq.')
+    served: true
+    storage: true
+    subresources:
+      status: {}
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  annotations:
+    helm.sh/resource-policy: keep
+  name: queueaccesses.warrenmq.dev
+spec:
+  group: warrenmq.dev
+  names:
+    categories:
+    - warren
+    kind: QueueAccess
+    plural: queueaccesses
+    singular: queueaccess
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - description: Name of the MessageQueue
+      jsonPath: .spec.messageQueue.name
+      name: MessageQueue
+      type: string
+    - description: ServiceAccount whose pods have access
+      jsonPath: .spec.serviceAccount
+      name: ServiceAccount
+      type: string
+    - description: True if the broker matches the specification
+      jsonPath: .status.conditions[?(@.type=="Ready")].status
+      name: Ready
+      type: string
+    - description: Reason of the Ready condition
+      jsonPath: .status.conditions[?(@.type=="Ready")].reason
+      name: Reason
+      type: string
+    - jsonPath: .metadata.creationTimestamp
+      name: Age
+      type: date
+    - description: Problem and its solution
+      jsonPath: .status.conditions[?(@.type=="Ready")].message
+      name: Message
+      priority: 1
+      type: string
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: >-
+          QueueAccess lets the pods of a ServiceAccount consume from and publish to the
+          queues of its namespace in a MessageQueue.
+        properties:
+          spec:
+            description: Specification of a QueueAccess.
+            properties:
+              consume:
+                description: |-
+                  Queues that the pods can consume from and purge, and exchanges to which they can bind
+                  server-named queues.
+                items:
+                  maxLength: 255
+                  pattern: ^[ -~]+$
+                  type: string
+                maxItems: 64
+                type: array
+              messageQueue:
+                description: >-
+                  MessageQueue that the pods use. Its `spec.allowedNamespaces` must select this
+                  namespace.
+                properties:
+                  name:
+                    description: Name of the MessageQueue.
+                    maxLength: 52
+                    pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                  namespace:
+                    description: Namespace of the MessageQueue.
+                    maxLength: 63
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                required:
+                - name
+                - namespace
+                type: object
+                x-kubernetes-validations:
+                - message: "messageQueue cannot be changed: create another object"
+                  rule: self == oldSelf
+              publish:
+                description: |-
+                  Exchanges and queues that the pods can publish to. A queue permits the default exchange,
+                  which reaches all queues of this namespace.
+                items:
+                  maxLength: 255
+                  pattern: ^[ -~]+$
+                  type: string
+                maxItems: 64
+                type: array
+              publishTo:
+                description: |-
+                  Exchanges of other namespaces that the pods can publish to, on a connection to the virtual
+                  host of that namespace. A Queue there must have this namespace in `exchanges[].openTo`.
+                items:
+                  description: An exchange of another namespace.
+                  properties:
+                    exchange:
+                      description: Name of the exchange.
+                      maxLength: 200
+                      minLength: 1
+                      type: string
+                    namespace:
+                      description: Namespace of the exchange.
+                      maxLength: 63
+                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      type: string
+                  required:
+                  - exchange
+                  - namespace
+                  type: object
+                maxItems: 16
+                type: array
+              serviceAccount:
+                description: >-
+                  Name of a ServiceAccount in this namespace. It has the permissions of all its
+                  QueueAccesses.
+                maxLength: 128
+                minLength: 1
+                type: string
+                x-kubernetes-validations:
+                - message: "serviceAccount must be the name of a ServiceAccount in this namespace: lower-case letters, digits, - and ."
+                  rule: self.matches('^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$')
+            required:
+            - messageQueue
+            - serviceAccount
+            type: object
+          status:
+            default:
+              observedGeneration: -1
+            description: >-
+              State of the object. It contains no numbers of messages, because each change
+              would cost a write.
+            nullable: true
+            properties:
+              conditions:
+                description: |-
+                  Conditions of the object. Ready: the broker matches the specification. Reconciling: the
+                  operator waits for the broker or for another object. Stalled: a user must solve a problem.
+                  ConsumersReady: the operator can scale `spec.consumers`.
+                items:
+                  description: >-
+                    Condition contains details for one aspect of the current state of this API
+                    Resource.
+                  properties:
+                    lastTransitionTime:
+                      description: >-
+                        lastTransitionTime is the last time the condition transitioned from one status
+                        to another. This should be when the underlying condition changed.  If that is not
+                        known, then using the time when the API field changed is acceptable.
+                      format: date-time
+                      type: string
+                    message:
+                      description: >-
+                        message is a human readable message indicating details about the transition.
+                        This may be an empty string.
+                      type: string
+                    observedGeneration:
+                      description: >-
+                        observedGeneration represents the .metadata.generation that the condition was
+                        set based upon. For instance, if .metadata.generation is currently 12, but the
+                        .status.conditions[x].observedGeneration is 9, the condition is out of date with
+                        respect to the current state of the instance.
+                      format: int64
+                      type: integer
+                    reason:
+                      description: >-
+                        reason contains a programmatic identifier indicating the reason for the
+                        condition's last transition. Producers of specific condition types may define expected
+                        values and meanings for this field, and whether the values are considered a
+                        guaranteed API. The value should be a CamelCase string. This field may not be empty.
+                      type: string
+                    status:
+                      description: status of the condition, one of True, False, Unknown.
+                      type: string
+                    type:
+                      description: type of condition in CamelCase or in foo.example.com/CamelCase.
+                      type: string
+                  required:
+                  - lastTransitionTime
+                  - message
+                  - reason
+                  - status
+                  - type
+                  type: object
+                type: array
+                x-kubernetes-list-map-keys:
+                - type
+                x-kubernetes-list-type: map
+              consumers:
+                description: Pods of `spec.consumers` of a Queue.
+                nullable: true
+                properties:
+                  currentReplicas:
+                    description: Number of pods that the target requests.
+                    format: int32
+                    type: integer
+                  reason:
+                    description: Reason for the desired number, as in `status.consumers` of a MessageQueue.
+                    type: string
+                  wantedReplicas:
+                    description: Desired number of pods.
+                    format: int32
+                    type: integer
+                required:
+                - currentReplicas
+                - reason
+                - wantedReplicas
+                type: object
+              observedGeneration:
+                description: >-
+                  Generation of the specification that this status describes, or -1 before the
+                  first status.
+                format: int64
+                nullable: true
+                type: integer
+              virtualHost:
+                description: >-
+                  Virtual host of the namespace. Absent until the MessageQueue has accepted this
+                  object.
+                nullable: true
+                type: string
+            type: object
+        required:
+        - spec
+        title: QueueAccess
+        type: object
+    served: true
+    storage: true
+    subresources:
       status: {}
 {{- end }}

@@ -1,6 +1,9 @@
 {{- if .Values.sidecar.enabled }}
 {{- $name := printf "%s-sidecar" (include "warren.fullname" .) }}
 {{- $injects := .Capabilities.APIVersions.Has "admissionregistration.k8s.io/v1/MutatingAdmissionPolicy" }}
+{{- /* A pod names a MessageQueue of its own namespace as <name>, and a shared one as <name>.<namespace>, or with two labels. */}}
+{{- $queue := "object.metadata.labels['warrenmq.dev/connect'] + object.metadata.labels[?'warrenmq.dev/connect-namespace'].optMap(home, '.' + home).orValue('')" }}
+{{- $pattern := "'^[a-z]([-a-z0-9]{0,50}[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)?$'" }}
 {{- if $injects }}
 # Adds the sidecar to new pods that name a MessageQueue by label. docs/kubernetes/sidecar.md has the same container and volume.
 apiVersion: admissionregistration.k8s.io/v1
@@ -18,16 +21,22 @@ spec:
   # The ValidatingAdmissionPolicy below refuses the other pods.
   matchConditions:
     - name: names-a-queue
-      expression: object.metadata.labels['warrenmq.dev/connect'].matches('^[a-z]([-a-z0-9]{0,50}[a-z0-9])?$')
+      expression: |-
+        ({{ $queue }}).matches({{ $pattern }})
     - name: has-its-own-network
       expression: "!object.spec.?hostNetwork.orValue(false)"
   variables:
     - name: queue
-      expression: object.metadata.labels['warrenmq.dev/connect']
+      expression: |-
+        {{ $queue }}
     - name: host
-      expression: variables.queue + '.' + request.namespace + '.svc'
+      expression: "variables.queue + (variables.queue.contains('.') ? '' : '.' + request.namespace) + '.svc'"
     - name: annotations
       expression: object.metadata.?annotations.orValue({})
+    # In a shared MessageQueue, each namespace has the virtual host of its name.
+    - name: home
+      expression: |-
+        variables.queue.contains('.') && !('warrenmq.dev/vhost' in variables.annotations) ? ['--vhost=' + request.namespace] : []
     # Kubernetes replaces $(NAME) in arguments by a variable, and $$ by a dollar sign.
     - name: flags
       expression: |-
@@ -47,7 +56,7 @@ spec:
               image: {{ include "warren.image" (dict "image" .Values.brokerImage "appVersion" .Chart.AppVersion) | toJson }},
               restartPolicy: "Always",
               command: ["/warren-sidecar"],
-              args: ["--upstream", variables.host + ":5671"] + variables.flags,
+              args: ["--upstream", variables.host + ":5671"] + variables.home + variables.flags,
               env: [
                 Object.spec.initContainers.env{name: "WARREN_POD_NAME", valueFrom: Object.spec.initContainers.env.valueFrom{
                   fieldRef: Object.spec.initContainers.env.valueFrom.fieldRef{fieldPath: "metadata.name"}}}
@@ -127,12 +136,13 @@ spec:
     {{- include "warren.sidecarPods" . | nindent 4 }}
   variables:
     - name: queue
-      expression: object.metadata.labels['warrenmq.dev/connect']
+      expression: |-
+        {{ $queue }}
   validations:
-    - expression: variables.queue.matches('^[a-z]([-a-z0-9]{0,50}[a-z0-9])?$')
+    - expression: variables.queue.matches({{ $pattern }})
       messageExpression: |-
         "label warrenmq.dev/connect: '" + variables.queue + "' cannot be the name of a MessageQueue; " +
-        "use a name from `kubectl get messagequeues --namespace " + request.namespace + "`"
+        "use a name from `kubectl get messagequeues --namespace " + request.namespace + "`, or NAME.NAMESPACE for a shared one"
     - expression: "!object.spec.?hostNetwork.orValue(false)"
       message: >-
         a pod with hostNetwork cannot have the Warren sidecar, because other programs of the node could use its login;

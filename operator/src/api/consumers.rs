@@ -212,7 +212,7 @@ fn default_vhost() -> String {
     "/".into()
 }
 
-fn default_cooldown() -> String {
+pub(super) fn default_cooldown() -> String {
     "60s".into()
 }
 

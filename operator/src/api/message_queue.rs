@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{
     Affinity, LocalObjectReference, Toleration, TopologySpreadConstraint,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, LabelSelector};
 use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -26,6 +26,7 @@ use super::monitoring::Monitoring;
 use super::network_policy::NetworkAccess;
 use super::tls::Tls;
 use super::topology::{ObjectProblem, Topology};
+use super::vhost_limits::VhostLimits;
 use super::without_defaults;
 
 /// Specification of a MessageQueue.
@@ -142,6 +143,16 @@ pub struct MessageQueueSpec {
     #[serde(default)]
     pub topology: Topology,
 
+    /// Namespaces that can use this broker with Queues and QueueAccesses. Each has a virtual host
+    /// with its name. `{}` selects all namespaces. The broker restarts when the field is added or
+    /// removed, unless `auth.serviceAccounts` has entries. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allowed_namespaces: Option<LabelSelector>,
+
+    /// Limits for each namespace of `allowedNamespaces`. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace_limits: Option<VhostLimits>,
+
     /// A running RabbitMQ whose queues move to this broker. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migrate_from: Option<MigrateFrom>,
@@ -226,6 +237,13 @@ impl MessageQueue {
     }
 }
 
+impl MessageQueueSpec {
+    /// Whether pods can log in with the token of a ServiceAccount.
+    pub fn accepts_service_accounts(&self) -> bool {
+        !self.auth.service_accounts.is_empty() || self.allowed_namespaces.is_some()
+    }
+}
+
 impl Default for MessageQueueSpec {
     /// The specification that the API server stores for `spec: {}`.
     fn default() -> Self {
@@ -240,6 +258,8 @@ impl Default for MessageQueueSpec {
             tls: Tls::default(),
             auth: Auth::default(),
             topology: Topology::default(),
+            allowed_namespaces: None,
+            namespace_limits: None,
             migrate_from: None,
             consumers: Vec::new(),
             config: BrokerConfig::default(),

@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use super::auth::default_vhost;
 use super::message_queue::DeletionPolicy;
+use super::vhost_limits::VhostLimits;
 use super::without_defaults;
 
 /// Arguments as in RabbitMQ, such as `x-message-ttl`.
@@ -68,7 +69,7 @@ pub struct Topology {
 }
 
 /// A virtual host.
-#[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct Vhost {
     /// Name of the virtual host.
@@ -79,6 +80,10 @@ pub struct Vhost {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(max = 1024))]
     pub description: String,
+
+    /// Limits of the virtual host. Default: the operator does not change its limits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limits: Option<VhostLimits>,
 }
 
 /// An exchange.

@@ -98,7 +98,7 @@ impl TokenReviews {
     /// Returns whether the broker of `queue` may use the API if it needs it, or the reason why not.
     /// Returns `None` while that is unknown.
     pub fn permission_of(&self, queue: &MessageQueue) -> Option<Result<(), String>> {
-        if queue.spec.auth.service_accounts.is_empty() {
+        if !queue.spec.accepts_service_accounts() {
             return Some(Ok(()));
         }
         let queue = QueueRef::of(queue);

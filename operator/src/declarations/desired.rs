@@ -54,6 +54,13 @@ pub enum Login {
 }
 
 impl DesiredState {
+    /// A state without objects, for which the operator deletes those that it has declared.
+    pub fn empty() -> Self {
+        let mut state = Self::default();
+        state.topology.deletion_policy = DeletionPolicy::Delete;
+        state
+    }
+
     /// All objects, in the order in which they are created.
     pub fn objects(&self) -> Vec<BrokerObject> {
         let mut objects: Vec<_> = self.vhosts().into_iter().map(into_object).collect();
@@ -101,7 +108,11 @@ fn into_object(declaration: Declaration) -> BrokerObject {
     declaration.object
 }
 
-fn vhost(Vhost { name, description }: &Vhost) -> Declaration {
+fn vhost(
+    Vhost {
+        name, description, ..
+    }: &Vhost,
+) -> Declaration {
     // Without a description, any existing virtual host of this name is fine.
     let body = if description.is_empty() {
         json!({})

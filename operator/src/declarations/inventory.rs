@@ -8,11 +8,14 @@
 //! A broker limits a parameter to 16 KiB, so the list can have several parts. `of` in the first
 //! part is their number.
 
+use std::collections::HashSet;
+
 use http::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::object::BrokerObject;
+use super::sync::key;
 use crate::broker_api::{Answer, BrokerApi, BrokerError};
 
 /// Limit for the objects of a part, in bytes of JSON. The rest of the parameter has space beside
@@ -28,28 +31,112 @@ struct Part {
     objects: Vec<BrokerObject>,
 }
 
-/// Reads the list. Parts that this release cannot decode are skipped.
-///
-/// # Errors
-/// The broker does not respond.
-pub async fn read(api: &BrokerApi) -> Result<Vec<BrokerObject>, BrokerError> {
-    let mut objects = Vec::new();
-    let mut parts = 1;
-    let mut number = 0;
-    while number < parts {
-        if let Some(part) = read_part(api, number).await? {
-            objects.extend(part.objects);
-            if number == 0 {
-                parts = part.of.min(PARTS_MAX);
-            }
-        }
-        number += 1;
-    }
-    Ok(objects)
+/// A list of objects in the broker.
+pub struct Inventory {
+    /// Start of the names of its parameters.
+    name: String,
+    /// True if an empty list has no parameter. The broker limits their number.
+    is_removed_if_empty: bool,
 }
 
-async fn read_part(api: &BrokerApi, number: usize) -> Result<Option<Part>, BrokerError> {
-    let answer = api.call(Method::GET, &path(number), None).await?;
+impl Inventory {
+    /// The list for `spec.auth` and `spec.topology`.
+    pub fn of_message_queue() -> Self {
+        Self {
+            name: "warren_declared".into(),
+            is_removed_if_empty: false,
+        }
+    }
+
+    /// Another list.
+    pub fn named(name: String) -> Self {
+        Self {
+            name,
+            is_removed_if_empty: true,
+        }
+    }
+
+    /// Reads the list. Parts that this release cannot decode are skipped.
+    ///
+    /// # Errors
+    /// The broker does not respond.
+    pub async fn read(&self, api: &BrokerApi) -> Result<Vec<BrokerObject>, BrokerError> {
+        let mut objects = Vec::new();
+        let mut parts = 1;
+        let mut number = 0;
+        while number < parts {
+            if let Some(part) = read_part(api, &self.path(number)).await? {
+                objects.extend(part.objects);
+                if number == 0 {
+                    parts = part.of.min(PARTS_MAX);
+                }
+            }
+            number += 1;
+        }
+        Ok(objects)
+    }
+
+    /// Adds `objects` before they are created. After an interruption the operator then still knows
+    /// that it owns them. Returns the whole list.
+    ///
+    /// # Errors
+    /// The broker does not respond, or rejects a parameter.
+    pub async fn extend(
+        &self,
+        api: &BrokerApi,
+        objects: Vec<BrokerObject>,
+    ) -> Result<Vec<BrokerObject>, BrokerError> {
+        let mut owned = self.read(api).await?;
+        let mut known: HashSet<String> = owned.iter().map(key).collect();
+        let before = owned.len();
+        owned.extend(objects.into_iter().filter(|it| known.insert(key(it))));
+        if owned.len() > before {
+            self.write(api, &owned).await?;
+        }
+        Ok(owned)
+    }
+
+    /// Replaces the list.
+    ///
+    /// # Errors
+    /// The broker does not respond, or rejects a parameter.
+    pub async fn write(
+        &self,
+        api: &BrokerApi,
+        objects: &[BrokerObject],
+    ) -> Result<(), BrokerError> {
+        let mut parts = parts(objects);
+        if objects.is_empty() && self.is_removed_if_empty {
+            parts.clear();
+        }
+        // The first part is written last, because it contains the number of parts.
+        for (number, part) in parts.iter().enumerate().rev() {
+            let part = Part {
+                of: parts.len(),
+                objects: part.to_vec(),
+            };
+            let body = json!({"value": part});
+            let answer = api
+                .call(Method::PUT, &self.path(number), Some(&body))
+                .await?;
+            check_success(&answer)?;
+        }
+        for number in parts.len().. {
+            let answer = api.call(Method::DELETE, &self.path(number), None).await?;
+            if !answer.status.is_success() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn path(&self, number: usize) -> String {
+        format!("/api/global-parameters/{}_{number}", self.name)
+    }
+}
+
+async fn read_part(api: &BrokerApi, path: &str) -> Result<Option<Part>, BrokerError> {
+    let answer = api.call(Method::GET, path, None).await?;
     if answer.status == StatusCode::NOT_FOUND {
         return Ok(None);
     }
@@ -67,43 +154,14 @@ async fn read_part(api: &BrokerApi, number: usize) -> Result<Option<Part>, Broke
     Ok(Some(part))
 }
 
-/// Replaces the list.
-///
-/// # Errors
-/// The broker does not respond, or rejects a parameter.
-pub async fn write(api: &BrokerApi, objects: &[BrokerObject]) -> Result<(), BrokerError> {
-    let parts = parts(objects);
-    // The first part is written last, because it contains the number of parts.
-    for (number, part) in parts.iter().enumerate().rev() {
-        let part = Part {
-            of: parts.len(),
-            objects: part.to_vec(),
-        };
-        let body = json!({"value": part});
-        let answer = api.call(Method::PUT, &path(number), Some(&body)).await?;
-        check_success(&answer)?;
-    }
-    for number in parts.len().. {
-        let answer = api.call(Method::DELETE, &path(number), None).await?;
-        if !answer.status.is_success() {
-            break;
-        }
-    }
-    Ok(())
-}
-
 /// Returns whether the object fits into a part. Only a binding with long arguments does not.
 pub fn has_room_for(object: &BrokerObject) -> bool {
     length(object) <= PART_LENGTH_MAX
 }
 
 /// Size of the object and its separator, in bytes of JSON.
-fn length(object: &BrokerObject) -> usize {
+pub fn length(object: &BrokerObject) -> usize {
     serde_json::to_string(object).map_or(0, |text| text.len() + 1)
-}
-
-fn path(number: usize) -> String {
-    format!("/api/global-parameters/warren_declared_{number}")
 }
 
 fn check_success(answer: &Answer) -> Result<(), BrokerError> {

@@ -5,6 +5,7 @@ pub mod backoff;
 pub mod fingerprint;
 pub mod leader;
 pub mod logging;
+pub mod pacer;
 pub mod quantity;
 
 use futures::future::{BoxFuture, Shared};

@@ -15,6 +15,11 @@ pub fn less(a: &str, b: &str) -> bool {
     matches!((parse(a), parse(b)), (Some(a), Some(b)) if a < b)
 }
 
+/// The amount without its fraction, or `None` if the text is not a quantity or is too large.
+pub fn whole(text: &str) -> Option<i64> {
+    i64::try_from(parse(text)? / 1_000_000_000).ok()
+}
+
 /// Decimal digits after the point. The smallest unit of a quantity is nano.
 const SCALE_DIGITS: usize = 9;
 

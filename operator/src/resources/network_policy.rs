@@ -15,7 +15,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::owned::OwnedResource;
 use super::{NODES_PORT_NAME, metadata, service};
-use crate::names::{CONNECT_LABEL, QueueRef};
+use crate::names::{CONNECT_LABEL, CONNECT_NAMESPACE_LABEL, QueueRef};
 use crate::validate::Plan;
 
 /// Allowed peers for each port of the brokers.
@@ -33,6 +33,7 @@ impl OwnedResource for BrokerNetworkPolicy {
         let mut clients = access.clients.clone();
         if !clients.is_empty() {
             clients.push(sidecar_pods(plan));
+            clients.extend(sidecar_pods_of_teams(plan));
         }
         let mut management = access.management.clone();
         management.extend(operator_pods(plan));
@@ -86,6 +87,31 @@ fn sidecar_pods(plan: &Plan) -> NetworkPolicyPeer {
         pod_selector: Some(with_label(CONNECT_LABEL, &plan.queue.name)),
         ..NetworkPolicyPeer::default()
     }
+}
+
+/// The pods of allowed namespaces that name this MessageQueue, with one label or with two.
+fn sidecar_pods_of_teams(plan: &Plan) -> Vec<NetworkPolicyPeer> {
+    const LABEL_LENGTH_MAX: usize = 63;
+    let Some(namespaces) = &plan.spec.allowed_namespaces else {
+        return Vec::new();
+    };
+    let QueueRef { namespace, name } = &plan.queue;
+    let mut two_labels = with_label(CONNECT_LABEL, name);
+    let labels = two_labels.match_labels.get_or_insert_default();
+    labels.insert(CONNECT_NAMESPACE_LABEL.to_owned(), namespace.clone());
+    let qualified = plan.queue.qualified_name();
+    let one_label =
+        (qualified.len() <= LABEL_LENGTH_MAX).then(|| with_label(CONNECT_LABEL, &qualified));
+    let peer = |pods| NetworkPolicyPeer {
+        namespace_selector: Some(namespaces.clone()),
+        pod_selector: Some(pods),
+        ip_block: None,
+    };
+    one_label
+        .into_iter()
+        .chain([two_labels])
+        .map(peer)
+        .collect()
 }
 
 /// The brokers of this MessageQueue.

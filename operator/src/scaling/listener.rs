@@ -115,6 +115,7 @@ impl Listener {
             let spec = specs.borrow_and_update().clone();
             self.update_scalers(&spec, &mut tasks);
             let output = self.output.clone();
+            let reports = self.context.reports_to_broker;
             tokio::select! {
                 // The new input can have another broker or other consumers, or the broker has
                 // become ready.
@@ -124,7 +125,7 @@ impl Listener {
                 },
                 () = panicked(&mut tasks) => sleep(RESTART_DELAY).await,
                 never = self.listen(&spec) => match never {},
-                never = report_changes(&spec, &output) => match never {},
+                never = report_changes(&spec, &output), if reports => match never {},
             }
         }
         self.scalers.clear();

@@ -66,6 +66,8 @@ pub(super) struct ScalingContext {
     pub(super) changed: UnboundedSender<ObjectRef<QueueMeta>>,
     pub(super) claims: Claims,
     pub(super) metrics: ConsumerMetrics,
+    /// True if the tasks report their consumers to the broker.
+    pub(super) reports_to_broker: bool,
 }
 
 /// The listener of a MessageQueue. It ends when the sender of its input is dropped.
@@ -117,10 +119,18 @@ impl ScalingTasks {
                 changed,
                 claims: Claims::default(),
                 metrics,
+                reports_to_broker: true,
             },
             tasks: Mutex::default(),
             running: Mutex::default(),
         }
+    }
+
+    /// Makes the tasks send no reports to brokers. A broker keeps only the last report, which must be
+    /// that of its MessageQueue.
+    pub fn without_reports(mut self) -> Self {
+        self.context.reports_to_broker = false;
+        self
     }
 
     /// Starts or updates the tasks of a MessageQueue. `statuses` are those of its last status.
@@ -183,10 +193,21 @@ impl ScalingTasks {
         statuses
     }
 
+    /// Last status of one consumer, if it has one.
+    pub fn status(&self, queue: &QueueRef, consumer: &str) -> Option<ConsumerStatus> {
+        let output = self.tasks().get(queue)?.output.clone();
+        output.lock().statuses.get(consumer).cloned()
+    }
+
     /// Changes of numbers of pods since the last call.
     pub fn take_changes(&self, queue: &MessageQueue) -> Vec<ScaleChange> {
+        self.take_changes_of(&QueueRef::of(queue))
+    }
+
+    /// Like [`Self::take_changes`], for a reference.
+    pub fn take_changes_of(&self, queue: &QueueRef) -> Vec<ScaleChange> {
         let tasks = self.tasks();
-        let Some(task) = tasks.get(&QueueRef::of(queue)) else {
+        let Some(task) = tasks.get(queue) else {
             return Vec::new();
         };
         std::mem::take(&mut task.output.lock().changes)

@@ -10,10 +10,10 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomRe
 use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use kube::runtime::wait::{await_condition, conditions};
-use kube::{Api, Client, Config, CustomResourceExt, ResourceExt};
+use kube::{Api, Client, Config, ResourceExt};
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
-use warren_operator::api::MessageQueue;
+use warren_operator::api::{MessageQueue, crds};
 
 /// Time limit for each wait for the cluster or the operator. A wait that exceeds it has hung.
 ///
@@ -21,15 +21,19 @@ use warren_operator::api::MessageQueue;
 /// that they measure.
 pub(crate) const HANG: Duration = Duration::from_secs(180);
 
-/// A client with all rights, in a cluster with the definition of MessageQueues.
+/// A client with all rights, in a cluster with the definitions of all kinds.
 pub(crate) async fn administrator() -> Client {
     // The API server needs a second of processor time to check the definition, even if it is unchanged.
     static DEFINED: OnceCell<()> = OnceCell::const_new();
     let client = Client::try_default()
         .await
         .expect("KUBECONFIG names a cluster");
-    let definition = || async { define(&client, "warren-tests", &MessageQueue::crd()).await };
-    DEFINED.get_or_init(definition).await;
+    let definitions = || async {
+        for definition in crds() {
+            define(&client, "warren-tests", &definition).await;
+        }
+    };
+    DEFINED.get_or_init(definitions).await;
     client
 }
 

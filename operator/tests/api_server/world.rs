@@ -33,6 +33,7 @@ use warren_operator::metrics::Metrics;
 use warren_operator::names::QueueRef;
 use warren_operator::reconcile::{Outcome, reconcile};
 use warren_operator::scaling::tasks::ScalingTasks;
+use warren_operator::teams::SharedBrokers;
 use warren_operator::watch::Watches;
 use warren_operator::watch::optional_apis::InstalledApis;
 
@@ -214,6 +215,7 @@ impl Controller {
         let options = ControllerOptions {
             scope: Scope::Namespace(world.namespace.clone()),
             recorder: Recorder::new(client.clone(), "warren-operator".into()),
+            shared_brokers: SharedBrokers::default(),
             token_reviews: TokenReviews::new(client.clone(), metrics.clone(), None, Vec::new()),
             settings: settings(),
             metrics: metrics.clone(),
@@ -265,6 +267,7 @@ pub(crate) fn context(client: Client) -> Context {
             unbounded_channel().0,
             metrics.consumers.clone(),
         )),
+        shared_brokers: SharedBrokers::default(),
         token_reviews: TokenReviews::new(client.clone(), metrics.clone(), None, Vec::new()),
         settings: settings(),
         metrics,

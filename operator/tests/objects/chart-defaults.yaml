@@ -92,11 +92,14 @@ metadata:
     helm.sh/chart: warren-0.1.0
 rules:
   - apiGroups: [warrenmq.dev]
-    resources: [messagequeues]
+    resources: [messagequeues, queues, queueaccesses]
     verbs: [get, list, watch]
   - apiGroups: [warrenmq.dev]
-    resources: [messagequeues/status]
+    resources: [messagequeues/status, queues/status, queueaccesses/status]
     verbs: [patch]
+  - apiGroups: [""]
+    resources: [namespaces]
+    verbs: [get, list, watch]
   - apiGroups: [apps]
     resources: [statefulsets]
     verbs: [get, list, watch, create, patch, delete]
@@ -149,7 +152,7 @@ metadata:
     helm.sh/chart: warren-0.1.0
 rules:
   - apiGroups: [warrenmq.dev]
-    resources: [messagequeues, messagequeues/scale, messagequeues/status]
+    resources: [messagequeues, messagequeues/scale, messagequeues/status, queues, queues/status, queueaccesses, queueaccesses/status]
     verbs: [get, list, watch]
 ---
 # Source: warren/templates/userroles.yaml
@@ -168,7 +171,7 @@ metadata:
     helm.sh/chart: warren-0.1.0
 rules:
   - apiGroups: [warrenmq.dev]
-    resources: [messagequeues, messagequeues/scale]
+    resources: [messagequeues, messagequeues/scale, queues, queueaccesses]
     verbs: [create, update, patch, delete, deletecollection]
 
 ---
@@ -438,16 +441,22 @@ spec:
   # The ValidatingAdmissionPolicy below refuses the other pods.
   matchConditions:
     - name: names-a-queue
-      expression: object.metadata.labels['warrenmq.dev/connect'].matches('^[a-z]([-a-z0-9]{0,50}[a-z0-9])?$')
+      expression: |-
+        (object.metadata.labels['warrenmq.dev/connect'] + object.metadata.labels[?'warrenmq.dev/connect-namespace'].optMap(home, '.' + home).orValue('')).matches('^[a-z]([-a-z0-9]{0,50}[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)?$')
     - name: has-its-own-network
       expression: "!object.spec.?hostNetwork.orValue(false)"
   variables:
     - name: queue
-      expression: object.metadata.labels['warrenmq.dev/connect']
+      expression: |-
+        object.metadata.labels['warrenmq.dev/connect'] + object.metadata.labels[?'warrenmq.dev/connect-namespace'].optMap(home, '.' + home).orValue('')
     - name: host
-      expression: variables.queue + '.' + request.namespace + '.svc'
+      expression: "variables.queue + (variables.queue.contains('.') ? '' : '.' + request.namespace) + '.svc'"
     - name: annotations
       expression: object.metadata.?annotations.orValue({})
+    # In a shared MessageQueue, each namespace has the virtual host of its name.
+    - name: home
+      expression: |-
+        variables.queue.contains('.') && !('warrenmq.dev/vhost' in variables.annotations) ? ['--vhost=' + request.namespace] : []
     # Kubernetes replaces $(NAME) in arguments by a variable, and $$ by a dollar sign.
     - name: flags
       expression: |-
@@ -467,7 +476,7 @@ spec:
               image: "warrenmq/broker:0.1.0",
               restartPolicy: "Always",
               command: ["/warren-sidecar"],
-              args: ["--upstream", variables.host + ":5671"] + variables.flags,
+              args: ["--upstream", variables.host + ":5671"] + variables.home + variables.flags,
               env: [
                 Object.spec.initContainers.env{name: "WARREN_POD_NAME", valueFrom: Object.spec.initContainers.env.valueFrom{
                   fieldRef: Object.spec.initContainers.env.valueFrom.fieldRef{fieldPath: "metadata.name"}}}
@@ -781,6 +790,13 @@ spec:
           'prometheusrules': [''],
           'certificates': ['-cert-manager']
         }
+    - name: isCopiedCa
+      expression: |-
+        object != null && request.resource.resource == 'configmaps' &&
+        object.metadata.name.matches('^[-a-z0-9]+[.][-a-z0-9]+-ca$') &&
+        object.metadata.?labels[?'app.kubernetes.io/managed-by'].orValue('') == 'warren-operator' &&
+        object.metadata.?ownerReferences.orValue([]).exists(owner,
+          owner.kind == 'QueueAccess' && owner.apiVersion.startsWith('warrenmq.dev/'))
   validations:
     - message: "the Warren operator may change and delete only objects of MessageQueues"
       expression: |-
@@ -795,7 +811,8 @@ spec:
         object.metadata.?ownerReferences.orValue([]).exists(owner,
           owner.kind == 'MessageQueue' && owner.apiVersion.startsWith('warrenmq.dev/') && owner.?controller.orValue(false) &&
           object.metadata.?labels[?'warrenmq.dev/messagequeue'].orValue('') == owner.name &&
-          object.metadata.name in variables.suffixes[request.resource.resource].map(suffix, owner.name + suffix))
+          object.metadata.name in variables.suffixes[request.resource.resource].map(suffix, owner.name + suffix)) ||
+        variables.isCopiedCa
 ---
 # Source: warren/templates/admission.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -1088,12 +1105,13 @@ spec:
         operations: [CREATE]
   variables:
     - name: queue
-      expression: object.metadata.labels['warrenmq.dev/connect']
+      expression: |-
+        object.metadata.labels['warrenmq.dev/connect'] + object.metadata.labels[?'warrenmq.dev/connect-namespace'].optMap(home, '.' + home).orValue('')
   validations:
-    - expression: variables.queue.matches('^[a-z]([-a-z0-9]{0,50}[a-z0-9])?$')
+    - expression: variables.queue.matches('^[a-z]([-a-z0-9]{0,50}[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)?$')
       messageExpression: |-
         "label warrenmq.dev/connect: '" + variables.queue + "' cannot be the name of a MessageQueue; " +
-        "use a name from `kubectl get messagequeues --namespace " + request.namespace + "`"
+        "use a name from `kubectl get messagequeues --namespace " + request.namespace + "`, or NAME.NAMESPACE for a shared one"
     - expression: "!object.spec.?hostNetwork.orValue(false)"
       message: >-
         a pod with hostNetwork cannot have the Warren sidecar, because other programs of the node could use its login;

@@ -93,11 +93,14 @@ metadata:
     helm.sh/chart: warren-0.1.0
 rules:
   - apiGroups: [warrenmq.dev]
-    resources: [messagequeues]
+    resources: [messagequeues, queues, queueaccesses]
     verbs: [get, list, watch]
   - apiGroups: [warrenmq.dev]
-    resources: [messagequeues/status]
+    resources: [messagequeues/status, queues/status, queueaccesses/status]
     verbs: [patch]
+  - apiGroups: [""]
+    resources: [namespaces]
+    verbs: [get, list, watch]
   - apiGroups: [apps]
     resources: [statefulsets]
     verbs: [get, list, watch, create, patch, delete]

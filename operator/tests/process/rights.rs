@@ -94,6 +94,30 @@ fn assert_refused(what: &str, result: Result<(), String>, reason: &str) {
     assert!(refusal.contains(reason), "{what}: {refusal}");
 }
 
+#[tokio::test]
+async fn queue_access_can_own_only_a_copy_of_a_ca() {
+    let world = World::new("copied-ca").await;
+    let owner = json!({"apiVersion": "warrenmq.dev/v1alpha1", "kind": "QueueAccess", "name": "a", "uid": "1"});
+    let labels = json!({"app.kubernetes.io/managed-by": "warren-operator"});
+    let copy = json!({
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {"name": "shared.platform-ca", "labels": labels, "ownerReferences": [owner]},
+        "data": {"ca.crt": "certificate"},
+    });
+    world.try_create(copy.clone()).await.unwrap();
+    for change in [
+        ("/metadata/name", json!("istio-ca")),
+        ("/metadata/ownerReferences", json!([])),
+        ("/data", json!({"Corefile": "."})),
+    ] {
+        let what = change.0;
+        let result = world.try_create(changed(copy.clone(), &[change])).await;
+        assert_refused(what, result, "the Warren operator may write only");
+    }
+    remove_namespace(&world.admin, &world.namespace).await;
+}
+
 /// Defines a kind of another operator, with any fields.
 async fn define_kind(admin: &Client, group: &str, plural: &str, kind: &str) -> String {
     let name = format!("{plural}.{group}");

@@ -142,6 +142,26 @@ async fn sidecar_uses_the_names_of_the_operator() {
 }
 
 #[tokio::test]
+async fn sidecar_of_a_shared_broker_uses_the_virtual_host_of_its_namespace() {
+    let world = World::new("shared").await;
+    let mut two_labels = labelled("shared", json!({}));
+    two_labels["metadata"]["labels"]["warrenmq.dev/connect-namespace"] = json!("platform");
+    for pod in [labelled("shared.platform", json!({})), two_labels] {
+        let spec = world.create(&pod).await["spec"].take();
+        let vhost = format!("--vhost={}", world.namespace);
+        let arguments = json!(["--upstream", "shared.platform.svc:5671", vhost]);
+        assert_eq!(spec["initContainers"][0]["args"], arguments);
+        let files = &spec["volumes"][0]["projected"]["sources"];
+        assert_eq!(
+            files[0]["serviceAccountToken"]["audience"],
+            "shared.platform.svc"
+        );
+        assert_eq!(files[1]["configMap"]["name"], "shared.platform-ca");
+    }
+    remove_namespace(&world.admin, &world.namespace).await;
+}
+
+#[tokio::test]
 async fn sidecar_is_first_and_follows_the_pod() {
     let world = World::new("settings").await;
     let mut pod = labelled(
@@ -174,7 +194,7 @@ async fn sidecar_is_first_and_follows_the_pod() {
 #[tokio::test]
 async fn pod_that_cannot_have_the_sidecar_is_refused_with_a_remedy() {
     let world = World::new("refused").await;
-    for name in ["Orders", "", "1st", "a.b", &"a".repeat(53)] {
+    for name in ["Orders", "", "1st", "a.b.c", "a.B", &"a".repeat(53)] {
         let reason = format!("'{name}' cannot be the name of a MessageQueue; use a name from");
         world
             .assert_refused(&labelled(name, json!({})), &reason)

@@ -98,7 +98,7 @@ fn description(url: &str) -> Result<String> {
     ))
 }
 
-/// Returns the MessageQueues in `deploy/samples`. The shortest comes first, because consoles suggest it.
+/// Returns the objects of all kinds in `deploy/samples`. The shortest file comes first, because consoles suggest it.
 fn samples() -> Result<Vec<Value>> {
     let mut texts = Vec::new();
     for file in fs::read_dir(workspace().join("deploy/samples")).context("list the samples")? {
@@ -106,12 +106,12 @@ fn samples() -> Result<Vec<Value>> {
     }
     texts.sort_by_key(String::len);
     let mut samples = Vec::new();
-    for text in texts {
-        let objects: Vec<Value> = serde_saphyr::from_multiple(&text)?;
+    for sample in texts {
+        let objects: Vec<Value> = serde_saphyr::from_multiple(&sample)?;
         samples.extend(
             objects
                 .into_iter()
-                .filter(|object| object["kind"] == "MessageQueue"),
+                .filter(|object| text(&object["apiVersion"]).starts_with("warrenmq.dev/")),
         );
     }
     Ok(samples)

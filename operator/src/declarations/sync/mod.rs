@@ -6,6 +6,8 @@
 //! declares it again only when it looks different.
 
 mod deletion;
+mod limits;
+pub mod namespace;
 mod users;
 
 use std::collections::{HashMap, HashSet};
@@ -15,7 +17,7 @@ use http::{Method, StatusCode};
 use serde_json::{Map, Value, json};
 
 use super::desired::{Declaration, DesiredState, DesiredUser, Login};
-use super::inventory;
+use super::inventory::{self, Inventory};
 use super::object::BrokerObject;
 use super::password::{self, Password};
 use crate::api::ObjectProblem;
@@ -25,6 +27,10 @@ use crate::platform::fingerprint::fingerprint;
 /// Time until a rejected declaration is sent again without a change. An object that it needs may
 /// exist by then.
 const REJECTION_PERIOD: Duration = Duration::from_secs(20);
+
+/// End of the message about an existing queue or exchange that differs from its declaration.
+pub const UNCHANGEABLE: &str = "An existing object cannot be changed: delete it in the broker, and the operator creates it again, or \
+                                adapt its declaration";
 
 /// Result of a synchronization.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -46,6 +52,13 @@ pub struct SyncCache {
     objects: HashMap<String, DeclaredObject>,
     /// Hashes in the broker, and the passwords that belong to them, by user.
     passwords: HashMap<String, KnownHash>,
+}
+
+impl SyncCache {
+    /// Makes the next synchronization send all rejected declarations again.
+    pub fn forget_rejections(&mut self) {
+        self.objects.retain(|_, object| object.rejection.is_none());
+    }
 }
 
 /// An object after its last declaration.
@@ -89,10 +102,16 @@ pub async fn synchronize(
         .into_iter()
         .partition(inventory::has_room_for);
     let needed: HashSet<String> = listed.iter().map(key).collect();
-    let owned = extend_inventory(api, listed).await?;
+    let inventory = Inventory::of_message_queue();
+    let owned = inventory.extend(api, listed).await?;
     // All other objects need their virtual host.
     for declaration in desired.vhosts() {
         sync.declare(&declaration).await?;
+    }
+    for vhost in &desired.topology.vhosts {
+        if let Some(limits) = &vhost.limits {
+            sync.declare_limits(&vhost.name, limits).await?;
+        }
     }
     for declaration in desired.topology() {
         if too_long.contains(&declaration.object) {
@@ -111,30 +130,10 @@ pub async fn synchronize(
         .partition(|object| needed.contains(&key(object)));
     if !leftovers.is_empty() {
         kept.extend(sync.delete_all(leftovers, desired).await?);
-        inventory::write(api, &kept).await?;
+        inventory.write(api, &kept).await?;
     }
     sync.cache.objects.retain(|key, _| needed.contains(key));
     Ok(sync.report)
-}
-
-/// Adds `objects` to the inventory before they are created. After an interruption the operator then
-/// still knows that it owns them. Returns the whole inventory.
-async fn extend_inventory(
-    api: &BrokerApi,
-    objects: Vec<BrokerObject>,
-) -> Result<Vec<BrokerObject>, BrokerError> {
-    let mut owned = inventory::read(api).await?;
-    let known: HashSet<String> = owned.iter().map(key).collect();
-    let before = owned.len();
-    owned.extend(
-        objects
-            .into_iter()
-            .filter(|object| !known.contains(&key(object))),
-    );
-    if owned.len() > before {
-        inventory::write(api, &owned).await?;
-    }
-    Ok(owned)
 }
 
 struct Sync<'a> {
@@ -256,15 +255,14 @@ impl Sync<'_> {
 
 fn rejection_message(object: &BrokerObject, exists: bool, reason: &str) -> String {
     match object {
-        BrokerObject::Queue(..) | BrokerObject::Exchange(..) if exists => format!(
-            "{reason}. An existing object cannot be changed: delete it in the broker, and the operator creates it again, or adapt its \
-             declaration"
-        ),
+        BrokerObject::Queue(..) | BrokerObject::Exchange(..) if exists => {
+            format!("{reason}. {UNCHANGEABLE}")
+        }
         _ => reason.to_owned(),
     }
 }
 
-fn key(object: &BrokerObject) -> String {
+pub(super) fn key(object: &BrokerObject) -> String {
     json!(object).to_string()
 }
 

@@ -1,0 +1,51 @@
+# One broker for several namespaces, with every field of Queue and QueueAccess. See docs/kubernetes/teams.md.
+# The namespaces shop, billing and platform must exist, the first two with the label messaging=yes.
+apiVersion: warrenmq.dev/v1alpha1
+kind: Queue
+metadata: {name: invoices, namespace: shop}
+spec:
+  messageQueue: {name: shared, namespace: platform}
+  name: invoices                 # default: the name of this object
+  type: quorum                   # classic or stream
+  orderingKey: "header:customer" # or routing-key
+  arguments: {x-single-active-consumer: "false"}
+  policy: {max-length: 1000000}  # can change while the queue exists
+  exchanges:
+    - name: orders
+      type: topic
+      arguments: {alternate-exchange: amq.fanout}
+      openTo: [billing]          # other namespaces that can publish to it
+  bindings:
+    - {exchange: orders, routingKey: order.paid}
+  deadLetters: {after: 5}        # declares the queue invoices.dead-letters
+  consumers:
+    target: {apiVersion: apps/v1, kind: Deployment, name: invoices}
+    minReplicas: 0
+    maxReplicas: 20
+    drainWithin: 30s             # or depthPerReplica: 100
+    cooldown: 60s
+  deletionPolicy: Retain         # Delete deletes the messages with this object
+---
+apiVersion: warrenmq.dev/v1alpha1
+kind: QueueAccess
+metadata: {name: invoices, namespace: shop}
+spec:
+  messageQueue: {name: shared, namespace: platform}
+  serviceAccount: invoices
+  consume: [invoices]
+  publish: [orders]
+---
+apiVersion: warrenmq.dev/v1alpha1
+kind: QueueAccess
+metadata: {name: payments, namespace: billing}
+spec:
+  messageQueue: {name: shared, namespace: platform}
+  serviceAccount: payments
+  publishTo: [{namespace: shop, exchange: orders}]
+---
+apiVersion: warrenmq.dev/v1alpha1
+kind: MessageQueue
+metadata: {name: shared, namespace: platform}
+spec:
+  allowedNamespaces: {matchLabels: {messaging: "yes"}}
+  namespaceLimits: {storedBytes: 1Gi, publishedBytesPerSecond: 20Mi, queues: 200, connections: 500}

@@ -1,0 +1,255 @@
+//! Watches Queues, QueueAccesses and namespaces, and gives each team's objects to its worker.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::{BoxStream, select_all};
+use k8s_openapi::api::core::v1::Namespace;
+use kube::core::PartialObjectMeta;
+use kube::runtime::WatchStreamExt;
+use kube::runtime::reflector::{self, ObjectRef, Store};
+use kube::runtime::watcher::{self, watcher};
+use kube::{Api, Resource, ResourceExt};
+use serde::de::DeserializeOwned;
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinSet;
+use tracing::{debug, warn};
+
+use super::brokers::Brokers;
+use super::worker::Worker;
+use super::{Team, TeamInput, TeamsOptions};
+use crate::api::{ForeignExchange, NamespaceQueue, QueueAccess};
+use crate::controller::Scope;
+use crate::declarations::sync::namespace::namespaces;
+use crate::names::QueueRef;
+
+/// Objects in one page of the initial list.
+const PAGE_SIZE: u32 = 50;
+
+/// Delay before a broker is asked again for its namespaces, and before a worker that has panicked
+/// starts again.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+type Changes = BoxStream<'static, Result<(), watcher::Error>>;
+
+/// Keeps the Queues and QueueAccesses of all scopes in their brokers. Never returns.
+pub async fn run(options: TeamsOptions) {
+    let (mut stores, mut streams) = (Stores::default(), Vec::new());
+    for scope in &options.scopes {
+        let client = &options.client;
+        stores.queues.push(store(scope.api(client), &mut streams));
+        stores.accesses.push(store(scope.api(client), &mut streams));
+        // A Role permits reading its own namespace, but no watch.
+        if *scope == Scope::All {
+            stores.namespaces = Some(store(Api::all(client.clone()), &mut streams));
+        }
+    }
+    let changed = Notify::new();
+    let watches = select_all(streams).for_each(|change| {
+        match change {
+            Ok(()) => changed.notify_one(),
+            Err(error) => {
+                options.metrics.watch_errors.inc();
+                warn!(%error, "a watch of Queues, QueueAccesses or namespaces was interrupted and starts again");
+            }
+        }
+        std::future::ready(())
+    });
+    let dispatcher = Dispatcher {
+        brokers: options.brokers.subscribe(),
+        options: options.clone(),
+        stores,
+        inputs: HashMap::new(),
+        workers: JoinSet::new(),
+        searched: HashSet::new(),
+        searches: JoinSet::new(),
+    };
+    futures::join!(watches, dispatcher.run(&changed));
+}
+
+/// Starts a watch, and adds its changes to `streams`.
+fn store<K>(api: Api<K>, streams: &mut Vec<Changes>) -> Store<K>
+where
+    K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
+{
+    let (store, writer) = reflector::store();
+    let changes = watcher(api, watcher::Config::default().page_size(PAGE_SIZE))
+        .default_backoff()
+        .modify(|object| {
+            let metadata = object.meta_mut();
+            (metadata.managed_fields, metadata.owner_references) = (None, None);
+            (metadata.annotations, metadata.labels) = (None, None);
+        })
+        .reflect(writer);
+    streams.push(changes.map(|event| event.map(drop)).boxed());
+    store
+}
+
+#[derive(Default)]
+struct Stores {
+    queues: Vec<Store<NamespaceQueue>>,
+    accesses: Vec<Store<QueueAccess>>,
+    namespaces: Option<Store<PartialObjectMeta<Namespace>>>,
+}
+
+impl Stores {
+    /// Waits until all objects are known. The writers live as long as the dispatcher.
+    async fn wait_until_ready(&self) {
+        for (queues, accesses) in self.queues.iter().zip(&self.accesses) {
+            let result = futures::join!(queues.wait_until_ready(), accesses.wait_until_ready());
+            debug!(?result, "watches of Queues and QueueAccesses are in sync");
+        }
+    }
+
+    /// The objects of all teams.
+    fn teams(&self) -> HashMap<Team, TeamInput> {
+        let mut teams: HashMap<Team, TeamInput> = HashMap::new();
+        let queues = sorted(&self.queues);
+        for queue in &queues {
+            let team = Team::new(&queue.spec.message_queue, queue.namespace());
+            teams.entry(team).or_default().queues.push(queue.clone());
+        }
+        for access in sorted(&self.accesses) {
+            let team = Team::new(&access.spec.message_queue, access.namespace());
+            teams.entry(team).or_default().accesses.push(access);
+        }
+        for queue in &queues {
+            open_exchanges(queue, &mut teams);
+        }
+        teams
+    }
+
+    fn namespace_version(&self, name: &str) -> Option<String> {
+        let namespace = self.namespaces.as_ref()?.get(&ObjectRef::new(name))?;
+        namespace.resource_version()
+    }
+}
+
+fn sorted<K: Resource<DynamicType = ()> + Clone>(stores: &[Store<K>]) -> Vec<Arc<K>> {
+    let mut objects: Vec<_> = stores.iter().flat_map(Store::state).collect();
+    objects.sort_by(|a, b| a.meta().name.cmp(&b.meta().name));
+    objects
+}
+
+/// Adds the exchanges of `queue` to the teams that it names.
+fn open_exchanges(queue: &NamespaceQueue, teams: &mut HashMap<Team, TeamInput>) {
+    // A refused Queue has no virtual host. One with the name of its namespace can belong to others.
+    if queue
+        .status
+        .as_ref()
+        .is_none_or(|it| it.virtual_host.is_none())
+    {
+        return;
+    }
+    for exchange in &queue.spec.exchanges {
+        for namespace in &exchange.open_to {
+            let team = Team::new(&queue.spec.message_queue, Some(namespace.clone()));
+            if let Some(input) = teams.get_mut(&team) {
+                input.opened.insert(ForeignExchange {
+                    namespace: queue.namespace().unwrap_or_default(),
+                    exchange: exchange.name.clone(),
+                });
+            }
+        }
+    }
+}
+
+struct Dispatcher {
+    options: TeamsOptions,
+    stores: Stores,
+    brokers: watch::Receiver<Brokers>,
+    /// Inputs of the workers. A worker ends when its team has nothing left in the broker.
+    inputs: HashMap<Team, watch::Sender<TeamInput>>,
+    workers: JoinSet<()>,
+    /// MessageQueues whose brokers are or were searched for teams.
+    searched: HashSet<QueueRef>,
+    searches: JoinSet<Vec<Team>>,
+}
+
+impl Dispatcher {
+    async fn run(mut self, changed: &Notify) {
+        // Incomplete stores would look like deletions.
+        self.stores.wait_until_ready().await;
+        let mut found = Vec::new();
+        loop {
+            let brokers = self.brokers.borrow_and_update().clone();
+            self.start_searches(&brokers);
+            self.dispatch(&brokers, std::mem::take(&mut found));
+            tokio::select! {
+                () = changed.notified() => {}
+                _ = self.brokers.changed() => {}
+                Some(teams) = self.searches.join_next() => found = teams.unwrap_or_default(),
+                Some(ended) = self.workers.join_next() => if ended.is_err() {
+                    tokio::time::sleep(RETRY_DELAY).await;
+                },
+            }
+        }
+    }
+
+    /// Searches each shared broker once for teams, whose objects may have been deleted while no
+    /// operator ran.
+    fn start_searches(&mut self, brokers: &Brokers) {
+        self.searched.retain(|queue| brokers.contains_key(queue));
+        for (queue, broker) in brokers {
+            if broker.settings.allowed_namespaces.is_some() && self.searched.insert(queue.clone()) {
+                self.searches
+                    .spawn(search(queue.clone(), self.brokers.clone()));
+            }
+        }
+    }
+
+    /// Updates the inputs of all workers, and starts missing workers.
+    fn dispatch(&mut self, brokers: &Brokers, found: Vec<Team>) {
+        self.inputs.retain(|_, input| !input.is_closed());
+        let mut teams = self.stores.teams();
+        // The objects of other namespaces are unknown, and not deleted.
+        let scopes = &self.options.scopes;
+        let is_watched = |team: &Team| scopes.iter().any(|it| it.contains(&team.namespace));
+        let found = found.into_iter().filter(is_watched);
+        for team in found.chain(self.inputs.keys().cloned()) {
+            teams.entry(team).or_default();
+        }
+        for (team, mut input) in teams {
+            input.broker = brokers.get(&team.queue).cloned();
+            input.namespace_version = self.stores.namespace_version(&team.namespace);
+            self.send(team, input);
+        }
+    }
+
+    fn send(&mut self, team: Team, input: TeamInput) {
+        if let Some(sender) = self.inputs.get(&team) {
+            sender.send_if_modified(|known| {
+                let is_new = *known != input;
+                *known = input;
+                is_new
+            });
+            return;
+        }
+        let (sender, inputs) = watch::channel(input);
+        let worker = Worker::new(self.options.clone(), team.clone());
+        self.workers.spawn(worker.run(inputs));
+        self.inputs.insert(team, sender);
+    }
+}
+
+/// Returns the teams that have a virtual host in the broker, as soon as it responds.
+async fn search(queue: QueueRef, brokers: watch::Receiver<Brokers>) -> Vec<Team> {
+    let found = loop {
+        let Some(broker) = brokers.borrow().get(&queue).cloned() else {
+            break BTreeSet::new();
+        };
+        match async { namespaces(&broker.api()?).await }.await {
+            Ok(found) => break found,
+            Err(error) => debug!(object = %queue, %error, "cannot list the virtual hosts"),
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    };
+    let team = |namespace| Team {
+        queue: queue.clone(),
+        namespace,
+    };
+    found.into_iter().map(team).collect()
+}

@@ -1,0 +1,108 @@
+//! Queues and QueueAccesses: namespaces that share the broker of a MessageQueue.
+//!
+//! ```text
+//! Queues, QueueAccesses, namespaces ─┐
+//!                                    ├─▶ dispatcher ─▶ a worker for each namespace and MessageQueue ─▶ broker, statuses
+//! reconciles of MessageQueues ───────┘
+//! ```
+//!
+//! A *team* is a namespace in one MessageQueue, where it has a virtual host. `plan` turns the objects
+//! of a team into the declarations of [`crate::declarations`], and `worker` applies them.
+//!
+//! The objects have no finalizers, so a stopped broker never blocks the deletion of a namespace. The
+//! broker stores what each team has declared, and the worker deletes it later.
+
+mod brokers;
+mod ca;
+mod dispatcher;
+mod plan;
+mod status;
+mod worker;
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+
+use kube::Client;
+use kube::runtime::events::Recorder;
+
+use crate::api::{ForeignExchange, MessageQueueRef, NamespaceQueue, QueueAccess};
+use crate::controller::Scope;
+use crate::metrics::Metrics;
+use crate::names::QueueRef;
+use brokers::SharedBroker;
+pub use brokers::SharedBrokers;
+pub use dispatcher::run;
+
+/// Clients and settings of all teams.
+#[derive(Clone)]
+pub struct TeamsOptions {
+    /// Client of the API server.
+    pub client: Client,
+    /// Namespaces that the operator watches.
+    pub scopes: Vec<Scope>,
+    /// Brokers of the MessageQueues in these namespaces.
+    pub brokers: SharedBrokers,
+    /// Metrics of the operator.
+    pub metrics: Arc<Metrics>,
+    /// Publisher of Events.
+    pub recorder: Recorder,
+}
+
+/// A namespace in a MessageQueue.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Team {
+    queue: QueueRef,
+    /// Name of the namespace, and of its virtual host.
+    namespace: String,
+}
+
+impl Team {
+    fn new(queue: &MessageQueueRef, namespace: Option<String>) -> Self {
+        Self {
+            queue: QueueRef::new(&queue.namespace, &queue.name),
+            namespace: namespace.unwrap_or_default(),
+        }
+    }
+}
+
+impl fmt::Display for Team {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} in {}", self.namespace, self.queue)
+    }
+}
+
+/// Input of the worker of a team.
+#[derive(Clone, Default, PartialEq)]
+struct TeamInput {
+    /// The broker, if this operator manages the MessageQueue.
+    broker: Option<Arc<SharedBroker>>,
+    /// Resource version of the namespace, if the operator can watch namespaces.
+    namespace_version: Option<String>,
+    /// Queues, in the order of their names.
+    queues: Vec<Arc<NamespaceQueue>>,
+    /// QueueAccesses, in the order of their names.
+    accesses: Vec<Arc<QueueAccess>>,
+    /// Exchanges that other teams have opened to this one.
+    opened: BTreeSet<ForeignExchange>,
+}
+
+impl TeamInput {
+    fn is_empty(&self) -> bool {
+        self.queues.is_empty() && self.accesses.is_empty()
+    }
+
+    /// Returns whether both inputs differ at most in the statuses of their objects.
+    fn has_same_specs(&self, other: &Self) -> bool {
+        self.broker == other.broker
+            && self.namespace_version == other.namespace_version
+            && self.opened == other.opened
+            && self.generations().eq(other.generations())
+    }
+
+    fn generations(&self) -> impl Iterator<Item = (Option<&str>, Option<i64>)> {
+        let queues = self.queues.iter().map(|queue| &queue.metadata);
+        let all = queues.chain(self.accesses.iter().map(|access| &access.metadata));
+        all.map(|object| (object.uid.as_deref(), object.generation))
+    }
+}

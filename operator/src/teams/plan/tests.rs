@@ -1,0 +1,196 @@
+use std::sync::Arc;
+
+use super::*;
+use crate::api::{ForeignExchange, ObjectProblem};
+use crate::names::QueueRef;
+
+fn team() -> Team {
+    Team {
+        queue: QueueRef::new("platform", "shared"),
+        namespace: "shop".into(),
+    }
+}
+
+/// An object whose UID is its name, created in this second.
+fn object<K: serde::de::DeserializeOwned>(name: &str, second: u8, mut spec: Value) -> Arc<K> {
+    spec["messageQueue"] = json!({"name": "shared", "namespace": "platform"});
+    let created = format!("2026-01-01T00:00:{second:02}Z");
+    let metadata = json!({"name": name, "uid": name, "creationTimestamp": created});
+    Arc::new(serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap())
+}
+
+fn plan_of(queues: Vec<Arc<NamespaceQueue>>, accesses: Vec<Arc<QueueAccess>>) -> TeamPlan {
+    let input = TeamInput {
+        queues,
+        accesses,
+        opened: [ForeignExchange {
+            namespace: "billing".into(),
+            exchange: "open".into(),
+        }]
+        .into(),
+        ..TeamInput::default()
+    };
+    let broker = BrokerSettings {
+        own_users: ["system:serviceaccount:shop:admin".to_owned()].into(),
+        ..BrokerSettings::default()
+    };
+    TeamPlan::new(&team(), &broker, &input)
+}
+
+fn reason(plan: &TeamPlan, name: &str) -> Reason {
+    plan.verdicts(&SyncReport::default())[name].reason
+}
+
+#[test]
+fn selector_admits_namespaces_except_those_with_a_declared_virtual_host() {
+    let labels = BTreeMap::from([("messaging".to_owned(), "yes".to_owned())]);
+    let unknown = json!({"matchExpressions": [{"key": "a", "operator": "Near"}]});
+    let not_allowed = Some(Reason::NotAllowed);
+    for (selector, vhost, expected) in [
+        (json!({}), "other", None),
+        (json!({"matchLabels": labels}), "other", None),
+        (
+            json!({"matchLabels": {"messaging": "no"}}),
+            "other",
+            not_allowed,
+        ),
+        (unknown, "other", not_allowed),
+        (Value::Null, "other", not_allowed),
+        (json!({}), "shop", Some(Reason::VirtualHostTaken)),
+    ] {
+        let broker = BrokerSettings {
+            allowed_namespaces: serde_json::from_value(selector.clone()).unwrap(),
+            own_vhosts: [vhost.to_owned()].into(),
+            ..BrokerSettings::default()
+        };
+        let refusal = admit(&team(), &broker, &labels).err();
+        assert_eq!(refusal.map(|it| it.reason), expected, "{selector}");
+    }
+}
+
+#[test]
+fn oldest_object_owns_a_queue_and_its_deletion_policy() {
+    let newer = object("a", 2, json!({"name": "q", "deletionPolicy": "Delete"}));
+    let plan = plan_of(vec![newer, object("b", 1, json!({"name": "q"}))], vec![]);
+    assert_eq!(
+        [reason(&plan, "a"), reason(&plan, "b")],
+        [Reason::TakenBy, Reason::Declared]
+    );
+    assert_eq!(plan.desired.state.topology.queues.len(), 1);
+    assert!(plan.desired.disposable.is_empty());
+}
+
+#[test]
+fn another_queue_can_own_the_dead_letters() {
+    let source = object(
+        "q",
+        1,
+        json!({"deadLetters": {}, "deletionPolicy": "Delete"}),
+    );
+    let letters = object(
+        "q.dead-letters",
+        2,
+        json!({"arguments": {"x-single-active-consumer": "true"}}),
+    );
+    let plan = plan_of(vec![source, letters], vec![]);
+    let queues = &plan.desired.state.topology.queues;
+    assert_eq!(queues.len(), 2);
+    assert_eq!(queues[1].arguments["x-single-active-consumer"], true);
+    assert_eq!(plan.desired.disposable, ["q".to_owned()].into());
+}
+
+#[test]
+fn queues_share_equal_exchanges_and_report_others() {
+    let with_type = |type_| json!({"exchanges": [{"name": "x", "type": type_}]});
+    let queues = vec![
+        object(
+            "bound",
+            1,
+            json!({"bindings": [{"exchange": "x"}, {"exchange": "amq.topic"}]}),
+        ),
+        object("first", 2, with_type("topic")),
+        object("same", 3, with_type("topic")),
+        object("other", 4, with_type("fanout")),
+        object("lost", 5, json!({"bindings": [{"exchange": "y"}]})),
+    ];
+    let plan = plan_of(queues, vec![]);
+    for name in ["bound", "first", "same"] {
+        assert_eq!(reason(&plan, name), Reason::Declared, "{name}");
+    }
+    assert_eq!(reason(&plan, "other"), Reason::ExchangeConflict);
+    assert_eq!(reason(&plan, "lost"), Reason::ExchangeMissing);
+    assert_eq!(plan.desired.state.topology.exchanges.len(), 1);
+}
+
+#[test]
+fn accesses_of_an_account_add_up_to_literal_names_and_opened_exchanges() {
+    let foreign = ["open", "closed"].map(|it| json!({"namespace": "billing", "exchange": it}));
+    let accesses = vec![
+        object(
+            "a",
+            1,
+            json!({"serviceAccount": "w", "consume": ["q"], "publish": ["q"]}),
+        ),
+        object("b", 2, json!({"serviceAccount": "w", "consume": [".*"]})),
+        object("c", 3, json!({"serviceAccount": "w", "publishTo": foreign})),
+    ];
+    let plan = plan_of(vec![object("q", 1, json!({}))], accesses);
+    let expected = [Reason::Declared, Reason::QueueMissing, Reason::NotOpened];
+    assert_eq!(["a", "b", "c"].map(|name| reason(&plan, name)), expected);
+    let [user] = &plan.desired.state.users[..] else {
+        panic!("one user");
+    };
+    assert_eq!(user.name, "system:serviceaccount:shop:w");
+    let expected = json!({"permissions": [
+        {"vhost": "shop", "configure": r"^amq\.gen-.*$", "write": r"^(amq\.default|amq\.gen-.*|q)$", "read": r"^(\.\*|amq\.gen-.*|q)$"},
+        {"vhost": "billing", "configure": "", "write": "^(open)$", "read": ""},
+    ]});
+    assert_eq!(json!(user.rights), expected);
+}
+
+#[test]
+fn refused_accesses_grant_nothing() {
+    let names: Vec<String> = (0..5).map(|number| format!("{number:0250}")).collect();
+    let accesses = vec![
+        object("long", 1, json!({"serviceAccount": "w", "consume": names})),
+        object("taken", 2, json!({"serviceAccount": "admin"})),
+    ];
+    let plan = plan_of(vec![], accesses);
+    assert_eq!(
+        [reason(&plan, "long"), reason(&plan, "taken")],
+        [Reason::TooLong, Reason::TakenBy]
+    );
+    assert!(plan.desired.state.users.is_empty());
+}
+
+#[test]
+fn queues_beyond_the_limit_are_refused_and_nothing_is_deleted() {
+    let binding = |number| json!({"exchange": "amq.topic", "routingKey": format!("{number:0255}")});
+    let spec = json!({"bindings": (0..32).map(binding).collect::<Vec<_>>()});
+    let queues = (0..30).map(|number| object(&format!("q{number}"), number, spec.clone()));
+    let plan = plan_of(queues.collect(), vec![]);
+    assert_eq!(
+        [reason(&plan, "q0"), reason(&plan, "q29")],
+        [Reason::Declared, Reason::TooLong]
+    );
+    assert!(plan.desired.keeps_topology && plan.desired.protected.contains("q29"));
+}
+
+#[test]
+fn problem_in_the_broker_belongs_to_the_object_that_declares_it() {
+    let plan = plan_of(
+        vec![object("a", 1, json!({})), object("b", 1, json!({}))],
+        vec![],
+    );
+    let report = SyncReport {
+        topology: vec![ObjectProblem {
+            object: "queue a in shop".into(),
+            reason: "Refused".into(),
+            message: format!("inequivalent arg. {UNCHANGEABLE}"),
+        }],
+        ..SyncReport::default()
+    };
+    let verdicts = plan.verdicts(&report);
+    assert_eq!(verdicts["a"].reason, Reason::ArgumentsDiffer);
+    assert!(verdicts["b"].is_ready());
+}

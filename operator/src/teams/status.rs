@@ -1,0 +1,238 @@
+//! Status of a Queue or QueueAccess, with the conditions of kstatus: Ready, Reconciling and Stalled.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use k8s_openapi::jiff::Timestamp;
+
+use crate::api::{ConsumerPods, ConsumerStatus, ObjectStatus};
+use crate::status::{CONSUMERS_READY, READY, STALLED};
+
+/// Condition type: the operator waits for the broker or for another object. Absent otherwise.
+const RECONCILING: &str = "Reconciling";
+
+/// Reason of the condition Ready. docs/kubernetes/teams.md explains each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reason {
+    Declared,
+    MessageQueueMissing,
+    BrokerUnavailable,
+    ExchangeMissing,
+    QueueMissing,
+    NotOpened,
+    CaNotCopied,
+    NotAllowed,
+    VirtualHostTaken,
+    TakenBy,
+    TooLong,
+    ExchangeConflict,
+    ArgumentsDiffer,
+    Refused,
+    TokenReviewForbidden,
+}
+
+impl Reason {
+    /// Type of the condition that accompanies Ready. GitOps tools apply objects in any order and
+    /// give up at Stalled, so a missing object is Reconciling.
+    fn condition(self) -> Option<&'static str> {
+        match self {
+            Self::Declared => None,
+            Self::MessageQueueMissing
+            | Self::BrokerUnavailable
+            | Self::ExchangeMissing
+            | Self::QueueMissing
+            | Self::NotOpened
+            | Self::CaNotCopied => Some(RECONCILING),
+            Self::NotAllowed
+            | Self::VirtualHostTaken
+            | Self::TakenBy
+            | Self::TooLong
+            | Self::ExchangeConflict
+            | Self::ArgumentsDiffer
+            | Self::Refused
+            | Self::TokenReviewForbidden => Some(STALLED),
+        }
+    }
+
+    fn name(self) -> String {
+        format!("{self:?}")
+    }
+}
+
+/// State of an object after a synchronization.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Verdict {
+    pub(super) reason: Reason,
+    pub(super) message: String,
+    /// True if the operator declares the object in the broker.
+    pub(super) is_accepted: bool,
+}
+
+impl Verdict {
+    pub(super) fn ready() -> Self {
+        Self::accepted(
+            Reason::Declared,
+            "the broker matches the specification".into(),
+        )
+    }
+
+    pub(super) fn accepted(reason: Reason, message: String) -> Self {
+        Self {
+            reason,
+            message,
+            is_accepted: true,
+        }
+    }
+
+    pub(super) fn refused(reason: Reason, message: String) -> Self {
+        Self {
+            reason,
+            message,
+            is_accepted: false,
+        }
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.reason == Reason::Declared
+    }
+}
+
+/// State from which a status is computed.
+pub(super) struct StatusInput<'a> {
+    pub(super) previous: &'a ObjectStatus,
+    pub(super) generation: Option<i64>,
+    pub(super) namespace: &'a str,
+    pub(super) now: Timestamp,
+}
+
+impl StatusInput<'_> {
+    /// The status with this verdict, without consumers.
+    pub(super) fn status(&self, verdict: &Verdict) -> ObjectStatus {
+        let (reason, message) = (verdict.reason.name(), &verdict.message);
+        let mut conditions = vec![self.condition(READY, verdict.is_ready(), &reason, message)];
+        if let Some(type_) = verdict.reason.condition() {
+            conditions.push(self.condition(type_, true, &reason, message));
+        }
+        ObjectStatus {
+            observed_generation: self.generation,
+            virtual_host: verdict.is_accepted.then(|| self.namespace.to_owned()),
+            consumers: None,
+            conditions,
+        }
+    }
+
+    /// The status while the broker does not respond. A short outage changes no current status,
+    /// because each restart would cost two writes for each object.
+    pub(super) fn unavailable(&self, message: &str, is_lasting: bool) -> ObjectStatus {
+        let missing = Reason::MessageQueueMissing.name();
+        let is_current = self.previous.observed_generation == self.generation
+            && self
+                .previous
+                .conditions
+                .iter()
+                .all(|it| it.reason != missing);
+        if is_current && !is_lasting {
+            return self.previous.clone();
+        }
+        self.status(&Verdict {
+            reason: Reason::BrokerUnavailable,
+            message: message.to_owned(),
+            is_accepted: self.previous.virtual_host.is_some(),
+        })
+    }
+
+    /// Adds the state of the consumers. It keeps its value while it is unknown.
+    pub(super) fn add_consumers(&self, status: &mut ObjectStatus, state: Option<ConsumerStatus>) {
+        let Some(state) = state else {
+            status.consumers = self.previous.consumers.clone();
+            status
+                .conditions
+                .extend(self.previous_condition(CONSUMERS_READY).cloned());
+            return;
+        };
+        status.conditions.push(match &state.message {
+            Some(message) => self.condition(CONSUMERS_READY, false, &state.reason, message),
+            None => self.condition(
+                CONSUMERS_READY,
+                true,
+                "AsExpected",
+                "the target can be scaled",
+            ),
+        });
+        status.consumers = Some(ConsumerPods {
+            current_replicas: state.current_replicas,
+            wanted_replicas: state.wanted_replicas,
+            reason: state.reason,
+        });
+    }
+
+    fn condition(&self, type_: &str, is_true: bool, reason: &str, message: &str) -> Condition {
+        let status = if is_true { "True" } else { "False" };
+        let unchanged = self
+            .previous_condition(type_)
+            .filter(|it| it.status == status);
+        Condition {
+            type_: type_.into(),
+            status: status.into(),
+            reason: reason.into(),
+            message: message.into(),
+            observed_generation: self.generation,
+            last_transition_time: unchanged
+                .map_or(Time(self.now), |it| it.last_transition_time.clone()),
+        }
+    }
+
+    fn previous_condition(&self, type_: &str) -> Option<&Condition> {
+        self.previous.conditions.iter().find(|it| it.type_ == type_)
+    }
+}
+
+/// Returns whether two statuses differ at most in the order of their conditions, which the API
+/// server chooses.
+pub(super) fn is_same(one: &ObjectStatus, other: &ObjectStatus) -> bool {
+    let sorted = |status: &ObjectStatus| {
+        let mut status = status.clone();
+        status.conditions.sort_by(|a, b| a.type_.cmp(&b.type_));
+        status
+    };
+    sorted(one) == sorted(other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn input(previous: &ObjectStatus, generation: i64) -> StatusInput<'_> {
+        StatusInput {
+            previous,
+            generation: Some(generation),
+            namespace: "shop",
+            now: Timestamp::from_second(generation).unwrap(),
+        }
+    }
+
+    fn conditions(status: &ObjectStatus) -> Vec<String> {
+        let text = |it: &Condition| format!("{}={} {}", it.type_, it.status, it.reason);
+        status.conditions.iter().map(text).collect()
+    }
+
+    #[test]
+    fn missing_objects_are_reconciling_and_refusals_are_stalled() {
+        let none = ObjectStatus::default();
+        let status = |reason| input(&none, 1).status(&Verdict::refused(reason, "no".into()));
+        let waiting = ["Ready=False QueueMissing", "Reconciling=True QueueMissing"];
+        assert_eq!(conditions(&status(Reason::QueueMissing)), waiting);
+        let stalled = ["Ready=False TakenBy", "Stalled=True TakenBy"];
+        assert_eq!(conditions(&status(Reason::TakenBy)), stalled);
+    }
+
+    #[test]
+    fn short_outage_changes_only_the_status_of_changed_objects() {
+        let ready = input(&ObjectStatus::default(), 1).status(&Verdict::ready());
+        assert_eq!(conditions(&ready), ["Ready=True Declared"]);
+        assert_eq!(input(&ready, 1).unavailable("down", false), ready);
+        for (generation, is_lasting) in [(1, true), (2, false)] {
+            let status = input(&ready, generation).unavailable("down", is_lasting);
+            assert_eq!(conditions(&status)[0], "Ready=False BrokerUnavailable");
+            assert_eq!(status.virtual_host.as_deref(), Some("shop"));
+        }
+    }
+}

@@ -1,0 +1,449 @@
+//! The worker of one team: keeps its objects in the broker, and writes their statuses.
+//!
+//! It synchronizes at once when a specification changes, and otherwise at least once a minute. That
+//! check costs one call to the broker while the broker's topology is unchanged.
+
+use std::collections::HashMap;
+use std::fmt::Debug;
+use std::hash::{BuildHasher, RandomState};
+use std::time::Duration;
+
+use k8s_openapi::NamespaceResourceScope;
+use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::jiff::Timestamp;
+use kube::api::{Patch, PatchParams};
+use kube::runtime::reflector::ObjectRef;
+use kube::{Api, Resource, ResourceExt};
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+use tracing::{debug, info, warn};
+
+use super::brokers::SharedBroker;
+use super::plan::{TeamPlan, admit};
+use super::status::{Reason, StatusInput, Verdict, is_same};
+use super::{Team, TeamInput, TeamsOptions, ca};
+use crate::api::{Consumer, MessageQueue, ObjectStatus};
+use crate::broker_api::{BrokerApi, BrokerError};
+use crate::controller::QueueMeta;
+use crate::declarations::sync::namespace::{
+    DesiredNamespace, NamespaceSync, OWNER_TAG, VhostOwner,
+};
+use crate::declarations::sync::{SyncCache, SyncReport};
+use crate::events;
+use crate::names::{FIELD_MANAGER, QueueRef};
+use crate::platform::api_server::{REQUEST_TIMEOUT, error_message, with_timeout};
+use crate::platform::backoff::Retry;
+use crate::scaling::tasks::{ScalingSpec, ScalingTasks};
+
+/// Shortest time between two checks. Each check waits up to twice as long, so that those of all
+/// teams spread out.
+const CHECK_PERIOD: Duration = Duration::from_secs(30);
+
+/// Longest delay after an error.
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(15);
+
+/// Duration of an outage after which the statuses of unchanged objects report it.
+const OUTAGE_GRACE: Duration = Duration::from_secs(30);
+
+/// Result of a synchronization.
+enum Outcome {
+    /// Verdicts by the UIDs of the objects.
+    Applied(HashMap<String, Verdict>),
+    /// One verdict for all objects.
+    Refused(Verdict),
+    /// The state of the broker is unknown.
+    Unavailable { message: String, is_lasting: bool },
+    /// The team has no objects, and the broker has none of it.
+    Finished,
+}
+
+/// Error of a synchronization, which the worker repeats.
+#[derive(Debug, thiserror::Error)]
+enum SyncError {
+    #[error(transparent)]
+    Broker(#[from] BrokerError),
+    #[error("the operator cannot read the namespace or the MessageQueue: {}", error_message(.0))]
+    ApiServer(#[from] kube::Error),
+}
+
+/// A synchronization without problems.
+#[derive(PartialEq)]
+struct Synced {
+    topology_version: String,
+    namespace_uid: String,
+    desired: DesiredNamespace,
+}
+
+pub(super) struct Worker {
+    options: TeamsOptions,
+    team: Team,
+    cache: SyncCache,
+    synced: Option<Synced>,
+    scaling: ScalingTasks,
+    /// Receives an item when the status of a consumer changes.
+    scaled: UnboundedReceiver<ObjectRef<QueueMeta>>,
+    next_check: Instant,
+    retry: Retry,
+    /// Time of the first of consecutive errors.
+    failing_since: Option<Instant>,
+    /// Resource versions whose status this worker has replaced, by UID. The watch reports the new
+    /// version later.
+    replaced: HashMap<String, Option<String>>,
+}
+
+impl Worker {
+    pub(super) fn new(options: TeamsOptions, team: Team) -> Self {
+        let (changed, scaled) = unbounded_channel();
+        let metrics = options.metrics.consumers.clone();
+        Self {
+            scaling: ScalingTasks::new(options.client.clone(), changed, metrics).without_reports(),
+            scaled,
+            options,
+            team,
+            cache: SyncCache::default(),
+            synced: None,
+            next_check: Instant::now(),
+            retry: Retry::at_least_every(RETRY_DELAY_MAX),
+            failing_since: None,
+            replaced: HashMap::new(),
+        }
+    }
+
+    /// Runs until the team has nothing left in the broker.
+    pub(super) async fn run(mut self, mut inputs: watch::Receiver<TeamInput>) {
+        let mut input = inputs.borrow_and_update().clone();
+        let mut outcome = self.synchronize(&input).await;
+        while !matches!(outcome, Outcome::Finished) {
+            self.write_statuses(&input, &outcome).await;
+            tokio::select! {
+                result = inputs.changed() => if result.is_err() {
+                    return;
+                },
+                Some(_) = self.scaled.recv() => {}
+                () = sleep_until(self.next_check) => {}
+            }
+            while self.scaled.try_recv().is_ok() {}
+            let previous = std::mem::replace(&mut input, inputs.borrow_and_update().clone());
+            if !input.has_same_specs(&previous) || self.next_check <= Instant::now() {
+                outcome = self.synchronize(&input).await;
+            }
+        }
+    }
+
+    /// Synchronizes the broker, and sets the time of the next check.
+    async fn synchronize(&mut self, input: &TeamInput) -> Outcome {
+        let now = Instant::now();
+        let spread = RandomState::new().hash_one(&self.team) % 1_000;
+        self.next_check = now + CHECK_PERIOD + CHECK_PERIOD.mul_f64(spread as f64 / 1_000.0);
+        let error = match self.try_synchronize(input).await {
+            Ok(outcome) => {
+                self.retry.succeeded();
+                self.failing_since = None;
+                return outcome;
+            }
+            Err(error) => error,
+        };
+        self.next_check = Instant::now() + self.retry.failed(now);
+        if !matches!(error, SyncError::Broker(BrokerError::NotReady)) {
+            warn!(team = %self.team, %error, "cannot synchronize the Queues and QueueAccesses of a namespace; trying again");
+        }
+        Outcome::Unavailable {
+            message: format!("MessageQueue {}: {error}", self.team.queue),
+            is_lasting: self.failing_since.get_or_insert(now).elapsed() >= OUTAGE_GRACE,
+        }
+    }
+
+    async fn try_synchronize(&mut self, input: &TeamInput) -> Result<Outcome, SyncError> {
+        let Some(broker) = &input.broker else {
+            self.scaling.remove(&self.scaling_key());
+            return self.without_broker(input).await;
+        };
+        if input.is_empty() {
+            self.scaling.remove(&self.scaling_key());
+            return self.release(&broker.api()?).await;
+        }
+        // A cached namespace could have the UID of its predecessor.
+        let namespaces: Api<Namespace> = Api::all(self.options.client.clone());
+        let namespace = namespaces.get_metadata(&self.team.namespace);
+        let namespace = with_timeout(REQUEST_TIMEOUT, namespace).await?;
+        if let Err(verdict) = admit(&self.team, &broker.settings, namespace.labels()) {
+            return self.refuse(broker, verdict).await;
+        }
+        // The kubelet adds a ConfigMap to a running pod only after a minute, so it comes first.
+        let ca_problem = self.copy_ca(broker, input).await;
+        let plan = TeamPlan::new(&self.team, &broker.settings, input);
+        let uid = namespace.uid().unwrap_or_default();
+        let report = match self.declare(&broker.api()?, uid, &plan).await? {
+            Ok(report) => report,
+            Err(verdict) => return self.refuse(broker, verdict).await,
+        };
+        self.scale(broker, plan.consumers.clone());
+        let mut verdicts = plan.verdicts(&report);
+        for access in &input.accesses {
+            let verdict = verdicts.get_mut(&access.uid().unwrap_or_default());
+            if let (Some(verdict), Some(problem)) =
+                (verdict.filter(|it| it.is_ready()), &ca_problem)
+            {
+                *verdict = Verdict::accepted(Reason::CaNotCopied, problem.clone());
+            }
+        }
+        Ok(Outcome::Applied(verdicts))
+    }
+
+    /// Handles a MessageQueue that is missing, paused, or not reconciled yet.
+    async fn without_broker(&self, input: &TeamInput) -> Result<Outcome, SyncError> {
+        if input.is_empty() {
+            return Ok(Outcome::Finished);
+        }
+        let queue = &self.team.queue;
+        let missing =
+            |message| Outcome::Refused(Verdict::refused(Reason::MessageQueueMissing, message));
+        if !self
+            .options
+            .scopes
+            .iter()
+            .any(|it| it.contains(&queue.namespace))
+        {
+            return Ok(missing(format!(
+                "the operator of this namespace does not watch the namespace of MessageQueue {queue}: add it to watchNamespaces"
+            )));
+        }
+        let api: Api<MessageQueue> = Api::namespaced(self.options.client.clone(), &queue.namespace);
+        let found = with_timeout(REQUEST_TIMEOUT, api.get_metadata_opt(&queue.name)).await?;
+        Ok(match found {
+            None => missing(format!("MessageQueue {queue} does not exist")),
+            Some(_) => Outcome::Unavailable {
+                message: format!("MessageQueue {queue} is paused, or has no broker yet"),
+                is_lasting: false,
+            },
+        })
+    }
+
+    /// Deletes the objects of a team without Queues and QueueAccesses.
+    async fn release(&mut self, api: &BrokerApi) -> Result<Outcome, SyncError> {
+        let mut sync = NamespaceSync::new(api, &self.team.namespace, &mut self.cache);
+        let is_finished = match sync.owner().await? {
+            VhostOwner::Other => sync.revoke().await.map(|()| true)?,
+            VhostOwner::None | VhostOwner::Namespace(_) => sync.release().await?,
+        };
+        log_changes(&self.team, &sync.into_report());
+        Ok(match is_finished {
+            true => Outcome::Finished,
+            false => Outcome::Applied(HashMap::new()),
+        })
+    }
+
+    /// Ends the access of a team. Its queues stay.
+    async fn refuse(
+        &mut self,
+        broker: &SharedBroker,
+        verdict: Verdict,
+    ) -> Result<Outcome, SyncError> {
+        self.scaling.remove(&self.scaling_key());
+        // The input changes when the broker becomes ready.
+        if broker.settings.endpoint.is_some() {
+            let api = broker.api()?;
+            let mut sync = NamespaceSync::new(&api, &self.team.namespace, &mut self.cache);
+            sync.revoke().await?;
+            log_changes(&self.team, &sync.into_report());
+        }
+        Ok(Outcome::Refused(verdict))
+    }
+
+    /// Declares the plan, unless the virtual host has another owner.
+    async fn declare(
+        &mut self,
+        api: &BrokerApi,
+        uid: String,
+        plan: &TeamPlan,
+    ) -> Result<Result<SyncReport, Verdict>, BrokerError> {
+        // The version is read first, so that the next check finds a change during this one.
+        let synced = api
+            .topology_version()
+            .await?
+            .map(|topology_version| Synced {
+                topology_version,
+                namespace_uid: uid.clone(),
+                desired: plan.desired.clone(),
+            });
+        if synced.is_some() && synced == self.synced {
+            return Ok(Ok(SyncReport::default()));
+        }
+        self.synced = None;
+        self.cache.forget_rejections();
+        let mut sync = NamespaceSync::new(api, &self.team.namespace, &mut self.cache);
+        let holder = match sync.owner().await? {
+            VhostOwner::Other => Some("an administrator has created it"),
+            VhostOwner::Namespace(owner) if owner != uid && !sync.release().await? => {
+                Some("it has queues of an earlier namespace with this name")
+            }
+            VhostOwner::None | VhostOwner::Namespace(_) => None,
+        };
+        if holder.is_none() {
+            sync.declare(&uid, &plan.desired).await?;
+        }
+        let report = sync.into_report();
+        log_changes(&self.team, &report);
+        if let Some(holder) = holder {
+            let message = format!(
+                "the virtual host {} does not belong to this namespace: {holder}. An administrator of the broker can delete it, or \
+                 hand it over with the tag {OWNER_TAG}{uid}",
+                self.team.namespace
+            );
+            return Ok(Err(Verdict::refused(Reason::VirtualHostTaken, message)));
+        }
+        self.synced = synced.filter(|_| report.users.is_empty() && report.topology.is_empty());
+        Ok(Ok(report))
+    }
+
+    /// Copies the CA certificates if the team has a QueueAccess. Returns the problem.
+    async fn copy_ca(&mut self, broker: &SharedBroker, input: &TeamInput) -> Option<String> {
+        let certificates = broker.settings.ca_certificates.as_ref();
+        let certificates = certificates.filter(|_| !input.accesses.is_empty())?;
+        let copied = ca::copy(&self.options, &self.team, &input.accesses, certificates).await;
+        let problem = copied.err()?;
+        self.retry_soon();
+        Some(problem)
+    }
+
+    fn scale(&self, broker: &SharedBroker, consumers: Vec<Consumer>) {
+        if let Some(endpoint) = broker.settings.endpoint.clone() {
+            let spec = ScalingSpec {
+                endpoint,
+                is_ready: true,
+                consumers,
+            };
+            self.scaling.set(&self.scaling_key(), spec, &[]);
+        }
+    }
+
+    /// The namespace of the targets, and the MessageQueue in their metrics.
+    fn scaling_key(&self) -> QueueRef {
+        QueueRef::new(&self.team.namespace, &self.team.queue.qualified_name())
+    }
+
+    fn retry_soon(&mut self) {
+        self.next_check = self.next_check.min(Instant::now() + RETRY_DELAY_MAX / 3);
+    }
+
+    /// Writes the statuses that have changed, and publishes an Event for each scaled target.
+    async fn write_statuses(&mut self, input: &TeamInput, outcome: &Outcome) {
+        let uids: Vec<_> = input.generations().filter_map(|(uid, _)| uid).collect();
+        self.replaced.retain(|uid, _| uids.contains(&uid.as_str()));
+        for queue in &input.queues {
+            let has_consumers = queue.spec.consumers.is_some();
+            self.write_status(&**queue, queue.status.as_ref(), outcome, has_consumers)
+                .await;
+        }
+        for access in &input.accesses {
+            self.write_status(&**access, access.status.as_ref(), outcome, false)
+                .await;
+        }
+        for change in self.scaling.take_changes_of(&self.scaling_key()) {
+            if let Some(queue) = input
+                .queues
+                .iter()
+                .find(|it| it.name_any() == change.consumer)
+            {
+                let events = events::for_scaling(&[change]);
+                events::publish(&self.options.recorder, &queue.object_ref(&()), &events).await;
+            }
+        }
+    }
+
+    async fn write_status<K>(
+        &mut self,
+        object: &K,
+        previous: Option<&ObjectStatus>,
+        outcome: &Outcome,
+        has_consumers: bool,
+    ) where
+        K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
+            + Clone
+            + Debug
+            + DeserializeOwned,
+    {
+        let (uid, version) = (object.uid().unwrap_or_default(), object.resource_version());
+        let previous = previous.cloned().unwrap_or_default();
+        let status = self.status(object, &previous, outcome, has_consumers);
+        if is_same(&status, &previous) || self.replaced.get(&uid) == Some(&version) {
+            return;
+        }
+        let (kind, name) = (K::kind(&()), object.name_any());
+        let patch = Patch::Apply(json!({
+            "apiVersion": K::api_version(&()),
+            "kind": kind,
+            "metadata": {"name": name, "uid": uid, "resourceVersion": version},
+            "status": status,
+        }));
+        let api: Api<K> = Api::namespaced(self.options.client.clone(), &self.team.namespace);
+        let parameters = PatchParams::apply(FIELD_MANAGER).force();
+        match with_timeout(
+            REQUEST_TIMEOUT,
+            api.patch_status(&name, &parameters, &patch),
+        )
+        .await
+        {
+            Ok(_) => {
+                let writes = &self.options.metrics.writes;
+                writes.with_label_values(&[&format!("{kind}Status")]).inc();
+                self.replaced.insert(uid, version);
+            }
+            Err(kube::Error::Api(error)) if [404, 409].contains(&error.code) => {
+                debug!(team = %self.team, name, "the object has changed meanwhile; the watch reports it");
+            }
+            Err(error) => {
+                warn!(team = %self.team, %kind, name, error = error_message(&error), "cannot write a status; trying again");
+                self.retry_soon();
+            }
+        }
+    }
+
+    fn status(
+        &self,
+        object: &impl Resource,
+        previous: &ObjectStatus,
+        outcome: &Outcome,
+        has_consumers: bool,
+    ) -> ObjectStatus {
+        let now = Timestamp::now();
+        let input = StatusInput {
+            previous,
+            generation: object.meta().generation,
+            namespace: &self.team.namespace,
+            now: Timestamp::from_second(now.as_second()).unwrap_or(now),
+        };
+        let verdict = match outcome {
+            Outcome::Applied(verdicts) => verdicts.get(&object.uid().unwrap_or_default()),
+            Outcome::Refused(verdict) => Some(verdict),
+            Outcome::Unavailable {
+                message,
+                is_lasting,
+            } => {
+                return input.unavailable(message, *is_lasting);
+            }
+            Outcome::Finished => None,
+        };
+        let Some(verdict) = verdict else {
+            return previous.clone();
+        };
+        let mut status = input.status(verdict);
+        if has_consumers && verdict.is_accepted {
+            let state = self.scaling.status(&self.scaling_key(), &object.name_any());
+            input.add_consumers(&mut status, state);
+        }
+        status
+    }
+}
+
+fn log_changes(team: &Team, report: &SyncReport) {
+    let SyncReport {
+        written, deleted, ..
+    } = report;
+    if !written.is_empty() || !deleted.is_empty() {
+        info!(%team, ?written, ?deleted, "changed the objects of a namespace in the broker");
+    }
+}
