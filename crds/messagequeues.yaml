@@ -1889,6 +1889,49 @@ spec:
                   type: object
                 maxItems: 32
                 type: array
+              management:
+                description: Access to the web page and the management API from outside the cluster.
+                nullable: true
+                properties:
+                  route:
+                    description: "Route from a Gateway of the Gateway API. Default: none."
+                    nullable: true
+                    properties:
+                      gateway:
+                        description: Gateway that serves the page. It must allow routes from this namespace.
+                        properties:
+                          name:
+                            description: Name of the Gateway.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                          namespace:
+                            description: "Namespace of the Gateway. Default: the namespace of the MessageQueue."
+                            maxLength: 63
+                            nullable: true
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                            type: string
+                          sectionName:
+                            description: |-
+                              Name of its listener. Choose one with HTTPS, because requests contain passwords and tokens.
+                              Default: all listeners.
+                            maxLength: 253
+                            nullable: true
+                            pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                            type: string
+                        required:
+                        - name
+                        type: object
+                      hostname:
+                        description: Host name of the page, for example mq.example.com.
+                        maxLength: 253
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                        type: string
+                    required:
+                    - gateway
+                    - hostname
+                    type: object
+                type: object
               migrateFrom:
                 description: "A running RabbitMQ whose queues move to this broker. Default: none."
                 nullable: true

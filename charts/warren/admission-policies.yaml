@@ -13,6 +13,7 @@ objects:
     - {apiGroups: [policy], resources: [poddisruptionbudgets]}
     - {apiGroups: [networking.k8s.io], resources: [networkpolicies]}
     - {apiGroups: [monitoring.coreos.com], resources: [servicemonitors, prometheusrules]}
+    - {apiGroups: [gateway.networking.k8s.io], resources: [httproutes, backendtlspolicies]}
     - {apiGroups: [cert-manager.io], resources: [certificates]}
   operations: [CREATE, UPDATE, DELETE]
   conditions:
@@ -27,7 +28,9 @@ objects:
         {
           'configmaps': ['-config', '-ca'],
           'secrets': ['-default-user', '-ca', '-tls', '-nodes-tls'],
-          'services': ['', '-nodes'],
+          'services': ['', '-nodes', '-management'],
+          'httproutes': ['-management'],
+          'backendtlspolicies': ['-management'],
           'serviceaccounts': ['-broker'],
           'statefulsets': [''],
           'poddisruptionbudgets': [''],
@@ -281,6 +284,27 @@ service-monitors:
         object.spec.endpoints.all(endpoint, !has(endpoint.bearerTokenFile) && !has(endpoint.bearerTokenSecret) &&
           !has(endpoint.authorization) && !has(endpoint.basicAuth) && !has(endpoint.oauth2) && !has(endpoint.tlsConfig))
       message: the Warren operator may create only ServiceMonitors without credentials
+
+# Routes to the web pages of brokers, for one host name. Filters could copy or redirect requests.
+http-routes:
+  resources:
+    - {apiGroups: [gateway.networking.k8s.io], resources: [httproutes]}
+  operations: [CREATE, UPDATE]
+  validations:
+    - expression: |-
+        object.spec.?hostnames.orValue([]).size() == 1 && !object.spec.hostnames[0].startsWith('*') &&
+        object.spec.parentRefs.all(parent, parent.kind == 'Gateway') &&
+        object.spec.rules.all(rule, !has(rule.filters) && rule.backendRefs.all(backend,
+          backend.kind == 'Service' && backend.name == object.metadata.name && !('namespace' in backend) && !has(backend.filters)))
+      message: the Warren operator may create only HTTPRoutes from a Gateway to the web page of a broker
+
+backend-tls-policies:
+  resources:
+    - {apiGroups: [gateway.networking.k8s.io], resources: [backendtlspolicies]}
+  operations: [CREATE, UPDATE]
+  validations:
+    - expression: object.spec.targetRefs.all(target, target.name == object.metadata.name)
+      message: the Warren operator may create only BackendTLSPolicies for the web page of a broker
 
 # Certificates of servers, in a Secret of their own.
 certificates:

@@ -21,6 +21,10 @@ spec:
     externalTrafficPolicy: Local       # the broker sees the addresses of clients
     ipFamilyPolicy: PreferDualStack
     # loadBalancerClass and loadBalancerSourceRanges need type LoadBalancer
+  management:
+    route:                     # the web page behind a Gateway of the Gateway API
+      hostname: mq.example.com
+      gateway: {name: internal, namespace: gateways, sectionName: https}
   tls:
     mode: Managed              # CertManager, Secret (with secretName) or Disabled
     # CertManager needs issuerRef: {name: corporate-ca, kind: ClusterIssuer, group: cert-manager.io}

@@ -30,6 +30,7 @@ use crate::replication::{self, next_restart};
 use crate::resources::Objects;
 use crate::resources::owned::{Stage, is_controlled_by};
 use crate::resources::pod_disruption_budget::{forbid_evictions, has_no_evictions};
+use crate::resources::route;
 use crate::resources::stateful_set::tls_secret_of;
 use crate::status::{self, AVAILABLE, Problem, StatusInput, UPGRADE_PENDING, is_progressing};
 use crate::tls::cert_manager::Issuance;
@@ -271,7 +272,8 @@ async fn apply_objects(
     result.expansion = expand_volume(writer, plan, observed)
         .await
         .map_err(ReconcileError::Apply)?;
-    result.omission = omit_foreign_monitoring(&mut desired, found);
+    result.omission =
+        omit_foreign_monitoring(&mut desired, found).or_else(|| route::missing_api(plan));
     if let (Some(budget), Some(set)) = (&mut desired.disruption_budget, &found.stateful_set)
         && next_restart(observed, set).is_some()
     {
@@ -336,6 +338,10 @@ async fn apply_objects(
             .await
             .map_err(ReconcileError::Apply)?;
     }
+    writer
+        .apply(Stage::Route, &desired, &mut current)
+        .await
+        .map_err(ReconcileError::Route)?;
     requested.map_err(ReconcileError::Certificate)
 }
 
@@ -742,6 +748,9 @@ pub enum ReconcileError {
     /// The objects for Prometheus cannot be written.
     #[error(transparent)]
     Monitoring(ApplyError),
+    /// The route to the web page cannot be written.
+    #[error(transparent)]
+    Route(ApplyError),
     /// The status cannot be written.
     #[error(transparent)]
     Status(ApplyError),
@@ -762,6 +771,7 @@ impl ReconcileError {
             Self::Prune(_) => "prune",
             Self::Certificate(_) => "certificate",
             Self::Monitoring(_) => "monitoring",
+            Self::Route(_) => "route",
             Self::Status(_) => "status",
             Self::Timeout { .. } => "timeout",
         }
@@ -788,6 +798,10 @@ impl ReconcileError {
             }),
             Self::Monitoring(error) => Some(Problem {
                 reason: "MonitoringFailed",
+                message: error.to_string(),
+            }),
+            Self::Route(error) => Some(Problem {
+                reason: "RouteFailed",
                 message: error.to_string(),
             }),
             _ => None,

@@ -101,6 +101,7 @@ fn settings_hash(plan: &Plan) -> String {
         tls: _,
         auth: _,
         topology: _,
+        management: _,
         allowed_namespaces: _,
         namespace_limits: _,
         migrate_from: _,

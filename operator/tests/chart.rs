@@ -278,7 +278,7 @@ fn admission_policies_limit_the_operators_service_account() {
             "request.userInfo.username == 'system:serviceaccount:warren:own'"
         );
     }
-    assert_eq!((bindings.len(), limits.len()), (13, 13));
+    assert_eq!((bindings.len(), limits.len()), (15, 15));
     assert!(policies("admissionPolicies.enabled=false").is_empty());
 }
 

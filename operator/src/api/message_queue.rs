@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::auth::Auth;
 use super::config::BrokerConfig;
 use super::consumers::{Consumer, ConsumerStatus};
+use super::management::{Management, ManagementRoute};
 use super::migration::{MigrateFrom, MigrationStatus};
 use super::monitoring::Monitoring;
 use super::network_policy::NetworkAccess;
@@ -131,6 +132,10 @@ pub struct MessageQueueSpec {
     #[serde(default)]
     pub service: Service,
 
+    /// Access to the web page and the management API from outside the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub management: Option<Management>,
+
     /// Encryption of connections.
     #[serde(default)]
     pub tls: Tls,
@@ -238,6 +243,11 @@ impl MessageQueue {
 }
 
 impl MessageQueueSpec {
+    /// The route to the web page, if there is one.
+    pub fn management_route(&self) -> Option<&ManagementRoute> {
+        self.management.as_ref()?.route.as_ref()
+    }
+
     /// Whether pods can log in with the token of a ServiceAccount.
     pub fn accepts_service_accounts(&self) -> bool {
         !self.auth.service_accounts.is_empty() || self.allowed_namespaces.is_some()
@@ -255,6 +265,7 @@ impl Default for MessageQueueSpec {
             upgrade_policy: UpgradePolicy::default(),
             storage: Storage::default(),
             service: Service::default(),
+            management: None,
             tls: Tls::default(),
             auth: Auth::default(),
             topology: Topology::default(),

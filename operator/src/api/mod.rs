@@ -7,6 +7,7 @@ mod config;
 mod consumers;
 mod duration;
 mod issuer;
+mod management;
 mod message_queue;
 mod migration;
 mod monitoring;
@@ -21,6 +22,7 @@ pub use auth::{Auth, Permission, Rights, SecretKey, ServiceAccount, TopicPermiss
 pub use config::BrokerConfig;
 pub use consumers::{Consumer, ConsumerStatus, Target};
 pub use issuer::{ConfigMapKey, Issuer, RightsFrom, SignatureAlgorithm};
+pub use management::ManagementRoute;
 pub use message_queue::{
     Binding, CertificateAuthority, DeletionPolicy, ImagePullPolicy, IpFamilyPolicy, Member,
     MessageQueue, MessageQueueSpec, MessageQueueStatus, PAUSED_ANNOTATION, PodSecurity,

@@ -12,6 +12,7 @@ pub mod network_policy;
 pub mod owned;
 pub mod pod_disruption_budget;
 pub mod prometheus_rule;
+pub mod route;
 pub mod secret;
 pub mod service;
 pub mod service_account;
@@ -29,6 +30,7 @@ use network_policy::BrokerNetworkPolicy;
 use owned::{AnyResource, Field, OwnedResource};
 use pod_disruption_budget::BrokerDisruptionBudget;
 use prometheus_rule::BrokerPrometheusRule;
+use route::{ManagementHttpRoute, ManagementService, ManagementTlsPolicy};
 use secret::{CaSecret, DefaultUserSecret, NodesTlsSecret, TlsSecret};
 use service::{ClientService, NodesService};
 use service_account::BrokerServiceAccount;
@@ -114,6 +116,12 @@ owned_resources! {
     service_monitor: BrokerServiceMonitor,
     /// Alerts for Prometheus.
     prometheus_rule: BrokerPrometheusRule,
+    /// Service of the web page, if `spec.management.route` is set.
+    management_service: ManagementService,
+    /// Verification of the brokers by the Gateway of that route.
+    management_tls_policy: ManagementTlsPolicy,
+    /// Route from the Gateway to the web page.
+    management_route: ManagementHttpRoute,
 }
 
 /// Port of AMQP 0-9-1 without TLS (IANA `amqp`).

@@ -82,6 +82,8 @@ pub enum Stage {
     /// Scraping and alerts. A foreign object of the same name is left as it is, because brokers
     /// serve clients without them.
     Monitoring,
+    /// The route to the web page. Brokers serve clients without it.
+    Route,
 }
 
 /// Access to the field of an owned object in [`Objects`].

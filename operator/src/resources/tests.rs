@@ -688,6 +688,23 @@ fn monitoring_follows_the_specification_if_the_cluster_has_its_apis() {
 }
 
 #[test]
+fn route_exists_only_if_the_gateway_can_verify_the_broker() {
+    let complete = plan_of(include_str!(
+        "../../../deploy/samples/messagequeue-all-fields.yaml"
+    ));
+    let only_routes = Plan {
+        apis: [ApiResource::erase::<route::HTTPRoute>(&())]
+            .iter()
+            .collect(),
+        ..complete.clone()
+    };
+    for (plan, has_route) in [(complete, true), (only_routes, false)] {
+        assert_eq!(Objects::build(&plan).management_route.is_some(), has_route);
+        assert_eq!(route::missing_api(&plan).is_none(), has_route);
+    }
+}
+
+#[test]
 fn labels_for_monitoring_do_not_replace_those_of_the_operator() {
     let labels = [
         ("release".to_owned(), "p".to_owned()),

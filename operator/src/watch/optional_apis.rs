@@ -1,5 +1,5 @@
-//! Discovery of APIs that other operators install: those of the Prometheus operator and of
-//! cert-manager.
+//! Discovery of APIs that other operators install: those of the Prometheus operator, of
+//! cert-manager and of the Gateway API.
 //!
 //! A cluster can gain or lose these APIs while the operator runs, so the operator asks for them
 //! every 20 seconds.
@@ -78,7 +78,7 @@ pub async fn discover(client: &Client, installed: watch::Sender<InstalledApis>) 
             Ok(found) => update(&installed, found),
             Err(error) => warn!(
                 error = error_message(&error),
-                "cannot discover the APIs of the Prometheus operator and cert-manager"
+                "cannot discover the APIs of the Prometheus operator, cert-manager and the Gateway API"
             ),
         }
         sleep(DISCOVERY_PERIOD).await;
@@ -152,7 +152,7 @@ mod tests {
     #[test]
     fn only_apis_of_other_operators_are_optional() {
         let all = InstalledApis::all();
-        assert_eq!(all.kinds.len(), 3, "{all:?}");
+        assert_eq!(all.kinds.len(), 5, "{all:?}");
         assert!(all.has::<Certificate>() && !all.has::<Service>());
         assert!(!InstalledApis::default().has::<Certificate>());
     }

@@ -115,6 +115,9 @@ rules:
   - apiGroups: [monitoring.coreos.com]
     resources: [servicemonitors, prometheusrules]
     verbs: [get, list, watch, create, patch, delete]
+  - apiGroups: [gateway.networking.k8s.io]
+    resources: [httproutes, backendtlspolicies]
+    verbs: [get, list, watch, create, patch, delete]
   - apiGroups: [cert-manager.io]
     resources: [certificates]
     verbs: [get, list, watch, create, patch, delete]
@@ -574,6 +577,34 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
+  name: warren-backend-tls-policies
+  labels:
+    app.kubernetes.io/name: warren-operator
+    app.kubernetes.io/instance: warren
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: warren-0.1.0
+spec:
+  failurePolicy: Fail
+  matchConditions:
+    - name: is-operator
+      expression: request.userInfo.username == 'system:serviceaccount:warren:warren'
+  matchConstraints:
+    resourceRules:
+      - apiGroups: ["gateway.networking.k8s.io"]
+        apiVersions: [v1]
+        resources: ["backendtlspolicies"]
+        operations: ["CREATE","UPDATE"]
+  validations:
+    - message: "the Warren operator may create only BackendTLSPolicies for the web page of a broker"
+      expression: |-
+        object.spec.targetRefs.all(target, target.name == object.metadata.name)
+---
+# Source: warren/templates/admission.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
   name: warren-certificates
   labels:
     app.kubernetes.io/name: warren-operator
@@ -704,6 +735,37 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
+  name: warren-http-routes
+  labels:
+    app.kubernetes.io/name: warren-operator
+    app.kubernetes.io/instance: warren
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: warren-0.1.0
+spec:
+  failurePolicy: Fail
+  matchConditions:
+    - name: is-operator
+      expression: request.userInfo.username == 'system:serviceaccount:warren:warren'
+  matchConstraints:
+    resourceRules:
+      - apiGroups: ["gateway.networking.k8s.io"]
+        apiVersions: [v1]
+        resources: ["httproutes"]
+        operations: ["CREATE","UPDATE"]
+  validations:
+    - message: "the Warren operator may create only HTTPRoutes from a Gateway to the web page of a broker"
+      expression: |-
+        object.spec.?hostnames.orValue([]).size() == 1 && !object.spec.hostnames[0].startsWith('*') &&
+        object.spec.parentRefs.all(parent, parent.kind == 'Gateway') &&
+        object.spec.rules.all(rule, !has(rule.filters) && rule.backendRefs.all(backend,
+          backend.kind == 'Service' && backend.name == object.metadata.name && !('namespace' in backend) && !has(backend.filters)))
+---
+# Source: warren/templates/admission.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
   name: warren-network-policies
   labels:
     app.kubernetes.io/name: warren-operator
@@ -771,6 +833,10 @@ spec:
         apiVersions: [v1]
         resources: ["servicemonitors","prometheusrules"]
         operations: ["CREATE","UPDATE","DELETE"]
+      - apiGroups: ["gateway.networking.k8s.io"]
+        apiVersions: [v1]
+        resources: ["httproutes","backendtlspolicies"]
+        operations: ["CREATE","UPDATE","DELETE"]
       - apiGroups: ["cert-manager.io"]
         apiVersions: [v1]
         resources: ["certificates"]
@@ -781,7 +847,9 @@ spec:
         {
           'configmaps': ['-config', '-ca'],
           'secrets': ['-default-user', '-ca', '-tls', '-nodes-tls'],
-          'services': ['', '-nodes'],
+          'services': ['', '-nodes', '-management'],
+          'httproutes': ['-management'],
+          'backendtlspolicies': ['-management'],
           'serviceaccounts': ['-broker'],
           'statefulsets': [''],
           'poddisruptionbudgets': [''],
@@ -1146,6 +1214,22 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
+  name: warren-backend-tls-policies
+  labels:
+    app.kubernetes.io/name: warren-operator
+    app.kubernetes.io/instance: warren
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: warren-0.1.0
+spec:
+  policyName: warren-backend-tls-policies
+  validationActions: [Deny]
+---
+# Source: warren/templates/admission.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
   name: warren-certificates
   labels:
     app.kubernetes.io/name: warren-operator
@@ -1204,6 +1288,22 @@ metadata:
     helm.sh/chart: warren-0.1.0
 spec:
   policyName: warren-disruption-budgets
+  validationActions: [Deny]
+---
+# Source: warren/templates/admission.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: warren-http-routes
+  labels:
+    app.kubernetes.io/name: warren-operator
+    app.kubernetes.io/instance: warren
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: warren-0.1.0
+spec:
+  policyName: warren-http-routes
   validationActions: [Deny]
 ---
 # Source: warren/templates/admission.yaml

@@ -14,6 +14,8 @@ use crate::cluster::{administrator, define, make_namespace, operator_client, rem
 /// All objects of one MessageQueue, as the operator creates them.
 const OBJECTS: &str = include_str!("../objects/all-fields.yaml");
 
+const GATEWAY_API: &str = "gateway.networking.k8s.io";
+
 /// A namespace with two clients.
 struct World {
     admin: Client,
@@ -126,7 +128,8 @@ async fn define_kind(admin: &Client, group: &str, plural: &str, kind: &str) -> S
     let definition = json!({
         "apiVersion": "apiextensions.k8s.io/v1",
         "kind": "CustomResourceDefinition",
-        "metadata": {"name": name},
+        // Kubernetes requires the annotation for its own groups.
+        "metadata": {"name": name, "annotations": {"api-approved.kubernetes.io": "unapproved, for a test"}},
         "spec": {"group": group, "scope": "Namespaced", "names": {"plural": plural, "kind": kind}, "versions": [version]},
     });
     let definition = serde_json::from_value(definition).unwrap();
@@ -158,6 +161,14 @@ async fn operator_creates_only_objects_of_message_queues() {
             "cert-manager.io",
             "certificates",
             "Certificate",
+        )
+        .await,
+        define_kind(&world.admin, GATEWAY_API, "httproutes", "HTTPRoute").await,
+        define_kind(
+            &world.admin,
+            GATEWAY_API,
+            "backendtlspolicies",
+            "BackendTLSPolicy",
         )
         .await,
     ];
@@ -227,6 +238,10 @@ fn forbidden_objects() -> Vec<(Value, Changes, &'static str)> {
         let reason = "only ConfigMaps with the configuration and the CA";
         (object("ConfigMap", "orders-config"), changes, reason)
     };
+    let route = |field, value| {
+        let route = object("HTTPRoute", "orders-management");
+        (route, vec![(field, value)], "to the web page of a broker")
+    };
     let token = json!({"serviceAccountToken": {"path": "token"}});
     let (node, privileges) = (
         "the network or the processes of their node",
@@ -241,6 +256,15 @@ fn forbidden_objects() -> Vec<(Value, Changes, &'static str)> {
                 json!({"kubernetes.io/service-account.name": "default"}),
             ),
         ]),
+        route("/spec/hostnames", json!(["*.example.com"])),
+        route("/spec/rules/0/backendRefs/0/name", json!("database")),
+        route("/spec/rules/0/backendRefs/0/namespace", json!("other")),
+        route("/spec/rules/0/filters", json!([{"type": "RequestMirror"}])),
+        (
+            object("BackendTLSPolicy", "orders-management"),
+            vec![("/spec/targetRefs/0/name", json!("database"))],
+            "BackendTLSPolicies for the web page",
+        ),
         secret(vec![("/type", json!("bootstrap.kubernetes.io/token"))]),
         pod(vec![("/spec/template/spec/hostNetwork", json!(true))], node),
         pod(vec![("/spec/template/spec/hostPID", json!(true))], node),
