@@ -377,6 +377,12 @@ pub(crate) const INTERNAL_CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes in the pipe to or from an internal AMQP client.
 pub(crate) const INTERNAL_CLIENT_PIPE_BYTES: usize = 64 << 10;
 
+/// Longest time between two measurements of the stored bytes of virtual hosts with a limit.
+pub(crate) const QUOTA_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Shortest time between two of these measurements. Publishers can exceed the limit by the bytes that they send in it.
+pub(crate) const QUOTA_PAUSE: Duration = Duration::from_millis(10);
+
 /// Published messages of a shovel that its destination has not confirmed. Beyond them, the shovel does not read from its
 /// source.
 pub(crate) const SHOVEL_PENDING: usize = 1 << 16;

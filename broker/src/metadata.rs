@@ -32,6 +32,7 @@ use crate::observability::audit_log::PendingChange;
 use crate::observability::metrics::{Metrics, Traffic};
 use crate::observability::statistics::{RaftReport, ShardReport};
 use crate::overload::alarms::Alarms;
+use crate::overload::vhost_quotas::VhostQuotas;
 use crate::shard::entries::Entries;
 use crate::shard::inbox::InboxSender;
 use crate::shard::{self, ShardMessage};
@@ -129,6 +130,7 @@ pub(crate) struct MetadataTask {
     pub(crate) checkpoint: CheckpointTrigger,
     /// See [`crate::node::Shared::shovel_changes`].
     pub(crate) shovel_changes: watch::Sender<()>,
+    pub(crate) quotas: Arc<VhostQuotas>,
 }
 
 /// The results of a batch of requests.
@@ -147,6 +149,8 @@ struct Batch {
     audited: Vec<PendingChange>,
     /// A shovel or the migration was created, changed or deleted.
     has_other_shovels: bool,
+    /// A virtual host was created, changed or deleted.
+    has_other_vhosts: bool,
 }
 
 /// The user who requested a change, and the span of the request.
@@ -222,6 +226,9 @@ impl MetadataTask {
             .set(self.working.memory_bytes() as i64);
         if batch.has_other_shovels {
             self.shovel_changes.send_replace(());
+        }
+        if batch.has_other_vhosts {
+            self.quotas.configure(&self.working, &self.connections);
         }
         // Publishers of these virtual hosts have no routes any more.
         for vhost in &batch.ended.vhosts {
@@ -376,6 +383,10 @@ impl MetadataTask {
                 Change::Administration(AdministrationChange::DeleteVhost { name }) => {
                     batch.ended.vhosts.push(Arc::clone(name));
                     batch.has_other_shovels = true;
+                    batch.has_other_vhosts = true;
+                }
+                Change::Administration(AdministrationChange::PutVhost(_)) => {
+                    batch.has_other_vhosts = true;
                 }
                 Change::Administration(
                     AdministrationChange::PutShovel(_)

@@ -53,6 +53,19 @@ fn create_samples(broker: &Broker) -> Result<Connection> {
     Ok(connection)
 }
 
+/// Uses the features whose metrics exist only then.
+fn use_optional_features(broker: &Broker) -> Result<()> {
+    let mut connection = Connection::with_channel(broker.address)?;
+    connection.declare_queue_with("ordered", |arguments| {
+        arguments.put("x-ordering-key", "routing-key");
+    })?;
+    for limit in ["max-stored-bytes", "max-published-bytes-per-second"] {
+        let path = format!("/api/vhost-limits/%2F/{limit}");
+        broker.put(&path, &serde_json::json!({"value": 1 << 30}))?;
+    }
+    connection.close()
+}
+
 /// Returns the value of a sample.
 fn value(page: &str, sample: &str) -> Option<f64> {
     page.lines()
@@ -83,6 +96,7 @@ fn promtool_accepts_every_page() -> Result<()> {
     let (_folder, broker) = broker()?;
     let programs = Programs::of_debian()?;
     let _connection = create_samples(&broker)?;
+    use_optional_features(&broker)?;
     for path in PAGES {
         let complaints = programs.check_metrics(&page(&broker, path)?)?;
         ensure!(complaints.is_empty(), "{path}: {complaints}");
@@ -328,6 +342,7 @@ fn table_of_metrics_matches_the_broker() -> Result<()> {
     let folder = DataFolder::new()?;
     let broker = Broker::start_with_config(&folder, ALL_METRICS)?;
     let _connection = create_samples(&broker)?;
+    use_optional_features(&broker)?;
     let mut table = String::from(
         "| metric | type | labels in sums | labels of single objects | what it is |\n",
     );

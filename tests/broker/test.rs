@@ -30,6 +30,7 @@ mod tls;
 mod tls_reload;
 mod tls_versions;
 mod traces;
+mod vhost_quotas;
 
 use std::io::{Read, Write};
 use std::thread;

@@ -523,6 +523,16 @@ impl Broker {
         Ok(body)
     }
 
+    /// Sends a PUT request of the user `guest` to the management API.
+    ///
+    /// # Errors
+    /// The broker does not answer, or refuses the request.
+    pub fn put(&self, path: &str, body: &Value) -> Result<()> {
+        let (status, answer) = request_as("guest:guest", self.management, "PUT", path, Some(body))?;
+        ensure!(status < 300, "PUT {path}: {status} {answer}");
+        Ok(())
+    }
+
     /// Returns the value of a metric. `name` includes the labels, if any.
     ///
     /// # Errors

@@ -19,6 +19,10 @@ pub const DELIVERY_CREDIT_MIN_BYTES: u64 = 32 << 10;
 /// memory of deliveries.
 pub const DELIVERY_RETRY_MILLIS: u64 = 20;
 
+/// Messages that a queue keeps behind their ordering keys during a memory alarm. Later ones stay in line, even if their key
+/// is free.
+pub const BEHIND_KEYS_DURING_ALARM: u64 = 16_384;
+
 /// Bytes of commands in one log entry. The command that reaches the limit is the last one.
 pub const ENTRY_BYTES: usize = 256 << 10;
 

@@ -29,7 +29,7 @@ pub(crate) use arguments::table;
 pub use check::{check, check_files};
 pub(crate) use files::load;
 pub(crate) use passwords::password_hash;
-pub(crate) use requests::{limit, policy_target};
+pub(crate) use requests::{count_limit, known_limits, limit, policy_target};
 
 /// The content of a definitions document.
 #[derive(Debug, Default)]

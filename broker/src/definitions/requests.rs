@@ -246,16 +246,12 @@ impl RequestBuilder {
     }
 
     fn vhost_limits(&mut self, vhost: &str, limits: &Json) {
-        let [max_connections, max_queues] = self.limits(limits, ["max-connections", "max-queues"]);
-        let limits = VhostLimits {
-            max_connections,
-            max_queues,
-        };
+        let limits = VhostLimits::from_values(self.limits(limits, VhostLimits::NAMES));
         self.administer(vhost, Administration::SetVhostLimits(limits));
     }
 
     /// Returns the limits with these names. Others are reported and ignored.
-    fn limits<const N: usize>(&mut self, limits: &Json, known: [&str; N]) -> [Option<u32>; N] {
+    fn limits<const N: usize>(&mut self, limits: &Json, known: [&str; N]) -> [Option<u64>; N] {
         let mut values = [None; N];
         // An empty list is an export without limits. Some tools write a list with an object for each limit.
         let objects = match limits {
@@ -268,7 +264,7 @@ impl RequestBuilder {
                 (Some(index), Some(value)) => values[index] = limit(value),
                 (Some(_), None) => self.ignore(&format!("limit '{name}'"), "write a whole number"),
                 (None, _) => {
-                    let reason = format!("the known limits are {}", known.join(" and "));
+                    let reason = known_limits(&known);
                     self.ignore(&format!("limit '{name}'"), &reason);
                 }
             }
@@ -302,8 +298,9 @@ impl RequestBuilder {
                 .map(|password| Secret::from(password.into_bytes()));
         }
         if !is_empty(&entry.limits) {
-            let [max_connections, max_channels] =
-                self.limits(&entry.limits, ["max-connections", "max-channels"]);
+            let [max_connections, max_channels] = self
+                .limits(&entry.limits, ["max-connections", "max-channels"])
+                .map(count_limit);
             let limits = UserLimits {
                 max_connections,
                 max_channels,
@@ -504,8 +501,19 @@ pub(crate) fn policy_target(name: Option<&str>) -> Result<ApplyTo, String> {
 }
 
 /// Converts a limit. A negative number removes the limit, as in RabbitMQ.
-pub(crate) fn limit(value: i64) -> Option<u32> {
-    (value >= 0).then(|| u32::try_from(value).unwrap_or(u32::MAX))
+pub(crate) fn limit(value: i64) -> Option<u64> {
+    u64::try_from(value).ok()
+}
+
+/// Converts a limit of connections or channels.
+pub(crate) fn count_limit(limit: Option<u64>) -> Option<u32> {
+    limit.map(|limit| u32::try_from(limit).unwrap_or(u32::MAX))
+}
+
+/// Returns a sentence with the names of limits.
+pub(crate) fn known_limits(names: &[&str]) -> String {
+    let (last, others) = names.split_last().unwrap_or((&"", &[]));
+    format!("the known limits are {} and {last}", others.join(", "))
 }
 
 /// Returns true if an entry has no limits. As in RabbitMQ, it then keeps those that exist.

@@ -283,7 +283,7 @@ fn entries_for_missing_features_are_no_errors() {
         ),
         (
             r#"{"vhosts": [{"name": "v", "limits": {"max-fun": 1}}]}"#,
-            "vhost 'v' (vhosts[0]): applied without limit 'max-fun': the known limits are max-connections and max-queues",
+            "vhost 'v' (vhosts[0]): applied without limit 'max-fun': the known limits are max-connections, max-queues, max-stored-bytes and max-published-bytes-per-second",
         ),
         (
             r#"{"parameters": [{"component": "federation-upstream", "name": "s", "vhost": "/", "value": {}}]}"#,

@@ -149,19 +149,17 @@ async fn publish(request: ApiRequest) -> ApiResult {
 
 /// Refuses a publish during a resource alarm, because it would wait until the alarm ends.
 pub(super) fn refuse_during_alarm(request: &ApiRequest) -> Result<(), ApiError> {
-    request
-        .shared
-        .alarms
-        .current()
-        .reason()
-        .map_or(Ok(()), |reason| {
-            let reason = format!("the node accepts no publishes now: {reason}");
-            Err(ApiError::new(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "blocked",
-                reason,
-            ))
-        })
+    let shared = &request.shared;
+    let quota = shared.quotas.get(request.parameter("vhost"));
+    let reason = shared.alarms.current().reason();
+    let Some(reason) = reason.or_else(|| quota?.alarm()) else {
+        return Ok(());
+    };
+    Err(ApiError::new(
+        StatusCode::SERVICE_UNAVAILABLE,
+        "blocked",
+        format!("the node accepts no publishes now: {reason}"),
+    ))
 }
 
 /// The body of a request for messages.

@@ -9,7 +9,7 @@ use super::response::{ApiError, ApiResponse, ApiResult};
 use super::route::Handler::{Async, Sync};
 use super::route::{Access, ResponseSize, Route, delete, get, put};
 use super::users;
-use crate::definitions::{fields, limit};
+use crate::definitions::{count_limit, fields, known_limits, limit};
 
 pub(super) const ROUTES: &[Route] = &[
     get(
@@ -29,7 +29,7 @@ pub(super) const ROUTES: &[Route] = &[
     put(
         "/api/vhost-limits/{vhost}/{limit}",
         Access::Administrator,
-        "Set `max-connections` or `max-queues` of a virtual host.",
+        "Set `max-connections`, `max-queues`, `max-stored-bytes` or `max-published-bytes-per-second` of a virtual host.",
         Async(|request| Box::pin(limit_vhost(request))),
     ),
     delete(
@@ -68,12 +68,8 @@ pub(super) const ROUTES: &[Route] = &[
 
 /// Returns the limits that are set, by name.
 pub(super) fn named(limits: &VhostLimits) -> Map<String, Json> {
-    let all = [
-        ("max-connections", limits.max_connections),
-        ("max-queues", limits.max_queues),
-    ];
-    all.into_iter()
-        .filter_map(|(name, limit)| Some((name.to_owned(), Json::from(limit?))))
+    let all = VhostLimits::NAMES.into_iter().zip(limits.values());
+    all.filter_map(|(name, limit)| Some((name.to_owned(), Json::from(limit?))))
         .collect()
 }
 
@@ -105,24 +101,21 @@ async fn unlimit_vhost(request: ApiRequest) -> ApiResult {
     set_vhost(&request, None).await
 }
 
-async fn set_vhost(request: &ApiRequest, value: Option<u32>) -> ApiResult {
-    let vhost = request.target_vhost()?;
-    let mut limits = vhost.record().limits;
-    match request.parameter("limit") {
-        "max-connections" => limits.max_connections = value,
-        "max-queues" => limits.max_queues = value,
-        other => return Err(unknown(other, "max-connections and max-queues")),
-    }
+async fn set_vhost(request: &ApiRequest, value: Option<u64>) -> ApiResult {
+    let (vhost, name) = (request.target_vhost()?, request.parameter("limit"));
+    let index = VhostLimits::NAMES.iter().position(|known| *known == name);
+    let index = index.ok_or_else(|| unknown(name, &VhostLimits::NAMES))?;
+    let mut values = vhost.record().limits.values();
+    values[index] = value;
+    let limits = VhostLimits::from_values(values);
     request
         .administer(vhost.name(), Administration::SetVhostLimits(limits))
         .await?;
     Ok(ApiResponse::Done)
 }
 
-fn unknown(limit: &str, known: &str) -> ApiError {
-    ApiError::bad_request(format!(
-        "unknown limit '{limit}'; the known limits are {known}"
-    ))
+fn unknown(limit: &str, known: &[&str]) -> ApiError {
+    ApiError::bad_request(format!("unknown limit '{limit}'; {}", known_limits(known)))
 }
 
 fn user_to_json(user: &warren_core::topology::UserRecord) -> Option<Json> {
@@ -156,7 +149,7 @@ fn of_user(request: &ApiRequest) -> ApiResult {
 }
 
 async fn limit_user(mut request: ApiRequest) -> ApiResult {
-    let value = limit(request.json::<Body>()?.value);
+    let value = count_limit(limit(request.json::<Body>()?.value));
     let user = request.parameter("user").to_owned();
     request.store_node_user(&user).await?;
     set_user(&request, value).await
@@ -181,7 +174,7 @@ async fn set_user(request: &ApiRequest, value: Option<u32>) -> ApiResult {
             max_channels: value,
             ..user.limits
         },
-        other => return Err(unknown(other, "max-connections and max-channels")),
+        other => return Err(unknown(other, &["max-connections", "max-channels"])),
     };
     request
         .administer(

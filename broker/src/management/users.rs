@@ -15,7 +15,7 @@ use super::response::{ApiError, ApiResponse, ApiResult};
 use super::route::Handler::{Async, Sync};
 use super::route::{Access, ResponseSize, Route, delete, get, post, put};
 use crate::clock::wall_clock_ms;
-use crate::definitions::{self, fields};
+use crate::definitions::{self, count_limit, fields};
 use crate::limits::PREVIOUS_PASSWORD_SECONDS;
 
 pub(super) const ROUTES: &[Route] = &[
@@ -240,8 +240,8 @@ async fn make(mut request: ApiRequest) -> ApiResult {
     request.administer("/", put).await?;
     if let Some(limits) = limits {
         let limits = UserLimits {
-            max_connections: limits.max_connections.and_then(definitions::limit),
-            max_channels: limits.max_channels.and_then(definitions::limit),
+            max_connections: count_limit(limits.max_connections.and_then(definitions::limit)),
+            max_channels: count_limit(limits.max_channels.and_then(definitions::limit)),
         };
         let user = name.to_owned();
         request

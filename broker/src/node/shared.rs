@@ -27,6 +27,7 @@ use crate::overload::alarms::Alarms;
 use crate::overload::input_memory::InputMemory;
 use crate::overload::publish_volume::PublishVolumes;
 use crate::overload::routing_budget::RoutingBudget;
+use crate::overload::vhost_quotas::VhostQuotas;
 use crate::shard::drains::Drains;
 use crate::shard::inbox::InboxSender;
 use crate::shovel::Shovels;
@@ -69,6 +70,8 @@ pub(crate) struct Shared {
     pub(crate) alarms: Arc<Alarms>,
     /// The publishes of each user, which the memory alarm depends on.
     pub(crate) publish_volumes: PublishVolumes,
+    /// The limits of stored and published bytes of virtual hosts.
+    pub(crate) quotas: Arc<VhostQuotas>,
     /// The processor time of expensive routes.
     pub(crate) routing_budget: RoutingBudget,
     /// Partly received messages and open transactions of all connections.

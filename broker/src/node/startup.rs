@@ -26,6 +26,7 @@ use crate::observability::http;
 use crate::observability::metrics::Metrics;
 use crate::overload::alarms::Alarms;
 use crate::overload::alarms::memory_limit::process_memory_limit;
+use crate::overload::vhost_quotas;
 use crate::shovel::run_shovels;
 
 /// A node that does not serve clients yet.
@@ -129,6 +130,7 @@ impl Startup {
             Some(cluster) => cluster.while_leading(created).await?,
             None => created.await,
         }
+        vhost_quotas::start(&shared).await;
         self.offer_local_access(cluster, &shared);
         tokio::spawn(apply_authentication(
             self.settings.authentication.clone(),

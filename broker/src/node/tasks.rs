@@ -207,6 +207,7 @@ fn share(
         alarms: resources.alarms,
         input_memory: InputMemory::default(),
         publish_volumes: PublishVolumes::new(),
+        quotas: Arc::default(),
         routing_budget: RoutingBudget::new(),
         traces: traces.map(|traces| Traces::start(traces, metrics.traces.clone())),
         metrics,
@@ -293,6 +294,7 @@ fn spawn_metadata(
         checkpoint,
         metrics,
         shovel_changes: shared.shovel_changes.clone(),
+        quotas: Arc::clone(&shared.quotas),
     };
     spawn_vital("metadata", task.run());
 }

@@ -4,6 +4,7 @@
 //!   [`publish_volume`] during a memory alarm.
 //! - [`input_memory`] limits incomplete messages, [`output_memory`] messages that clients do not read,
 //!   and [`routing_budget`] expensive routes.
+//! - [`vhost_quotas`] limit the stored and published bytes of single virtual hosts.
 //! - [`permits`] limit concurrent work, and [`rate_limiter`] events per second.
 //! - [`login_throttle`] slows down password guessing, and [`log_sampling`] limits log lines.
 
@@ -17,6 +18,7 @@ pub(crate) mod permits;
 pub(crate) mod publish_volume;
 pub(crate) mod rate_limiter;
 pub(crate) mod routing_budget;
+pub(crate) mod vhost_quotas;
 
 use std::net::{IpAddr, Ipv6Addr};
 

@@ -194,6 +194,8 @@ impl ShardTask {
         let output_memory = &self.connections.output_memory;
         self.shard
             .set_delivery_room(output_memory.room(), output_memory.limit());
+        let has_memory_alarm = self.alarms.borrow().memory().is_some();
+        self.shard.set_memory_alarm(has_memory_alarm);
         self.shard
             .tick(self.clock.unix_millis(), &mut self.bodies, output);
     }

@@ -160,6 +160,13 @@ impl RoundRobinRecipient<'_, '_> {
         self.order.as_ref().and_then(|(order, _)| order.next_due())
     }
 
+    /// Returns whether messages may leave the line, see [`KeyOrder::may_look`].
+    pub(super) fn may_look(&self) -> bool {
+        self.order
+            .as_ref()
+            .is_none_or(|(order, _)| order.may_look())
+    }
+
     /// Forgets a message from [`Self::next_due`] that the store does not have.
     pub(super) fn forget_due(&mut self, position: u64) {
         if let Some((order, _)) = &mut self.order {

@@ -8,8 +8,8 @@
 //! behind a            a2  a3            a2 is due when a1 is settled
 //! ```
 //!
-//! A message leaves the line once, so a delivery costs the same with any backlog. A message behind its key needs 8 bytes
-//! beside its slot.
+//! A message leaves the line once, so a delivery costs the same with any backlog. It needs more memory behind its key than
+//! in line. During a memory alarm, the queue therefore stops looking for free keys at [`BEHIND_KEYS_DURING_ALARM`] messages.
 //!
 //! The log does not contain this state. After a restart, all messages are in line again.
 
@@ -23,6 +23,7 @@ use warren_amqp::{Header, Value};
 use super::dispatch::QueueContext;
 use super::store::{State, Transition};
 use super::{DeadLetterReason, Delivery, PositionRange, Queue};
+use crate::limits::BEHIND_KEYS_DURING_ALARM;
 use crate::message::Message;
 use crate::topology::{hash_name, hash_value, shown};
 
@@ -69,6 +70,8 @@ pub(super) struct KeyOrder {
     behind: u64,
     /// Set if the queue has looked at [`LOOKS`] messages in one dispatch.
     pub(super) has_more: bool,
+    /// See [`super::Shard::set_memory_alarm`].
+    pub(super) has_memory_alarm: bool,
 }
 
 #[derive(Debug, Default)]
@@ -93,7 +96,7 @@ pub struct KeyStatistics {
 /// Number of keys in [`KeyStatistics::busiest`].
 const BUSIEST: usize = 3;
 
-/// Messages that one dispatch puts behind keys. Other queues have their turn before the next ones.
+/// Messages that one dispatch or one `basic.get` puts behind keys. Other queues have their turn before the next ones.
 const LOOKS: usize = 2_000;
 
 impl KeyOrder {
@@ -170,6 +173,11 @@ impl KeyOrder {
         self.behind
     }
 
+    /// Returns whether messages may leave the line. Otherwise the queue delivers only due messages.
+    pub(super) fn may_look(&self) -> bool {
+        !self.has_memory_alarm || self.behind < BEHIND_KEYS_DURING_ALARM
+    }
+
     /// Position of the next message to deliver before those in line.
     pub(super) fn next_due(&self) -> Option<u64> {
         self.due.first().copied()
@@ -190,16 +198,17 @@ impl KeyOrder {
     }
 
     fn statistics(&self) -> KeyStatistics {
-        let mut busiest: Vec<_> = self.fronts.iter().collect();
-        let length = |hash: &u64| self.busy.get(hash).map_or(0, |key| key.behind.len() as u64);
-        busiest.sort_unstable_by_key(|(front, hash)| (core::cmp::Reverse(length(hash)), *front));
-        let busiest = busiest.into_iter().take(BUSIEST);
+        let mut busiest: Vec<&BusyKey> = Vec::with_capacity(BUSIEST + 1);
+        for key in self.busy.values().filter(|key| !key.behind.is_empty()) {
+            let rank = busiest.partition_point(|other| other.behind.len() >= key.behind.len());
+            busiest.insert(rank, key);
+            busiest.truncate(BUSIEST);
+        }
+        let named = |key: &BusyKey| (key.name.clone(), key.behind.len() as u64);
         KeyStatistics {
             busy: self.busy.len() as u64,
             behind: self.behind,
-            busiest: busiest
-                .filter_map(|(_, hash)| Some((self.busy.get(hash)?.name.clone(), length(hash))))
-                .collect(),
+            busiest: busiest.into_iter().map(named).collect(),
         }
     }
 }
@@ -252,6 +261,12 @@ impl Queue {
         let behind = Transition::BehindKey { redelivered };
         self.store
             .transition(position, State::Held, behind, context.settlements);
+    }
+
+    /// Returns whether `basic.get` may take another message after it has put `looks` messages behind keys.
+    pub(super) fn may_get(&mut self, looks: usize) -> bool {
+        self.key_order()
+            .is_none_or(|order| order.next_due().is_some() || looks < LOOKS && order.may_look())
     }
 
     /// Returns whether the dispatch has looked at enough messages.

@@ -383,7 +383,7 @@ impl Queue {
                 recipient.forget_due(position);
             }
         }
-        if stop == StopReason::Empty {
+        if stop == StopReason::Empty && recipient.may_look() {
             stop = self.store.deliver(now_ms, &mut recipient, settlements);
         }
         recipient.delivered.count(self.activity.counters_mut());
@@ -419,10 +419,14 @@ impl Queue {
         }
         let mut got = None;
         if self.settings.kind != QueueKind::Delayed && !self.settings.paused {
+            let mut looks = 0;
             while got.is_none()
                 && self.store.ready() > 0
+                && self.may_get(looks)
                 && self.take_next(holder, no_ack, &mut got, context)
-            {}
+            {
+                looks += 1;
+            }
         }
         self.count_get(got.as_ref(), no_ack);
         got

@@ -70,6 +70,11 @@ impl PriorityStore {
         self.stores().map(Store::live_bytes).sum()
     }
 
+    /// Size of all messages with their properties and names.
+    pub(super) fn stored_bytes(&self) -> u64 {
+        self.stores().map(Store::stored_bytes).sum()
+    }
+
     /// Number and size of transient messages.
     pub(super) fn in_memory(&self) -> Amount {
         self.stores()

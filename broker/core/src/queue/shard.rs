@@ -67,6 +67,8 @@ pub struct Shard {
     drained: BTreeSet<ConnectionId>,
     /// See [`Self::set_delivery_room`].
     delivery_room: DeliveryRoom,
+    /// See [`Self::set_memory_alarm`].
+    has_memory_alarm: bool,
     /// Publishers that number their publishes, by [`BatchKind`]. Batches of different kinds may
     /// overtake each other.
     pub(super) publishers: [Publishers; BatchKind::ALL.len()],
@@ -181,6 +183,11 @@ impl Shard {
     /// delivery credit, and large messages wait. Initially there is no limit.
     pub fn set_delivery_room(&mut self, free: u64, limit: u64) {
         self.delivery_room = DeliveryRoom { free, limit };
+    }
+
+    /// Records whether the memory alarm is on. Queues with an ordering key then keep few messages behind their keys.
+    pub fn set_memory_alarm(&mut self, is_on: bool) {
+        self.has_memory_alarm = is_on;
     }
 
     /// Stops or resumes deliveries to the current and future consumers of `connections`. Consumers
@@ -471,6 +478,9 @@ impl Shard {
             budget: &mut self.budget,
         };
         queue.consumers.set_room(self.delivery_room);
+        if let Some(order) = queue.key_order() {
+            order.has_memory_alarm = self.has_memory_alarm;
+        }
         let result = work(queue, &mut context);
         queue.dispatch(&mut context);
         self.delivery_room = queue.consumers.room();
@@ -484,6 +494,7 @@ impl Shard {
         }
         let retry = queue.consumers.waits_for_room();
         let retry_at = match queue.key_order() {
+            Some(order) if !order.may_look() => Some(self.now_ms + DELIVERY_RETRY_MILLIS),
             Some(order) if order.has_more => Some(self.now_ms + 1),
             _ => retry.then(|| self.now_ms + DELIVERY_RETRY_MILLIS),
         };

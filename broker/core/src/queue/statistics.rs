@@ -42,6 +42,8 @@ pub struct QueueStatistics {
     pub ready_bytes: u64,
     /// Size of all messages in bytes, counted like [`Self::ready_bytes`].
     pub bytes: u64,
+    /// Size of all messages in bytes, always with their properties and names.
+    pub stored_bytes: u64,
     /// Number of transient messages.
     pub memory_messages: u64,
     /// Size of the transient messages in bytes.
@@ -305,6 +307,7 @@ impl Queue {
                 .map_or(0, |features| features.deferred_count()),
             ready_bytes: stream_bytes.unwrap_or_else(|| self.store.ready_bytes()),
             bytes: stream_bytes.unwrap_or_else(|| self.store.live_bytes()),
+            stored_bytes: stream_bytes.unwrap_or_else(|| self.store.stored_bytes()),
             memory_messages: in_memory.messages,
             memory_bytes: in_memory.bytes,
             memory: size_of::<Self>() as u64

@@ -209,6 +209,11 @@ impl Store {
         self.ready_bytes + self.chunks.iter().map(Chunk::unready_bytes).sum::<u64>()
     }
 
+    /// Size of all messages with their properties and names. Scans all chunks.
+    pub(super) fn stored_bytes(&self) -> u64 {
+        self.live_bytes() + self.chunks.iter().map(Chunk::overhead_bytes).sum::<u64>()
+    }
+
     /// Number and size of transient messages. Scans all chunks.
     pub(super) fn in_memory(&self) -> Amount {
         self.chunks

@@ -6,7 +6,7 @@
 //!
 //! | kind | change | fields |
 //! |---|---|---|
-//! | 8 | put virtual host | name · description text · tags list · u8 flags (1: with a default queue type, 2: protected from deletion) · *with flag 1* the default queue type as a name · connection limit · queue limit |
+//! | 8 | put virtual host | name · description text · tags list · u8 flags (1: with a default queue type, 2: protected from deletion, 4: with limits of bytes) · *with flag 1* the default queue type as a name · connection limit · queue limit · *with flag 4* the limits of stored and of published bytes, with a u64 each |
 //! | 9 | delete virtual host | name |
 //! | 10 | put user | name · tags list · connection limit · channel limit · password algorithm u8 (0 none, 1 SHA-256, 2 SHA-512, 3 Argon2id, 4 MD5) · *with a password* salt and digest, encoded like arguments · previous password in the same format · *with a previous password* its expiry u64 in ms since the Unix epoch |
 //! | 11 | delete user | name |
@@ -32,6 +32,7 @@ use super::policy::{ApplyTo, Policy};
 use super::records::{VhostLimits, VhostRecord};
 use super::shovel::{SecretJson, Shovel};
 use super::users::{HashingAlgorithm, PasswordHash, PreviousPassword, UserLimits, UserRecord};
+use crate::encoding::bit_if;
 
 /// An administrative change.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -232,29 +233,35 @@ impl AdministrationChange {
 const WITH_QUEUE_TYPE: u8 = 1;
 /// Flag of a virtual host with deletion protection.
 const PROTECTED: u8 = 2;
+/// Flag of a virtual host with a limit of stored or published bytes.
+const WITH_BYTE_LIMITS: u8 = 4;
 
 fn encode_vhost(record: &VhostRecord, out: &mut Vec<u8>) {
     put_names(8, [&record.name], out);
     put_text(&record.description, out);
     put_list(&record.tags, out);
-    let with_type = if record.default_queue_type.is_some() {
-        WITH_QUEUE_TYPE
-    } else {
-        0
-    };
-    out.push(with_type | if record.protected { PROTECTED } else { 0 });
+    let limits = &record.limits;
+    out.push(
+        bit_if(WITH_QUEUE_TYPE, record.default_queue_type.is_some())
+            | bit_if(PROTECTED, record.protected)
+            | bit_if(WITH_BYTE_LIMITS, limits.limits_bytes()),
+    );
     record
         .default_queue_type
         .iter()
         .for_each(|kind| put_name(out, kind));
-    put_limit(record.limits.max_connections, out);
-    put_limit(record.limits.max_queues, out);
+    put_limit(limits.max_connections, out);
+    put_limit(limits.max_queues, out);
+    if limits.limits_bytes() {
+        put_byte_limit(limits.max_stored_bytes, out);
+        put_byte_limit(limits.max_published_bytes_per_second, out);
+    }
 }
 
 fn decode_vhost(reader: &mut Reader<'_>) -> Result<VhostRecord, ChangeError> {
     let (name, description, tags) = (reader.name()?, Arc::from(reader.text()?), reader.list()?);
     let flags = reader.u8()?;
-    if flags & !(WITH_QUEUE_TYPE | PROTECTED) != 0 {
+    if flags & !(WITH_QUEUE_TYPE | PROTECTED | WITH_BYTE_LIMITS) != 0 {
         return Err(ChangeError::UnknownCode(flags));
     }
     Ok(VhostRecord {
@@ -267,11 +274,21 @@ fn decode_vhost(reader: &mut Reader<'_>) -> Result<VhostRecord, ChangeError> {
             None
         },
         protected: flags & PROTECTED != 0,
-        limits: VhostLimits {
-            max_connections: reader.limit()?,
-            max_queues: reader.limit()?,
-        },
+        limits: decode_vhost_limits(flags, reader)?,
     })
+}
+
+fn decode_vhost_limits(flags: u8, reader: &mut Reader<'_>) -> Result<VhostLimits, ChangeError> {
+    let mut limits = VhostLimits {
+        max_connections: reader.limit()?,
+        max_queues: reader.limit()?,
+        ..VhostLimits::default()
+    };
+    if flags & WITH_BYTE_LIMITS != 0 {
+        limits.max_stored_bytes = reader.byte_limit()?;
+        limits.max_published_bytes_per_second = reader.byte_limit()?;
+    }
+    Ok(limits)
 }
 
 fn encode_user(record: &UserRecord, out: &mut Vec<u8>) {
@@ -401,7 +418,18 @@ fn put_limit(limit: Option<u32>, out: &mut Vec<u8>) {
         .for_each(|limit| out.extend_from_slice(&limit.to_le_bytes()));
 }
 
+fn put_byte_limit(limit: Option<u64>, out: &mut Vec<u8>) {
+    out.push(u8::from(limit.is_some()));
+    out.extend(limit.into_iter().flat_map(u64::to_le_bytes));
+}
+
 impl<'a> Reader<'a> {
+    fn byte_limit(&mut self) -> Result<Option<u64>, ChangeError> {
+        let is_set = self.flag()?;
+        let limit = is_set.then(|| self.array().map(u64::from_le_bytes));
+        limit.transpose()
+    }
+
     fn text(&mut self) -> Result<&'a str, ChangeError> {
         let length = usize::try_from(self.u32()?).map_err(|_| ChangeError::Truncated)?;
         core::str::from_utf8(self.take(length)?).map_err(|_| ChangeError::NotUtf8)

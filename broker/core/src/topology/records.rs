@@ -209,6 +209,46 @@ pub struct VhostLimits {
     pub max_connections: Option<u32>,
     /// Maximum number of queues. Further declarations get 406.
     pub max_queues: Option<u32>,
+    /// Size of the messages in all queues, in bytes, at which publishers are blocked.
+    pub max_stored_bytes: Option<u64>,
+    /// Bytes per second that all publishers may send together. Faster ones wait.
+    pub max_published_bytes_per_second: Option<u64>,
+}
+
+impl VhostLimits {
+    /// Names of the limits in definitions and in the management API. RabbitMQ has the first two.
+    pub const NAMES: [&str; 4] = [
+        "max-connections",
+        "max-queues",
+        "max-stored-bytes",
+        "max-published-bytes-per-second",
+    ];
+
+    /// Returns the limits with these values, in the order of [`Self::NAMES`].
+    pub fn from_values([connections, queues, stored, published]: [Option<u64>; 4]) -> Self {
+        let count = |limit: u64| u32::try_from(limit).unwrap_or(u32::MAX);
+        Self {
+            max_connections: connections.map(count),
+            max_queues: queues.map(count),
+            max_stored_bytes: stored,
+            max_published_bytes_per_second: published,
+        }
+    }
+
+    /// Returns the values in the order of [`Self::NAMES`].
+    pub fn values(&self) -> [Option<u64>; 4] {
+        [
+            self.max_connections.map(u64::from),
+            self.max_queues.map(u64::from),
+            self.max_stored_bytes,
+            self.max_published_bytes_per_second,
+        ]
+    }
+
+    /// Returns whether stored or published bytes are limited.
+    pub fn limits_bytes(&self) -> bool {
+        self.max_stored_bytes.is_some() || self.max_published_bytes_per_second.is_some()
+    }
 }
 
 /// Destination of a binding.

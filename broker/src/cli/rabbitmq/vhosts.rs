@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
+use warren_core::topology::VhostLimits;
 
 use super::node::{Node, failure, path};
 use crate::cli::error::CommandError;
@@ -9,9 +10,6 @@ use crate::cli::error::CommandError;
 const VHOST: &str = "/api/vhosts/{}";
 const POLICY: &str = "/api/policies/{}/{}";
 const LIMIT: &str = "/api/vhost-limits/{}/{}";
-
-/// The names of all limits of a virtual host.
-const LIMITS: [&str; 2] = ["max-connections", "max-queues"];
 
 #[derive(Debug, Subcommand)]
 pub(super) enum VhostCommand {
@@ -27,7 +25,7 @@ pub(super) enum VhostCommand {
     /// Replace the limits of a virtual host.
     #[command(name = "set_vhost_limits")]
     SetLimits {
-        /// JSON object with max-connections and max-queues.
+        /// JSON object with max-connections, max-queues, max-stored-bytes or max-published-bytes-per-second.
         limits: String,
     },
     /// Remove the limits of a virtual host.
@@ -163,7 +161,7 @@ fn set_limits(node: &Node, limits: &Map<String, Value>) -> Result<(), CommandErr
         let limit = path(LIMIT, &[vhost, name]);
         node.put(&limit, &json!({ "value": value }))?;
     }
-    for name in LIMITS {
+    for name in VhostLimits::NAMES {
         if !limits.contains_key(name) {
             node.delete(&path(LIMIT, &[vhost, name]))?;
         }

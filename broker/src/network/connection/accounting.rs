@@ -16,6 +16,7 @@ use crate::network::connections::{Connections, OpenConnection};
 use crate::node::Shared;
 use crate::observability::statistics::connection::{ConnectionInfo, OpenedVhost};
 use crate::overload::publish_volume::PublishVolume;
+use crate::overload::vhost_quotas::VhostQuota;
 
 /// The contribution of a connection to the node's gauges and limits. Dropping it removes the
 /// contribution.
@@ -36,6 +37,8 @@ pub(super) struct ConnectionAccounting {
     unsent: u64,
     /// The publishes of the user. `None` before the client has opened a virtual host.
     publish_volume: Option<Arc<PublishVolume>>,
+    /// The limits of bytes in the virtual host. `None`: it has none.
+    pub(super) quota: Option<Arc<VhostQuota>>,
     facts: Arc<ConnectionInfo>,
 }
 
@@ -55,13 +58,17 @@ impl ConnectionAccounting {
             tables: 0,
             unsent: 0,
             publish_volume: None,
+            quota: None,
         }
     }
 
-    /// Adds the publishes in `counts` to those of the user.
+    /// Adds the publishes in `counts` to those of the user and of the virtual host.
     pub(super) fn record_publishes(&self, counts: &Counts) {
         if let Some(volume) = &self.publish_volume {
             volume.add(counts, Instant::now());
+        }
+        if let Some(quota) = &self.quota {
+            self.shared.quotas.record_publishes(quota, counts);
         }
     }
 
@@ -221,6 +228,8 @@ impl ConnectionCounter for ConnectionAccounting {
             user: user.into(),
             vhost: vhost.into(),
         });
+        // From here on, the connection is notified of changes.
+        self.quota = self.shared.quotas.get(vhost);
         Ok(())
     }
 

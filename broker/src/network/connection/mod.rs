@@ -5,6 +5,7 @@ mod accounting;
 mod login;
 mod output;
 mod publisher_pause;
+mod rates;
 
 use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
@@ -42,7 +43,6 @@ use crate::node::Shared;
 use crate::observability::statistics::connection::ConnectionInfo;
 use crate::observability::traces::Tracer;
 use crate::overload::alarms::AlarmSet;
-use crate::overload::rate_limiter::ByteRateLimiter;
 use crate::random::random;
 use crate::shard::ShardMessage;
 use crate::shard::drains::Drains;
@@ -119,8 +119,8 @@ struct Connection<S> {
     taken: usize,
     /// True if the session has stopped reading. `partial` may then contain whole frames.
     held: bool,
-    /// The node does not read until then, because the user exceeds its byte rate or its share of
-    /// routing.
+    /// The node does not read until then, because the user or the virtual host exceeds its byte rate, or the user its
+    /// share of routing.
     paused_until: Option<Instant>,
     /// The queue for whose consumers the connection waits.
     outrun: Option<OutrunQueue>,
@@ -279,6 +279,7 @@ impl<S: ClientStream> Connection<S> {
         let alarms = *self.alarms.borrow_and_update();
         let is_spared = alarms.spares_light_users() && self.accounting.is_light_user();
         let reason = alarms.reason().filter(|_| !is_spared);
+        let reason = reason.or_else(|| self.quota_alarm());
         self.session.set_alarm(reason, &mut self.output);
         let is_publisher = self.publishes || self.session.input_bytes() > 0;
         if alarms.is_hard_stop() && is_publisher {
@@ -301,14 +302,12 @@ impl<S: ClientStream> Connection<S> {
                 self.facts.meter.received(len);
                 // A read can come before the deadline that ends the pause.
                 self.outrun = None;
-                self.paused_until = self
-                    .rate()
-                    .and_then(|rate| rate.consume(len, Instant::now()));
                 if self.has_alarm() {
                     // The user may have published much since the last read.
                     self.apply_alarms();
                 }
                 self.read(len);
+                self.paused_until = self.consume_rates(len);
                 if self.has_alarm() {
                     self.return_delivery_credit();
                 }
@@ -338,10 +337,8 @@ impl<S: ClientStream> Connection<S> {
         if self.is_paused() {
             self.session.extend_deadline(now);
         } else {
-            // Another connection of the user may have used up the rate in the meantime.
-            self.paused_until = self
-                .rate()
-                .and_then(|rate| rate.exhausted_until(Instant::now()));
+            // Another connection may have used up a rate in the meantime.
+            self.paused_until = self.rates_exhausted_until();
             if self.accounting.waits_for_input_memory() {
                 self.pause(PARTIAL_FRAME_PAUSE);
             }
@@ -491,7 +488,12 @@ impl<S: ClientStream> Connection<S> {
     }
 
     fn has_alarm(&self) -> bool {
-        self.alarms.borrow().reason().is_some()
+        self.alarms.borrow().reason().is_some() || self.quota_alarm().is_some()
+    }
+
+    /// Returns the reason for which the virtual host blocks its publishers.
+    fn quota_alarm(&self) -> Option<&'static str> {
+        self.accounting.quota.as_ref()?.alarm()
     }
 
     /// Returns whether the unsent output is short enough for more.
@@ -507,21 +509,11 @@ impl<S: ClientStream> Connection<S> {
         if self.has_alarm() {
             max_bytes = max_bytes.min(ALARM_READ_BYTES);
         }
-        // Limits the read to about the user's remaining rate, so that many connections of one user
-        // cannot exceed it together.
-        let left = self.rate().map_or(max_bytes, |rate| {
-            rate.available(Instant::now()).max(ALARM_READ_BYTES)
-        });
         let may_read = self.has_room()
             && self.session.is_reading()
             && !self.is_paused()
             && !self.accounting.waits_for_publishes();
-        may_read.then_some(max_bytes.min(left))
-    }
-
-    /// Returns the rate limiter of the user, if the rate is limited.
-    fn rate(&self) -> Option<&ByteRateLimiter> {
-        self.accounting.opened.as_ref()?.rate.as_deref()
+        may_read.then(|| self.limit_to_rates(max_bytes))
     }
 
     fn is_paused(&self) -> bool {
@@ -633,6 +625,10 @@ impl<S: ClientStream> Connection<S> {
                     .shut_down(ReplyCode::ResourceError, &reason, &mut self.output);
                 // Others wait for the memory of an incomplete frame, which the client may never finish.
                 self.socket.finish_within(CLOSE_TIMEOUT);
+            }
+            ConnectionCommand::ApplyQuota => {
+                self.accounting.quota = self.shared.quotas.get(self.facts.vhost());
+                self.apply_alarms();
             }
             ConnectionCommand::DeletedOwners(ended) => {
                 self.session

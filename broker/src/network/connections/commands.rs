@@ -23,6 +23,8 @@ pub(crate) enum ConnectionCommand {
     DisconnectUnread,
     /// End the connection without a reply, because the follower that forwards it does not answer.
     Abandon,
+    /// Read the quota of the virtual host again, because it has changed, or has begun or ceased to block publishers.
+    ApplyQuota,
     /// Close the connection if its user or virtual host is among these.
     DeletedOwners(Arc<DeletedOwners>),
 }

@@ -233,6 +233,19 @@ impl Connections {
         }
     }
 
+    /// Lets the connections of a virtual host read its quota again.
+    pub(crate) fn notify_quota(&self, vhost: &str) {
+        for entry in self.live.read().values() {
+            if entry
+                .facts
+                .as_ref()
+                .is_some_and(|facts| facts.vhost() == vhost)
+            {
+                entry.commands.push(ConnectionCommand::ApplyQuota);
+            }
+        }
+    }
+
     /// Notifies the connections of all clients of deleted users and virtual hosts.
     pub(crate) fn notify_deleted(&self, deleted: DeletedOwners) {
         if deleted.users.is_empty() && deleted.vhosts.is_empty() {

@@ -11,6 +11,7 @@ pub(crate) mod selection;
 pub(crate) mod streamed_page;
 mod text;
 mod traffic;
+mod vhosts;
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

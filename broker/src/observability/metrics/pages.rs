@@ -16,10 +16,11 @@ use super::Metrics;
 use super::clients::{CHANNELS, CONNECTIONS};
 use super::cluster;
 use super::node::{self, NODE, NodeView, RAFT, RAFT_SYSTEMS};
-use super::queues::{COUNTERS, GAUGES, GLOBAL, KINDS, QueueFamily};
+use super::queues::{COUNTERS, GAUGES, GLOBAL, KINDS, ORDERING, QueueFamily};
 use super::selection::Selection;
 use super::streamed_page::{self, ChunkSender, ReaderGone};
 use super::text::{Family, TextWriter};
+use super::vhosts;
 use crate::cluster::ClusterReport;
 use crate::limits::SCRAPE_PIECE_BYTES;
 use crate::node::{RABBITMQ_VERSION, Shared, name};
@@ -120,6 +121,7 @@ pub(crate) async fn aggregated(shared: &Shared) -> Result<String, prometheus::Er
     node::message_sizes(&view, &mut text);
     write_raft(&mut text, &view.shards, false);
     cluster::write(&mut text, &shared.cluster.report());
+    vhosts::write(&mut text, &shared.quotas);
     text.append(
         &shared
             .metrics
@@ -359,6 +361,7 @@ impl PageWriter {
             );
             node::message_sizes(&view, &mut self.text);
             cluster::write(&mut self.text, &self.shared.cluster.report());
+            vhosts::write(&mut self.text, &self.shared.quotas);
             // `/metrics` reports the same error if one of these metrics cannot be written.
             let own = self
                 .shared
@@ -406,7 +409,28 @@ impl PageWriter {
                 text.sample(QUEUE_INFO.name, &labels, 1.0);
             })
             .await?;
+            self.write_ordering_keys(topology).await?;
         }
+        Ok(())
+    }
+
+    /// Writes the metrics of queues with an ordering key. RabbitMQ does not have them, so they have Warren's prefix.
+    async fn write_ordering_keys(&mut self, topology: &Topology) -> Result<(), ReaderGone> {
+        let has_key = |queue: &Arc<QueueRecord>| topology.settings(queue).ordering_key.is_some();
+        if !topology.queues().any(has_key) {
+            return Ok(());
+        }
+        let prefix = self.text.replace_prefix("warren_");
+        for (family, of) in ORDERING {
+            self.text.family(&family);
+            self.write_queue_samples(topology, |queue, text, labels| {
+                if let Some(keys) = &queue.statistics.keys {
+                    text.sample(family.name, labels, of(keys) as f64);
+                }
+            })
+            .await?;
+        }
+        self.text.replace_prefix(prefix);
         Ok(())
     }
 

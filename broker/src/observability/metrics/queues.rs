@@ -1,6 +1,6 @@
 //! Metrics of queues, for each queue and as totals.
 
-use warren_core::queue::{QueueCounters, QueueKind, ShardSummary};
+use warren_core::queue::{KeyStatistics, QueueCounters, QueueKind, ShardSummary};
 
 use super::text::Family;
 use crate::observability::statistics::QueueReport;
@@ -87,6 +87,34 @@ pub(super) const COUNTERS: [QueueFamily; 8] = counters! {
     redelivered: "queue_messages_redelivered_total", DELIVERY, "Redelivered messages";
     acknowledged: "queue_messages_acked_total", DELIVERY, "Messages acknowledged by clients";
 };
+
+/// A metric of queues with an ordering key.
+type KeyFamily = (Family, fn(&KeyStatistics) -> u64);
+
+/// Ordering keys of a queue.
+pub(super) const ORDERING: [KeyFamily; 3] = [
+    (
+        Family::gauge(
+            "queue_busy_keys",
+            "Ordering keys with a message that a consumer holds or gets next, by queue",
+        ),
+        |keys| keys.busy,
+    ),
+    (
+        Family::gauge(
+            "queue_messages_behind_keys",
+            "Messages that wait for an earlier message with the same ordering key, by queue",
+        ),
+        |keys| keys.behind,
+    ),
+    (
+        Family::gauge(
+            "queue_messages_behind_busiest_key",
+            "Messages that wait behind the ordering key with the most of them, by queue",
+        ),
+        |keys| keys.busiest.first().map_or(0, |(_, messages)| *messages),
+    ),
+];
 
 /// A metric by queue type, which RabbitMQ calls a global counter.
 pub(super) struct GlobalFamily {

@@ -55,6 +55,11 @@ impl TextWriter {
         }
     }
 
+    /// Sets the prefix of the next families, and returns the previous one.
+    pub(super) fn replace_prefix(&mut self, prefix: &'static str) -> &'static str {
+        std::mem::replace(&mut self.prefix, prefix)
+    }
+
     /// Writes the header of a family.
     pub(super) fn family(&mut self, family: &Family) {
         let Family { name, kind, help } = family;

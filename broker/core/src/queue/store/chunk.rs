@@ -132,6 +132,8 @@ pub(super) struct Chunk {
     pub(super) live: u16,
     /// Size of ready messages.
     pub(super) ready_bytes: u64,
+    /// Sum of [`Extra::overhead`] over all slots, also removed ones.
+    overhead: u32,
     /// Number and size of transient messages.
     pub(super) in_memory: Amount,
     pub(super) slots: Slots,
@@ -149,6 +151,7 @@ impl Chunk {
             ready: 0,
             live: 0,
             ready_bytes: 0,
+            overhead: 0,
             in_memory: Amount::default(),
             slots: Slots::with_capacity(capacity),
             extras: None,
@@ -164,6 +167,7 @@ impl Chunk {
             _ => self.extras = None,
         }
         self.memory.clear();
+        self.overhead = 0;
         (self.position, self.sequence) = (position, sequence);
     }
 
@@ -209,6 +213,7 @@ impl Chunk {
         self.live += 1;
         let bytes = u64::from(location.len.saturating_sub(extra.overhead));
         self.ready_bytes += bytes;
+        self.overhead = self.overhead.saturating_add(extra.overhead);
     }
 
     /// Returns the attributes of all current slots.
@@ -261,6 +266,17 @@ impl Chunk {
             .map(|(index, slot)| {
                 u64::from(slot.location.len.saturating_sub(self.extra(index).overhead))
             })
+            .sum()
+    }
+
+    /// Bytes of all messages that the length limit does not count.
+    pub(super) fn overhead_bytes(&self) -> u64 {
+        if self.overhead == 0 || usize::from(self.live) == self.slots.len() {
+            return self.overhead.into();
+        }
+        let slots = self.slots.iter().enumerate();
+        let live = slots.filter(|(_, slot)| slot.state != State::Removed);
+        live.map(|(index, _)| u64::from(self.extra(index).overhead))
             .sum()
     }
 

@@ -190,6 +190,67 @@ fn long_backlog_of_a_busy_key_is_looked_at_once() {
     assert_eq!(keys.busiest, [("a".into(), 9_999)]);
 }
 
+/// Returns a queue in which 30,000 messages with the key `a` come before one with the key `b`.
+fn with_long_backlog() -> World {
+    let mut world = World::with(ordered(memory()));
+    let backlog: Vec<String> = (0..30_000).map(|number| format!("a{number}")).collect();
+    publish_keyed(&mut world, &backlog);
+    publish_keyed(&mut world, &["b"]);
+    world
+}
+
+fn behind_keys(world: &World) -> u64 {
+    let keys = world.shard.queues[&QUEUE].key_statistics();
+    keys.expect("it has keys").behind
+}
+
+#[test]
+fn few_messages_wait_behind_keys_during_a_memory_alarm() {
+    let mut world = with_long_backlog();
+    world.shard.set_memory_alarm(true);
+    world.subscribe(consumer(1), false, 2);
+    (1..100).for_each(|second| world.tick(NOW + second * 1_000));
+    assert_eq!(bodies(&mut world), ["a0"]);
+    assert_eq!(behind_keys(&world), crate::limits::BEHIND_KEYS_DURING_ALARM);
+    world.settle(&[0], Settlement::Ack);
+    assert_eq!(bodies(&mut world), ["a1"], "the busy key continues");
+    world.shard.set_memory_alarm(false);
+    (100..200).for_each(|second| world.tick(NOW + second * 1_000));
+    assert_eq!(bodies(&mut world), ["b"]);
+}
+
+#[test]
+fn get_looks_at_a_limited_number_of_messages() {
+    let mut world = with_long_backlog();
+    for _ in 0..2 {
+        world.handle(ShardInput::Get {
+            queue: QUEUE,
+            holder: consumer(3),
+            no_ack: false,
+        });
+    }
+    assert_eq!(behind_keys(&world), 2_000);
+}
+
+#[test]
+fn stored_bytes_include_what_the_length_limit_ignores() {
+    let stored_bytes = |max_length_bytes| {
+        let mut world = World::with(QueueSettings {
+            max_length_bytes,
+            ..logged()
+        });
+        publish_keyed(&mut world, &["a1", "a2", "a3"]);
+        world.subscribe(consumer(1), false, 2);
+        let all = world.shard.statistics(&QueueFilter::default())[0].stored_bytes;
+        world.settle(&[0], Settlement::Ack);
+        let rest = world.shard.statistics(&QueueFilter::default())[0].stored_bytes;
+        (all, rest)
+    };
+    let (all, rest) = stored_bytes(None);
+    assert_eq!(rest * 3, all * 2);
+    assert_eq!(stored_bytes(Some(1_000)), (all, rest));
+}
+
 /// A step of a random run.
 #[derive(Debug, Clone)]
 enum Step {

@@ -611,7 +611,7 @@ fn connections_are_limited_per_virtual_host_and_user() {
     assert_eq!(open(&fixture, &bob, 9_999, 49_999), Ok(()));
     let limits = VhostLimits {
         max_connections: Some(2),
-        max_queues: None,
+        ..VhostLimits::default()
     };
     fixture.administer("/", Administration::SetVhostLimits(limits));
     assert_eq!(open(&fixture, &bob, 0, 1), Ok(()));
@@ -662,8 +662,8 @@ fn channels_are_limited_per_user() {
 fn queues_are_limited_per_virtual_host() {
     let mut fixture = Fixture::new();
     let limits = VhostLimits {
-        max_connections: None,
         max_queues: Some(1),
+        ..VhostLimits::default()
     };
     fixture.administer("/", Administration::SetVhostLimits(limits));
     fixture.queue("first");

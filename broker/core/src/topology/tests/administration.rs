@@ -183,7 +183,7 @@ fn unchanged_administration_is_not_logged() {
         }))),
         Action::Administer(Administration::SetVhostLimits(VhostLimits {
             max_connections: Some(1),
-            max_queues: None,
+            ..VhostLimits::default()
         })),
     ];
     for action in &asked {
@@ -509,8 +509,9 @@ fn action() -> impl Strategy<Value = Action> {
     prop_oneof![
         2 => (name(), prop::option::of(Just("quorum"))).prop_map(|(text, kind)| put_vhost(text, &[text], kind)),
         1 => Just(Action::Administer(Administration::DeleteVhost { if_empty: false })),
-        1 => (limit(), limit()).prop_map(|(max_connections, max_queues)| {
-            Action::Administer(Administration::SetVhostLimits(VhostLimits { max_connections, max_queues }))
+        1 => (limit(), limit(), any::<[Option<u64>; 2]>()).prop_map(|(connections, queues, [stored, published])| {
+            let values = [connections.map(u64::from), queues.map(u64::from), stored, published];
+            Action::Administer(Administration::SetVhostLimits(VhostLimits::from_values(values)))
         }),
         2 => (name(), any::<bool>(), limit()).prop_map(|(name, with, until)| {
             let algorithm = if until == Some(0) { HashingAlgorithm::Sha256 } else { HashingAlgorithm::Sha512 };
@@ -666,7 +667,7 @@ fn administration_log_format_is_stable() {
             protected: false,
             limits: VhostLimits {
                 max_connections: Some(2),
-                max_queues: None,
+                ..VhostLimits::default()
             },
         })),
         b"\x08\x01v\x01\x00\x00\x00d\x01\x01t\x01\x06quorum\x01\x02\x00\x00\x00\x00",
@@ -687,8 +688,15 @@ fn administration_log_format_is_stable() {
         AdministrationChange::PutVhost(Arc::new(bare(true))),
         b"\x08\x01v\x00\x00\x00\x00\x00\x02\x00\x00",
     );
-    let unknown = Change::decode(b"\x08\x01v\x00\x00\x00\x00\x00\x04\x00\x00");
-    assert_eq!(unknown, Err(ChangeError::UnknownCode(4)));
+    check(
+        AdministrationChange::PutVhost(Arc::new(VhostRecord {
+            limits: VhostLimits::from_values([None, None, Some(1 << 32), None]),
+            ..bare(false)
+        })),
+        b"\x08\x01v\x00\x00\x00\x00\x00\x04\x00\x00\x01\x00\x00\x00\x00\x01\x00\x00\x00\x00",
+    );
+    let unknown = Change::decode(b"\x08\x01v\x00\x00\x00\x00\x00\x08\x00\x00");
+    assert_eq!(unknown, Err(ChangeError::UnknownCode(8)));
     check(
         AdministrationChange::DeleteVhost { name: name("v") },
         b"\x09\x01v",
