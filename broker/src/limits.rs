@@ -383,9 +383,21 @@ pub(crate) const QUOTA_INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest time between two of these measurements. Publishers can exceed the limit by the bytes that they send in it.
 pub(crate) const QUOTA_PAUSE: Duration = Duration::from_millis(10);
 
-/// Published messages of a shovel that its destination has not confirmed. Beyond them, the shovel does not read from its
+/// Bytes of the messages that the destination of a shovel has not confirmed. Beyond them, the shovel does not read from its
 /// source.
-pub(crate) const SHOVEL_PENDING: usize = 1 << 16;
+pub(crate) const SHOVEL_BYTES: usize = 4 << 20;
+
+/// The part of [`SHOVEL_BYTES`] that each shovel has, whatever the others use. It exceeds a frame and a read together.
+pub(crate) const SHOVEL_OWN_BYTES: usize = 256 << 10;
+
+/// All shovels share the memory limit divided by this number, beyond their own bytes.
+pub(crate) const SHOVEL_MEMORY_SHARE: u64 = 16;
+
+/// Bytes of one read of a shovel.
+pub(crate) const SHOVEL_READ_BYTES: usize = 64 << 10;
+
+/// Queues of a migration that move at the same time. Each needs a connection to the source.
+pub(crate) const MIGRATION_MOVES: usize = 500;
 
 /// Messages that one request to the management API may get. A request for more gets status 400.
 pub(crate) const GET_MESSAGES: usize = 1_000;

@@ -148,3 +148,19 @@ except pika.exceptions.ProbableAuthenticationError as error:
     ensure!(run(&broker, ERRORS)? == expected);
     Ok(())
 }
+
+#[test]
+fn example_of_ordering_keys_prints_what_its_page_shows() -> Result<()> {
+    let (_folder, broker) = broker()?;
+    let page = include_str!("../../docs/ordering.md");
+    let block = |language: &str| {
+        let (_, rest) = page.split_once(&format!("```{language}\n"))?;
+        Some(rest.split_once("```")?.0)
+    };
+    let output = run(&broker, block("python").context("a program")?)?;
+    ensure!(
+        block("text").context("its output")?.lines().eq(&output),
+        "{output:?}"
+    );
+    Ok(())
+}

@@ -1,5 +1,5 @@
 //! Compares the answers of Warren and RabbitMQ to the same random scripts. [`migration`] moves queues from one to the other,
-//! and [`shovels`] compares their shovels.
+//! [`shovels`] compares their shovels, and [`ordering`] measures their ways to keep an order for each key.
 //!
 //! Each run uses the same scripts, so that a failure points to a change. `WARREN_SEED` and
 //! `WARREN_SCRIPTS` select other and more scripts. The test shortens a script with different
@@ -7,6 +7,7 @@
 
 mod known;
 mod migration;
+mod ordering;
 mod player;
 mod script;
 mod shovels;

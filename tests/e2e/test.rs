@@ -4,6 +4,7 @@
 mod availability;
 mod consumers;
 mod ledger;
+mod migration;
 mod orders;
 mod plain_pod;
 mod plugin;
@@ -96,6 +97,11 @@ fn no_confirmed_message_is_lost_end_to_end() -> Result<()> {
                     })
                 }),
                 scope.spawn(|| step("programs use localhost", || sidecar::check(cluster))),
+                scope.spawn(|| {
+                    step("a broker is migrated", || {
+                        migration::check(cluster, release)
+                    })
+                }),
                 scope.spawn(|| step("replicas change", || replicas::check(cluster))),
                 scope.spawn(|| consumers::check(cluster, SampleSizes::of_sample())),
                 scope.spawn(|| match sample::is_full() {
@@ -130,6 +136,16 @@ fn plugin_of_kubectl() -> Result<()> {
         let orders = Orders(cluster);
         orders.apply()?;
         step("kubectl warren", || plugin::check(orders))
+    })
+}
+
+#[test]
+#[ignore = "is a part of the test above"]
+fn migration_from_another_broker() -> Result<()> {
+    with_cluster(|cluster, release| {
+        step("a broker is migrated", || {
+            migration::check(cluster, release)
+        })
     })
 }
 

@@ -1,6 +1,7 @@
 //! Three broker processes with one log.
 
 mod lost_followers;
+mod ordering;
 #[path = "../broker/pki.rs"]
 #[expect(dead_code, reason = "these tests need a part of the certificates")]
 mod pki;

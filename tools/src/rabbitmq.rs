@@ -8,21 +8,25 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use crate::command::output_of;
 use crate::connection::Connection;
 use crate::packages::install_missing;
-use crate::process::HANG;
+use crate::process::{HANG, wait_until};
 use crate::programs::{Lock, cache_folder};
 use crate::reserved_port::ReservedPort;
 
 /// Pause between connection attempts while RabbitMQ starts.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Debian release of the packages. The name of the cache folder contains it. Remove the folder to
+/// Debian release with the newest RabbitMQ. The name of the cache folder contains it. Remove the folder to
 /// install newer packages.
 const RELEASE: &str = "sid";
+
+/// Debian release with RabbitMQ 3.10.
+const OLD_RELEASE: &str = "bookworm";
 
 /// A root folder with a RabbitMQ server.
 #[derive(Debug, Clone)]
@@ -39,14 +43,26 @@ impl Chroot {
     /// # Errors
     /// The machine does not run Debian or Ubuntu, or packages cannot be fetched or installed.
     pub fn of_rabbitmq() -> Result<Self> {
-        let root = cache_folder()?.join(format!("rabbitmq-{RELEASE}"));
+        Self::of_release(RELEASE)
+    }
+
+    /// Like [`Self::of_rabbitmq`], for RabbitMQ 3.
+    ///
+    /// # Errors
+    /// As for [`Self::of_rabbitmq`].
+    pub fn of_rabbitmq_3() -> Result<Self> {
+        Self::of_release(OLD_RELEASE)
+    }
+
+    fn of_release(release: &str) -> Result<Self> {
+        let root = cache_folder()?.join(format!("rabbitmq-{release}"));
         let _lock = Lock::of(
             &root.with_extension("lock"),
             "another run installs RabbitMQ",
         )?;
         if !root.is_dir() {
             eprintln!(
-                "installing RabbitMQ from Debian {RELEASE} into {}: about four minutes",
+                "installing RabbitMQ from Debian {release} into {}: about four minutes",
                 root.display()
             );
             install_missing(&[("debootstrap", "debootstrap"), ("unshare", "util-linux")])?;
@@ -55,7 +71,7 @@ impl Chroot {
                 std::fs::remove_dir_all(&unfinished)
                     .context("remove the folder of an unfinished installation")?;
             }
-            install(&unfinished)?;
+            install(release, &unfinished)?;
             std::fs::rename(&unfinished, &root).context("keep RabbitMQ")?;
         }
         let query = [
@@ -190,7 +206,9 @@ pub struct Server {
     pub address: SocketAddr,
     /// Address of the management API, if it is enabled.
     pub management: Option<SocketAddr>,
-    _folder: TempDir,
+    /// Starts the server again.
+    command: Command,
+    folder: TempDir,
     _ports: ClusterPorts,
     _management: Option<ReservedPort>,
 }
@@ -213,7 +231,7 @@ impl Server {
         Self::start_in(chroot, data_folder()?, config, None)
     }
 
-    /// Starts RabbitMQ with its management API and shovels.
+    /// Starts RabbitMQ with its management API, shovels and the consistent-hash exchange.
     ///
     /// # Errors
     /// As for [`Self::start`].
@@ -221,7 +239,7 @@ impl Server {
         let folder = data_folder()?;
         std::fs::write(
             folder.path().join("enabled_plugins"),
-            "[rabbitmq_management,rabbitmq_shovel_management].\n",
+            "[rabbitmq_management,rabbitmq_shovel_management,rabbitmq_consistent_hash_exchange].\n",
         )
         .context("write RabbitMQ's plugins")?;
         let port = ReservedPort::new()?;
@@ -246,8 +264,8 @@ impl Server {
         let config = format!("listeners.tcp.default = {address}\n{config}\n");
         std::fs::write(folder.path().join("rabbitmq.conf"), config)
             .context("write rabbitmq.conf")?;
-        let output_path = folder.path().join("output");
-        let output = File::create(&output_path).context("make a file for RabbitMQ's output")?;
+        let output = File::create(folder.path().join(OUTPUT))
+            .context("make a file for RabbitMQ's output")?;
         let port = |name: &str, port: u16| format!("{name}={port}");
         let ports = [
             port("ERL_EPMD_PORT", reserved.port_mapper),
@@ -260,27 +278,52 @@ impl Server {
             .stdin(Stdio::null())
             .stdout(output.try_clone()?)
             .stderr(output);
-        let started = Instant::now();
         let mut server = Self {
             process: command.spawn().context("start RabbitMQ")?,
             address,
             management: management.as_ref().map(|port| port.address),
-            _folder: folder,
+            command,
+            folder,
             _ports: reserved,
             _management: management,
         };
-        while Connection::with_channel(address).is_err() {
-            if started.elapsed() > HANG || server.process.try_wait()?.is_some() {
+        server.wait_until_it_answers()?;
+        Ok(server)
+    }
+
+    /// Stops the server with SIGTERM, and starts it again with its data and addresses.
+    ///
+    /// # Errors
+    /// RabbitMQ does not stop, or as for [`Self::start`].
+    pub fn restart(&mut self) -> Result<()> {
+        let id = self.process.id();
+        // `unshare` does not pass signals on.
+        let child = std::fs::read_to_string(format!("/proc/{id}/task/{id}/children"))?;
+        let child = Pid::from_raw(child.trim().parse()?).context("RabbitMQ has a process")?;
+        kill_process(child, Signal::TERM).context("stop RabbitMQ")?;
+        wait_until(HANG, || Ok(self.process.try_wait()?.is_some()))
+            .context("RabbitMQ does not stop")?;
+        self.process = self.command.spawn().context("start RabbitMQ")?;
+        self.wait_until_it_answers()
+    }
+
+    fn wait_until_it_answers(&mut self) -> Result<()> {
+        let started = Instant::now();
+        while Connection::with_channel(self.address).is_err() {
+            if started.elapsed() > HANG || self.process.try_wait()?.is_some() {
                 bail!(
                     "RabbitMQ does not answer; its output:\n{}",
-                    std::fs::read_to_string(output_path)?
+                    std::fs::read_to_string(self.folder.path().join(OUTPUT))?
                 );
             }
             std::thread::sleep(POLL_INTERVAL);
         }
-        Ok(server)
+        Ok(())
     }
 }
+
+/// The file with the output of a server, in its data folder.
+const OUTPUT: &str = "output";
 
 impl Drop for Server {
     fn drop(&mut self) {
@@ -290,11 +333,11 @@ impl Drop for Server {
     }
 }
 
-fn install(root: &Path) -> Result<()> {
+fn install(release: &str, root: &Path) -> Result<()> {
     std::fs::create_dir_all(root).context("make a folder for RabbitMQ")?;
     output_of(
         Command::new("debootstrap")
-            .args(["--variant=minbase", RELEASE])
+            .args(["--variant=minbase", release])
             .arg(root)
             .args(mirror()?),
     )?;

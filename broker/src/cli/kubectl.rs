@@ -4,6 +4,7 @@
 //! needs no password.
 
 mod scale;
+mod take_service;
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, BufRead, BufReader};
@@ -16,6 +17,7 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use serde_json::Value;
 
 use super::{manual, stdout};
+use take_service::TakeService;
 
 /// File name of this program as a plugin of kubectl.
 const PLUGIN: &str = "kubectl-warren";
@@ -63,6 +65,8 @@ enum Command {
     Move(InPod),
     /// Print the progress of spec.migrateFrom: `kubectl warren migration NAME status`.
     Migration(InPod),
+    /// Let the Service of the old broker lead to this one, as the last step of a migration.
+    TakeService(TakeService),
     /// Stop deliveries to the consumers of a pod, and wait until they hold no messages.
     Drain(Drain),
     /// Print the number of pods of each consumer, and the figures behind it.
@@ -172,6 +176,7 @@ impl Plugin {
             Command::Replay(in_pod) => (&["replay"], in_pod),
             Command::Move(in_pod) => (&["move"], in_pod),
             Command::Migration(in_pod) => (&["migration"], in_pod),
+            Command::TakeService(take) => return take.run(&self.kubectl),
             Command::Drain(drain) => return self.kubectl.drain(drain),
             Command::ExplainScale { name } => return self.kubectl.explain_scale(name),
             Command::Ui(ui) => return self.kubectl.open_page(ui),

@@ -115,7 +115,7 @@ fn to_json(request: &ApiRequest, shovel: &Shovel) -> Json {
             put("reason", reason.into());
         }
         State::Running(running) => {
-            let state = if running.is_blocked {
+            let state = if running.is_blocked || running.is_refused {
                 "blocked"
             } else {
                 "running"

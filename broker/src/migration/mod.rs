@@ -25,14 +25,16 @@ pub(crate) use source::Source;
 
 use crate::definitions;
 use crate::node::Shared;
-use crate::observability::statistics::QueueReport;
 use crate::shovel::{MovedQueue, QueueMove};
 use crate::sync::Mutex;
-use plan::{progress, should_move};
+use plan::{QueuePlan, has_place, progress};
 use source::SourceQueue;
 
 /// Time between two looks at the source. RabbitMQ updates its numbers every five seconds.
 const INTERVAL: Duration = Duration::from_secs(5);
+
+/// Looks in a row at which the source must be empty. Its counts may not include the last messages of a program that has gone.
+const EMPTY_LOOKS: u32 = 3;
 
 /// The migration of this node.
 #[derive(Debug, Default)]
@@ -46,6 +48,8 @@ pub(crate) struct Report {
     /// Programs that are connected to the source.
     pub(crate) programs: usize,
     pub(crate) queues: Vec<QueueProgress>,
+    /// Looks in a row at which the source had neither messages nor programs.
+    empty_looks: u32,
 }
 
 /// The progress of one queue.
@@ -61,6 +65,10 @@ pub(crate) struct QueueProgress {
 impl Report {
     /// Returns whether the source has neither messages nor programs, so that it can be removed.
     pub(crate) fn is_complete(&self) -> bool {
+        self.empty_looks >= EMPTY_LOOKS
+    }
+
+    fn is_empty(&self) -> bool {
         let is_drained = |queue: &QueueProgress| queue.progress == Progress::Drained;
         self.problem.is_none() && self.programs == 0 && self.queues.iter().all(is_drained)
     }
@@ -79,9 +87,16 @@ type QueueKey = (String, String);
 /// What happens to the queues of the source.
 #[derive(Default)]
 struct Work {
-    moves: BTreeMap<QueueKey, QueueMove>,
+    queues: BTreeMap<QueueKey, QueueWork>,
     /// Queues that this broker cannot declare, so that it does not import the definitions for them again.
     undeclarable: BTreeSet<QueueKey>,
+}
+
+/// What happens to one queue.
+#[derive(Default)]
+struct QueueWork {
+    plan: QueuePlan,
+    current: Option<QueueMove>,
 }
 
 /// Migrates queues whenever the topology has settings for that, until the node stops.
@@ -122,7 +137,9 @@ pub(crate) fn stored_settings(topology: &Topology) -> Option<Settings> {
 
 async fn look_at_source(shared: &Arc<Shared>, settings: &Settings, work: &mut Work) {
     let source = Source::new(settings);
-    let report = match update_moves(shared, settings, &source, work).await {
+    let before = shared.migration.report().unwrap_or_default();
+    let empty_looks = before.empty_looks;
+    let mut report = match update_moves(shared, settings, &source, work).await {
         Ok(report) => report,
         Err(reason) => {
             warn!(
@@ -131,9 +148,13 @@ async fn look_at_source(shared: &Arc<Shared>, settings: &Settings, work: &mut Wo
             );
             Report {
                 problem: Some(reason),
-                ..shared.migration.report().unwrap_or_default()
+                ..before
             }
         }
+    };
+    report.empty_looks = match report.is_empty() {
+        true => empty_looks.saturating_add(1),
+        false => 0,
     };
     *shared.migration.0.lock() = Some(report);
 }
@@ -145,44 +166,57 @@ async fn update_moves(
     source: &Source,
     work: &mut Work,
 ) -> Result<Report, String> {
+    let programs = source.programs().await?;
     let queues = source.queues().await?;
     declare_missing(shared, source, &queues, &mut work.undeclarable).await?;
     let topology = shared.topology.load_full();
-    let consumers = consumers_here(shared, &topology).await;
+    let consumed_here = consumed_here(shared, &topology).await;
+    // Moves of queues that the source no longer has end here.
+    let keys: BTreeSet<_> = queues.iter().map(SourceQueue::key).collect();
+    work.queues.retain(|key, _| keys.contains(key));
+    let mut moves = work
+        .queues
+        .values()
+        .filter(|it| it.current.is_some())
+        .count();
     let mut report = Report {
-        programs: source.programs().await?,
+        programs,
         ..Report::default()
     };
-    // Moves of queues that the source no longer has end here.
-    let mut earlier = std::mem::take(&mut work.moves);
     for queue in queues {
-        let key = queue.key();
         let here = topology.queue(&queue.vhost, &queue.name);
-        let consumers_here = here.and_then(|here| consumers.get(&here.id)).copied();
-        let current = earlier.remove(&key);
-        let moves = here.is_some()
-            && should_move(
-                &queue,
-                current.is_some(),
-                consumers_here.unwrap_or_default(),
-            );
-        let current = match current.filter(|_| moves) {
-            None if moves => Some(begin_move(shared, settings, &queue)?),
-            current => current,
-        };
-        let state = current.as_ref().map(|current| current.status.get().0);
-        report.queues.push(QueueProgress {
-            progress: match here {
-                Some(_) => progress(&queue, state.as_ref()),
-                None => Progress::Failed("this broker cannot declare the queue".to_owned()),
-            },
-            messages: queue.messages,
-            vhost: queue.vhost,
-            name: queue.name,
+        let work = work.queues.entry(queue.key()).or_default();
+        let is_wanted = here.map(|here| {
+            work.plan
+                .should_move(&queue, consumed_here.contains(&here.id))
         });
-        work.moves.extend(current.map(|current| (key, current)));
+        moves -= usize::from(work.current.is_some());
+        if is_wanted != Some(true) || !has_place(&queue, moves) {
+            work.current = None;
+        } else if work.current.is_none() {
+            work.current = Some(begin_move(shared, settings, &queue)?);
+        }
+        moves += usize::from(work.current.is_some());
+        report.queues.push(work.progress(queue, is_wanted));
     }
     Ok(report)
+}
+
+impl QueueWork {
+    /// `is_wanted`: whether the messages should move; `None` if this broker lacks the queue.
+    fn progress(&self, queue: SourceQueue, is_wanted: Option<bool>) -> QueueProgress {
+        let state = self.current.as_ref().map(|current| current.status.get().0);
+        QueueProgress {
+            progress: match is_wanted {
+                Some(true) => progress(&queue, state.as_ref()),
+                Some(false) => Progress::Waiting,
+                None => Progress::Failed("this broker cannot declare the queue".to_owned()),
+            },
+            messages: queue.messages.unwrap_or_default(),
+            vhost: queue.vhost,
+            name: queue.name,
+        }
+    }
 }
 
 fn begin_move(
@@ -193,7 +227,7 @@ fn begin_move(
     let uri = settings.vhost_uri(&queue.vhost)?;
     let moved = MovedQueue {
         name: &queue.name,
-        is_stream: queue.kind == "stream",
+        is_stream: queue.is_stream(),
         id: move_id(settings.id, queue),
     };
     Ok(QueueMove::begin(shared, uri, &moved))
@@ -241,13 +275,13 @@ async fn declare_missing(
     Ok(())
 }
 
-/// Returns the number of consumers of each queue that has any.
-async fn consumers_here(shared: &Shared, topology: &Topology) -> BTreeMap<QueueId, u64> {
+/// Returns the queues of this broker that have consumers.
+async fn consumed_here(shared: &Shared, topology: &Topology) -> BTreeSet<QueueId> {
     let filter = QueueFilter {
         in_use: true,
         ..QueueFilter::default()
     };
-    let reports = shared.statistics.queues(topology, &filter).await;
-    let count = |report: &QueueReport| (report.record.id, report.statistics.consumer_count);
-    reports.iter().map(count).collect()
+    let mut reports = shared.statistics.queues(topology, &filter).await;
+    reports.retain(|report| report.statistics.consumer_count > 0);
+    reports.iter().map(|report| report.record.id).collect()
 }

@@ -4,6 +4,7 @@
 //! switch first, and publishers later.
 
 use super::source::SourceQueue;
+use crate::limits::MIGRATION_MOVES;
 use crate::shovel::State;
 
 /// Progress of a queue.
@@ -30,32 +31,60 @@ impl Progress {
     }
 }
 
-/// Returns whether messages of a queue should move. `is_moving`: they do, so that one of the source's consumers is this broker's.
-/// `consumers_here`: consumers of the queue with the same name in this broker.
-pub(super) fn should_move(source: &SourceQueue, is_moving: bool, consumers_here: u64) -> bool {
-    let others = source.consumers.saturating_sub(u64::from(is_moving));
-    // Consumers of a stream do not take messages away from each other.
-    source.kind == "stream" || others == 0 || consumers_here > 0
+/// Looks at the source for which a queue must have been without consumers, after it has had some. They are five seconds apart.
+///
+/// Consumers that restart or reconnect would otherwise lose messages to this broker, where no program consumes them yet.
+const LOOKS_WITHOUT_CONSUMERS: u32 = 12;
+
+/// Decides whether the messages of one queue move.
+#[derive(Debug, Default)]
+pub(super) struct QueuePlan {
+    /// Looks after which the consumers of the source count as gone.
+    looks_left: u32,
 }
 
-/// Returns the progress of a queue. `state`: what its move is doing; `None` if there is none.
+impl QueuePlan {
+    /// Records a look at the source, and returns whether the messages should move. `is_consumed_here`: a program consumes the
+    /// queue with the same name in this broker.
+    pub(super) fn should_move(&mut self, source: &SourceQueue, is_consumed_here: bool) -> bool {
+        self.looks_left = match source.is_consumed {
+            true => LOOKS_WITHOUT_CONSUMERS,
+            false => self.looks_left.saturating_sub(1),
+        };
+        // Consumers of a stream do not take messages away from each other.
+        source.is_stream() || self.looks_left == 0 || is_consumed_here
+    }
+}
+
+/// Returns whether a queue gets or keeps a move while `others` have one. Beyond half of the limit, empty queues have none.
+pub(super) fn has_place(source: &SourceQueue, others: usize) -> bool {
+    let limit = match source.messages {
+        Some(0) => MIGRATION_MOVES / 2,
+        _ => MIGRATION_MOVES,
+    };
+    others < limit
+}
+
+/// Returns the progress of a queue whose messages should move. `state`: what its move is doing; `None` if it has no place.
 pub(super) fn progress(source: &SourceQueue, state: Option<&State>) -> Progress {
-    match state {
-        None => Progress::Waiting,
-        Some(State::Terminated(reason)) => Progress::Failed(reason.clone()),
-        Some(State::Starting) => Progress::Moving,
-        Some(State::Running(running)) => {
-            let is_drained = if source.kind == "stream" {
-                running.forwarded >= source.messages && running.pending == 0
-            } else {
-                source.messages == 0
-            };
-            if is_drained {
-                Progress::Drained
-            } else {
-                Progress::Moving
-            }
+    let is_drained = match state {
+        Some(State::Terminated(reason)) => return Progress::Failed(reason.clone()),
+        Some(State::Running(running)) if running.is_refused => {
+            let reason =
+                "the queue in this broker is full; consume its messages, or raise its length limit";
+            return Progress::Failed(reason.to_owned());
         }
+        Some(State::Starting) => false,
+        Some(State::Running(running)) if source.is_stream() => {
+            running.pending == 0 && source.messages.is_some_and(|all| running.forwarded >= all)
+        }
+        Some(State::Running(running)) => running.pending == 0 && source.messages == Some(0),
+        None => source.messages == Some(0),
+    };
+    if is_drained {
+        Progress::Drained
+    } else {
+        Progress::Moving
     }
 }
 
@@ -63,30 +92,57 @@ pub(super) fn progress(source: &SourceQueue, state: Option<&State>) -> Progress 
 mod tests {
     use super::*;
 
-    fn queue(kind: &str, consumers: u64) -> SourceQueue {
+    fn queue(kind: &str, is_consumed: bool) -> SourceQueue {
         SourceQueue {
             kind: kind.to_owned(),
-            consumers,
-            messages: 5,
+            is_consumed,
+            messages: Some(5),
             ..SourceQueue::default()
         }
     }
 
     #[test]
     fn messages_stay_while_programs_consume_them_at_the_source() {
-        for (kind, consumers, is_moving, consumers_here, expected) in [
-            ("classic", 0, false, 0, true),
-            ("classic", 1, false, 0, false),
-            // The only consumer is this broker.
-            ("classic", 1, true, 0, true),
-            // A program has come back to the source.
-            ("classic", 2, true, 0, false),
-            ("quorum", 2, false, 1, true),
-            ("stream", 2, false, 0, true),
+        for (kind, is_consumed, is_consumed_here, expected) in [
+            ("classic", false, false, true),
+            ("classic", true, false, false),
+            ("quorum", true, true, true),
+            ("stream", true, false, true),
         ] {
-            let source = queue(kind, consumers);
-            let moves = should_move(&source, is_moving, consumers_here);
-            assert_eq!(moves, expected, "{source:?}, {is_moving}, {consumers_here}");
+            let source = queue(kind, is_consumed);
+            let moves = QueuePlan::default().should_move(&source, is_consumed_here);
+            assert_eq!(moves, expected, "{source:?}, {is_consumed_here}");
         }
+    }
+
+    #[test]
+    fn consumers_of_the_source_have_a_minute_to_return() {
+        let mut plan = QueuePlan::default();
+        assert!(!plan.should_move(&queue("classic", true), false));
+        let first = (1..).find(|_| plan.should_move(&queue("classic", false), false));
+        assert_eq!(first, Some(12));
+        assert!(!plan.should_move(&queue("classic", true), false));
+        assert!(plan.should_move(&queue("classic", false), true));
+    }
+
+    #[test]
+    fn queue_without_a_count_is_not_drained() {
+        let with = |messages| SourceQueue {
+            messages,
+            ..queue("classic", false)
+        };
+        assert_eq!(progress(&with(None), None), Progress::Moving);
+        assert_eq!(progress(&with(Some(0)), None), Progress::Drained);
+    }
+
+    #[test]
+    fn empty_queues_leave_places_for_those_with_messages() {
+        let empty = SourceQueue {
+            messages: Some(0),
+            ..queue("classic", false)
+        };
+        assert!(has_place(&empty, 249) && !has_place(&empty, 250));
+        let full = queue("classic", false);
+        assert!(has_place(&full, 499) && !has_place(&full, 500));
     }
 }

@@ -1,5 +1,6 @@
 //! The management API of the source.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use axum::http::header::AUTHORIZATION;
@@ -15,6 +16,7 @@ use serde_json::Value as Json;
 use super::settings::Settings;
 use crate::limits::DEFINITIONS_BYTES;
 use crate::network::https_client::{HttpsClient, PlainHttp};
+use crate::shovel::CONSUMER_TAG;
 
 /// Time for one request. RabbitMQ needs long for the list of many queues.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -34,11 +36,18 @@ pub(super) struct SourceQueue {
     pub(super) name: String,
     #[serde(rename = "type")]
     pub(super) kind: String,
-    /// Ready and unacknowledged messages. For a stream, all messages in it.
-    pub(super) messages: u64,
-    /// The consumers, with that of a move.
-    pub(super) consumers: u64,
+    /// Ready and unacknowledged messages. For a stream, all messages in it. `None`: the source has not counted them yet.
+    pub(super) messages: Option<u64>,
+    /// True if a program consumes the queue. Moves do not count.
+    #[serde(skip)]
+    pub(super) is_consumed: bool,
     pub(super) exclusive: bool,
+}
+
+#[derive(Deserialize)]
+struct Consumer {
+    consumer_tag: String,
+    queue: SourceQueue,
 }
 
 /// A port of the source.
@@ -54,14 +63,17 @@ struct Overview {
     listeners: Vec<Listener>,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
-#[derive(Default)]
 struct ClientConnection {
     client_properties: Json,
 }
 
 impl SourceQueue {
+    pub(super) fn is_stream(&self) -> bool {
+        self.kind == "stream"
+    }
+
     /// Returns the virtual host and the name.
     pub(super) fn key(&self) -> (String, String) {
         (self.vhost.clone(), self.name.clone())
@@ -90,9 +102,19 @@ impl Source {
 
     /// Returns the queues that can move. Programs declare exclusive queues and those with generated names again.
     pub(super) async fn queues(&self) -> Result<Vec<SourceQueue>, String> {
-        let path = "/api/queues?columns=vhost,name,type,messages,consumers,exclusive";
+        let path = "/api/queues?columns=vhost,name,type,messages,exclusive";
         let mut queues: Vec<SourceQueue> = self.read(path).await?;
         queues.retain(|queue| !queue.exclusive && !queue.name.starts_with("amq."));
+        let consumers: Vec<Consumer> = self
+            .read("/api/consumers?columns=consumer_tag,queue")
+            .await?;
+        let of_programs = consumers
+            .iter()
+            .filter(|it| it.consumer_tag != CONSUMER_TAG);
+        let consumed: BTreeSet<_> = of_programs.map(|it| it.queue.key()).collect();
+        for queue in &mut queues {
+            queue.is_consumed = consumed.contains(&queue.key());
+        }
         Ok(queues)
     }
 

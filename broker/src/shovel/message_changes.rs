@@ -50,19 +50,19 @@ impl MessageChanges {
         }
     }
 
-    /// Appends the header frame of a message. `is_redelivered`: the source had delivered it before.
+    /// Appends the header frame of a message. `is_redelivered`: the destination may have it already.
     pub(super) fn encode(
         &self,
         payload: &[u8],
         is_redelivered: bool,
         out: &mut Vec<u8>,
-    ) -> Result<u64, ClientError> {
+    ) -> Result<(), ClientError> {
         let header = Header::decode(payload)?;
         let drops_user = self.removes_user && header.properties.user_id()?.is_some();
         let changes_headers = is_redelivered || self.adds_timestamp || self.forwarded.is_some();
         if !drops_user && !changes_headers && self.properties.is_none() {
             content::encode_header_raw(CHANNEL, payload, out);
-            return Ok(header.body_size);
+            return Ok(());
         }
         let mut message = BasicProperties::decode(header.properties)?;
         if drops_user {
@@ -76,7 +76,7 @@ impl MessageChanges {
             message = properties.over(message);
         }
         content::encode_header(CHANNEL, header.body_size, &message, out);
-        Ok(header.body_size)
+        Ok(())
     }
 
     fn headers(&self, of_message: Table<'_>, is_redelivered: bool) -> Vec<u8> {

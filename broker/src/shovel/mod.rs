@@ -4,14 +4,17 @@
 //! shovel has a task of its own:
 //!
 //! ```text
-//! definition ─▶ worker ─▶ connect ─▶ transfer ─▶ status
+//! definition ─▶ worker ─▶ connect ─▶ link ─▶ transfer ─▶ status
 //! ```
 //!
-//! [`definition`] has the settings, [`uri`] the addresses, [`worker`] the connections, and [`transfer`] the rules for each
-//! message.
+//! [`definition`] has the settings, [`uri`] the addresses, [`worker`] the reactions to errors, [`link`] the sockets, and
+//! [`transfer`] the rules for each message.
 
 mod connect;
 mod definition;
+mod link;
+mod memory;
+mod message;
 mod message_changes;
 mod status;
 #[cfg(test)]
@@ -34,6 +37,7 @@ use warren_core::topology::{
 };
 
 pub(crate) use definition::Definition;
+use memory::SharedMemory;
 pub(crate) use status::{State, Status};
 pub(crate) use uri::{BrokerUri, Server};
 use worker::Worker;
@@ -41,10 +45,14 @@ use worker::Worker;
 use crate::node::Shared;
 use crate::sync::Mutex;
 
+/// The tag of a shovel's consumer. A migration recognises its own consumers by it.
+pub(crate) const CONSUMER_TAG: &str = "warren-shovel";
+
 /// The running shovels of this node.
 #[derive(Debug, Default)]
 pub(crate) struct Shovels {
     running: Mutex<BTreeMap<Key, RunningShovel>>,
+    memory: SharedMemory,
 }
 
 /// The virtual host and the name of a shovel.
@@ -96,7 +104,7 @@ pub(crate) async fn run_shovels(shared: Arc<Shared>) {
         let topology = shared.topology.load_full();
         shared.shovels.update(&shared, &topology);
         tokio::select! {
-                        _ = changes.changed() => {}
+            _ = changes.changed() => {}
             _ = stopping.wait_for(|is_stopping| *is_stopping) => break,
         }
     }

@@ -28,14 +28,16 @@ pub(crate) struct Running {
     pub(crate) source_uri: Arc<str>,
     /// Without user and password.
     pub(crate) destination_uri: Arc<str>,
-    /// Messages that were published since the shovel connected.
+    /// Messages that were taken from the source since the shovel connected.
     pub(crate) forwarded: u64,
-    /// Published messages that the destination has not confirmed.
+    /// Those of them that the destination has not confirmed.
     pub(crate) pending: usize,
     /// Messages that are still to be published. `None`: the shovel does not end.
     pub(crate) remaining: Option<u64>,
     /// The destination has no memory or disk space for messages.
     pub(crate) is_blocked: bool,
+    /// The destination refuses the next message, for example because its queue is full.
+    pub(crate) is_refused: bool,
 }
 
 impl Status {
@@ -67,6 +69,7 @@ impl Running {
             pending: 0,
             remaining: None,
             is_blocked: false,
+            is_refused: false,
         }
     }
 
@@ -79,6 +82,7 @@ impl Running {
             pending: transfer.pending(),
             remaining: transfer.remaining(),
             is_blocked: transfer.is_blocked(),
+            is_refused: transfer.is_paused(),
         }
     }
 }

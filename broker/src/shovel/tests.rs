@@ -1,6 +1,6 @@
-//! Each message is settled at the source exactly as the destination has answered, whatever the order of frames and answers.
+//! The source forgets a message only after the destination has confirmed it, whatever the order of frames and answers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use warren_amqp::delivery::{Content, encode_deliver};
@@ -9,13 +9,17 @@ use warren_amqp::{
 };
 
 use super::definition::{AckMode, Place};
+use super::message::Publishing;
 use super::message_changes::MessageChanges;
-use super::transfer::{Publishing, Transfer};
+use super::transfer::{Transfer, TransferLimits};
 use crate::amqp_client::CHANNEL;
-use crate::limits::{SHOVEL_PENDING, UNSENT_BYTES};
+use crate::limits::SHOVEL_BYTES;
 
 /// Frame sizes of source and destination.
 const FRAME_SIZES: [u32; 2] = [8_192, 4_096];
+
+/// Size of the largest message.
+const BODY_BYTES: usize = 20_000;
 
 fn transfer(ack_mode: AckMode, remaining: Option<u64>) -> Transfer {
     let place = Place::Exchange {
@@ -28,7 +32,14 @@ fn transfer(ack_mode: AckMode, remaining: Option<u64>) -> Transfer {
         changes: MessageChanges::default(),
         ack_mode,
     };
-    Transfer::new(publishing, remaining, FRAME_SIZES)
+    let limits = TransferLimits {
+        messages: remaining,
+        body_bytes: BODY_BYTES as u64,
+        source_frame_max: FRAME_SIZES[0],
+    };
+    let mut transfer = Transfer::new(publishing, limits);
+    transfer.connect_destination(FRAME_SIZES[1]);
+    transfer
 }
 
 /// Returns the frames of a delivery with `length` bytes.
@@ -38,7 +49,7 @@ fn delivery(delivery_tag: u64, length: usize) -> Vec<u8> {
         delivery_tag,
         redelivered: false,
         exchange: "",
-        routing_key: "key",
+        routing_key: &delivery_tag.to_string(),
     };
     let (mut header, body) = (Vec::new(), vec![delivery_tag as u8; length]);
     content::encode_header_payload(length as u64, &BasicProperties::default(), &mut header);
@@ -62,35 +73,74 @@ fn take_frames(output: &mut Vec<u8>, mut handle: impl FnMut(Frame<'_>)) {
     output.clear();
 }
 
-/// The destination: counts the publishes, and checks their bodies.
+/// The destination: records the publishes, and checks their bodies. The routing key of a message is its delivery tag.
 #[derive(Default)]
 struct Destination {
     /// Missing bytes of the body of the last message.
     missing: u64,
-    published: u64,
+    /// The messages on the current channel, and whether each has an answer.
+    published: Vec<(u64, bool)>,
+    /// Messages that it may have, because their channel has ended without an answer.
+    uncertain: BTreeSet<u64>,
+    /// The accepted messages in order.
+    accepted: Vec<u64>,
 }
 
 impl Destination {
     fn receive(&mut self, transfer: &mut Transfer) {
-        take_frames(&mut transfer.to_destination, |frame| match frame {
-            Frame::Method { payload, .. } => {
-                let method = ToServer::decode(payload).expect("it is valid");
-                let ToServer::BasicPublish(publish) = method else {
-                    panic!("{method:?} is no publish");
-                };
-                assert_eq!((publish.exchange, publish.routing_key), ("x", "key"));
-                assert_eq!(self.missing, 0);
-                self.published += 1;
+        transfer.publish().expect("the properties are valid");
+        take_frames(&mut transfer.to_destination, |frame| {
+            let tag = self.published.last().map_or(0, |(tag, _)| *tag);
+            match frame {
+                Frame::Method { payload, .. } => {
+                    let Ok(ToServer::BasicPublish(publish)) = ToServer::decode(payload) else {
+                        panic!("{payload:?} is no publish");
+                    };
+                    assert_eq!((publish.exchange, self.missing), ("x", 0));
+                    self.published
+                        .push((publish.routing_key.parse().expect("a tag"), false));
+                }
+                Frame::Header { payload, .. } => {
+                    let header = Header::decode(payload).expect("it is valid");
+                    let is_flagged = header.properties.headers().expect("valid").is_some();
+                    assert!(
+                        is_flagged || !self.uncertain.contains(&tag),
+                        "message {tag}"
+                    );
+                    self.missing = header.body_size;
+                }
+                Frame::Body { payload, .. } => {
+                    assert!(payload.iter().all(|byte| *byte == tag as u8));
+                    self.missing -= payload.len() as u64;
+                }
+                Frame::Heartbeat { .. } => {}
             }
-            Frame::Header { payload, .. } => {
-                self.missing = Header::decode(payload).expect("it is valid").body_size;
-            }
-            Frame::Body { payload, .. } => {
-                assert!(payload.iter().all(|byte| *byte == self.published as u8));
-                self.missing -= payload.len() as u64;
-            }
-            Frame::Heartbeat { .. } => {}
         });
+    }
+
+    /// Answers one of the unanswered publishes, or all up to it.
+    fn answer(&mut self, transfer: &mut Transfer, choice: usize, multiple: bool, accepts: bool) {
+        let open: Vec<usize> = (0..self.published.len())
+            .filter(|index| !self.published[*index].1)
+            .collect();
+        let Some(last) = open.len().checked_sub(1).map(|last| last.min(choice)) else {
+            return;
+        };
+        for index in &open[if multiple { 0 } else { last }..=last] {
+            self.published[*index].1 = true;
+            self.accepted
+                .extend(accepts.then_some(self.published[*index].0));
+        }
+        answer(transfer, open[last] as u64 + 1, multiple, accepts);
+    }
+
+    fn reconnect(&mut self, transfer: &mut Transfer) {
+        let unanswered = self
+            .published
+            .drain(..)
+            .filter(|(_, is_answered)| !is_answered);
+        self.uncertain.extend(unanswered.map(|(tag, _)| tag));
+        transfer.connect_destination(FRAME_SIZES[1]);
     }
 }
 
@@ -113,117 +163,143 @@ fn answer(transfer: &mut Transfer, delivery_tag: u64, multiple: bool, accepts: b
     assert_eq!(transfer.read_destination(&bytes), Ok(bytes.len()));
 }
 
-/// The source: keeps messages until they are settled.
-struct Source {
-    unsettled: BTreeSet<u64>,
-    returned: BTreeSet<u64>,
+/// Removes the messages that the transfer has acknowledged from `unsettled`. They must be among the `accepted` ones.
+fn settle(transfer: &mut Transfer, unsettled: &mut BTreeSet<u64>, accepted: &[u64]) {
+    take_frames(&mut transfer.to_source, |frame| {
+        let Frame::Method { payload, .. } = frame else {
+            panic!("{frame:?} is no method");
+        };
+        let Ok(ToServer::BasicAck(ack)) = ToServer::decode(payload) else {
+            panic!("the source would count a returned message as a failed delivery");
+        };
+        assert!(unsettled.contains(&ack.delivery_tag), "{ack:?}");
+        let first = if ack.multiple { 0 } else { ack.delivery_tag };
+        for tag in unsettled.extract_if(first..=ack.delivery_tag, |_| true) {
+            assert!(accepted.contains(&tag), "message {tag} is lost");
+        }
+    });
 }
 
-impl Source {
-    fn receive(&mut self, transfer: &mut Transfer, answers: &BTreeMap<u64, bool>) {
-        take_frames(&mut transfer.to_source, |frame| {
-            let Frame::Method { payload, .. } = frame else {
-                panic!("{frame:?} is no method");
-            };
-            match ToServer::decode(payload).expect("it is valid") {
-                ToServer::BasicAck(ack) => {
-                    let rest = self.unsettled.split_off(&(ack.delivery_tag + 1));
-                    for settled in std::mem::replace(&mut self.unsettled, rest) {
-                        assert_eq!(answers.get(&settled), Some(&true), "message {settled}");
-                    }
-                }
-                ToServer::BasicNack(nack) => {
-                    assert!(nack.requeue && !nack.multiple);
-                    assert_eq!(answers.get(&nack.delivery_tag), Some(&false));
-                    assert!(self.unsettled.remove(&nack.delivery_tag));
-                    self.returned.insert(nack.delivery_tag);
-                }
-                other => panic!("{other:?}"),
-            }
-        });
-    }
+#[derive(Debug, Clone, Copy)]
+enum Step {
+    /// The source sends this number of bytes.
+    Deliver(usize),
+    Answer {
+        choice: usize,
+        multiple: bool,
+        accepts: bool,
+    },
+    Resume,
+    Reconnect,
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        4 => (1..30_000_usize).prop_map(Step::Deliver),
+        6 => (0..5_usize, any::<bool>(), prop::bool::weighted(0.8))
+            .prop_map(|(choice, multiple, accepts)| Step::Answer { choice, multiple, accepts }),
+        2 => Just(Step::Resume),
+        1 => Just(Step::Reconnect),
+    ]
 }
 
 proptest! {
     #[test]
     fn source_forgets_exactly_the_confirmed_messages(
-        lengths in prop::collection::vec(prop::sample::select(vec![0, 1, 4_088, 4_089, 20_000]), 1..20),
-        steps in prop::collection::vec((1..9_000_usize, any::<u64>(), any::<bool>(), prop::bool::weighted(0.8)), 1..60),
+        lengths in prop::collection::vec(prop::sample::select(vec![0, 1, 4_088, 4_089, BODY_BYTES]), 1..20),
+        steps in prop::collection::vec(step(), 1..80),
     ) {
         let count = lengths.len() as u64;
         let mut transfer = transfer(AckMode::OnConfirm, Some(count));
         let mut bytes: Vec<u8> = (1..).zip(&lengths).flat_map(|(tag, length)| delivery(tag, *length)).collect();
-        let mut received = Vec::new();
-        let (mut destination, mut answers) = (Destination::default(), BTreeMap::new());
-        let mut source = Source { unsettled: (1..=count).collect(), returned: BTreeSet::new() };
-        let finish = std::iter::repeat_n((usize::MAX, u64::MAX, true, true), 2);
-        for (length, choice, multiple, accepts) in steps.into_iter().chain(finish) {
-            received.extend(bytes.drain(..length.min(bytes.len())));
-            let consumed = transfer.read_source(&received).expect("the frames are valid");
-            received.drain(..consumed);
-            destination.receive(&mut transfer);
-            let complete = transfer.forwarded();
-            let waiting: Vec<u64> = (1..=complete).filter(|number| !answers.contains_key(number)).collect();
-            if let Some(last) = waiting.len().checked_sub(1) {
-                let number = waiting[usize::try_from(choice).unwrap_or(usize::MAX).min(last)];
-                let first = if multiple { 0 } else { number };
-                waiting.iter().filter(|other| (first..=number).contains(other)).for_each(|other| {
-                    answers.insert(*other, accepts);
-                });
-                answer(&mut transfer, number, multiple, accepts);
+        let (mut received, mut destination) = (Vec::new(), Destination::default());
+        let mut unsettled = (1..=count).collect();
+        let accept = Step::Answer { choice: usize::MAX, multiple: true, accepts: true };
+        let finish = [Step::Deliver(usize::MAX), accept, Step::Resume].repeat(25);
+        for step in steps.into_iter().chain(finish) {
+            match step {
+                Step::Deliver(length) => {
+                    received.extend(bytes.drain(..length.min(bytes.len())));
+                    let consumed = transfer.read_source(&received).expect("the frames are valid");
+                    received.drain(..consumed);
+                }
+                Step::Answer { choice, multiple, accepts } => destination.answer(&mut transfer, choice, multiple, accepts),
+                Step::Resume => transfer.resume(),
+                Step::Reconnect => destination.reconnect(&mut transfer),
             }
-            source.receive(&mut transfer, &answers);
+            destination.receive(&mut transfer);
+            settle(&mut transfer, &mut unsettled, &destination.accepted);
         }
-        prop_assert_eq!(destination.published, count);
-        prop_assert!(source.unsettled.is_empty());
-        let refused = answers.iter().filter(|(_, accepts)| !**accepts).map(|(number, _)| *number);
-        prop_assert_eq!(source.returned, refused.collect::<BTreeSet<_>>());
-        prop_assert!(transfer.is_finished());
+        prop_assert!(unsettled.is_empty() && transfer.is_finished());
+        prop_assert_eq!(transfer.memory_bytes(), 0);
     }
+}
+
+/// Returns a transfer that has read messages with the tags from 1 to `count`.
+fn with_messages(ack_mode: AckMode, remaining: Option<u64>, count: u64) -> Transfer {
+    let mut transfer = transfer(ack_mode, remaining);
+    let bytes: Vec<u8> = (1..=count).flat_map(|tag| delivery(tag, 10)).collect();
+    assert_eq!(transfer.read_source(&bytes), Ok(bytes.len()));
+    transfer
+}
+
+#[test]
+fn no_message_overtakes_one_that_is_refused_again() {
+    let mut transfer = with_messages(AckMode::OnConfirm, None, 3);
+    let mut destination = Destination::default();
+    destination.receive(&mut transfer);
+    destination.answer(&mut transfer, 2, true, false);
+    for accepts in [false, true, false, true, true] {
+        transfer.resume();
+        destination.receive(&mut transfer);
+        destination.answer(&mut transfer, usize::MAX, false, accepts);
+    }
+    assert_eq!(destination.accepted, [1, 2, 3]);
 }
 
 #[test]
 fn messages_beyond_the_last_one_stay_at_the_source() {
     for ack_mode in [AckMode::OnConfirm, AckMode::OnPublish] {
-        let mut transfer = transfer(ack_mode, Some(2));
-        let bytes: Vec<u8> = (1..=5).flat_map(|tag| delivery(tag, 10)).collect();
-        assert_eq!(transfer.read_source(&bytes), Ok(bytes.len()));
+        let mut transfer = with_messages(ack_mode, Some(2), 5);
+        let mut destination = Destination::default();
+        destination.receive(&mut transfer);
         if ack_mode == AckMode::OnConfirm {
             assert!(!transfer.is_finished());
             answer(&mut transfer, 2, true, true);
         }
         assert!(transfer.is_finished());
-        let mut destination = Destination::default();
-        destination.receive(&mut transfer);
-        assert_eq!(destination.published, 2);
-        let mut source = Source {
-            unsettled: (1..=5).collect(),
-            returned: BTreeSet::new(),
-        };
-        source.receive(&mut transfer, &BTreeMap::from([(1, true), (2, true)]));
-        assert_eq!(source.unsettled, BTreeSet::from([3, 4, 5]));
+        assert_eq!(destination.published.len(), 2);
+        let mut unsettled = (1..=5).collect();
+        settle(&mut transfer, &mut unsettled, &[1, 2]);
+        assert_eq!(unsettled, BTreeSet::from([3, 4, 5]));
     }
 }
 
 #[test]
 fn slow_destination_slows_down_the_source() {
     let mut transfer = transfer(AckMode::OnConfirm, None);
-    for delivery_tag in 1..=SHOVEL_PENDING as u64 {
-        assert!(transfer.has_space());
-        let delivery = delivery(delivery_tag, 0);
+    let mut destination = Destination::default();
+    while transfer.has_space() {
+        assert!(transfer.memory_bytes() < SHOVEL_BYTES);
+        let delivery = delivery(transfer.forwarded() + 1, BODY_BYTES);
         assert_eq!(transfer.read_source(&delivery), Ok(delivery.len()));
-        transfer.to_destination.clear();
+        destination.receive(&mut transfer);
     }
-    assert!(!transfer.has_space(), "the destination has confirmed none");
     answer(&mut transfer, 1, false, true);
     assert!(transfer.has_space());
-    let long = delivery(SHOVEL_PENDING as u64 + 1, UNSENT_BYTES);
-    assert_eq!(transfer.read_source(&long), Ok(long.len()));
-    answer(&mut transfer, 100, true, true);
-    assert!(
-        !transfer.has_space(),
-        "the destination has not read the last one"
-    );
+}
+
+#[test]
+fn message_that_is_too_large_stays_at_the_source_with_all_later_ones() {
+    let mut transfer = transfer(AckMode::OnConfirm, None);
+    let bytes = [delivery(1, 1), delivery(2, BODY_BYTES + 1), delivery(3, 1)].concat();
+    transfer.read_source(&bytes).expect("the frames are valid");
+    assert_eq!((transfer.has_space(), transfer.oversized()), (false, None));
+    let mut destination = Destination::default();
+    destination.receive(&mut transfer);
+    destination.answer(&mut transfer, usize::MAX, true, true);
+    assert_eq!(destination.accepted, [1]);
+    assert_eq!(transfer.oversized(), Some(BODY_BYTES as u64 + 1));
 }
 
 #[test]

@@ -1,126 +1,134 @@
 //! Moves messages from the channel of one broker to that of another. Without IO.
 //!
-//! The caller passes received bytes to [`Transfer::read_source`] and [`Transfer::read_destination`], and sends the bytes in
-//! [`Transfer::to_source`] and [`Transfer::to_destination`].
+//! The caller passes received bytes to [`Transfer::read_source`] and [`Transfer::read_destination`], calls
+//! [`Transfer::publish`], and sends the bytes in [`Transfer::to_source`] and [`Transfer::to_destination`].
 //!
-//! The source forgets a message after the destination has confirmed it. Until then, the source delivers it again whenever
-//! one of the connections ends, so that nothing is lost and a message can arrive twice.
+//! ```text
+//! source ─▶ incoming ─▶ waiting ─▶ in flight ── confirmed ─▶ basic.ack to the source
+//!                          ▲           │
+//!                          └───────────┘ refused, or the destination's connection has ended
+//! ```
+//!
+//! The transfer publishes a message again itself, and does not return it to the source. A quorum queue counts each return,
+//! and drops the message at its delivery limit. A stream would not deliver it again.
 
 use std::collections::VecDeque;
 
-use warren_amqp::{Frame, ReplyCode, ToClient, ToServer, basic, connection, content, decode_frame};
+use warren_amqp::{Frame, Header, ReplyCode, ToClient, ToServer, basic, connection, decode_frame};
 
-use super::definition::{AckMode, Place};
-use super::message_changes::MessageChanges;
+use super::definition::AckMode;
+use super::message::{Message, Publishing};
 use crate::amqp_client::{CHANNEL, ClientError, refuse_close};
-use crate::limits::{SHOVEL_PENDING, UNSENT_BYTES};
+use crate::limits::{SHOVEL_BYTES, UNSENT_BYTES};
 
-/// Where and how messages are published.
-#[derive(Debug)]
-pub(super) struct Publishing {
-    pub(super) place: Place,
-    /// See [`super::definition::Destination::keeps_addresses`].
-    pub(super) keeps_addresses: bool,
-    pub(super) changes: MessageChanges,
-    pub(super) ack_mode: AckMode,
+/// The limits of a transfer.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct TransferLimits {
+    /// Number of messages to move. `None`: all.
+    pub(super) messages: Option<u64>,
+    /// Maximum size of a body in bytes.
+    pub(super) body_bytes: u64,
+    /// Negotiated frame size of the source in bytes.
+    pub(super) source_frame_max: u32,
 }
 
 /// The state of a shovel between two channels.
 #[derive(Debug)]
 pub(super) struct Transfer {
     publishing: Publishing,
-    /// Negotiated frame sizes in bytes.
-    source_frame_max: u32,
+    /// `messages` decreases with each delivery.
+    limits: TransferLimits,
     destination_frame_max: u32,
     /// Bytes for the source.
     pub(super) to_source: Vec<u8>,
     /// Bytes for the destination.
     pub(super) to_destination: Vec<u8>,
-    current: Option<Incoming>,
-    /// Published messages that the source still keeps, in order.
-    unsettled: VecDeque<Unsettled>,
-    /// Messages that the destination has answered, and that have left `unsettled`.
-    settled: u64,
-    /// Messages to publish. `None`: all.
-    remaining: Option<u64>,
+    /// The message whose frames have not all arrived.
+    incoming: Option<Message>,
+    /// Messages to publish, by delivery tag.
+    waiting: VecDeque<Message>,
+    /// Published messages in order, with the answer of the destination.
+    in_flight: VecDeque<(Message, Option<Answer>)>,
+    /// Number of publishes on the destination's channel that have left `in_flight`.
+    answered: u64,
+    /// Memory of the messages in `waiting` and `in_flight`, in bytes.
+    complete_bytes: usize,
+    /// Messages up to this delivery tag are published one at a time, so that none overtakes a refused one.
+    one_at_a_time_until: u64,
+    /// Delivery tag of the last complete message.
+    newest: u64,
     forwarded: u64,
     is_blocked: bool,
-    has_refused: bool,
-    /// Messages that the destination has refused.
-    refused: u64,
+    /// The destination has refused a message, and [`Self::resume`] has not been called since.
+    is_paused: bool,
+    /// Size of the next message in bytes, if it exceeds the limit.
+    oversized: Option<u64>,
     /// The connections that have ended after [`Self::close`].
     pub(super) source_is_closed: bool,
     pub(super) destination_is_closed: bool,
 }
 
-/// A message of the source whose frames have not all arrived.
-#[derive(Debug)]
-struct Incoming {
-    delivery_tag: u64,
-    is_redelivered: bool,
-    /// Bytes of the body that are missing. `None`: the header is missing too.
-    missing: Option<u64>,
-    /// The shovel has moved all messages that it had to. The source keeps this one.
-    is_surplus: bool,
-}
-
-#[derive(Debug, Clone, Copy)]
-struct Unsettled {
-    delivery_tag: u64,
-    fate: Fate,
-}
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
-    Unknown,
+enum Answer {
     Confirmed,
     Refused,
 }
 
+/// The state.
 impl Transfer {
-    /// `remaining`: the number of messages to move; `None` for all. `frame_max`: the frame sizes of source and destination.
-    pub(super) fn new(
-        publishing: Publishing,
-        remaining: Option<u64>,
-        [source_frame_max, destination_frame_max]: [u32; 2],
-    ) -> Self {
+    /// Returns a transfer that needs [`Self::connect_destination`] before it publishes.
+    pub(super) fn new(publishing: Publishing, limits: TransferLimits) -> Self {
         Self {
             publishing,
-            source_frame_max,
-            destination_frame_max,
+            limits,
+            destination_frame_max: 0,
             to_source: Vec::new(),
             to_destination: Vec::new(),
-            current: None,
-            unsettled: VecDeque::new(),
-            settled: 0,
-            remaining,
+            incoming: None,
+            waiting: VecDeque::new(),
+            in_flight: VecDeque::new(),
+            answered: 0,
+            complete_bytes: 0,
+            one_at_a_time_until: 0,
+            newest: 0,
             forwarded: 0,
             is_blocked: false,
-            has_refused: false,
-            refused: 0,
+            is_paused: false,
+            oversized: None,
             source_is_closed: false,
             destination_is_closed: false,
         }
     }
 
-    /// Returns the number of published messages.
+    /// Returns the number of messages that were taken from the source.
     pub(super) fn forwarded(&self) -> u64 {
         self.forwarded
     }
 
-    /// Returns the number of published messages that the destination has not answered.
+    /// Returns the number of messages that the destination has not confirmed.
     pub(super) fn pending(&self) -> usize {
-        self.unsettled.len()
+        self.waiting.len() + self.in_flight.len()
+    }
+
+    /// Returns the number of messages that are still to be taken from the source. `None`: the shovel does not end.
+    pub(super) fn remaining(&self) -> Option<u64> {
+        self.limits.messages
+    }
+
+    /// Returns the memory of all messages in bytes.
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.complete_bytes + self.incoming.as_ref().map_or(0, Message::memory_bytes)
+    }
+
+    /// Returns the bytes that the source has announced and not sent.
+    pub(super) fn announced_bytes(&self) -> usize {
+        let incoming = self.incoming.as_ref();
+        incoming.and_then(Message::missing_bytes).unwrap_or(0)
     }
 
     /// Returns whether to read more messages. A slow destination slows down the source.
     pub(super) fn has_space(&self) -> bool {
-        self.to_destination.len() < UNSENT_BYTES && self.unsettled.len() < SHOVEL_PENDING
-    }
-
-    /// Returns the number of messages that are still to be published. `None`: the shovel does not end.
-    pub(super) fn remaining(&self) -> Option<u64> {
-        self.remaining
+        self.complete_bytes < SHOVEL_BYTES && self.oversized.is_none()
     }
 
     /// Returns whether the destination has no memory or disk space for messages.
@@ -128,12 +136,22 @@ impl Transfer {
         self.is_blocked
     }
 
-    /// Returns whether all messages have arrived that the shovel had to move.
-    pub(super) fn is_finished(&self) -> bool {
-        self.remaining == Some(0) && self.unsettled.is_empty() && self.current.is_none()
+    /// Returns whether the transfer waits for [`Self::resume`], because the destination has refused a message.
+    pub(super) fn is_paused(&self) -> bool {
+        self.is_paused && self.in_flight.is_empty()
     }
 
-    /// Closes both connections.
+    /// Returns the size of the next message in bytes, if it exceeds the limit and all earlier ones are confirmed.
+    pub(super) fn oversized(&self) -> Option<u64> {
+        self.oversized.filter(|_| self.pending() == 0)
+    }
+
+    /// Returns whether all messages have arrived that the shovel had to move.
+    pub(super) fn is_finished(&self) -> bool {
+        self.remaining() == Some(0) && self.pending() == 0
+    }
+
+    /// Closes both connections. The source keeps the messages that are not confirmed.
     pub(super) fn close(&mut self) {
         let close = ToServer::ConnectionClose(connection::Close {
             reply_code: 200,
@@ -143,34 +161,145 @@ impl Transfer {
         });
         close.encode(0, &mut self.to_destination);
         close.encode(0, &mut self.to_source);
+        self.waiting.clear();
+        (self.incoming, self.oversized, self.complete_bytes) = (None, None, 0);
+        self.limits.messages = Some(0);
     }
+}
 
-    /// Returns the number of messages that the destination has refused. The source has them again.
-    pub(super) fn refused(&self) -> u64 {
-        self.refused
-    }
-
-    /// Returns whether the destination has refused a message since the last call. The source has it again.
-    pub(super) fn take_refusal(&mut self) -> bool {
-        std::mem::take(&mut self.has_refused)
-    }
-
+/// The source.
+impl Transfer {
     /// Handles the whole frames at the start of `bytes`, and returns their length.
     ///
     /// # Errors
     /// The source has closed the channel, or its bytes are invalid.
     pub(super) fn read_source(&mut self, bytes: &[u8]) -> Result<usize, ClientError> {
         let mut consumed = 0;
-        while let Some((frame, length)) = next_frame(&bytes[consumed..], self.source_frame_max)? {
+        while self.oversized.is_none()
+            && let Some((frame, length)) =
+                next_frame(&bytes[consumed..], self.limits.source_frame_max)?
+        {
             consumed += length;
             match frame {
                 Frame::Method { payload, .. } => self.source_method(&ToClient::decode(payload)?)?,
-                Frame::Header { payload, .. } => self.header(payload)?,
-                Frame::Body { payload, .. } => self.body(payload)?,
                 Frame::Heartbeat { .. } => {}
+                // The source keeps messages beyond the last one.
+                _ if self.remaining() == Some(0) => {}
+                Frame::Header { payload, .. } => self.header(payload)?,
+                Frame::Body { payload, .. } => self.incoming()?.add_body(payload)?,
             }
+            self.take_complete_message();
         }
         Ok(consumed)
+    }
+
+    fn source_method(&mut self, method: &ToClient<'_>) -> Result<(), ClientError> {
+        refuse_close(method)?;
+        match method {
+            // A later acknowledgement would include the incomplete message.
+            ToClient::BasicDeliver(_) if self.incoming.is_some() => {
+                return Err(ClientError::Malformed);
+            }
+            ToClient::BasicDeliver(deliver) if self.remaining() != Some(0) => {
+                self.incoming = Some(Message::new(deliver, &self.publishing));
+            }
+            ToClient::ConnectionCloseOk(_) => self.source_is_closed = true,
+            ToClient::BasicCancel(_) => return Err(deleted("source")),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn incoming(&mut self) -> Result<&mut Message, ClientError> {
+        self.incoming.as_mut().ok_or(ClientError::Malformed)
+    }
+
+    fn header(&mut self, payload: &[u8]) -> Result<(), ClientError> {
+        let size = Header::decode(payload)?.body_size;
+        if size > self.limits.body_bytes {
+            self.oversized = Some(size);
+            return Ok(());
+        }
+        self.incoming()?.add_header(payload)
+    }
+
+    fn take_complete_message(&mut self) {
+        let is_complete = |message: &mut Message| message.missing_bytes() == Some(0);
+        let Some(message) = self.incoming.take_if(is_complete) else {
+            return;
+        };
+        self.forwarded += 1;
+        self.limits.messages = self.remaining().map(|remaining| remaining - 1);
+        self.complete_bytes += message.memory_bytes();
+        self.newest = message.delivery_tag;
+        self.waiting.push_back(message);
+    }
+
+    /// Acknowledges a message. `multiple` includes all earlier ones.
+    fn acknowledge(&mut self, delivery_tag: u64, multiple: bool) {
+        let ack = basic::Ack {
+            delivery_tag,
+            multiple,
+        };
+        ToServer::BasicAck(ack).encode(CHANNEL, &mut self.to_source);
+    }
+}
+
+/// The destination.
+impl Transfer {
+    /// Begins with a new channel. Unconfirmed messages are published again, flagged as redelivered.
+    pub(super) fn connect_destination(&mut self, frame_max: u32) {
+        while let Some((mut message, _)) = self.in_flight.pop_front() {
+            message.is_redelivered = true;
+            self.publish_again(message);
+        }
+        self.to_destination.clear();
+        (self.destination_frame_max, self.answered) = (frame_max, 0);
+        (self.is_blocked, self.is_paused) = (false, false);
+    }
+
+    /// Continues after the destination has refused a message.
+    pub(super) fn resume(&mut self) {
+        self.is_paused = false;
+    }
+
+    /// Encodes waiting messages, as far as the destination reads and confirms.
+    ///
+    /// # Errors
+    /// The source has sent invalid properties.
+    pub(super) fn publish(&mut self) -> Result<(), ClientError> {
+        if self.pending() == 0 && self.to_destination.is_empty() {
+            // Most queues of a migration are idle.
+            self.to_destination = Vec::new();
+        }
+        while self.may_publish()
+            && let Some(message) = self.waiting.pop_front()
+        {
+            let (changes, frame_max) = (&self.publishing.changes, self.destination_frame_max);
+            message.encode(changes, frame_max, &mut self.to_destination)?;
+            if self.publishing.ack_mode == AckMode::OnConfirm {
+                self.in_flight.push_back((message, None));
+                continue;
+            }
+            self.complete_bytes -= message.memory_bytes();
+            if self.publishing.ack_mode == AckMode::OnPublish {
+                self.acknowledge(message.delivery_tag, true);
+            }
+        }
+        Ok(())
+    }
+
+    fn may_publish(&self) -> bool {
+        let last = self.in_flight.back();
+        let waits = last.is_some_and(|(last, _)| last.delivery_tag <= self.one_at_a_time_until);
+        !self.is_paused && !waits && self.to_destination.len() < UNSENT_BYTES
+    }
+
+    fn publish_again(&mut self, message: Message) {
+        let is_earlier = |other: &Message| other.delivery_tag < message.delivery_tag;
+        self.waiting
+            .insert(self.waiting.partition_point(is_earlier), message);
+        self.one_at_a_time_until = self.newest;
     }
 
     /// Like [`Self::read_source`], for the destination.
@@ -178,6 +307,13 @@ impl Transfer {
     /// # Errors
     /// The destination has closed the channel or has lost its queue, or its bytes are invalid.
     pub(super) fn read_destination(&mut self, bytes: &[u8]) -> Result<usize, ClientError> {
+        let consumed = self.destination_frames(bytes);
+        // Confirms before an error count, too.
+        self.settle();
+        consumed
+    }
+
+    fn destination_frames(&mut self, bytes: &[u8]) -> Result<usize, ClientError> {
         let mut consumed = 0;
         let frame_max = self.destination_frame_max;
         while let Some((frame, length)) = next_frame(&bytes[consumed..], frame_max)? {
@@ -187,185 +323,68 @@ impl Transfer {
                 self.destination_method(&ToClient::decode(payload)?)?;
             }
         }
-        self.settle();
         Ok(consumed)
-    }
-
-    fn source_method(&mut self, method: &ToClient<'_>) -> Result<(), ClientError> {
-        refuse_close(method)?;
-        match method {
-            ToClient::BasicDeliver(deliver) => {
-                let is_surplus = self.remaining == Some(0);
-                if !is_surplus {
-                    self.begin_publish(deliver);
-                }
-                self.current = Some(Incoming {
-                    delivery_tag: deliver.delivery_tag,
-                    is_redelivered: deliver.redelivered,
-                    missing: None,
-                    is_surplus,
-                });
-                Ok(())
-            }
-            ToClient::ConnectionCloseOk(_) => {
-                self.source_is_closed = true;
-                Ok(())
-            }
-            ToClient::BasicCancel(_) => Err(ClientError::Closed {
-                code: ReplyCode::NotFound,
-                text: "the source queue was deleted".to_owned(),
-            }),
-            _ => Ok(()),
-        }
-    }
-
-    fn begin_publish(&mut self, deliver: &basic::Deliver<'_>) {
-        let (exchange, routing_key) = match &self.publishing.place {
-            Place::Queue { .. } if self.publishing.keeps_addresses => {
-                (deliver.exchange, deliver.routing_key)
-            }
-            Place::Queue { name, .. } => ("", name.as_str()),
-            Place::Exchange { name, key } => (
-                name.as_deref().unwrap_or(deliver.exchange),
-                key.as_deref().unwrap_or(deliver.routing_key),
-            ),
-        };
-        let publish = ToServer::BasicPublish(basic::Publish {
-            exchange,
-            routing_key,
-            // Without its queue, the destination would drop the message.
-            mandatory: matches!(self.publishing.place, Place::Queue { .. }),
-            immediate: false,
-        });
-        publish.encode(CHANNEL, &mut self.to_destination);
-    }
-
-    fn header(&mut self, payload: &[u8]) -> Result<(), ClientError> {
-        let message = self.current.as_mut().ok_or(ClientError::Malformed)?;
-        let size = if message.is_surplus {
-            warren_amqp::Header::decode(payload)?.body_size
-        } else {
-            let (changes, out) = (&self.publishing.changes, &mut self.to_destination);
-            changes.encode(payload, message.is_redelivered, out)?
-        };
-        message.missing = Some(size);
-        self.end_complete_message();
-        Ok(())
-    }
-
-    fn body(&mut self, payload: &[u8]) -> Result<(), ClientError> {
-        let message = self.current.as_mut().ok_or(ClientError::Malformed)?;
-        let missing = message.missing.ok_or(ClientError::Malformed)?;
-        let missing = missing.checked_sub(payload.len() as u64);
-        message.missing = Some(missing.ok_or(ClientError::Malformed)?);
-        if !message.is_surplus {
-            let (frame_max, out) = (self.destination_frame_max, &mut self.to_destination);
-            content::encode_body_frames(CHANNEL, payload, frame_max, out);
-        }
-        self.end_complete_message();
-        Ok(())
-    }
-
-    fn end_complete_message(&mut self) {
-        let is_complete = |message: &mut Incoming| message.missing == Some(0);
-        let Some(message) = self.current.take_if(is_complete) else {
-            return;
-        };
-        if message.is_surplus {
-            return;
-        }
-        self.forwarded += 1;
-        self.remaining = self.remaining.map(|remaining| remaining - 1);
-        let delivery_tag = message.delivery_tag;
-        match self.publishing.ack_mode {
-            AckMode::OnConfirm => self.unsettled.push_back(Unsettled {
-                delivery_tag,
-                fate: Fate::Unknown,
-            }),
-            AckMode::OnPublish => self.acknowledge(delivery_tag),
-            AckMode::NoAck => {}
-        }
     }
 
     fn destination_method(&mut self, method: &ToClient<'_>) -> Result<(), ClientError> {
         refuse_close(method)?;
         match method {
-            ToClient::BasicAck(ack) => self.decide(ack.delivery_tag, ack.multiple, Fate::Confirmed),
+            ToClient::BasicAck(ack) => {
+                self.answer(ack.delivery_tag, ack.multiple, Answer::Confirmed)?
+            }
             ToClient::BasicNack(nack) => {
-                self.has_refused = true;
-                self.decide(nack.delivery_tag, nack.multiple, Fate::Refused)
+                self.answer(nack.delivery_tag, nack.multiple, Answer::Refused)?
             }
-            ToClient::BasicReturn(_) => Err(ClientError::Closed {
-                code: ReplyCode::NotFound,
-                text: "the destination queue was deleted".to_owned(),
-            }),
-            ToClient::ConnectionCloseOk(_) => {
-                self.destination_is_closed = true;
-                Ok(())
-            }
-            ToClient::ConnectionBlocked(_) => {
-                self.is_blocked = true;
-                Ok(())
-            }
-            ToClient::ConnectionUnblocked(_) => {
-                self.is_blocked = false;
-                Ok(())
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Notes the answer to a publish, or to all up to it.
-    fn decide(&mut self, number: u64, multiple: bool, fate: Fate) -> Result<(), ClientError> {
-        let last = number.checked_sub(self.settled + 1);
-        let last = last.and_then(|last| usize::try_from(last).ok());
-        let last = last.filter(|last| *last < self.unsettled.len());
-        let last = last.ok_or(ClientError::Malformed)?;
-        let first = if multiple { 0 } else { last };
-        for message in self.unsettled.range_mut(first..=last) {
-            if message.fate == Fate::Unknown {
-                message.fate = fate;
-            }
+            ToClient::BasicReturn(_) => return Err(deleted("destination")),
+            ToClient::ConnectionCloseOk(_) => self.destination_is_closed = true,
+            ToClient::ConnectionBlocked(_) => self.is_blocked = true,
+            ToClient::ConnectionUnblocked(_) => self.is_blocked = false,
+            _ => {}
         }
         Ok(())
     }
 
-    /// Acknowledges confirmed messages at the source, and returns refused ones to it. Earlier messages come first, so one
-    /// acknowledgement is enough for many.
-    fn settle(&mut self) {
-        let mut confirmed = None;
-        while let Some(message) = self
-            .unsettled
-            .pop_front_if(|message| message.fate != Fate::Unknown)
-        {
-            self.settled += 1;
-            if message.fate == Fate::Confirmed {
-                confirmed = Some(message.delivery_tag);
-                continue;
-            }
-            self.refused += 1;
-            if let Some(delivery_tag) = confirmed.take() {
-                self.acknowledge(delivery_tag);
-            }
-            let nack = ToServer::BasicNack(basic::Nack {
-                delivery_tag: message.delivery_tag,
-                multiple: false,
-                requeue: true,
-            });
-            nack.encode(CHANNEL, &mut self.to_source);
+    /// Records the answer to a publish, or to all up to it.
+    fn answer(&mut self, number: u64, multiple: bool, answer: Answer) -> Result<(), ClientError> {
+        let last = number.checked_sub(self.answered + 1);
+        let last = last.and_then(|last| usize::try_from(last).ok());
+        let last = last.filter(|last| *last < self.in_flight.len());
+        let last = last.ok_or(ClientError::Malformed)?;
+        let first = if multiple { 0 } else { last };
+        for (_, known) in self.in_flight.range_mut(first..=last) {
+            known.get_or_insert(answer);
         }
-        if let Some(delivery_tag) = confirmed {
-            self.acknowledge(delivery_tag);
-        }
+        self.is_paused |= answer == Answer::Refused;
+        Ok(())
     }
 
-    /// Acknowledges all messages up to this one.
-    fn acknowledge(&mut self, delivery_tag: u64) {
-        let ack = ToServer::BasicAck(basic::Ack {
-            delivery_tag,
-            multiple: true,
-        });
-        ack.encode(CHANNEL, &mut self.to_source);
+    /// Acknowledges confirmed messages at the source, and keeps refused ones.
+    fn settle(&mut self) {
+        let mut all_confirmed_until = None;
+        while let Some((message, answer)) = self.in_flight.pop_front_if(|(_, it)| it.is_some()) {
+            self.answered += 1;
+            if answer == Some(Answer::Refused) {
+                self.publish_again(message);
+                continue;
+            }
+            self.complete_bytes -= message.memory_bytes();
+            let (tag, refused) = (message.delivery_tag, self.waiting.front());
+            if refused.is_some_and(|refused| refused.delivery_tag < tag) {
+                self.acknowledge(tag, false);
+            } else {
+                all_confirmed_until = Some(tag);
+            }
+        }
+        if let Some(tag) = all_confirmed_until {
+            self.acknowledge(tag, true);
+        }
+    }
+}
+
+fn deleted(side: &str) -> ClientError {
+    ClientError::Closed {
+        code: ReplyCode::NotFound,
+        text: format!("the {side} queue was deleted"),
     }
 }
 

@@ -1,31 +1,26 @@
-//! The task of a shovel: connects to both brokers and moves messages until one connection ends.
+//! The task of a shovel: connects to both brokers and moves messages until the source's connection ends.
 
-use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
-use warren_amqp::{Frame, Table, ToClient, ToServer, basic, queue};
+use warren_amqp::{Table, ToClient, ToServer, basic, queue};
 use warren_core::topology::Shovel;
 
-use super::connect::{Connected, Stream, connect};
+use super::CONSUMER_TAG;
+use super::connect::{Connected, connect};
 use super::definition::{AckMode, Definition, DeleteAfter, KeepAddresses, Place};
+use super::link::{Link, LinkError};
+use super::message::Publishing;
 use super::message_changes::{MessageChanges, ShovelNames};
 use super::status::{Running, State, Status};
-use super::transfer::{Publishing, Transfer};
+use super::transfer::{Transfer, TransferLimits};
 use super::uri::BrokerUri;
 use crate::amqp_client::{CHANNEL, ClientError, durable_queue};
-use crate::limits::READ_BYTES;
+use crate::limits::SHOVEL_MEMORY_SHARE;
 use crate::management::cluster_name;
-use crate::network::peer::Peer;
-use crate::network::socket::SocketEvent;
 use crate::node::Shared;
-use crate::timer::Timer;
-
-/// Pause after the destination has refused a message, which the source then delivers again.
-const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 
 /// Time in which a broker has to answer before messages move.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -75,12 +70,122 @@ impl Worker {
 
     /// Returns when all messages have been moved.
     async fn move_messages(&self, remaining: &mut Option<u64>) -> Result<(), String> {
-        let Definition {
-            source,
-            destination,
-            ..
-        } = &self.definition;
-        let from = self.connect(&source.uris, "").await?;
+        let from = self.connect(&self.definition.source.uris, "").await?;
+        // Each delivery that a shovel returns counts towards the delivery limit of the source. The destination therefore
+        // comes first.
+        let to = self.open_destination().await?;
+        let running = Running::new(from.uri, to.uri);
+        let mut link = in_time(from.uri, self.prepare_source(from, to, remaining)).await?;
+        let result = self.run_link(&mut link, &running).await;
+        if remaining.is_some() {
+            // The source delivers the unconfirmed messages again.
+            let left = link.transfer.remaining();
+            *remaining = left.map(|left| left + link.transfer.pending() as u64);
+        }
+        let refusal = result?;
+        self.close(&mut link).await?;
+        refusal.map_or(Ok(()), Err)
+    }
+
+    /// Moves messages until all have arrived, and connects to the destination again if its connection ends. Returns the reason
+    /// if a message cannot be moved, and the shovel does not try again.
+    async fn run_link(&self, link: &mut Link, running: &Running) -> Result<Option<String>, String> {
+        let reconnect_delay = self.definition.reconnect_delay;
+        while !self.is_finished(&link.transfer) {
+            let oversized = self.oversized(&link.transfer);
+            if reconnect_delay.is_none() && (oversized.is_some() || link.transfer.is_paused()) {
+                return Ok(oversized.or_else(|| Some(ClientError::Refused.to_string())));
+            }
+            self.status.set(match oversized {
+                Some(reason) => State::Terminated(reason),
+                None => State::Running(running.progress(&link.transfer)),
+            });
+            match (link.step(self.memory_limit()).await, reconnect_delay) {
+                (Ok(()), _) => {}
+                (Err(LinkError::Destination(reason)), Some(delay)) => {
+                    self.reconnect_destination(link, reason, delay).await?;
+                }
+                (Err(LinkError::Source(reason) | LinkError::Destination(reason)), _) => {
+                    return Err(reason);
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn is_finished(&self, transfer: &Transfer) -> bool {
+        // As in RabbitMQ, a number in `src-delete-after` includes refused messages.
+        let has_number = matches!(
+            self.definition.source.delete_after,
+            DeleteAfter::Messages(_)
+        );
+        transfer.is_finished()
+            || has_number && transfer.is_paused() && transfer.remaining() == Some(0)
+    }
+
+    /// Explains why the shovel does not take the next message.
+    fn oversized(&self, transfer: &Transfer) -> Option<String> {
+        let (size, limit) = (transfer.oversized()?, self.shared.message_limits.body_bytes);
+        Some(format!(
+            "the next message has {size} bytes, and this broker accepts {limit}; raise its max_message_bytes"
+        ))
+    }
+
+    /// Replaces the destination's connection, and keeps that of the source with its unconfirmed messages.
+    async fn reconnect_destination(
+        &self,
+        link: &mut Link,
+        reason: String,
+        delay: Duration,
+    ) -> Result<(), String> {
+        let (vhost, shovel) = (&*self.shovel.vhost, &*self.shovel.name);
+        info!(
+            vhost,
+            shovel, reason, "the shovel connects to its destination again after a pause"
+        );
+        self.status.set(State::Terminated(reason));
+        let connect = async {
+            sleep(delay).await;
+            self.open_destination().await
+        };
+        let serve_source = async {
+            loop {
+                if let Err(LinkError::Source(reason)) = link.step(self.memory_limit()).await {
+                    return reason;
+                }
+            }
+        };
+        let to = tokio::select! {
+            to = connect => to?,
+            reason = serve_source => return Err(reason),
+        };
+        link.set_destination(to).map_err(|error| error.to_string())
+    }
+
+    /// Closes both connections, so that the source has handled all acknowledgements.
+    async fn close(&self, link: &mut Link) -> Result<(), String> {
+        link.transfer.close();
+        while !(link.transfer.source_is_closed && link.transfer.destination_is_closed) {
+            if let Err(LinkError::Source(reason) | LinkError::Destination(reason)) =
+                link.step(usize::MAX).await
+            {
+                return Err(reason);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the bytes for messages that all shovels share.
+    fn memory_limit(&self) -> usize {
+        match self.shared.alarms.memory().limit {
+            // The limit is not known.
+            0 => usize::MAX / 2,
+            limit => usize::try_from(limit / SHOVEL_MEMORY_SHARE).unwrap_or(usize::MAX),
+        }
+    }
+
+    async fn open_destination(&self) -> Result<Connected<'_>, String> {
+        let destination = &self.definition.destination;
         let options = match destination.keeps_addresses {
             Some(KeepAddresses { id: Some(id) }) => format!("{KEEP_ADDRESSES}={id:032x}"),
             Some(KeepAddresses { id: None }) => String::from(KEEP_ADDRESSES),
@@ -88,20 +193,7 @@ impl Worker {
         };
         let mut to = self.connect(&destination.uris, &options).await?;
         in_time(to.uri, self.prepare_destination(&mut to)).await?;
-        let mut link = in_time(from.uri, self.prepare_source(from, to, remaining)).await?;
-        let result = link.run(&self.status).await;
-        if remaining.is_some() {
-            // The source delivers the unconfirmed messages again.
-            *remaining = link
-                .transfer
-                .remaining()
-                .map(|left| left + link.transfer.pending() as u64);
-        }
-        let refused = link.transfer.refused();
-        if result.is_ok() && refused > 0 && source.delete_after == DeleteAfter::QueueLength {
-            return Err(format!("the destination has refused {refused} messages"));
-        }
-        result
+        Ok(to)
     }
 
     async fn connect<'a>(
@@ -140,6 +232,27 @@ impl Worker {
             AckMode::NoAck if remaining.is_some() => AckMode::OnPublish,
             mode => mode,
         };
+        if remaining != Some(0) {
+            self.consume(&mut from, &queue, ack_mode).await?;
+        }
+        let limits = TransferLimits {
+            messages: remaining,
+            body_bytes: self.shared.message_limits.body_bytes,
+            source_frame_max: from.client.frame_max(),
+        };
+        let transfer = Transfer::new(self.publishing(&from, &to, ack_mode), limits);
+        let mut link = Link::new(transfer, from, self.shared.shovels.memory.reservation())?;
+        link.set_destination(to)?;
+        Ok(link)
+    }
+
+    async fn consume(
+        &self,
+        from: &mut Connected<'_>,
+        queue: &str,
+        ack_mode: AckMode,
+    ) -> Result<(), ClientError> {
+        let source = &self.definition.source;
         let qos = ToServer::BasicQos(basic::Qos {
             prefetch_size: 0,
             prefetch_count: source.prefetch,
@@ -147,20 +260,17 @@ impl Worker {
         });
         let is_ok = |answer: &ToClient<'_>| matches!(answer, ToClient::BasicQosOk(_));
         from.client.request(CHANNEL, qos, is_ok).await?;
-        if remaining != Some(0) {
-            let consume = ToServer::BasicConsume(basic::Consume {
-                queue: &queue,
-                consumer_tag: "",
-                no_local: false,
-                no_ack: ack_mode == AckMode::NoAck,
-                exclusive: false,
-                no_wait: false,
-                arguments: Table::new(&source.consumer_arguments),
-            });
-            let is_ok = |answer: &ToClient<'_>| matches!(answer, ToClient::BasicConsumeOk(_));
-            from.client.request(CHANNEL, consume, is_ok).await?;
-        }
-        Link::new(self.publishing(&from, &to, ack_mode), remaining, from, to)
+        let consume = ToServer::BasicConsume(basic::Consume {
+            queue,
+            consumer_tag: CONSUMER_TAG,
+            no_local: false,
+            no_ack: ack_mode == AckMode::NoAck,
+            exclusive: false,
+            no_wait: false,
+            arguments: Table::new(&source.consumer_arguments),
+        });
+        let is_ok = |answer: &ToClient<'_>| matches!(answer, ToClient::BasicConsumeOk(_));
+        from.client.request(CHANNEL, consume, is_ok).await.map(drop)
     }
 
     fn publishing(
@@ -240,203 +350,5 @@ async fn open_queue(
             client.request(CHANNEL, bind, is_ok).await?;
             Ok(declared)
         }
-    }
-}
-
-/// The connections of a running shovel.
-struct Link {
-    transfer: Transfer,
-    source: Side,
-    destination: Side,
-    /// The shovel does not read from the source before this time.
-    paused_until: Option<Instant>,
-    timer: Timer,
-    running: Running,
-}
-
-/// One of both connections.
-struct Side {
-    peer: Peer<Box<dyn Stream>>,
-    /// Half of the interval at which each side must send something. `None`: there are no heartbeats.
-    heartbeat: Option<Duration>,
-    heard_at: Instant,
-    name: &'static str,
-}
-
-enum Event {
-    Source(SocketEvent),
-    Destination(SocketEvent),
-    Timer,
-}
-
-impl Link {
-    fn new(
-        publishing: Publishing,
-        remaining: Option<u64>,
-        from: Connected<'_>,
-        to: Connected<'_>,
-    ) -> Result<Self, ClientError> {
-        let running = Running::new(from.uri, to.uri);
-        let frame_sizes = [from.client.frame_max(), to.client.frame_max()];
-        let mut transfer = Transfer::new(publishing, remaining, frame_sizes);
-        let source = Side::new(from, "source", |bytes| transfer.read_source(bytes))?;
-        let destination = Side::new(to, "destination", |bytes| transfer.read_destination(bytes))?;
-        Ok(Self {
-            transfer,
-            source,
-            destination,
-            paused_until: None,
-            timer: Timer::new(),
-            running,
-        })
-    }
-
-    /// Moves messages until all have been moved and both brokers know it.
-    async fn run(&mut self, status: &Status) -> Result<(), String> {
-        let mut is_closing = false;
-        loop {
-            let progress = self.running.progress(&self.transfer);
-            status.set(State::Running(progress));
-            if self.transfer.is_finished() && !is_closing {
-                is_closing = true;
-                self.transfer.close();
-            }
-            let event = self.wait().await;
-            match event {
-                Event::Source(event) => {
-                    let (transfer, source) = (&mut self.transfer, &mut self.source);
-                    let read = source.handle(event, |bytes| transfer.read_source(bytes));
-                    if let Some(written) = read? {
-                        source.remove_written(written, &mut transfer.to_source);
-                    }
-                }
-                Event::Destination(event) => {
-                    let (transfer, destination) = (&mut self.transfer, &mut self.destination);
-                    let read = destination.handle(event, |bytes| transfer.read_destination(bytes));
-                    if let Some(written) = read? {
-                        destination.remove_written(written, &mut transfer.to_destination);
-                    }
-                }
-                Event::Timer => {
-                    if !self.transfer.source_is_closed {
-                        self.source.beat(&mut self.transfer.to_source)?;
-                    }
-                    if !self.transfer.destination_is_closed {
-                        self.destination.beat(&mut self.transfer.to_destination)?;
-                    }
-                }
-            }
-            if self.transfer.source_is_closed && self.transfer.destination_is_closed {
-                return Ok(());
-            }
-            if self.transfer.take_refusal() {
-                self.paused_until = Some(Instant::now() + REFUSED_PAUSE);
-            }
-        }
-    }
-
-    async fn wait(&mut self) -> Event {
-        let now = Instant::now();
-        self.paused_until = self.paused_until.filter(|until| *until > now);
-        let transfer = &self.transfer;
-        let reads_source = self.paused_until.is_none() && transfer.has_space();
-        if !reads_source {
-            // Its heartbeats wait, too.
-            self.source.heard_at = now;
-        }
-        let beats = [self.source.heartbeat, self.destination.heartbeat];
-        let beats = beats.into_iter().flatten().map(|interval| now + interval);
-        let wake_at = beats.chain(self.paused_until).min();
-        let (source, destination) = (&mut self.source.peer, &mut self.destination.peer);
-        let sockets = poll_fn(|context| {
-            let reads = Some((&*destination.partial, READ_BYTES));
-            let socket = &mut destination.socket;
-            if !transfer.destination_is_closed
-                && let Poll::Ready(event) = socket.poll(&transfer.to_destination, reads, context)
-            {
-                return Poll::Ready(Event::Destination(event));
-            }
-            if transfer.source_is_closed {
-                return Poll::Pending;
-            }
-            let reads = reads_source.then_some((&*source.partial, READ_BYTES));
-            source
-                .socket
-                .poll(&transfer.to_source, reads, context)
-                .map(Event::Source)
-        });
-        tokio::select! {
-            biased;
-            event = sockets => event,
-            () = self.timer.wait_until(wake_at) => Event::Timer,
-        }
-    }
-}
-
-impl Side {
-    fn new(
-        connected: Connected<'_>,
-        name: &'static str,
-        read: impl FnOnce(&[u8]) -> Result<usize, ClientError>,
-    ) -> Result<Self, ClientError> {
-        let heartbeat = connected.heartbeat();
-        let (stream, received) = connected.client.into_stream();
-        let mut peer = Peer::new(stream);
-        let consumed = read(&received)?;
-        peer.partial = received[consumed..].to_vec();
-        Ok(Self {
-            peer,
-            heartbeat: (heartbeat > 0).then(|| Duration::from_secs(heartbeat.into()) / 2),
-            heard_at: Instant::now(),
-            name,
-        })
-    }
-
-    /// Handles received bytes, and returns the number of written ones.
-    fn handle(
-        &mut self,
-        event: SocketEvent,
-        read: impl FnOnce(&[u8]) -> Result<usize, ClientError>,
-    ) -> Result<Option<usize>, String> {
-        match event {
-            SocketEvent::Wrote(length) => Ok(Some(length)),
-            SocketEvent::Read(length) => {
-                self.heard_at = Instant::now();
-                let mut result = Ok(());
-                self.peer.consume(length, |bytes| {
-                    read(bytes).unwrap_or_else(|error| {
-                        result = Err(format!("{}: {error}", self.name));
-                        0
-                    })
-                });
-                result.map(|()| None)
-            }
-            SocketEvent::Lost(error) => Err(format!(
-                "the connection to the {} has ended: {error}",
-                self.name
-            )),
-        }
-    }
-
-    fn remove_written(&mut self, length: usize, output: &mut Vec<u8>) {
-        self.peer.socket.remove_written(length, output);
-    }
-
-    /// Sends a heartbeat if nothing else waits, and checks that the other end is alive.
-    fn beat(&mut self, output: &mut Vec<u8>) -> Result<(), String> {
-        let Some(half) = self.heartbeat else {
-            return Ok(());
-        };
-        if self.heard_at.elapsed() > half * 4 {
-            return Err(format!(
-                "the {} has sent no heartbeat for {:?}",
-                self.name,
-                half * 4
-            ));
-        }
-        if output.is_empty() {
-            Frame::Heartbeat { channel: 0 }.encode(output);
-        }
-        Ok(())
     }
 }

@@ -36,11 +36,13 @@ pub const PROGRAMS: [(&str, &[&str]); 3] = [
 ];
 
 const PACKAGES: [&str; 2] = ["nodejs", "default-jre-headless"];
-const NODE_PACKAGE: &str = "amqplib@2.3.1";
+/// The client for Node, with its version.
+pub const NODE_PACKAGE: &str = "amqplib@2.3.1";
 const NODE_PROGRAM: &str = include_str!("clients/client.mjs");
 const JAVA_POM: &str = include_str!("../../conformance/programs/java/client.xml");
 const JAVA_PROGRAM: &str = include_str!("clients/Client.java");
-const GO_MODULE: &str =
+/// The `go.mod` of a program with RabbitMQ's client for Go.
+pub const GO_MODULE: &str =
     "module client\n\ngo 1.22\n\nrequire github.com/rabbitmq/amqp091-go v1.14.0\n";
 const GO_PROGRAM: &str = include_str!("clients/client.go");
 

@@ -141,7 +141,11 @@ impl ConnectionInfo {
 
     /// Returns the connection's name in RabbitMQ's format.
     pub(crate) fn name(&self) -> String {
-        format!("{} -> {}", self.peer, self.local)
+        match self.inside {
+            // The connections of shovels have no ports that would make their names differ.
+            Some(_) => format!("{} -> internal-{}", self.peer, self.id.0),
+            None => format!("{} -> {}", self.peer, self.local),
+        }
     }
 }
 

@@ -1,0 +1,121 @@
+//! A message that a shovel keeps until the destination has confirmed it.
+
+use warren_amqp::{Header, ToServer, basic, content};
+
+use super::definition::{AckMode, Place};
+use super::message_changes::MessageChanges;
+use crate::amqp_client::{CHANNEL, ClientError};
+
+/// Where and how messages are published.
+#[derive(Debug)]
+pub(super) struct Publishing {
+    pub(super) place: Place,
+    /// See [`super::definition::Destination::keeps_addresses`].
+    pub(super) keeps_addresses: bool,
+    pub(super) changes: MessageChanges,
+    pub(super) ack_mode: AckMode,
+}
+
+/// A delivery of the source.
+#[derive(Debug)]
+pub(super) struct Message {
+    pub(super) delivery_tag: u64,
+    /// The destination may have this message already.
+    pub(super) is_redelivered: bool,
+    /// The frame `basic.publish`.
+    method: Vec<u8>,
+    /// The payload of the header frame, followed by the body.
+    content: Vec<u8>,
+    /// Lengths of header and body in bytes. `None`: the header has not arrived.
+    lengths: Option<(usize, usize)>,
+}
+
+impl Message {
+    /// Returns a message without header and body.
+    pub(super) fn new(deliver: &basic::Deliver<'_>, publishing: &Publishing) -> Self {
+        let (exchange, routing_key) = match &publishing.place {
+            Place::Queue { .. } if publishing.keeps_addresses => {
+                (deliver.exchange, deliver.routing_key)
+            }
+            Place::Queue { name, .. } => ("", name.as_str()),
+            Place::Exchange { name, key } => (
+                name.as_deref().unwrap_or(deliver.exchange),
+                key.as_deref().unwrap_or(deliver.routing_key),
+            ),
+        };
+        let publish = ToServer::BasicPublish(basic::Publish {
+            exchange,
+            routing_key,
+            // Without its queue, the destination would drop the message.
+            mandatory: matches!(publishing.place, Place::Queue { .. }),
+            immediate: false,
+        });
+        let mut method =
+            Vec::with_capacity(PUBLISH_FRAME_BYTES + exchange.len() + routing_key.len());
+        publish.encode(CHANNEL, &mut method);
+        Self {
+            delivery_tag: deliver.delivery_tag,
+            is_redelivered: deliver.redelivered,
+            method,
+            content: Vec::new(),
+            lengths: None,
+        }
+    }
+
+    /// Adds the payload of the header frame.
+    ///
+    /// # Errors
+    /// The header is invalid, or the message has one already.
+    pub(super) fn add_header(&mut self, payload: &[u8]) -> Result<(), ClientError> {
+        let body = usize::try_from(Header::decode(payload)?.body_size).ok();
+        let body = body.filter(|_| self.lengths.is_none());
+        self.lengths = Some((payload.len(), body.ok_or(ClientError::Malformed)?));
+        self.content.extend_from_slice(payload);
+        Ok(())
+    }
+
+    /// Adds the payload of a body frame.
+    ///
+    /// # Errors
+    /// The header is missing, or has announced a shorter body.
+    pub(super) fn add_body(&mut self, payload: &[u8]) -> Result<(), ClientError> {
+        let missing = self.missing_bytes();
+        let missing = missing.filter(|missing| *missing >= payload.len());
+        self.content
+            .reserve_exact(missing.ok_or(ClientError::Malformed)?);
+        self.content.extend_from_slice(payload);
+        Ok(())
+    }
+
+    /// Returns the bytes of the body that have not arrived. `None`: the header is missing.
+    pub(super) fn missing_bytes(&self) -> Option<usize> {
+        let (header, body) = self.lengths?;
+        Some(body - (self.content.len() - header))
+    }
+
+    /// Returns the memory for the part of the message that has arrived, in bytes.
+    pub(super) fn memory_bytes(&self) -> usize {
+        size_of::<Self>() + self.method.len() + self.content.len()
+    }
+
+    /// Appends the frames that publish the complete message.
+    ///
+    /// # Errors
+    /// The properties are invalid.
+    pub(super) fn encode(
+        &self,
+        changes: &MessageChanges,
+        frame_max: u32,
+        out: &mut Vec<u8>,
+    ) -> Result<(), ClientError> {
+        let (header, _) = self.lengths.ok_or(ClientError::Malformed)?;
+        let (header, body) = self.content.split_at(header);
+        out.extend_from_slice(&self.method);
+        changes.encode(header, self.is_redelivered, out)?;
+        content::encode_body_frames(CHANNEL, body, frame_max, out);
+        Ok(())
+    }
+}
+
+/// Length of the frame `basic.publish` without its two names.
+const PUBLISH_FRAME_BYTES: usize = 17;

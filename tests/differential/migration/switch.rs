@@ -1,0 +1,80 @@
+//! An address that leads to one broker or another, like the name of a Service.
+
+use std::io;
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::thread;
+
+use anyhow::Result;
+
+/// A TCP proxy whose targets a test changes, and whose connections it cuts.
+pub(super) struct Switch {
+    pub(super) address: SocketAddr,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+struct State {
+    /// New connections go to the first one that listens.
+    targets: Vec<SocketAddr>,
+    open: Vec<Weak<TcpStream>>,
+}
+
+impl Switch {
+    pub(super) fn new(target: SocketAddr) -> Result<Self> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        let switch = Self {
+            address: listener.local_addr()?,
+            state: Arc::default(),
+        };
+        switch.lead_to(&[target]);
+        let state = Arc::downgrade(&switch.state);
+        thread::spawn(move || {
+            for client in listener.incoming().map_while(Result::ok) {
+                let Some(state) = state.upgrade() else {
+                    return;
+                };
+                lock(&state).connect(client);
+            }
+        });
+        Ok(switch)
+    }
+
+    /// Ends all connections, and leads new ones to these addresses.
+    pub(super) fn lead_to(&self, targets: &[SocketAddr]) {
+        lock(&self.state).targets = targets.to_vec();
+        self.cut();
+    }
+
+    /// Ends all connections, with the data that is on its way.
+    pub(super) fn cut(&self) {
+        for stream in lock(&self.state)
+            .open
+            .drain(..)
+            .filter_map(|it| it.upgrade())
+        {
+            stream.shutdown(Shutdown::Both).ok();
+        }
+    }
+}
+
+impl State {
+    fn connect(&mut self, client: TcpStream) {
+        let Ok(server) = TcpStream::connect(&self.targets[..]) else {
+            return;
+        };
+        let [client, server] = [client, server].map(Arc::new);
+        for (from, to) in [(Arc::clone(&client), Arc::clone(&server)), (server, client)] {
+            to.set_nodelay(true).ok();
+            self.open.push(Arc::downgrade(&from));
+            thread::spawn(move || {
+                io::copy(&mut &*from, &mut &*to).ok();
+                to.shutdown(Shutdown::Both).ok();
+            });
+        }
+    }
+}
+
+fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
+}
