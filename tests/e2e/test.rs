@@ -4,6 +4,7 @@
 mod availability;
 mod consumers;
 mod ledger;
+mod migration;
 mod orders;
 mod plain_pod;
 mod plugin;
@@ -98,6 +99,11 @@ fn no_confirmed_message_is_lost_end_to_end() -> Result<()> {
                 }),
                 scope.spawn(|| step("programs use localhost", || sidecar::check(cluster))),
                 scope.spawn(|| teams::check(cluster)),
+                scope.spawn(|| {
+                    step("a broker is migrated", || {
+                        migration::check(cluster, release)
+                    })
+                }),
                 scope.spawn(|| step("replicas change", || replicas::check(cluster))),
                 scope.spawn(|| consumers::check(cluster, SampleSizes::of_sample())),
                 scope.spawn(|| match sample::is_full() {
@@ -146,6 +152,16 @@ fn teams_share_a_broker() -> Result<()> {
 #[ignore = "takes long, and needs an idle machine"]
 fn measure_teams() -> Result<()> {
     with_cluster(|cluster, _| teams::measure(cluster))
+}
+
+#[test]
+#[ignore = "is a part of the test above"]
+fn migration_from_another_broker() -> Result<()> {
+    with_cluster(|cluster, release| {
+        step("a broker is migrated", || {
+            migration::check(cluster, release)
+        })
+    })
 }
 
 #[test]
