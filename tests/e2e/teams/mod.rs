@@ -45,6 +45,7 @@ pub(crate) fn check(cluster: &Cluster) -> Result<()> {
     step("a team cannot reach others", || {
         isolation::check(rival, sales, stock)
     })?;
+    step("limits change", || limits_reach_the_broker(stock))?;
     step("Queues change", || changes_are_applied_or_reported(stock))?;
     step("a Queue scales its consumers", || {
         consumers_are_scaled(sales)
@@ -240,7 +241,7 @@ fn refused_queue_recovers(team: Team<'_>) -> Result<()> {
     team.apply(&object("QueueAccess", "parts", access))?;
     team.wait_for("queue/parts", "MessageQueueMissing")?;
     has_health("queue/parts", "InProgress Progressing")?;
-    let limits = json!({"queues": 3, "connections": 20});
+    let limits = json!({"queues": 3, "connections": 20, "storedBytes": "8Gi", "publishedBytesPerSecond": 20_000_000});
     apply_broker(team.cluster, &limits)?;
     let broker = ["-n", PLATFORM, "get", "mq/shared", "-o", "json"];
     check_health(&team.cluster.kubectl(&broker)?, "Current Healthy")?;
@@ -308,6 +309,36 @@ fn first_message_needs_two_objects_and_a_label(team: Team<'_>) -> Result<()> {
         "{stored}"
     );
     team.wait_for_queues(&["invoices 1", "invoices.dead-letters 0"])
+}
+
+fn limits_reach_the_broker(team: Team<'_>) -> Result<()> {
+    let wait_for_limits = |vhost: &str, expected: Value| {
+        retry(CLUSTER_HANG, || {
+            let list = [
+                "rabbitmqadmin",
+                "-V",
+                vhost,
+                "--format",
+                "raw_json",
+                "list",
+                "vhost_limits",
+            ];
+            let limits: Value = serde_json::from_str(&in_broker(team.cluster, &list)?)?;
+            ensure!(
+                limits == json!([{"vhost": vhost, "value": expected}]),
+                "{limits}"
+            );
+            Ok(())
+        })
+    };
+    wait_for_limits("own", json!({"max-queues": 1}))?;
+    let all = json!({"max-queues": 3, "max-connections": 20, "max-stored-bytes": 8_u64 << 30, "max-published-bytes-per-second": 20_000_000});
+    wait_for_limits(team.name, all)?;
+    apply_broker(team.cluster, &json!({"queues": 3, "storedBytes": "1.5Mi"}))?;
+    wait_for_limits(
+        team.name,
+        json!({"max-queues": 3, "max-stored-bytes": 3 << 19}),
+    )
 }
 
 fn changes_are_applied_or_reported(team: Team<'_>) -> Result<()> {

@@ -8,7 +8,7 @@ use warren_tools::cluster::{Cluster, Container};
 use warren_tools::installation::{self, CLUSTER_HANG, TIMEOUT};
 use warren_tools::process::retry;
 
-use super::{apply_broker, namespace, object};
+use super::{apply_broker, namespace, object, wait_for_rows};
 
 const NAMESPACES: usize = 50;
 const QUEUES: usize = 20;
@@ -54,7 +54,38 @@ pub(crate) fn measure(cluster: &Cluster) -> Result<()> {
         "no writes in {} s; memory of the operator: {memory:.1} MiB",
         IDLE.as_secs()
     );
+    new_operator_catches_up(cluster)?;
     ensure!(memory < 100.0 && most < 2.0, "a figure exceeds its limit");
+    Ok(())
+}
+
+/// The objects of one namespace are deleted while no operator runs. The others keep their statuses.
+fn new_operator_catches_up(cluster: &Cluster) -> Result<()> {
+    let operator = |arguments: &[&str]| {
+        cluster.kubectl(&[&["-n", installation::NAMESPACE], arguments].concat())
+    };
+    operator(&["scale", "deployment/warren", "--replicas=0"])?;
+    operator(&["wait", "--for=delete", "pod", "--all", TIMEOUT])?;
+    cluster.kubectl(&["-n", "team-0", "delete", "queues,queueaccesses", "--all"])?;
+    cluster.kubectl(&[
+        "-n",
+        "team-0",
+        "wait",
+        "--for=delete",
+        "configmap/shared.platform-ca",
+        TIMEOUT,
+    ])?;
+    let (before, start) = (versions(cluster)?, Instant::now());
+    operator(&["scale", "deployment/warren", "--replicas=2"])?;
+    wait_for_rows(cluster, &["list_vhosts"], "team-0", &[])?;
+    eprintln!(
+        "a new operator has deleted the virtual host after {:.1} s",
+        start.elapsed().as_secs_f64()
+    );
+    ensure!(
+        versions(cluster)? == before,
+        "the new operator has written objects"
+    );
     Ok(())
 }
 
