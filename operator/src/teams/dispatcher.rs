@@ -161,7 +161,7 @@ struct Dispatcher {
     options: TeamsOptions,
     stores: Stores,
     brokers: watch::Receiver<Brokers>,
-    /// Inputs of the workers. A worker ends when its team has nothing left in the broker.
+    /// Inputs of the workers. A worker ends after it has deleted the last object of its team.
     inputs: HashMap<Team, watch::Sender<TeamInput>>,
     workers: JoinSet<()>,
     /// MessageQueues whose brokers are or were searched for teams.

@@ -31,7 +31,7 @@ pub(super) enum Reason {
 
 impl Reason {
     /// Type of the condition that accompanies Ready. GitOps tools apply objects in any order and
-    /// give up at Stalled, so a missing object is Reconciling.
+    /// fail at Stalled, so a missing object is Reconciling.
     fn condition(self) -> Option<&'static str> {
         match self {
             Self::Declared => None,

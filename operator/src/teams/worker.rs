@@ -3,7 +3,7 @@
 //! It synchronizes at once when a specification changes, and otherwise at least once a minute. That
 //! check costs one call to the broker while the broker's topology is unchanged.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt::Debug;
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
@@ -112,7 +112,7 @@ impl Worker {
         }
     }
 
-    /// Runs until the team has nothing left in the broker.
+    /// Runs until the team has no objects in the cluster or in the broker.
     pub(super) async fn run(mut self, mut inputs: watch::Receiver<TeamInput>) {
         let mut input = inputs.borrow_and_update().clone();
         let mut outcome = self.synchronize(&input).await;
@@ -227,7 +227,7 @@ impl Worker {
         let mut sync = NamespaceSync::new(api, &self.team.namespace, &mut self.cache);
         let is_finished = match sync.owner().await? {
             VhostOwner::Other => sync.revoke().await.map(|()| true)?,
-            VhostOwner::None | VhostOwner::Namespace(_) => sync.release().await?,
+            VhostOwner::None | VhostOwner::Namespace(_) => sync.release(&BTreeSet::new()).await?,
         };
         log_changes(&self.team, &sync.into_report());
         Ok(match is_finished {
@@ -277,7 +277,9 @@ impl Worker {
         let mut sync = NamespaceSync::new(api, &self.team.namespace, &mut self.cache);
         let holder = match sync.owner().await? {
             VhostOwner::Other => Some("an administrator has created it"),
-            VhostOwner::Namespace(owner) if owner != uid && !sync.release().await? => {
+            VhostOwner::Namespace(owner)
+                if owner != uid && !sync.release(&plan.desired.protected).await? =>
+            {
                 Some("it has queues of an earlier namespace with this name")
             }
             VhostOwner::None | VhostOwner::Namespace(_) => None,

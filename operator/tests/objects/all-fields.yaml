@@ -338,6 +338,19 @@ spec:
     - podSelector:
         matchLabels:
           warrenmq.dev/connect: orders
+    - namespaceSelector:
+        matchLabels:
+          messaging: "yes"
+      podSelector:
+        matchLabels:
+          warrenmq.dev/connect: orders.default
+    - namespaceSelector:
+        matchLabels:
+          messaging: "yes"
+      podSelector:
+        matchLabels:
+          warrenmq.dev/connect: orders
+          warrenmq.dev/connect-namespace: default
     ports:
     - port: amqps
       protocol: TCP
@@ -353,6 +366,19 @@ spec:
     - podSelector:
         matchLabels:
           warrenmq.dev/connect: orders
+    - namespaceSelector:
+        matchLabels:
+          messaging: "yes"
+      podSelector:
+        matchLabels:
+          warrenmq.dev/connect: orders.default
+    - namespaceSelector:
+        matchLabels:
+          messaging: "yes"
+      podSelector:
+        matchLabels:
+          warrenmq.dev/connect: orders
+          warrenmq.dev/connect-namespace: default
     ports:
     - port: amqp
       protocol: TCP
@@ -737,3 +763,94 @@ spec:
         severity: critical
       annotations:
         summary: The broker {{ $labels.instance }} does not answer Prometheus.
+---
+apiVersion: v1
+kind: Service
+metadata:
+  labels:
+    app.kubernetes.io/component: broker
+    app.kubernetes.io/managed-by: warren-operator
+    app.kubernetes.io/name: warren-broker
+    warrenmq.dev/messagequeue: orders
+  name: orders-management
+  namespace: default
+  ownerReferences:
+  - apiVersion: warrenmq.dev/v1alpha1
+    controller: true
+    kind: MessageQueue
+    name: orders
+    uid: 0b7e4b4e-2f7c-4b8f-9a53-2d1c7f3e6a10
+spec:
+  ports:
+  - name: management-tls
+    port: 15671
+    protocol: TCP
+    targetPort: management-tls
+  selector:
+    app.kubernetes.io/name: warren-broker
+    warrenmq.dev/messagequeue: orders
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: BackendTLSPolicy
+metadata:
+  labels:
+    app.kubernetes.io/component: broker
+    app.kubernetes.io/managed-by: warren-operator
+    app.kubernetes.io/name: warren-broker
+    warrenmq.dev/messagequeue: orders
+  name: orders-management
+  namespace: default
+  ownerReferences:
+  - apiVersion: warrenmq.dev/v1alpha1
+    controller: true
+    kind: MessageQueue
+    name: orders
+    uid: 0b7e4b4e-2f7c-4b8f-9a53-2d1c7f3e6a10
+spec:
+  targetRefs:
+  - group: ""
+    kind: Service
+    name: orders-management
+  validation:
+    caCertificateRefs:
+    - group: ""
+      kind: ConfigMap
+      name: orders-ca
+    hostname: orders.default.svc
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata:
+  labels:
+    app.kubernetes.io/component: broker
+    app.kubernetes.io/managed-by: warren-operator
+    app.kubernetes.io/name: warren-broker
+    warrenmq.dev/messagequeue: orders
+  name: orders-management
+  namespace: default
+  ownerReferences:
+  - apiVersion: warrenmq.dev/v1alpha1
+    controller: true
+    kind: MessageQueue
+    name: orders
+    uid: 0b7e4b4e-2f7c-4b8f-9a53-2d1c7f3e6a10
+spec:
+  parentRefs:
+  - group: gateway.networking.k8s.io
+    kind: Gateway
+    name: internal
+    namespace: gateways
+    sectionName: https
+  hostnames:
+  - mq.example.com
+  rules:
+  - backendRefs:
+    - group: ""
+      kind: Service
+      name: orders-management
+      port: 15671
+      weight: 1
+    matches:
+    - path:
+        type: PathPrefix
+        value: /

@@ -1,7 +1,7 @@
 //! Synchronization of the virtual host and the users of one namespace.
 //!
-//! A tag of the virtual host contains the UID of its namespace. The operator declares nothing in a
-//! virtual host without this tag, so a namespace never gets the messages of an earlier namespace
+//! A tag of the virtual host contains the UID of its namespace. The operator uses no virtual
+//! host without this tag, so a namespace never gets the messages of an earlier namespace
 //! with its name, or those of the MessageQueue's own users.
 
 use std::collections::{BTreeSet, HashSet};
@@ -154,16 +154,18 @@ impl<'a> NamespaceSync<'a> {
     }
 
     /// Deletes all objects and the virtual host, except queues whose messages must stay. Returns
-    /// whether the virtual host is gone.
+    /// whether the virtual host is gone. `protected`: the queues of the Queues that exist now, for
+    /// example in a namespace that was restored from a backup.
     ///
     /// # Errors
     /// The broker does not respond.
-    pub async fn release(&mut self) -> Result<bool, BrokerError> {
+    pub async fn release(&mut self, protected: &BTreeSet<String>) -> Result<bool, BrokerError> {
         let api = self.sync.api;
         self.revoke().await?;
         let owned = self.declared.read(api).await?;
         let nothing = DesiredNamespace {
             state: DesiredState::empty(),
+            protected: protected.clone(),
             ..DesiredNamespace::default()
         };
         let kept = self.delete(owned.clone(), &nothing).await?;
