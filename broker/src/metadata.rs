@@ -147,10 +147,10 @@ struct Batch {
     answers: VecDeque<(oneshot::Sender<MetadataResult>, MetadataResult)>,
     /// Changes to write to the audit log at that time.
     audited: Vec<PendingChange>,
-    /// A shovel or the migration was created, changed or deleted.
-    has_other_shovels: bool,
+    /// A shovel, the permissions of a user or the migration were created, changed or deleted.
+    changes_shovels: bool,
     /// A virtual host was created, changed or deleted.
-    has_other_vhosts: bool,
+    changes_vhosts: bool,
 }
 
 /// The user who requested a change, and the span of the request.
@@ -224,10 +224,10 @@ impl MetadataTask {
         self.metrics
             .topology_memory
             .set(self.working.memory_bytes() as i64);
-        if batch.has_other_shovels {
+        if batch.changes_shovels {
             self.shovel_changes.send_replace(());
         }
-        if batch.has_other_vhosts {
+        if batch.changes_vhosts {
             self.quotas.configure(&self.working, &self.connections);
         }
         // Publishers of these virtual hosts have no routes any more.
@@ -382,17 +382,19 @@ impl MetadataTask {
                 }
                 Change::Administration(AdministrationChange::DeleteVhost { name }) => {
                     batch.ended.vhosts.push(Arc::clone(name));
-                    batch.has_other_shovels = true;
-                    batch.has_other_vhosts = true;
+                    batch.changes_shovels = true;
+                    batch.changes_vhosts = true;
                 }
                 Change::Administration(AdministrationChange::PutVhost(_)) => {
-                    batch.has_other_vhosts = true;
+                    batch.changes_vhosts = true;
                 }
                 Change::Administration(
                     AdministrationChange::PutShovel(_)
                     | AdministrationChange::DeleteShovel { .. }
+                    | AdministrationChange::PutPermissions(_)
+                    | AdministrationChange::DeletePermissions { .. }
                     | AdministrationChange::SetMigration { .. },
-                ) => batch.has_other_shovels = true,
+                ) => batch.changes_shovels = true,
                 Change::CreateQueue(queue) => {
                     self.metrics.add(&Traffic {
                         queues_created: 1,

@@ -2,14 +2,14 @@
 
 use anyhow::{Context, Result, ensure};
 use warren_amqp::{ToServer, basic};
-use warren_tests::harness::{Broker, Connection, DataFolder, HANG, wait_until};
+use warren_tests::harness::{Broker, Connection, DataFolder, HANG, request_as, wait_until};
 
 use super::cli::{CommandOutput, run};
 
 /// A broker with the queue `orders`, whose dead letters go to the queue `dead`.
 struct World {
     client: Connection,
-    _broker: Broker,
+    broker: Broker,
     folder: DataFolder,
 }
 
@@ -26,7 +26,7 @@ impl World {
         })?;
         Ok(Self {
             client,
-            _broker: broker,
+            broker,
             folder,
         })
     }
@@ -198,5 +198,54 @@ fn move_gives_a_queue_another_type_and_keeps_its_messages() -> Result<()> {
     }
     let missing = world.run(&["move", "none", "--type", "quorum"])?;
     ensure!(missing.code == Some(3), "{}", missing.errors);
+    Ok(())
+}
+
+#[test]
+fn move_refuses_to_lose_or_reorder_messages() -> Result<()> {
+    let world = World::start()?;
+    for _ in 0..3 {
+        ensure!(world.publish("orders")?.code == Some(0));
+    }
+    let once = serde_json::json!({"durable": true, "auto_delete": true});
+    world.broker.put("/api/queues/%2F/once", &once)?;
+    for (arguments, reason) in [
+        ("orders --argument x-max-length=2", "the queue has 3"),
+        (
+            "orders --argument x-ordering-key=routing-key",
+            "--publishers-are-stopped",
+        ),
+        ("once orders --all", "auto-delete"),
+        ("once --argument x-max-length=2", "auto-delete"),
+    ] {
+        let arguments: Vec<_> = ["move"].into_iter().chain(arguments.split(' ')).collect();
+        let refused = world.run(&arguments)?;
+        ensure!(
+            refused.code != Some(0) && refused.errors.contains(reason),
+            "{}",
+            refused.errors
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn repeated_move_ends_an_interrupted_one() -> Result<()> {
+    let mut world = World::start()?;
+    ensure!(world.publish("orders")?.code == Some(0));
+    let body = serde_json::json!({"arguments": {"x-queue-type": "quorum"}});
+    let path = "/api/warren/queues/%2F/orders/replace";
+    request_as(
+        "guest:guest",
+        world.broker.management,
+        "POST",
+        path,
+        Some(&body),
+    )?;
+    world.output_of(&["move", "orders", "--type", "quorum"])?;
+    world
+        .client
+        .get("orders")?
+        .context("the message has moved")?;
     Ok(())
 }

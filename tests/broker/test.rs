@@ -24,6 +24,7 @@ mod prometheus;
 mod publish_once;
 mod rabbitmq_commands;
 mod rejected_publishes;
+mod shovels;
 mod sidecar;
 mod slow_consumer;
 mod tls;

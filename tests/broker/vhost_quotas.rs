@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::json;
-use warren_amqp::ToClient;
+use warren_amqp::{ToClient, ToServer, basic};
 use warren_tests::harness::{
     Broker, Connection, DataFolder, Event, HANG, request_as, to_queue, wait_until,
 };
@@ -129,6 +129,48 @@ fn virtual_host_is_still_full_after_a_restart_until_its_limit_is_raised() -> Res
     let path = format!("/api/vhost-limits/team/{STORED}");
     request_as("guest:guest", broker.management, "DELETE", &path, None)?;
     expect_confirm(&mut publisher)
+}
+
+#[test]
+fn dead_letters_are_not_copied_in_a_virtual_host_with_twice_its_limit() -> Result<()> {
+    let folder = DataFolder::new()?;
+    let broker = broker_with(&folder, STORED, 1 << 30)?;
+    let mut connection = connect(&broker, "team")?;
+    (0..10).try_for_each(|_| publish(&mut connection).map(drop))?;
+    for (queue, exchange) in [
+        ("copied", "both"),
+        ("moved", "one"),
+        ("a", ""),
+        ("b", ""),
+        ("c", ""),
+    ] {
+        connection.declare_queue_with(queue, |arguments| {
+            arguments.put("x-dead-letter-exchange", exchange);
+        })?;
+    }
+    connection.declare_fanout("both", &["a", "b"])?;
+    connection.declare_fanout("one", &["c"])?;
+    for queue in ["copied", "moved"] {
+        connection.publish(to_queue(queue), true, b"")?;
+        expect_confirm(&mut connection)?;
+    }
+    set_limit(&broker, STORED, 40_000)?;
+    wait_until(HANG, || {
+        Ok(broker.metric("warren_vhost_blocked{vhost=\"team\"}")? > 0.0)
+    })?;
+    for queue in ["copied", "moved"] {
+        let message = connection.get_to_acknowledge(queue)?.context("a message")?;
+        let reject = basic::Reject {
+            delivery_tag: message.delivery_tag,
+            requeue: false,
+        };
+        connection.send(1, ToServer::BasicReject(reject))?;
+    }
+    let mut length = |queue| anyhow::Ok(connection.declare_queue(queue, true, true)?.0);
+    wait_until(HANG, || Ok(length("c")? == 1))?;
+    ensure!(length("a")? == 0);
+    set_limit(&broker, STORED, 1 << 30)?;
+    wait_until(HANG, || Ok(length("a")? + length("b")? == 2))
 }
 
 #[test]

@@ -27,6 +27,10 @@ pub(crate) fn check(cluster: &Cluster, release: &Release) -> Result<()> {
         cluster.apply(&object.to_string())?;
     }
     wait_until_ready(cluster, NAMESPACE, &format!("pod/{OLD}"))?;
+    for command in ["add_user app secret", "set_permissions app .* .* .*"] {
+        let exec = ["exec", OLD, "--", "rabbitmqctl"].into_iter();
+        shop.kubectl(&exec.chain(command.split(' ')).collect::<Vec<_>>())?;
+    }
     run(cluster, "publish")?;
 
     let from = json!({"managementSecretRef": {"name": OLD}});
@@ -80,7 +84,7 @@ fn old_broker(release: &Release) -> [Value; 4] {
     let ports = json!([{"name": "amqp", "port": 5672}, {"name": "management", "port": 15672}]);
     let api =
         json!({"uri": format!("http://{OLD}:15672"), "username": "admin", "password": "secret"});
-    let binding = json!({"uri": format!("amqp://admin:secret@{OLD}/%2f"), "ca.crt": ""});
+    let binding = json!({"uri": format!("amqp://app:secret@{OLD}/%2f"), "ca.crt": ""});
     [
         object("Pod", OLD, "spec", pod),
         object(

@@ -22,7 +22,7 @@ pub(crate) fn connect_inside(
     shared: &Arc<Shared>,
     user: Authenticated,
     peer: SocketAddr,
-) -> DuplexStream {
+) -> (DuplexStream, ConnectionId) {
     let handshake = HandshakeGuard::inside(shared);
     let (ours, theirs) = duplex(INTERNAL_CLIENT_PIPE_BYTES);
     let local: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
@@ -35,5 +35,5 @@ pub(crate) fn connect_inside(
     shared
         .tasks
         .spawn(connection::serve(facts, theirs, handshake).instrument(span));
-    ours
+    (ours, id)
 }

@@ -1,5 +1,6 @@
 //! `warren-broker move`: moves messages to another queue or broker, or gives a queue another type.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::Duration;
@@ -7,6 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use hyper::{Method, StatusCode};
 use serde_json::{Map, Value, json};
+use warren_core::topology::REPLACED;
 
 use super::error::{self, CommandError};
 use super::management_client::{Call, ManagementClient, encode, json as response_json};
@@ -21,7 +23,8 @@ Examples:
   warren-broker move orders --type quorum --argument x-max-length=100000
 
 With --type or --argument, the queue keeps its name, bindings and messages. Its consumers first get the old messages, and then \
-basic.cancel: they have to subscribe again, as after a deletion. Programs that declare the queue need the new arguments.
+basic.cancel: they have to subscribe again, as after a deletion. Programs that declare the queue need the new arguments. New messages \
+overtake old ones that no consumer takes; if the order matters, stop the publishers first.
 
 With --all and --to, a shovel in the broker moves the messages. It goes on if you interrupt the command.";
 
@@ -30,8 +33,8 @@ const INTERVAL: Duration = Duration::from_millis(200);
 
 const PURPOSE: &str = "the messages cannot be moved";
 
-/// The user tags that permit shovels.
-const TAGS: &str = "policymaker or administrator";
+/// The user tag that permits shovels which keep the addresses of messages, and shows their state.
+const TAGS: &str = "administrator";
 
 #[derive(Debug, Args)]
 pub(super) struct Move {
@@ -58,6 +61,9 @@ pub(super) struct Move {
     /// Give the queue another argument, such as x-max-length=5. The value null removes it.
     #[arg(long = "argument", value_name = "NAME=VALUE", conflicts_with_all = ["destination", "count", "all", "to"])]
     arguments: Vec<String>,
+    /// Confirm that no program publishes to the queue. Required if it has an ordering key or a single active consumer.
+    #[arg(long)]
+    publishers_are_stopped: bool,
     #[command(flatten)]
     client: ManagementClient,
 }
@@ -69,6 +75,10 @@ impl Move {
         }
         if !self.all && self.to.is_none() {
             return self.move_first();
+        }
+        if self.state(&self.queue.queue)?["auto_delete"] == true {
+            let reason = "the broker would delete this auto-delete queue with its messages if the move is interrupted";
+            return Err(CommandError::new(PURPOSE, 1, reason, "move them with --count").into());
         }
         let name = self.destination.as_deref().unwrap_or(&self.queue.queue);
         let mut destination = json!({ "dest-queue": name, "dest-uri": self.here() });
@@ -85,7 +95,12 @@ impl Move {
             destination["dest-keep-addresses"] = true.into();
         }
         self.move_all(&self.queue.queue, destination)?;
-        Ok(stdout::print(b"all messages are moved\n")?)
+        // Publishers may have added messages, or somebody has deleted the shovel.
+        let left = self.state(&self.queue.queue)?["messages"].as_u64();
+        Ok(print(&match left.unwrap_or_default() {
+            0 => "all messages are moved\n".to_owned(),
+            left => format!("the move has ended; the queue has {left} messages now\n"),
+        })?)
     }
 
     /// Moves the first messages to another queue of the virtual host, and prints their number.
@@ -97,23 +112,82 @@ impl Move {
         })
     }
 
-    /// Declares another queue in the place of this one, and moves the messages.
+    /// Declares another queue in the place of this one, and moves the messages. Continues an interrupted replacement.
     fn replace(&self) -> Result<(), CommandError> {
-        let current = self.state(&self.queue.queue)?;
-        let arguments = self.changed_arguments(&current["arguments"])?;
-        let body = json!({ "arguments": arguments });
-        let replaced = self.queue.change(&self.client, "replace", &body)?;
-        let old = replaced["replaced"].as_str().unwrap_or_default();
-        eprintln!(
-            "new messages go to the new queue; the others wait in '{old}' until they are consumed or moved"
-        );
         let new = &self.queue.queue;
-        self.empty(old).map_err(|error| {
-            error.with_hint(&format!(
-                "the queue has its new arguments; move the other messages with: warren-broker move '{old}' '{new}' --all"
-            ))
-        })?;
+        let current = self.state(new)?;
+        let arguments = self.changed_arguments(&current["arguments"])?;
+        let earlier = self.replaced_queues()?;
+        if current["arguments"].as_object() != Some(&arguments) {
+            self.check_replacement(&current, &arguments)?;
+            let body = json!({ "arguments": arguments });
+            self.queue.change(&self.client, "replace", &body)?;
+        }
+        for old in self.replaced_queues()? {
+            if earlier.contains(&old) && self.state(&old)?["type"] == "stream" {
+                eprintln!(
+                    "the stream '{old}' is not copied again; check the new queue, and then delete it"
+                );
+                continue;
+            }
+            eprintln!(
+                "new messages go to the new queue; the others wait in '{old}' until they are consumed or moved"
+            );
+            let hint =
+                "the queue has its new arguments; repeat the command to move the other messages";
+            self.empty(&old).map_err(|error| error.with_hint(hint))?;
+        }
         print(&format!("queue '{new}' has its new arguments\n"))
+    }
+
+    /// Checks that the new queue keeps the messages and their order.
+    fn check_replacement(
+        &self,
+        current: &Value,
+        arguments: &Map<String, Value>,
+    ) -> Result<(), CommandError> {
+        for (argument, used) in [
+            ("x-max-length", "messages"),
+            ("x-max-length-bytes", "message_bytes"),
+        ] {
+            let (limit, used) = (
+                arguments.get(argument).and_then(Value::as_u64),
+                &current[used],
+            );
+            if let Some(limit) = limit.filter(|limit| used.as_u64() > Some(*limit)) {
+                let reason = format!("{argument} would be {limit}, and the queue has {used}");
+                return Err(CommandError::new(
+                    PURPOSE,
+                    1,
+                    reason,
+                    "consume messages first, or choose a higher limit",
+                ));
+            }
+        }
+        let is_ordered = arguments.contains_key("x-ordering-key")
+            || arguments.get("x-single-active-consumer") == Some(&Value::Bool(true));
+        if is_ordered && !self.publishers_are_stopped {
+            let reason =
+                "the queue promises an order, and new messages would overtake the old ones";
+            let hint =
+                "stop its publishers until the command ends, and add --publishers-are-stopped";
+            return Err(CommandError::new(PURPOSE, 1, reason, hint));
+        }
+        Ok(())
+    }
+
+    /// Returns the queues that this one has replaced, oldest first.
+    fn replaced_queues(&self) -> Result<Vec<String>, CommandError> {
+        let path = format!("/api/queues/{}?columns=name", encode(&self.queue.vhost));
+        let queues = response_json(&self.client.call(&Call::get(PURPOSE, &path, TAGS))?);
+        let prefix = format!("{}{REPLACED}", self.queue.queue);
+        let with_id = |queue: &Value| {
+            let name = queue["name"].as_str()?;
+            Some((name.strip_prefix(&prefix)?.parse().ok()?, name.to_owned()))
+        };
+        let queues = queues.as_array().into_iter().flatten();
+        let by_id: BTreeMap<u64, String> = queues.filter_map(with_id).collect();
+        Ok(by_id.into_values().collect())
     }
 
     /// Moves all messages of the replaced queue as soon as it has no consumers, and deletes it.
@@ -121,9 +195,10 @@ impl Move {
         while !self.delete_if_empty(old)? {
             let queue = self.state(old)?;
             if queue["type"] == "stream" {
-                // A stream keeps its messages, and its consumers can read them again in the new queue.
+                // A stream keeps its messages, so it does not show whether all of them have moved.
                 self.move_all(old, self.replacement())?;
-                return self.delete(old, "");
+                eprintln!("check the new queue, and then delete the stream '{old}'");
+                return Ok(());
             }
             let has_consumers = queue["consumers"].as_u64().unwrap_or_default() > 0;
             if has_consumers || queue["messages_ready"] == 0 {
@@ -138,15 +213,6 @@ impl Move {
     /// Returns the settings of a shovel for the queue with the new arguments.
     fn replacement(&self) -> Value {
         json!({ "dest-queue": self.queue.queue, "dest-uri": self.here(), "dest-keep-addresses": true })
-    }
-
-    fn delete(&self, queue: &str, condition: &str) -> Result<(), CommandError> {
-        let path = self.path(queue) + condition;
-        let call = Call {
-            method: Method::DELETE,
-            ..Call::get(PURPOSE, &path, TAGS)
-        };
-        self.client.call(&call).map(drop)
     }
 
     /// Returns the state of a queue.
@@ -206,32 +272,39 @@ impl Move {
             ..Call::get(PURPOSE, &parameter, TAGS)
         };
         self.client.call(&put)?;
+        let outcome = self.wait_for_shovel(queue)?;
+        let delete = Call {
+            method: Method::DELETE,
+            ..Call::get(PURPOSE, &parameter, TAGS)
+        };
+        self.client.send(&delete)?;
+        let hint = "solve the problem and repeat the command; no message is lost";
+        outcome.map_or(Ok(()), |reason| Err(put.error(1, reason, hint)))
+    }
+
+    /// Waits until the shovel of a queue has ended or the queue is empty. Returns the reason if the shovel has failed.
+    fn wait_for_shovel(&self, queue: &str) -> Result<Option<String>, CommandError> {
+        let vhost = encode(&self.queue.vhost);
         let path = format!("/api/shovels/{vhost}?columns=name,state,reason");
+        let mut was_blocked = false;
         loop {
             let shovels = response_json(&self.client.call(&Call::get(PURPOSE, &path, TAGS))?);
             let mut shovels = shovels.as_array().into_iter().flatten();
             let Some(shovel) = shovels.find(|it| it["name"] == format!("move {queue}")) else {
-                return Ok(());
+                return Ok(None);
             };
-            let has_stopped = shovel["state"] == "terminated";
-            // Messages that have expired or that a consumer has taken do not reach the shovel.
-            let is_empty = shovel["state"] == "running" && self.state(queue)?["messages"] == 0;
-            if has_stopped || is_empty {
-                let delete = Call {
-                    method: Method::DELETE,
-                    ..Call::get(PURPOSE, &parameter, TAGS)
-                };
-                self.client.send(&delete)?;
-            }
-            if is_empty {
-                return Ok(());
-            }
-            if has_stopped {
-                let reason = shovel["reason"]
-                    .as_str()
-                    .unwrap_or("the shovel has stopped");
-                let hint = "solve the problem and repeat the command; no message is lost";
-                return Err(put.error(1, reason, hint));
+            match shovel["state"].as_str().unwrap_or_default() {
+                "terminated" => {
+                    return Ok(Some(
+                        shovel["reason"].as_str().unwrap_or_default().to_owned(),
+                    ));
+                }
+                // Messages that have expired or that a consumer has taken do not reach the shovel.
+                "running" if self.state(queue)?["messages"] == 0 => return Ok(None),
+                "blocked" if !std::mem::replace(&mut was_blocked, true) => eprintln!(
+                    "the destination blocks publishers because of an alarm or of max-stored-bytes; the move waits"
+                ),
+                _ => {}
             }
             sleep(INTERVAL);
         }

@@ -37,8 +37,12 @@ pub(crate) async fn apply(
             refused_user = Some(definition.entry);
             continue;
         }
-        // An import needs no permissions beyond the tag `administrator`, which the caller has.
-        definition.request.identity = Identity::Node(Arc::clone(user));
+        // An import needs no permissions beyond the tag `administrator`, which the caller has. A shovel keeps the
+        // permissions of its owner.
+        definition.request.identity = match definition.owner.take() {
+            Some(owner) => Identity::User(owner),
+            None => Identity::Node(Arc::clone(user)),
+        };
         let request = MetadataRequest::Topology(definition.request.clone());
         pending.push_back((definition, shared.metadata.request(request)));
         // Requests that wait together become durable together. The next batch waits while the
@@ -88,11 +92,6 @@ impl Definition {
             &self.request.action,
             Action::Administer(Administration::PutUser { .. })
         )
-    }
-
-    /// Returns true if the definition declares an exchange, a queue or a binding.
-    pub(crate) fn declares(&self) -> bool {
-        !matches!(&self.request.action, Action::Administer(_))
     }
 
     /// Returns true if the definition is a shovel.

@@ -79,6 +79,8 @@ pub(super) struct TopicPermissionsEntry {
 pub(super) struct ParameterEntry {
     pub(super) vhost: String,
     pub(super) component: String,
+    /// The owner of a shovel that is not an administrator's. RabbitMQ does not have this field.
+    pub(super) user: Option<String>,
     pub(super) name: String,
     #[serde(default)]
     pub(super) value: Json,

@@ -11,6 +11,7 @@ mod document;
 mod entries;
 pub(crate) mod fields;
 mod files;
+mod new_queues;
 mod passwords;
 mod requests;
 #[cfg(test)]
@@ -45,6 +46,8 @@ pub(crate) struct Definition {
     pub(crate) request: Request,
     /// The password of a user without a password hash. [`apply`] hashes it.
     password: Option<Secret>,
+    /// The user whose permissions a shovel has. `None`: an administrator's.
+    owner: Option<Arc<str>>,
     /// The entry with its place, such as `queue 'orders' in vhost '/' (queues[3])`.
     entry: Arc<str>,
 }

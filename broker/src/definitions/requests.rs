@@ -191,6 +191,7 @@ impl RequestBuilder {
                 action,
             },
             password: None,
+            owner: None,
             entry: Arc::clone(&self.entry),
         });
     }
@@ -349,6 +350,7 @@ impl RequestBuilder {
         let ParameterEntry {
             vhost,
             component,
+            user,
             name,
             value,
         } = entry;
@@ -366,6 +368,9 @@ impl RequestBuilder {
                 shovel::Definition::read(value)?;
                 let definition = SecretJson(text.into());
                 self.administer(&vhost, Administration::PutShovel { name, definition });
+                if let Some(definition) = self.definitions.list.last_mut() {
+                    definition.owner = user.map(Arc::from);
+                }
                 Ok(())
             }
             ("operator_policy" | "policy" | "shovel", _) => {

@@ -92,7 +92,7 @@ async fn connect(request: &ApiRequest) -> Result<AmqpClient, ApiError> {
         vhost: request.parameter("vhost"),
         ..ClientLogin::INSIDE
     };
-    let stream = connect_inside(&request.shared, user, request.peer);
+    let (stream, _) = connect_inside(&request.shared, user, request.peer);
     Ok(AmqpClient::open(stream, &login).await?)
 }
 

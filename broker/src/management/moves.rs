@@ -22,7 +22,7 @@ use crate::limits::GET_MESSAGES;
 pub(super) const ROUTES: &[Route] = &[
     post(
         "/api/warren/queues/{vhost}/{queue}/replace",
-        Access::Management,
+        Access::Administrator,
         "Declare a queue with other `arguments` in the place of this one. The old queue keeps its messages and consumers under the \
      name in the response, `replaced`.",
         Async(|request| Box::pin(replace(request))),
@@ -60,6 +60,8 @@ struct Replacement {
 async fn replace(request: ApiRequest) -> ApiResult {
     let Replacement { arguments } = request.json()?;
     let old = queues::named(&request)?;
+    // The messages of the old queue could not move.
+    refuse_during_alarm(&request)?;
     let declaration = QueueDeclaration {
         name: old.name.to_string(),
         generated_name: String::new(),

@@ -112,7 +112,12 @@ fn of_shovel(shovel: &Shovel, passwords: Passwords) -> Json {
     if passwords == Passwords::Removed {
         shovel::remove_passwords(&mut value);
     }
-    to_json(&shovel.vhost, "shovel", &shovel.name, value.into())
+    let mut parameter = to_json(&shovel.vhost, "shovel", &shovel.name, value.into());
+    if let Some(user) = &shovel.user {
+        // After an import without it, the shovel would have the permissions of an administrator.
+        parameter["user"] = (**user).into();
+    }
+    parameter
 }
 
 fn to_json(vhost: &str, component: &str, name: &str, value: Json) -> Json {

@@ -9,11 +9,12 @@ mod settings;
 mod source;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
 use sha2::{Digest, Sha256};
-use tokio::time::timeout;
+use tokio::time::sleep;
 use tracing::{info, warn};
 use warren_core::QueueId;
 use warren_core::queue::QueueFilter;
@@ -27,14 +28,14 @@ use crate::definitions;
 use crate::node::Shared;
 use crate::shovel::{MovedQueue, QueueMove};
 use crate::sync::Mutex;
-use plan::{QueuePlan, has_place, progress};
+use plan::{QueuePlan, has_slot, progress};
 use source::SourceQueue;
 
-/// Time between two looks at the source. RabbitMQ updates its numbers every five seconds.
+/// Time between two polls of the source. RabbitMQ updates its numbers every five seconds.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// Looks in a row at which the source must be empty. Its counts may not include the last messages of a program that has gone.
-const EMPTY_LOOKS: u32 = 3;
+/// Polls in a row at which the source must be empty. Its counts may not include the last messages of a program that has gone.
+const EMPTY_POLLS: u32 = 3;
 
 /// The migration of this node.
 #[derive(Debug, Default)]
@@ -48,8 +49,8 @@ pub(crate) struct Report {
     /// Programs that are connected to the source.
     pub(crate) programs: usize,
     pub(crate) queues: Vec<QueueProgress>,
-    /// Looks in a row at which the source had neither messages nor programs.
-    empty_looks: u32,
+    /// Polls in a row at which the source had neither messages nor programs.
+    empty_polls: u32,
 }
 
 /// The progress of one queue.
@@ -65,7 +66,7 @@ pub(crate) struct QueueProgress {
 impl Report {
     /// Returns whether the source has neither messages nor programs, so that it can be removed.
     pub(crate) fn is_complete(&self) -> bool {
-        self.empty_looks >= EMPTY_LOOKS
+        self.empty_polls >= EMPTY_POLLS
     }
 
     fn is_empty(&self) -> bool {
@@ -75,7 +76,7 @@ impl Report {
 }
 
 impl Migration {
-    /// Returns the state. `None`: the node has not looked at the source yet.
+    /// Returns the state. `None`: the node has not polled the source yet.
     pub(crate) fn report(&self) -> Option<Report> {
         self.0.lock().clone()
     }
@@ -102,29 +103,25 @@ struct QueueWork {
 /// Migrates queues whenever the topology has settings for that, until the node stops.
 pub(crate) async fn run_migration(shared: Arc<Shared>) {
     let (mut stopping, mut changes) = (shared.stopping(), shared.shovel_changes.subscribe());
-    let mut current: Option<Settings> = None;
-    let mut work = Work::default();
     loop {
-        let settings = stored_settings(&shared.topology.load());
-        if settings != current {
-            work = Work::default();
-            *shared.migration.0.lock() = None;
-            current = settings;
-        }
-        let next = async {
-            if let Some(settings) = &current {
-                tokio::select! {
-                    () = look_at_source(&shared, settings, &mut work) => {}
-                    // The migration may have ended.
-                    _ = changes.changed() => return,
-                }
-                let _ = timeout(INTERVAL, changes.changed()).await;
-            } else {
+        let current = stored_settings(&shared.topology.load());
+        let mut work = Work::default();
+        *shared.migration.0.lock() = None;
+        let poll = async {
+            while let Some(settings) = &current {
+                poll_source(&shared, settings, &mut work).await;
+                sleep(INTERVAL).await;
+            }
+            pending().await
+        };
+        let change = async {
+            while stored_settings(&shared.topology.load()) == current {
                 let _ = changes.changed().await;
             }
         };
         tokio::select! {
-            () = next => {}
+            () = poll => {}
+            () = change => {}
             _ = stopping.wait_for(|is_stopping| *is_stopping) => return,
         }
     }
@@ -135,10 +132,10 @@ pub(crate) fn stored_settings(topology: &Topology) -> Option<Settings> {
     serde_json::from_str(&topology.migration()?.0).ok()
 }
 
-async fn look_at_source(shared: &Arc<Shared>, settings: &Settings, work: &mut Work) {
+async fn poll_source(shared: &Arc<Shared>, settings: &Settings, work: &mut Work) {
     let source = Source::new(settings);
     let before = shared.migration.report().unwrap_or_default();
-    let empty_looks = before.empty_looks;
+    let empty_polls = before.empty_polls;
     let mut report = match update_moves(shared, settings, &source, work).await {
         Ok(report) => report,
         Err(reason) => {
@@ -152,8 +149,8 @@ async fn look_at_source(shared: &Arc<Shared>, settings: &Settings, work: &mut Wo
             }
         }
     };
-    report.empty_looks = match report.is_empty() {
-        true => empty_looks.saturating_add(1),
+    report.empty_polls = match report.is_empty() {
+        true => empty_polls.saturating_add(1),
         false => 0,
     };
     *shared.migration.0.lock() = Some(report);
@@ -191,7 +188,7 @@ async fn update_moves(
                 .should_move(&queue, consumed_here.contains(&here.id))
         });
         moves -= usize::from(work.current.is_some());
-        if is_wanted != Some(true) || !has_place(&queue, moves) {
+        if is_wanted != Some(true) || !has_slot(&queue, moves) {
             work.current = None;
         } else if work.current.is_none() {
             work.current = Some(begin_move(shared, settings, &queue)?);
@@ -244,7 +241,7 @@ fn move_id(migration: u64, queue: &SourceQueue) -> u128 {
     bytes.fold(0, |id, byte| id << 8 | u128::from(*byte))
 }
 
-/// Declares queues that programs have created at the source since the migration has begun, with their exchanges and bindings.
+/// Declares queues that programs have created at the source since the migration has begun, with their exchanges, bindings and virtual hosts.
 async fn declare_missing(
     shared: &Shared,
     source: &Source,
@@ -267,7 +264,8 @@ async fn declare_missing(
     );
     let document = source.definitions().await?;
     let mut read = definitions::read(&document, None).map_err(|error| error.to_string())?;
-    read.list.retain(definitions::Definition::declares);
+    let new_queues = missing().map(SourceQueue::key).collect();
+    read.retain_for_queues(&new_queues, &shared.topology.load());
     let user = Arc::from("migration");
     let applied = definitions::apply(read, &user, shared).await;
     applied.map_err(|_| "the node stops".to_owned())?;

@@ -31,47 +31,51 @@ impl Progress {
     }
 }
 
-/// Looks at the source for which a queue must have been without consumers, after it has had some. They are five seconds apart.
+/// Polls of the source for which a queue must have been without consumers, after it has had some. They are five seconds apart.
 ///
 /// Consumers that restart or reconnect would otherwise lose messages to this broker, where no program consumes them yet.
-const LOOKS_WITHOUT_CONSUMERS: u32 = 12;
+const POLLS_WITHOUT_CONSUMERS: u32 = 12;
 
 /// Decides whether the messages of one queue move.
 #[derive(Debug, Default)]
 pub(super) struct QueuePlan {
-    /// Looks after which the consumers of the source count as gone.
-    looks_left: u32,
+    /// Polls after which the consumers of the source count as gone.
+    polls_left: u32,
 }
 
 impl QueuePlan {
-    /// Records a look at the source, and returns whether the messages should move. `is_consumed_here`: a program consumes the
+    /// Records a poll of the source, and returns whether the messages should move. `is_consumed_here`: a program consumes the
     /// queue with the same name in this broker.
     pub(super) fn should_move(&mut self, source: &SourceQueue, is_consumed_here: bool) -> bool {
-        self.looks_left = match source.is_consumed {
-            true => LOOKS_WITHOUT_CONSUMERS,
-            false => self.looks_left.saturating_sub(1),
+        self.polls_left = match source.is_consumed {
+            true => POLLS_WITHOUT_CONSUMERS,
+            false => self.polls_left.saturating_sub(1),
         };
         // Consumers of a stream do not take messages away from each other.
-        source.is_stream() || self.looks_left == 0 || is_consumed_here
+        source.is_stream() || self.polls_left == 0 || is_consumed_here
     }
 }
 
 /// Returns whether a queue gets or keeps a move while `others` have one. Beyond half of the limit, empty queues have none.
-pub(super) fn has_place(source: &SourceQueue, others: usize) -> bool {
+pub(super) fn has_slot(source: &SourceQueue, others: usize) -> bool {
     let limit = match source.messages {
         Some(0) => MIGRATION_MOVES / 2,
         _ => MIGRATION_MOVES,
     };
-    others < limit
+    others < limit && !source.auto_delete
 }
 
-/// Returns the progress of a queue whose messages should move. `state`: what its move is doing; `None` if it has no place.
+/// Returns the progress of a queue whose messages should move. `state`: what its move is doing; `None` if it has no slot.
 pub(super) fn progress(source: &SourceQueue, state: Option<&State>) -> Progress {
     let is_drained = match state {
         Some(State::Terminated(reason)) => return Progress::Failed(reason.clone()),
         Some(State::Running(running)) if running.is_refused => {
             let reason =
                 "the queue in this broker is full; consume its messages, or raise its length limit";
+            return Progress::Failed(reason.to_owned());
+        }
+        None if source.auto_delete && source.messages > Some(0) => {
+            let reason = "the old broker would delete this auto-delete queue if a move is interrupted; consume its messages there";
             return Progress::Failed(reason.to_owned());
         }
         Some(State::Starting) => false,
@@ -126,6 +130,16 @@ mod tests {
     }
 
     #[test]
+    fn auto_delete_queue_gets_no_consumer() {
+        let source = SourceQueue {
+            auto_delete: true,
+            ..queue("classic", false)
+        };
+        assert!(!has_slot(&source, 0));
+        assert_eq!(progress(&source, None).name(), "failed");
+    }
+
+    #[test]
     fn queue_without_a_count_is_not_drained() {
         let with = |messages| SourceQueue {
             messages,
@@ -136,13 +150,13 @@ mod tests {
     }
 
     #[test]
-    fn empty_queues_leave_places_for_those_with_messages() {
+    fn empty_queues_leave_slots_for_those_with_messages() {
         let empty = SourceQueue {
             messages: Some(0),
             ..queue("classic", false)
         };
-        assert!(has_place(&empty, 249) && !has_place(&empty, 250));
+        assert!(has_slot(&empty, 249) && !has_slot(&empty, 250));
         let full = queue("classic", false);
-        assert!(has_place(&full, 499) && !has_place(&full, 500));
+        assert!(has_slot(&full, 499) && !has_slot(&full, 500));
     }
 }

@@ -28,13 +28,12 @@ pub(crate) struct Settings {
 impl Settings {
     /// Returns whether this is the same source with the same login. Ignores addresses that the broker has found itself.
     pub(crate) fn is_same_source(&self, asked: &Self) -> bool {
-        let is_found = asked.amqp_uri.is_none();
         let asked = Self {
             id: self.id,
             amqp_uri: asked.amqp_uri.clone().or_else(|| self.amqp_uri.clone()),
             ..asked.clone()
         };
-        (is_found || self.amqp_uri.is_some()) && *self == asked
+        *self == asked
     }
 
     pub(super) fn authorities(&self) -> Authorities {

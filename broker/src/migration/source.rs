@@ -42,6 +42,8 @@ pub(super) struct SourceQueue {
     #[serde(skip)]
     pub(super) is_consumed: bool,
     pub(super) exclusive: bool,
+    /// The source deletes the queue with its messages when its last consumer ends, so that it cannot have a move.
+    pub(super) auto_delete: bool,
 }
 
 #[derive(Deserialize)]
@@ -102,7 +104,7 @@ impl Source {
 
     /// Returns the queues that can move. Programs declare exclusive queues and those with generated names again.
     pub(super) async fn queues(&self) -> Result<Vec<SourceQueue>, String> {
-        let path = "/api/queues?columns=vhost,name,type,messages,exclusive";
+        let path = "/api/queues?columns=vhost,name,type,messages,exclusive,auto_delete";
         let mut queues: Vec<SourceQueue> = self.read(path).await?;
         queues.retain(|queue| !queue.exclusive && !queue.name.starts_with("amq."));
         let consumers: Vec<Consumer> = self

@@ -83,7 +83,7 @@ impl VhostQuotas {
         self.due.notify_one();
     }
 
-    /// Counts publishes, and requests a measurement if they may fill the virtual host.
+    /// Counts the publishes of a client.
     pub(crate) fn record_publishes(&self, quota: &VhostQuota, counts: &Counts) {
         if counts.received == 0 {
             return;
@@ -91,7 +91,12 @@ impl VhostQuotas {
         let bytes = counts.received_bytes + counts.received_head_bytes;
         quota.published.fetch_add(bytes, Ordering::Relaxed);
         let routed = (bytes / counts.received).saturating_mul(counts.routed);
-        quota.unmeasured.fetch_add(routed, Ordering::Relaxed);
+        self.record_routed(quota, routed);
+    }
+
+    /// Counts bytes on their way to queues, and requests a measurement if they may fill the virtual host.
+    pub(crate) fn record_routed(&self, quota: &VhostQuota, bytes: u64) {
+        quota.unmeasured.fetch_add(bytes, Ordering::Relaxed);
         if quota.is_due() {
             self.due.notify_one();
         }
@@ -128,6 +133,17 @@ impl VhostQuota {
             return Some(NO_RATE);
         }
         self.is_full.load(Ordering::Relaxed).then_some(FULL)
+    }
+
+    /// Returns whether a dead letter may go to several queues. Chains of such queues would multiply one message without a
+    /// publisher. Below twice the limit they continue, because consumers may need them to free space.
+    pub(crate) fn permits_copies(&self) -> bool {
+        let bytes = self
+            .stored_bytes()
+            .saturating_add(self.unmeasured.load(Ordering::Relaxed));
+        self.limits
+            .max_stored_bytes
+            .is_none_or(|limit| bytes / 2 < limit)
     }
 
     /// Returns the size of all messages at the last measurement, in bytes.

@@ -2,7 +2,8 @@
 //!
 //! Shards never wait for this task. They limit the messages that are waiting here. During a disk
 //! alarm, messages move slowly and wait here and in their queues. During a memory alarm, this applies to
-//! messages with several target queues, which wait in their queues.
+//! messages with several target queues, which wait in their queues. They also wait in a virtual host that has twice its
+//! `max-stored-bytes`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -172,15 +173,25 @@ impl DeadLetterTask {
 
     fn route(&mut self, shard: ShardId, event: Event) {
         let topology = self.shared.topology.load();
+        let source = match &event {
+            Event::DeadLetter(dead_letter) => topology.queue_by_id(dead_letter.queue),
+            _ => None,
+        };
+        let quota = source.and_then(|queue| self.shared.quotas.get(&queue.vhost));
+        let allowance = self.shared.alarms.dead_letter_allowance();
         let mut context = RouterContext {
             topology: &topology,
             random: &mut random,
-            copies: self
-                .copies
-                .memory(self.shared.alarms.dead_letter_allowance(), Instant::now()),
+            copies: match &quota {
+                Some(quota) if !quota.permits_copies() => CopyMemory::Exhausted,
+                _ => self.copies.memory(allowance, Instant::now()),
+            },
         };
         self.router.handle_shard_event(shard, event, &mut context);
         let bytes = self.router.take_published();
+        if let Some(quota) = &quota {
+            self.shared.quotas.record_routed(quota, bytes);
+        }
         self.budget.spend(bytes);
         self.copies.left = self.copies.left.saturating_sub(bytes);
         self.unsent_bytes += bytes;

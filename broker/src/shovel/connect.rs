@@ -9,12 +9,14 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
+use warren_core::ConnectionId;
 use warren_core::topology::{Identity, Shovel, TokenIdentity};
 
 use super::uri::{BrokerUri, Server};
 use crate::amqp_client::{AmqpClient, ClientLogin, connect_inside};
 use crate::authentication::Authenticated;
 use crate::blocking;
+use crate::network::connections::{ConnectionCommand, Connections};
 use crate::network::https_client::{AUTHORITY_READS, tls_config};
 use crate::node::Shared;
 use crate::random::random;
@@ -28,9 +30,31 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 pub(super) struct Connected<'a> {
     pub(super) client: AmqpClient<Box<dyn Stream>>,
     pub(super) uri: &'a BrokerUri,
+    /// The connection, if it leads to this broker.
+    inside: Option<ConnectionId>,
+    /// See [`Self::close_when_dropped`].
+    pub(super) guard: Option<CloseGuard>,
+}
+
+/// Closes a connection of this broker when it is dropped.
+pub(super) struct CloseGuard(Arc<Connections>, ConnectionId);
+
+impl Drop for CloseGuard {
+    fn drop(&mut self) {
+        let close = ConnectionCommand::Close("the shovel has ended".to_owned());
+        self.0.command(self.1, close);
+    }
 }
 
 impl Connected<'_> {
+    /// Lets this broker drop the unread publishes when the shovel leaves. A blocked connection would publish them after the
+    /// alarm, as repetitions without a flag.
+    pub(super) fn close_when_dropped(&mut self, shared: &Shared) {
+        self.guard = self
+            .inside
+            .map(|id| CloseGuard(Arc::clone(&shared.connections), id));
+    }
+
     /// Returns the interval of heartbeats in seconds. 0: there are none.
     pub(super) fn heartbeat(&self) -> u16 {
         self.uri
@@ -56,10 +80,19 @@ pub(super) async fn connect<'a>(
     for uri in start.iter().chain(end) {
         let client = match &uri.server {
             None => connect_here(shared, shovel, uri, channel_options).await,
-            Some(server) => connect_to(shovel, uri, server, channel_options).await,
+            Some(server) => connect_to(shovel, uri, server, channel_options)
+                .await
+                .map(|client| (client, None)),
         };
         match client {
-            Ok(client) => return Ok(Connected { client, uri }),
+            Ok((client, inside)) => {
+                return Ok(Connected {
+                    client,
+                    uri,
+                    inside,
+                    guard: None,
+                });
+            }
             Err(reason) => error = format!("{}: {reason}", uri.shown),
         }
     }
@@ -72,7 +105,7 @@ async fn connect_here(
     shovel: &Shovel,
     uri: &BrokerUri,
     channel_options: &str,
-) -> Result<AmqpClient<Box<dyn Stream>>, String> {
+) -> Result<(AmqpClient<Box<dyn Stream>>, Option<ConnectionId>), String> {
     let user = Authenticated {
         identity: identity(shovel, &uri.vhost)?,
         expires: None,
@@ -88,9 +121,9 @@ async fn connect_here(
         ..ClientLogin::INSIDE
     };
     let peer: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
-    let stream: Box<dyn Stream> = Box::new(connect_inside(shared, user, peer));
-    let client = AmqpClient::open(stream, &login).await;
-    client.map_err(|error| error.to_string())
+    let (stream, id) = connect_inside(shared, user, peer);
+    let client = AmqpClient::open(Box::new(stream) as Box<dyn Stream>, &login).await;
+    Ok((client.map_err(|error| error.to_string())?, Some(id)))
 }
 
 /// Returns the user of a shovel in this broker. An administrator's shovel may use everything in the virtual host, and publish

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_amqp::Frame;
 
-use super::connect::{Connected, Stream};
+use super::connect::{CloseGuard, Connected, Stream};
 use super::memory::Reservation;
 use super::transfer::Transfer;
 use crate::amqp_client::ClientError;
@@ -28,6 +28,8 @@ pub(super) struct Link {
     memory: Reservation,
     /// The time at which a refused message is published again.
     resume_at: Option<Instant>,
+    /// True if the link has once left deliveries unread, because it had no memory for them.
+    pub(super) has_stalled: bool,
     timer: Timer,
 }
 
@@ -47,6 +49,7 @@ struct Side {
     next_beat: Instant,
     heard_at: Instant,
     name: &'static str,
+    _guard: Option<CloseGuard>,
 }
 
 enum Event {
@@ -71,6 +74,7 @@ impl Link {
             destination: None,
             memory,
             resume_at: None,
+            has_stalled: false,
             timer: Timer::new(),
         })
     }
@@ -155,6 +159,7 @@ impl Link {
         if !reads_source {
             // Its heartbeats wait, too.
             self.source.heard_at = now;
+            self.has_stalled = true;
         }
         let source = Some(&mut self.source).filter(|_| !transfer.source_is_closed);
         let destination = self.destination.as_mut();
@@ -209,6 +214,7 @@ impl Side {
             next_beat: Instant::now(),
             heard_at: Instant::now(),
             name,
+            _guard: connected.guard,
         })
     }
 

@@ -22,6 +22,8 @@ pub(super) struct Message {
     pub(super) delivery_tag: u64,
     /// The destination may have this message already.
     pub(super) is_redelivered: bool,
+    /// The header `x-stream-offset`.
+    pub(super) offset: Option<i64>,
     /// The frame `basic.publish`.
     method: Vec<u8>,
     /// The payload of the header frame, followed by the body.
@@ -56,6 +58,7 @@ impl Message {
         Self {
             delivery_tag: deliver.delivery_tag,
             is_redelivered: deliver.redelivered,
+            offset: None,
             method,
             content: Vec::new(),
             lengths: None,

@@ -16,6 +16,7 @@ mod link;
 mod memory;
 mod message;
 mod message_changes;
+mod progress;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -33,7 +34,8 @@ use tracing::info;
 use warren_core::ConnectionId;
 use warren_core::session::MetadataRequest;
 use warren_core::topology::{
-    Action, Administration, Identity, Request, SecretJson, Shovel, Topology, Vhost,
+    Action, Administration, Identity, PermissionsRecord, Request, SecretJson, Shovel, Topology,
+    Vhost,
 };
 
 pub(crate) use definition::Definition;
@@ -61,6 +63,8 @@ type Key = (Arc<str>, Arc<str>);
 #[derive(Debug)]
 struct RunningShovel {
     shovel: Arc<Shovel>,
+    /// The permissions of its user at its start. An open consumer would outlast their loss.
+    permissions: Vec<Arc<PermissionsRecord>>,
     status: Arc<Status>,
     _task: AbortOnDropHandle<()>,
 }
@@ -84,13 +88,23 @@ impl Shovels {
         running.retain(|(vhost, name), known| {
             let current = topology.vhost(vhost).and_then(|vhost| vhost.shovel(name));
             current == Some(&known.shovel)
+                && known.permissions == permissions(topology, &known.shovel)
         });
         for shovel in topology.vhosts().flat_map(Vhost::shovels) {
             running
                 .entry(key(shovel))
-                .or_insert_with(|| start(shared, shovel));
+                .or_insert_with(|| start(shared, shovel, permissions(topology, shovel)));
         }
     }
+}
+
+/// Returns the permissions of a shovel's user. An administrator's shovel needs none.
+fn permissions(topology: &Topology, shovel: &Shovel) -> Vec<Arc<PermissionsRecord>> {
+    let Some(user) = &shovel.user else {
+        return Vec::new();
+    };
+    let all = topology.permissions();
+    all.filter(|record| record.user == *user).cloned().collect()
 }
 
 fn key(shovel: &Shovel) -> Key {
@@ -175,7 +189,11 @@ pub(crate) fn remove_passwords(definition: &mut Map<String, Json>) {
     }
 }
 
-fn start(shared: &Arc<Shared>, shovel: &Arc<Shovel>) -> RunningShovel {
+fn start(
+    shared: &Arc<Shared>,
+    shovel: &Arc<Shovel>,
+    permissions: Vec<Arc<PermissionsRecord>>,
+) -> RunningShovel {
     let status = Arc::new(Status::new());
     let (shared, of_task) = (Arc::clone(shared), Arc::clone(shovel));
     let status_of_task = Arc::clone(&status);
@@ -197,6 +215,7 @@ fn start(shared: &Arc<Shared>, shovel: &Arc<Shovel>) -> RunningShovel {
     };
     RunningShovel {
         shovel: Arc::clone(shovel),
+        permissions,
         status,
         _task: AbortOnDropHandle::new(tokio::spawn(task)),
     }

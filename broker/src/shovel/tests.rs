@@ -13,7 +13,7 @@ use super::message::Publishing;
 use super::message_changes::MessageChanges;
 use super::transfer::{Transfer, TransferLimits};
 use crate::amqp_client::CHANNEL;
-use crate::limits::SHOVEL_BYTES;
+use crate::limits::SHOVEL_PENDING_BYTES;
 
 /// Frame sizes of source and destination.
 const FRAME_SIZES: [u32; 2] = [8_192, 4_096];
@@ -36,6 +36,7 @@ fn transfer(ack_mode: AckMode, remaining: Option<u64>) -> Transfer {
         messages: remaining,
         body_bytes: BODY_BYTES as u64,
         source_frame_max: FRAME_SIZES[0],
+        stream: None,
     };
     let mut transfer = Transfer::new(publishing, limits);
     transfer.connect_destination(FRAME_SIZES[1]);
@@ -280,7 +281,7 @@ fn slow_destination_slows_down_the_source() {
     let mut transfer = transfer(AckMode::OnConfirm, None);
     let mut destination = Destination::default();
     while transfer.has_space() {
-        assert!(transfer.memory_bytes() < SHOVEL_BYTES);
+        assert!(transfer.memory_bytes() < SHOVEL_PENDING_BYTES);
         let delivery = delivery(transfer.forwarded() + 1, BODY_BYTES);
         assert_eq!(transfer.read_source(&delivery), Ok(delivery.len()));
         destination.receive(&mut transfer);
@@ -293,8 +294,8 @@ fn slow_destination_slows_down_the_source() {
 fn message_that_is_too_large_stays_at_the_source_with_all_later_ones() {
     let mut transfer = transfer(AckMode::OnConfirm, None);
     let bytes = [delivery(1, 1), delivery(2, BODY_BYTES + 1), delivery(3, 1)].concat();
-    transfer.read_source(&bytes).expect("the frames are valid");
-    assert_eq!((transfer.has_space(), transfer.oversized()), (false, None));
+    assert_eq!(transfer.read_source(&bytes), Ok(bytes.len()));
+    assert_eq!((transfer.has_space(), transfer.oversized()), (true, None));
     let mut destination = Destination::default();
     destination.receive(&mut transfer);
     destination.answer(&mut transfer, usize::MAX, true, true);

@@ -19,7 +19,7 @@ use warren_amqp::{Frame, Header, ReplyCode, ToClient, ToServer, basic, connectio
 use super::definition::AckMode;
 use super::message::{Message, Publishing};
 use crate::amqp_client::{CHANNEL, ClientError, refuse_close};
-use crate::limits::{SHOVEL_BYTES, UNSENT_BYTES};
+use crate::limits::{SHOVEL_PENDING_BYTES, UNSENT_BYTES};
 
 /// The limits of a transfer.
 #[derive(Debug, Clone, Copy)]
@@ -30,6 +30,17 @@ pub(super) struct TransferLimits {
     pub(super) body_bytes: u64,
     /// Negotiated frame size of the source in bytes.
     pub(super) source_frame_max: u32,
+    /// The place in the source, if that is a stream with the consumer argument `x-stream-offset`.
+    pub(super) stream: Option<StreamPlace>,
+}
+
+/// The place of a shovel in a stream, which outlasts its connections.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct StreamPlace {
+    /// Offset of the first message that the destination has not confirmed. `None`: no message has arrived.
+    pub(super) next: Option<i64>,
+    /// Offset of the newest message that has arrived. The destination may have all messages up to it.
+    newest: Option<i64>,
 }
 
 /// The state of a shovel between two channels.
@@ -57,6 +68,8 @@ pub(super) struct Transfer {
     one_at_a_time_until: u64,
     /// Delivery tag of the last complete message.
     newest: u64,
+    /// Memory of the largest message so far, in bytes.
+    largest_bytes: usize,
     forwarded: u64,
     is_blocked: bool,
     /// The destination has refused a message, and [`Self::resume`] has not been called since.
@@ -91,6 +104,7 @@ impl Transfer {
             complete_bytes: 0,
             one_at_a_time_until: 0,
             newest: 0,
+            largest_bytes: 0,
             forwarded: 0,
             is_blocked: false,
             is_paused: false,
@@ -120,6 +134,24 @@ impl Transfer {
         self.complete_bytes + self.incoming.as_ref().map_or(0, Message::memory_bytes)
     }
 
+    /// Returns the memory of the largest message so far, in bytes.
+    pub(super) fn largest_bytes(&self) -> usize {
+        let incoming = self.memory_bytes() - self.complete_bytes + self.announced_bytes();
+        self.largest_bytes.max(incoming)
+    }
+
+    /// Returns the place at which another transfer continues a stream.
+    pub(super) fn stream_place(&self) -> Option<StreamPlace> {
+        let place = self.limits.stream?;
+        let in_flight = self.in_flight.front().map(|(message, _)| message);
+        let pending = self.waiting.front().into_iter().chain(in_flight);
+        let first_pending = pending.filter_map(|message| message.offset).min();
+        Some(StreamPlace {
+            next: first_pending.or(place.next),
+            ..place
+        })
+    }
+
     /// Returns the bytes that the source has announced and not sent.
     pub(super) fn announced_bytes(&self) -> usize {
         let incoming = self.incoming.as_ref();
@@ -128,7 +160,7 @@ impl Transfer {
 
     /// Returns whether to read more messages. A slow destination slows down the source.
     pub(super) fn has_space(&self) -> bool {
-        self.complete_bytes < SHOVEL_BYTES && self.oversized.is_none()
+        self.complete_bytes < SHOVEL_PENDING_BYTES
     }
 
     /// Returns whether the destination has no memory or disk space for messages.
@@ -175,22 +207,26 @@ impl Transfer {
     /// The source has closed the channel, or its bytes are invalid.
     pub(super) fn read_source(&mut self, bytes: &[u8]) -> Result<usize, ClientError> {
         let mut consumed = 0;
-        while self.oversized.is_none()
-            && let Some((frame, length)) =
-                next_frame(&bytes[consumed..], self.limits.source_frame_max)?
+        while let Some((frame, length)) =
+            next_frame(&bytes[consumed..], self.limits.source_frame_max)?
         {
             consumed += length;
             match frame {
                 Frame::Method { payload, .. } => self.source_method(&ToClient::decode(payload)?)?,
                 Frame::Heartbeat { .. } => {}
-                // The source keeps messages beyond the last one.
-                _ if self.remaining() == Some(0) => {}
+                _ if self.ignores_deliveries() => {}
                 Frame::Header { payload, .. } => self.header(payload)?,
                 Frame::Body { payload, .. } => self.incoming()?.add_body(payload)?,
             }
             self.take_complete_message();
         }
         Ok(consumed)
+    }
+
+    /// Returns whether the source keeps all further messages. The transfer still reads them, because a source disconnects
+    /// consumers that do not read.
+    fn ignores_deliveries(&self) -> bool {
+        self.remaining() == Some(0) || self.oversized.is_some()
     }
 
     fn source_method(&mut self, method: &ToClient<'_>) -> Result<(), ClientError> {
@@ -200,7 +236,7 @@ impl Transfer {
             ToClient::BasicDeliver(_) if self.incoming.is_some() => {
                 return Err(ClientError::Malformed);
             }
-            ToClient::BasicDeliver(deliver) if self.remaining() != Some(0) => {
+            ToClient::BasicDeliver(deliver) if !self.ignores_deliveries() => {
                 self.incoming = Some(Message::new(deliver, &self.publishing));
             }
             ToClient::ConnectionCloseOk(_) => self.source_is_closed = true,
@@ -215,19 +251,30 @@ impl Transfer {
     }
 
     fn header(&mut self, payload: &[u8]) -> Result<(), ClientError> {
-        let size = Header::decode(payload)?.body_size;
-        if size > self.limits.body_bytes {
-            self.oversized = Some(size);
+        let header = Header::decode(payload)?;
+        if header.body_size > self.limits.body_bytes {
+            (self.incoming, self.oversized) = (None, Some(header.body_size));
             return Ok(());
+        }
+        if self.limits.stream.is_some() {
+            let headers = header.properties.headers()?.unwrap_or_default();
+            let offset = headers.get("x-stream-offset").ok().flatten();
+            self.incoming()?.offset = offset.and_then(|offset| offset.as_integer());
         }
         self.incoming()?.add_header(payload)
     }
 
     fn take_complete_message(&mut self) {
         let is_complete = |message: &mut Message| message.missing_bytes() == Some(0);
-        let Some(message) = self.incoming.take_if(is_complete) else {
+        let Some(mut message) = self.incoming.take_if(is_complete) else {
             return;
         };
+        if let (Some(place), Some(offset)) = (&mut self.limits.stream, message.offset) {
+            message.is_redelivered |= place.newest >= Some(offset);
+            place.newest = place.newest.max(Some(offset));
+            place.next = offset.checked_add(1);
+        }
+        self.largest_bytes = self.largest_bytes.max(message.memory_bytes());
         self.forwarded += 1;
         self.limits.messages = self.remaining().map(|remaining| remaining - 1);
         self.complete_bytes += message.memory_bytes();

@@ -72,8 +72,11 @@ impl BrokerUri {
             Some((login, place)) => (Some(login), place),
             None => (None, authority),
         };
-        let vhost = decode(path).filter(|_| !path.contains('/'));
-        let vhost = vhost.ok_or("the virtual host must be percent-encoded, such as %2F for /")?;
+        let vhost = decode(path).filter(|_| !path.contains(['/', '@']));
+        // With `@`, the path is probably the rest of a password, which must not be shown.
+        let vhost = vhost.ok_or(
+            "the virtual host and the password must be percent-encoded, such as %2F for /",
+        )?;
         let vhost = if vhost.is_empty() {
             String::from("/")
         } else {
@@ -219,6 +222,7 @@ mod tests {
     fn invalid_uri_is_explained_without_its_password() {
         for (text, expected) in [
             ("old:5672", "write amqp://"),
+            ("amqp://a:123/canary@old", "must be percent-encoded"),
             ("http://old", "'http' is neither"),
             ("amqp://a:canary@old:none", "the port is not a number"),
             ("amqp://a:canary@old/a/b", "percent-encoded"),

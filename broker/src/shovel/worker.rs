@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use warren_amqp::{Table, ToClient, ToServer, basic, queue};
+use warren_core::session::KEEP_ADDRESSES;
 use warren_core::topology::Shovel;
 
 use super::CONSUMER_TAG;
@@ -14,6 +15,7 @@ use super::definition::{AckMode, Definition, DeleteAfter, KeepAddresses, Place};
 use super::link::{Link, LinkError};
 use super::message::Publishing;
 use super::message_changes::{MessageChanges, ShovelNames};
+use super::progress::Progress;
 use super::status::{Running, State, Status};
 use super::transfer::{Transfer, TransferLimits};
 use super::uri::BrokerUri;
@@ -24,9 +26,6 @@ use crate::node::Shared;
 
 /// Time in which a broker has to answer before messages move.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The reserved field of `channel.open` with which the destination keeps the exchange and the routing key of each message.
-const KEEP_ADDRESSES: &str = "warren-keep-addresses";
 
 /// One shovel.
 pub(super) struct Worker {
@@ -41,14 +40,10 @@ impl Worker {
     /// and false if it has stopped before.
     pub(super) async fn run(self) -> bool {
         let (vhost, shovel) = (&*self.shovel.vhost, &*self.shovel.name);
-        // A number of messages to move includes those before a lost connection.
-        let mut remaining = match self.definition.source.delete_after {
-            DeleteAfter::Messages(count) => Some(count),
-            DeleteAfter::Never | DeleteAfter::QueueLength => None,
-        };
+        let mut progress = Progress::new(&self.definition.source);
         loop {
             self.status.set(State::Starting);
-            let Err(reason) = self.move_messages(&mut remaining).await else {
+            let Err(reason) = self.move_messages(&mut progress).await else {
                 return true;
             };
             let Some(delay) = self.definition.reconnect_delay else {
@@ -69,19 +64,15 @@ impl Worker {
     }
 
     /// Returns when all messages have been moved.
-    async fn move_messages(&self, remaining: &mut Option<u64>) -> Result<(), String> {
+    async fn move_messages(&self, progress: &mut Progress) -> Result<(), String> {
         let from = self.connect(&self.definition.source.uris, "").await?;
         // Each delivery that a shovel returns counts towards the delivery limit of the source. The destination therefore
         // comes first.
         let to = self.open_destination().await?;
         let running = Running::new(from.uri, to.uri);
-        let mut link = in_time(from.uri, self.prepare_source(from, to, remaining)).await?;
+        let mut link = in_time(from.uri, self.prepare_source(from, to, progress)).await?;
         let result = self.run_link(&mut link, &running).await;
-        if remaining.is_some() {
-            // The source delivers the unconfirmed messages again.
-            let left = link.transfer.remaining();
-            *remaining = left.map(|left| left + link.transfer.pending() as u64);
-        }
+        progress.record(&link);
         let refusal = result?;
         self.close(&mut link).await?;
         refusal.map_or(Ok(()), Err)
@@ -210,22 +201,23 @@ impl Worker {
         }
         if self.definition.ack_mode == AckMode::OnConfirm {
             to.client.confirm_publishes().await?;
+            to.close_when_dropped(&self.shared);
         }
         Ok(())
     }
 
-    /// Begins to consume from the source. `count`: the number of messages to move, if the definition has one.
+    /// Begins to consume from the source.
     async fn prepare_source<'a>(
         &self,
         mut from: Connected<'a>,
         to: Connected<'a>,
-        count: &Option<u64>,
+        progress: &Progress,
     ) -> Result<Link, ClientError> {
         let source = &self.definition.source;
         let (queue, ready) = open_queue(&mut from, &source.place).await?;
         let remaining = match source.delete_after {
             DeleteAfter::QueueLength => Some(ready.into()),
-            DeleteAfter::Never | DeleteAfter::Messages(_) => *count,
+            DeleteAfter::Never | DeleteAfter::Messages(_) => progress.remaining,
         };
         // Without acknowledgements, the messages beyond the last one would be lost.
         let ack_mode = match self.definition.ack_mode {
@@ -233,12 +225,13 @@ impl Worker {
             mode => mode,
         };
         if remaining != Some(0) {
-            self.consume(&mut from, &queue, ack_mode).await?;
+            self.consume(&mut from, &queue, ack_mode, progress).await?;
         }
         let limits = TransferLimits {
             messages: remaining,
             body_bytes: self.shared.message_limits.body_bytes,
             source_frame_max: from.client.frame_max(),
+            stream: progress.stream,
         };
         let transfer = Transfer::new(self.publishing(&from, &to, ack_mode), limits);
         let mut link = Link::new(transfer, from, self.shared.shovels.memory.reservation())?;
@@ -251,11 +244,12 @@ impl Worker {
         from: &mut Connected<'_>,
         queue: &str,
         ack_mode: AckMode,
+        progress: &Progress,
     ) -> Result<(), ClientError> {
-        let source = &self.definition.source;
+        let arguments = progress.consumer_arguments(&self.definition.source);
         let qos = ToServer::BasicQos(basic::Qos {
             prefetch_size: 0,
-            prefetch_count: source.prefetch,
+            prefetch_count: progress.prefetch,
             global: false,
         });
         let is_ok = |answer: &ToClient<'_>| matches!(answer, ToClient::BasicQosOk(_));
@@ -267,7 +261,7 @@ impl Worker {
             no_ack: ack_mode == AckMode::NoAck,
             exclusive: false,
             no_wait: false,
-            arguments: Table::new(&source.consumer_arguments),
+            arguments: Table::new(&arguments),
         });
         let is_ok = |answer: &ToClient<'_>| matches!(answer, ToClient::BasicConsumeOk(_));
         from.client.request(CHANNEL, consume, is_ok).await.map(drop)

@@ -160,11 +160,11 @@ impl RoundRobinRecipient<'_, '_> {
         self.order.as_ref().and_then(|(order, _)| order.next_due())
     }
 
-    /// Returns whether messages may leave the line, see [`KeyOrder::may_look`].
-    pub(super) fn may_look(&self) -> bool {
+    /// Returns whether messages may leave the line, see [`KeyOrder::may_scan`].
+    pub(super) fn may_scan(&self) -> bool {
         self.order
             .as_ref()
-            .is_none_or(|(order, _)| order.may_look())
+            .is_none_or(|(order, _)| order.may_scan())
     }
 
     /// Forgets a message from [`Self::next_due`] that the store does not have.

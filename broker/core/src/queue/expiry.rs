@@ -221,7 +221,7 @@ impl Queue {
     /// `in_batch` includes messages of the current publish batch. If too many dead letters wait,
     /// expired messages stay and block the messages behind them.
     pub(super) fn expire_heads(&mut self, in_batch: bool, context: &mut QueueContext<'_>) -> bool {
-        let mut expired = self.has_room_to_wait() && self.expire_due(context);
+        let mut expired = self.expire_due(context);
         while self.has_room_to_wait() {
             let over = self
                 .store
@@ -240,7 +240,7 @@ impl Queue {
 
     /// Returns true if an expired message can be removed, at least to the list of waiting dead
     /// letters.
-    fn has_room_to_wait(&self) -> bool {
+    pub(super) fn has_room_to_wait(&self) -> bool {
         self.features
             .as_ref()
             .is_none_or(|features| features.dead.has_room_to_wait())

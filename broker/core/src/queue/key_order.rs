@@ -62,13 +62,13 @@ pub(super) struct KeyOrder {
     busy: BTreeMap<u64, BusyKey>,
     /// The keys by the position of the message that makes them busy.
     by_position: BTreeMap<u64, u64>,
-    /// Positions of those messages that no client holds.
+    /// Positions of those messages that no client holds, and of returned messages without a key.
     due: BTreeSet<u64>,
     /// The first position behind each key, with the key.
     fronts: BTreeSet<(u64, u64)>,
     /// Messages behind keys, without those that are due.
     behind: u64,
-    /// Set if the queue has looked at [`LOOKS`] messages in one dispatch.
+    /// Set if the queue has looked at [`SCANNED_AT_ONCE`] messages in one dispatch.
     pub(super) has_more: bool,
     /// See [`super::Shard::set_memory_alarm`].
     pub(super) has_memory_alarm: bool,
@@ -97,14 +97,13 @@ pub struct KeyStatistics {
 const BUSIEST: usize = 3;
 
 /// Messages that one dispatch or one `basic.get` puts behind keys. Other queues have their turn before the next ones.
-const LOOKS: usize = 2_000;
+const SCANNED_AT_ONCE: usize = 2_000;
 
 impl KeyOrder {
     /// Returns true if the message at `position` may be delivered, and makes its key busy. Otherwise adds the message behind
     /// the key.
     pub(super) fn admit(&mut self, position: u64, message: &Message, by: OrderingKey) -> bool {
-        if self.by_position.contains_key(&position) {
-            self.due.remove(&position);
+        if self.due.remove(&position) {
             return true;
         }
         let Some(value) = by.of(message) else {
@@ -130,10 +129,10 @@ impl KeyOrder {
 
     /// Records that a message has left the queue or waits for the dead-letter router. The next one with its key is due.
     pub(super) fn finish(&mut self, position: u64) {
+        self.due.remove(&position);
         let Some(hash) = self.by_position.remove(&position) else {
             return;
         };
-        self.due.remove(&position);
         match self.take_front(hash) {
             Some(next) => {
                 self.by_position.insert(next, hash);
@@ -152,15 +151,6 @@ impl KeyOrder {
         Some(front)
     }
 
-    /// Records that a message has returned to the queue, and returns true if it keeps its key busy.
-    fn return_message(&mut self, position: u64) -> bool {
-        let is_current = self.by_position.contains_key(&position);
-        if is_current {
-            self.due.insert(position);
-        }
-        is_current
-    }
-
     /// Forgets a due message that has left the queue in another way.
     pub(super) fn forget_due(&mut self, position: u64) {
         if self.due.contains(&position) {
@@ -174,7 +164,7 @@ impl KeyOrder {
     }
 
     /// Returns whether messages may leave the line. Otherwise the queue delivers only due messages.
-    pub(super) fn may_look(&self) -> bool {
+    pub(super) fn may_scan(&self) -> bool {
         !self.has_memory_alarm || self.behind < BEHIND_KEYS_DURING_ALARM
     }
 
@@ -185,16 +175,18 @@ impl KeyOrder {
 
     /// Removes the oldest message that waits for its key, if it is older than `line`, and returns its position.
     fn take_older(&mut self, line: u64) -> Option<u64> {
-        let (front, hash) = *self.fronts.first()?;
-        let due = self.next_due().unwrap_or(u64::MAX);
-        if due.min(front) > line {
-            return None;
+        let front = self.fronts.first().copied();
+        let (due, behind) = (self.next_due(), front.map(|(position, _)| position));
+        let oldest = due
+            .into_iter()
+            .chain(behind)
+            .min()
+            .filter(|oldest| *oldest <= line)?;
+        match front {
+            Some((position, hash)) if position == oldest => self.take_front(hash),
+            // The caller removes a due message, and [`Self::finish`] handles its key.
+            _ => due,
         }
-        // The caller removes a due message, and [`Self::finish`] handles its key.
-        if due < front {
-            return Some(due);
-        }
-        self.take_front(hash)
     }
 
     fn statistics(&self) -> KeyStatistics {
@@ -240,12 +232,12 @@ impl Queue {
 
     /// Returns the state of a message that returns to the queue.
     pub(super) fn returned(&mut self, position: u64, redelivered: bool) -> Transition {
-        let order = self.key_order();
-        if order.is_some_and(|order| order.return_message(position)) {
-            Transition::BehindKey { redelivered }
-        } else {
-            Transition::Ready { redelivered }
-        }
+        let Some(order) = self.key_order() else {
+            return Transition::Ready { redelivered };
+        };
+        // Back in line, the message would make the next dispatch scan all messages behind keys again.
+        order.due.insert(position);
+        Transition::BehindKey { redelivered }
     }
 
     /// Puts a message that a dispatch has just taken behind its key.
@@ -263,18 +255,19 @@ impl Queue {
             .transition(position, State::Held, behind, context.settlements);
     }
 
-    /// Returns whether `basic.get` may take another message after it has put `looks` messages behind keys.
-    pub(super) fn may_get(&mut self, looks: usize) -> bool {
-        self.key_order()
-            .is_none_or(|order| order.next_due().is_some() || looks < LOOKS && order.may_look())
+    /// Returns whether `basic.get` may take another message after it has put `scanned` messages behind keys.
+    pub(super) fn may_get(&mut self, scanned: usize) -> bool {
+        self.key_order().is_none_or(|order| {
+            order.next_due().is_some() || scanned < SCANNED_AT_ONCE && order.may_scan()
+        })
     }
 
     /// Returns whether the dispatch has looked at enough messages.
-    pub(super) fn ends_dispatch(&mut self, looks: usize) -> bool {
+    pub(super) fn ends_dispatch(&mut self, scanned: usize) -> bool {
         let Some(order) = self.key_order() else {
             return false;
         };
-        order.has_more = looks >= LOOKS;
+        order.has_more = scanned >= SCANNED_AT_ONCE;
         order.has_more
     }
 
@@ -283,6 +276,7 @@ impl Queue {
         let mut expired = false;
         while let Some(position) = self.key_order().and_then(|order| order.next_due())
             && self.store.extra(position).is_expired(context.now_ms)
+            && self.has_room_to_wait()
         {
             let reason = DeadLetterReason::Expired;
             self.dead_letter(position, State::BehindKey, reason, context);
@@ -312,9 +306,6 @@ impl Queue {
             .key_order()
             .and_then(|order| order.take_older(u64::MAX))
         {
-            self.remove_behind_key(position, context);
-        }
-        while let Some(position) = self.key_order().and_then(|order| order.next_due()) {
             self.remove_behind_key(position, context);
         }
     }

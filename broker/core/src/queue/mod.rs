@@ -314,11 +314,11 @@ impl Queue {
 
     /// Delivers ready messages while a consumer can take one.
     fn deliver_ready(&mut self, context: &mut QueueContext<'_>) -> StopReason {
-        let mut looks = 0;
+        let mut scanned = 0;
         loop {
             let mut skipped = Vec::new();
             let stop = self.deliver_until(&mut skipped, context);
-            looks += skipped.len();
+            scanned += skipped.len();
             for message in &skipped {
                 match message.reason {
                     SkipReason::Damaged => self.remove_damaged(message.position, context),
@@ -329,7 +329,7 @@ impl Queue {
                 // The session returns the credit of messages that it has sent.
                 self.consumers.grant(message.consumer, 1, 0);
             }
-            if self.ends_dispatch(looks) {
+            if self.ends_dispatch(scanned) {
                 return StopReason::NoRecipient;
             }
             if skipped.is_empty() {
@@ -383,7 +383,7 @@ impl Queue {
                 recipient.forget_due(position);
             }
         }
-        if stop == StopReason::Empty && recipient.may_look() {
+        if stop == StopReason::Empty && recipient.may_scan() {
             stop = self.store.deliver(now_ms, &mut recipient, settlements);
         }
         recipient.delivered.count(self.activity.counters_mut());
@@ -419,13 +419,13 @@ impl Queue {
         }
         let mut got = None;
         if self.settings.kind != QueueKind::Delayed && !self.settings.paused {
-            let mut looks = 0;
+            let mut scanned = 0;
             while got.is_none()
                 && self.store.ready() > 0
-                && self.may_get(looks)
+                && self.may_get(scanned)
                 && self.take_next(holder, no_ack, &mut got, context)
             {
-                looks += 1;
+                scanned += 1;
             }
         }
         self.count_get(got.as_ref(), no_ack);

@@ -494,7 +494,7 @@ impl Shard {
         }
         let retry = queue.consumers.waits_for_room();
         let retry_at = match queue.key_order() {
-            Some(order) if !order.may_look() => Some(self.now_ms + DELIVERY_RETRY_MILLIS),
+            Some(order) if !order.may_scan() => Some(self.now_ms + DELIVERY_RETRY_MILLIS),
             Some(order) if order.has_more => Some(self.now_ms + 1),
             _ => retry.then(|| self.now_ms + DELIVERY_RETRY_MILLIS),
         };

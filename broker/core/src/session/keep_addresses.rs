@@ -15,7 +15,8 @@ use crate::command::PublishNumber;
 use crate::error::Exception;
 use crate::topology::{Identity, Topology};
 
-const TEXT: &str = "warren-keep-addresses";
+/// The text with which a channel keeps the exchange and the routing key of each message.
+pub const KEEP_ADDRESSES: &str = "warren-keep-addresses";
 
 /// How a channel publishes moved messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,15 +36,16 @@ impl KeptAddresses {
         identity: &Identity,
         topology: &Topology,
     ) -> Result<Option<Self>, Exception> {
-        let Some(rest) = text.strip_prefix(TEXT) else {
+        let Some(rest) = text.strip_prefix(KEEP_ADDRESSES) else {
             return Ok(None);
         };
         let publisher = match rest.strip_prefix('=') {
             None if rest.is_empty() => None,
             id => {
                 let malformed = || {
-                    let text =
-                        format!("{TEXT} needs an id of 32 lowercase hex digits, not '{rest}'");
+                    let text = format!(
+                        "{KEEP_ADDRESSES} needs an id of 32 lowercase hex digits, not '{rest}'"
+                    );
                     Exception::connection(ReplyCode::SyntaxError, text)
                 };
                 let id = id.and_then(parse_id).ok_or_else(malformed)?;
@@ -51,7 +53,7 @@ impl KeptAddresses {
             }
         };
         if !topology.may_impersonate(identity) {
-            let text = format!("{TEXT} needs a user with the tag 'impersonator'");
+            let text = format!("{KEEP_ADDRESSES} needs a user with the tag 'impersonator'");
             return Err(Exception::connection(ReplyCode::NotAllowed, text));
         }
         Ok(Some(Self { publisher }))

@@ -57,6 +57,7 @@ pub use connection_counter::ConnectionCounter;
 pub use credentials::AuthenticatedUser;
 pub use direct_reply::{DirectReply, ReplyAddress};
 pub(crate) use expiration::parse_expiration;
+pub use keep_addresses::KEEP_ADDRESSES;
 pub use output::{
     Counts, Login, LoginRequest, MESSAGE_SIZES, MetadataAnswer, MetadataRequest, Notice,
     SessionOutput,

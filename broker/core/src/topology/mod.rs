@@ -73,6 +73,7 @@ pub use queue_arguments::queue_arguments_page;
 pub use records::{
     BindingRecord, Destination, ExchangeKind, ExchangeRecord, QueueRecord, VhostLimits, VhostRecord,
 };
+pub use replace::REPLACED;
 pub use request::{
     Action, Bind, ExchangeDeclaration, Outcome, Prepared, QueueDeclaration, Request,
 };

@@ -22,10 +22,21 @@ use super::request::{Outcome, Prepared, QueueDeclaration, Request};
 use super::vhost::{Vhost, route_to};
 use crate::{Exception, limits};
 
+/// The text between the name of a replaced queue and its id.
+pub const REPLACED: &str = ".replaced-";
+
 impl QueueRecord {
     /// Returns the name of this queue after another one has replaced it.
     pub fn replaced_name(&self) -> String {
-        format!("{}.replaced-{}", self.name, self.id.0)
+        format!("{}{REPLACED}{}", self.name, self.id.0)
+    }
+
+    /// Returns the name that policies match. A replaced queue keeps its policies, such as a dead-letter exchange.
+    pub(super) fn name_for_policies(&self) -> &str {
+        match self.name.rsplit_once(REPLACED) {
+            Some((name, id)) if id.parse() == Ok(self.id.0) => name,
+            _ => &self.name,
+        }
     }
 }
 
@@ -46,9 +57,10 @@ impl Topology {
         reject_delayed_queue(Entity::Queue, &name, vhost)?;
         let named = arguments::queue_named(&name, vhost.name());
         let renamed = old.replaced_name();
-        if !old.is_logged() || !declaration.durable {
+        // An auto-delete queue would end with its last consumer, before its messages have moved.
+        if !old.is_logged() || !declaration.durable || old.auto_delete {
             return Err(precondition(format!(
-                "cannot replace {named}: only durable queues can be replaced"
+                "cannot replace {named}: only durable queues without auto-delete can be replaced"
             )));
         }
         if renamed.len() > limits::NAME_BYTES {

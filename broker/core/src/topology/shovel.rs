@@ -60,10 +60,18 @@ impl Topology {
         if is_new && count >= limits::SHOVELS {
             return Err(limit_reached("shovel", limits::SHOVELS));
         }
+        let user = self.shovel_user(identity)?;
+        let all = self.vhosts().flat_map(Vhost::shovels);
+        if is_new
+            && user.is_some()
+            && all.filter(|it| it.user == user).count() >= limits::USER_SHOVELS
+        {
+            return Err(limit_reached("the user's shovel", limits::USER_SHOVELS));
+        }
         Ok(AdministrationChange::PutShovel(Arc::new(Shovel {
             vhost: Arc::clone(vhost.name()),
             name: Arc::from(name),
-            user: self.shovel_user(identity)?,
+            user,
             definition: definition.clone(),
         })))
     }

@@ -144,11 +144,24 @@ async fn shovel_has_the_permissions_of_its_creator() {
     assert_eq!(put("maker", json!({})).await, 201);
     let has_state = |state: &'static str| move |shovels: &Json| shovels[0]["state"] == json!(state);
     wait_for(&world, "/shovels", has_state("running")).await;
+    let path = "/permissions/%2F/maker";
+    let permissions = world.get(path).await;
+    assert_eq!(world.delete(path).await, 204);
+    wait_for(&world, "/shovels", has_state("terminated")).await;
+    world.put(path, permissions).await;
+    wait_for(&world, "/shovels", has_state("running")).await;
     world
         .put("/queues/%2F/secret", json!({"durable": true}))
         .await;
     assert_eq!(put("maker", json!({"src-queue": "secret"})).await, 204);
     let status = wait_for(&world, "/shovels", has_state("terminated")).await;
+    let reason = status[0]["reason"].as_str().unwrap_or_default();
+    assert!(reason.contains("refused for user 'maker'"), "{reason}");
+
+    let other = World::start().await;
+    let definitions = world.get("/definitions").await;
+    assert_eq!(other.post("/definitions", definitions).await.status, 204);
+    let status = wait_for(&other, "/shovels", has_state("terminated")).await;
     let reason = status[0]["reason"].as_str().unwrap_or_default();
     assert!(reason.contains("refused for user 'maker'"), "{reason}");
 }

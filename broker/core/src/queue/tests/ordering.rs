@@ -164,6 +164,22 @@ fn limits_and_purge_include_messages_behind_keys() {
 }
 
 #[test]
+fn length_limit_drops_returned_messages_first() {
+    let mut world = World::with(ordered(QueueSettings {
+        max_length: Some(2),
+        ..logged()
+    }));
+    world.subscribe(consumer(1), false, 0);
+    publish_keyed(&mut world, &["a1", "b1"]);
+    world.handle(detach(1));
+    world.commit();
+    publish_keyed(&mut world, &["c1"]);
+    world.events.clear();
+    world.subscribe(consumer(2), false, 0);
+    assert_eq!(bodies(&mut world), ["b1", "c1"]);
+}
+
+#[test]
 fn consumer_without_acknowledgements_is_refused() {
     let mut world = World::with(ordered(logged()));
     world.subscribe(consumer(1), true, 0);

@@ -20,6 +20,17 @@ fn declaration(name: &str, queue_type: &str) -> QueueDeclaration {
 }
 
 #[test]
+fn replaced_queue_keeps_the_name_that_policies_match() {
+    let mut fixture = Fixture::new();
+    let old = fixture.queue_with("q", |declaration| declaration.durable = true);
+    fixture.execute_in("/", Action::ReplaceQueue(declaration("q", "quorum")));
+    let replaced = fixture.topology.queue_by_id(old.id).expect("it stays");
+    assert_eq!(replaced.name_for_policies(), "q");
+    let other = fixture.queue_with("q.replaced-999", |_| {});
+    assert_eq!(other.name_for_policies(), "q.replaced-999");
+}
+
+#[test]
 fn new_queue_gets_name_and_bindings_and_the_old_one_stays() {
     let mut fixture = Fixture::new();
     let old = fixture.queue_with("q", |declaration| declaration.durable = true);

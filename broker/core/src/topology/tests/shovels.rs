@@ -89,6 +89,22 @@ fn shovels_are_limited_in_number_and_size() {
 }
 
 #[test]
+fn policymaker_leaves_shovels_for_others() {
+    let mut fixture = Fixture::new();
+    let maker = fixture.put_user("maker", &["policymaker"]);
+    fixture.permit("maker", ".*", ".*", ".*");
+    let created = (0..SHOVELS).take_while(|number| {
+        let asked = Action::Administer(put(&format!("{number}"), "{}"));
+        let prepared = fixture.prepare_in(&maker, "/", asked);
+        let changes = prepared.iter().flat_map(|prepared| &prepared.changes);
+        changes.for_each(|change| fixture.topology.apply(change));
+        prepared.is_ok()
+    });
+    assert_eq!(created.count(), 50);
+    fixture.administer("/", put("of an administrator", "{}"));
+}
+
+#[test]
 fn only_policymakers_may_change_shovels() {
     let mut fixture = Fixture::new();
     let users = [

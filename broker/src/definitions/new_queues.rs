@@ -1,0 +1,76 @@
+//! The part of a document that some queues need.
+
+use std::collections::BTreeSet;
+
+use warren_core::topology::{Action, Request, Topology};
+
+use super::Definitions;
+
+impl Definitions {
+    /// Keeps the definitions of these queues, of their bindings and of the bound exchanges, and all definitions in virtual
+    /// hosts that `topology` lacks. Each queue is a virtual host and a name.
+    ///
+    /// Other definitions would bring back objects that programs have deleted.
+    pub(crate) fn retain_for_queues(
+        &mut self,
+        queues: &BTreeSet<(String, String)>,
+        topology: &Topology,
+    ) {
+        let key = |request: &Request, name: &str| (request.vhost.to_string(), name.to_owned());
+        let bound = |request: &Request| match &request.action {
+            Action::BindQueue(bind) if queues.contains(&key(request, &bind.destination)) => {
+                Some(key(request, &bind.source))
+            }
+            _ => None,
+        };
+        let exchanges: BTreeSet<_> = self
+            .list
+            .iter()
+            .filter_map(|it| bound(&it.request))
+            .collect();
+        self.list.retain(|definition| {
+            let request = &definition.request;
+            match &request.action {
+                _ if topology.vhost(&request.vhost).is_none() => !definition.is_shovel(),
+                Action::DeclareQueue(queue) => queues.contains(&key(request, &queue.name)),
+                Action::DeclareExchange(exchange) => {
+                    exchanges.contains(&key(request, &exchange.name))
+                }
+                _ => bound(request).is_some(),
+            }
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU16;
+
+    use serde_json::json;
+    use warren_core::limits::TopologyLimits;
+
+    use super::*;
+    use crate::definitions::read;
+
+    #[test]
+    fn new_queue_brings_back_no_other_objects() {
+        let named = |name| json!({"vhost": "/", "name": name, "type": "fanout", "durable": true});
+        let binding = |name| json!({"vhost": "/", "source": name, "destination": name, "destination_type": "queue", "routing_key": ""});
+        let document = json!({
+            "vhosts": [{"name": "/"}, {"name": "new"}],
+            "queues": [{"vhost": "/", "name": "new"}, {"vhost": "/", "name": "old"}],
+            "exchanges": [named("new"), named("old")],
+            "bindings": [binding("new"), binding("old")],
+        });
+        let mut definitions = read(document.to_string().as_bytes(), None).unwrap();
+        let queues = BTreeSet::from([("/".to_owned(), "new".to_owned())]);
+        let topology = Topology::new(NonZeroU16::MIN, TopologyLimits::default());
+        definitions.retain_for_queues(&queues, &topology);
+        let entries: Vec<_> = definitions.list.iter().map(|it| &*it.entry).collect();
+        assert_eq!(entries.len(), 4, "{entries:?}");
+        assert!(
+            entries.iter().all(|entry| entry.contains("'new'")),
+            "{entries:?}"
+        );
+    }
+}
