@@ -120,6 +120,8 @@ pub(super) struct World {
     replaced_disks: u64,
     /// Nodes that were on lost disks, with the times of their loss.
     lost_nodes: BTreeMap<NodeId, Duration>,
+    /// The nodes whose removal an administrator has requested, each with the term of the leader that got the request.
+    removals: Vec<(NodeId, u64)>,
     /// True if a volume was replaced by an old copy, whose node may vote twice in a term.
     has_old_copies: bool,
     pub(super) coverage: Coverage,
@@ -192,6 +194,7 @@ impl World {
             processes: 0,
             replaced_disks: 0,
             lost_nodes: BTreeMap::new(),
+            removals: Vec::new(),
             has_old_copies: false,
             coverage: Coverage::default(),
             random,
@@ -290,7 +293,11 @@ impl World {
             return false;
         };
         let is_done = match change {
-            Change::Leaves(node) => leader.remove_member(node, now),
+            Change::Leaves(node) => {
+                let term = leader.consensus.read(|member| member.node().term());
+                self.removals.push((node, term));
+                leader.remove_member(node, now)
+            }
             Change::Joins(node) => match leader.add_member(node, now) {
                 // The answer can get lost.
                 Some(membership) if !self.random.once_in(3) => {

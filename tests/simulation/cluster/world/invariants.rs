@@ -286,9 +286,11 @@ impl World {
         for machine in &self.machines {
             let is_removed = previous.voters.contains(&machine.node)
                 && current.all().all(|node| node != machine.node);
+            // A stopped node can show the record of a former leader long after the removal.
+            let removal = (machine.node, membership.changed_by.term);
             assert!(
-                !is_removed || machine.change == Some(Change::Leaves(machine.node)),
-                "{:?} is removed, but its disk works",
+                !is_removed || self.removals.contains(&removal),
+                "{:?} is removed, but its disk works: {membership:?}",
                 machine.node
             );
             let is_new =
