@@ -40,7 +40,7 @@ pub(crate) struct AmqpClient<S = DuplexStream> {
     frame_max: u32,
 }
 
-/// What a client tells a broker when it connects.
+/// The credentials and options of a new connection.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ClientLogin<'a> {
     pub(crate) user: &'a str,
@@ -66,7 +66,7 @@ impl ClientLogin<'_> {
     };
 }
 
-/// Why a broker has not done what the client wanted.
+/// An error of a request to a broker.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ClientError {
     /// The broker has closed the channel or the connection.

@@ -59,7 +59,7 @@ pub(super) const ROUTES: &[Route] = &[
 /// The components in `GET /api/parameters`. RabbitMQ lists policies only for the component `policy`.
 const LISTED: [&str; 3] = ["operator_policy", "shovel", "vhost-limits"];
 
-/// Whether passwords in URIs are visible.
+/// The visibility of passwords in URIs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Passwords {
     Shown,

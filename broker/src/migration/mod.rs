@@ -85,7 +85,7 @@ impl Migration {
 /// Virtual host and name of a queue.
 type QueueKey = (String, String);
 
-/// What happens to the queues of the source.
+/// The moves of all queues of the source.
 #[derive(Default)]
 struct Work {
     queues: BTreeMap<QueueKey, QueueWork>,
@@ -93,7 +93,7 @@ struct Work {
     undeclarable: BTreeSet<QueueKey>,
 }
 
-/// What happens to one queue.
+/// The plan and the move of one queue.
 #[derive(Default)]
 struct QueueWork {
     plan: QueuePlan,

@@ -1,6 +1,6 @@
-//! Which queues of the source move now.
+//! Selects the queues of the source that move now.
 //!
-//! Programs work on both brokers while the migration runs. Messages move only if that takes them away from nobody: consumers
+//! Programs work on both brokers while the migration runs. Messages stay while consumers of the source need them. Consumers
 //! switch first, and publishers later.
 
 use super::source::SourceQueue;

@@ -34,7 +34,7 @@ pub(crate) struct Definition {
     pub(super) reconnect_delay: Option<Duration>,
 }
 
-/// Where messages come from.
+/// The broker and the queue or exchange whose messages move.
 #[derive(Debug, Clone)]
 pub(super) struct Source {
     /// Addresses of the same broker. The shovel uses one of them.
@@ -46,7 +46,7 @@ pub(super) struct Source {
     pub(super) delete_after: DeleteAfter,
 }
 
-/// Where messages go.
+/// The broker and the queue or exchange that receive the messages.
 #[derive(Debug, Clone)]
 pub(super) struct Destination {
     /// Addresses of the same broker. The shovel uses one of them.

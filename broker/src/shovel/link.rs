@@ -44,7 +44,7 @@ pub(super) enum LinkError {
 /// One of both connections.
 struct Side {
     peer: Peer<Box<dyn Stream>>,
-    /// Half of the interval at which each side must send something. `None`: there are no heartbeats.
+    /// Half of the interval of heartbeats. `None`: there are no heartbeats.
     heartbeat: Option<Duration>,
     next_beat: Instant,
     heard_at: Instant,

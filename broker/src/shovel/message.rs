@@ -6,7 +6,7 @@ use super::definition::{AckMode, Place};
 use super::message_changes::MessageChanges;
 use crate::amqp_client::{CHANNEL, ClientError};
 
-/// Where and how messages are published.
+/// The settings for publishes to the destination.
 #[derive(Debug)]
 pub(super) struct Publishing {
     pub(super) place: Place,

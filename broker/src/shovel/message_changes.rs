@@ -16,7 +16,7 @@ const TIMESTAMP: &str = "x-shovelled-timestamp";
 /// The header of a message that the source had delivered before. The destination may have two copies.
 const REDELIVERED: &str = "x-redelivered";
 
-/// What a shovel changes in the header of each message.
+/// The changes to the header of each message.
 #[derive(Debug, Default)]
 pub(super) struct MessageChanges {
     properties: Option<JsonProperties>,

@@ -138,7 +138,7 @@ pub(crate) struct QueueMove {
     _task: AbortOnDropHandle<()>,
 }
 
-/// What to move.
+/// The queue of a [`QueueMove`].
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct MovedQueue<'a> {
     pub(crate) name: &'a str,

@@ -1,4 +1,4 @@
-//! What a shovel is doing, for the management API.
+//! The state of a shovel, for the management API.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -11,7 +11,7 @@ use crate::sync::Mutex;
 #[derive(Debug)]
 pub(crate) struct Status(Mutex<(State, SystemTime)>);
 
-/// What a shovel is doing.
+/// The phase of a shovel.
 #[derive(Debug, Clone)]
 pub(crate) enum State {
     /// It connects.

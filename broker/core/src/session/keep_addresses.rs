@@ -18,7 +18,7 @@ use crate::topology::{Identity, Topology};
 /// The text with which a channel keeps the exchange and the routing key of each message.
 pub const KEEP_ADDRESSES: &str = "warren-keep-addresses";
 
-/// How a channel publishes moved messages.
+/// The settings of a channel that publishes moved messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct KeptAddresses {
     /// The publisher of numbered messages.

@@ -472,7 +472,7 @@ impl Session {
     }
 }
 
-/// How a channel publishes, if its client has said so in `channel.open`.
+/// The options that a client has set in `channel.open`.
 #[derive(Debug, Clone, Copy, Default)]
 struct PublishOptions<'a> {
     /// The number of this publish.

@@ -26,7 +26,7 @@ pub struct Shovel {
     /// The user whose permissions the shovel has in this broker. `None`: an administrator has created the shovel, which may
     /// use everything and connect to other hosts.
     pub user: Option<Arc<str>>,
-    /// What the shovel moves.
+    /// The settings: source, destination and options.
     pub definition: SecretJson,
 }
 

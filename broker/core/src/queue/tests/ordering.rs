@@ -300,7 +300,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..80)
 }
 
-/// What clients have seen.
+/// The deliveries that clients have received.
 #[derive(Default)]
 struct Seen {
     /// Held messages by position, with their key.
