@@ -59,7 +59,7 @@ pub(super) const ROUTES: &[Route] = &[
 /// The components in `GET /api/parameters`. RabbitMQ lists policies only for the component `policy`.
 const LISTED: [&str; 3] = ["operator_policy", "shovel", "vhost-limits"];
 
-/// Whether passwords in URIs are visible.
+/// The visibility of passwords in URIs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Passwords {
     Shown,
@@ -112,7 +112,12 @@ fn of_shovel(shovel: &Shovel, passwords: Passwords) -> Json {
     if passwords == Passwords::Removed {
         shovel::remove_passwords(&mut value);
     }
-    to_json(&shovel.vhost, "shovel", &shovel.name, value.into())
+    let mut parameter = to_json(&shovel.vhost, "shovel", &shovel.name, value.into());
+    if let Some(user) = &shovel.user {
+        // After an import without it, the shovel would have the permissions of an administrator.
+        parameter["user"] = (**user).into();
+    }
+    parameter
 }
 
 fn to_json(vhost: &str, component: &str, name: &str, value: Json) -> Json {
