@@ -4,6 +4,10 @@
     unreachable_pub,
     reason = "the derive KubeSchema copies each struct into a function, where pub has no effect"
 )]
+#![expect(
+    clippy::duplicated_attributes,
+    reason = "several printer columns have the same type"
+)]
 
 use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
