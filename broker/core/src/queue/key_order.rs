@@ -89,7 +89,7 @@ pub struct KeyStatistics {
     pub busy: u64,
     /// Messages that wait for an earlier message with their key.
     pub behind: u64,
-    /// The keys with the most waiting messages, at most [`BUSIEST`], with these numbers.
+    /// The keys with the most waiting messages, at most three, with these numbers.
     pub busiest: Vec<(Box<str>, u64)>,
 }
 
