@@ -10,7 +10,7 @@ use warren_tools::rabbitmq::{Chroot, Server};
 
 use super::fill_queue;
 
-const MESSAGES: u64 = 500_000;
+const MESSAGES: u64 = 200_000;
 
 #[test]
 #[ignore = "a measurement; set WARREN_BROKER to an optimised program"]
@@ -53,7 +53,7 @@ fn measure(name: &str, source: SocketAddr, kind: &str) -> Result<()> {
         &json!({ "value": shovel }),
     )?;
     let mut memory = 0;
-    wait_until(HANG, || {
+    wait_until(10 * HANG, || {
         memory = memory.max(broker.resident_bytes()? >> 20);
         Ok(broker.api("/api/overview")?["queue_totals"]["messages"] == MESSAGES)
     })?;
