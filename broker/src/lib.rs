@@ -15,6 +15,7 @@
 
 mod amqp_client;
 mod authentication;
+pub mod backup;
 mod blocking;
 mod clock;
 mod cluster;

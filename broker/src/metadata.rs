@@ -145,7 +145,7 @@ struct Batch {
     answers: VecDeque<(oneshot::Sender<MetadataResult>, MetadataResult)>,
     /// Changes to write to the audit log at that time.
     audited: Vec<PendingChange>,
-    /// A shovel or the migration was created, changed or deleted.
+    /// A shovel, the migration or a global parameter was created, changed or deleted.
     has_other_shovels: bool,
 }
 
@@ -380,7 +380,9 @@ impl MetadataTask {
                 Change::Administration(
                     AdministrationChange::PutShovel(_)
                     | AdministrationChange::DeleteShovel { .. }
-                    | AdministrationChange::SetMigration { .. },
+                    | AdministrationChange::SetMigration { .. }
+                    | AdministrationChange::PutGlobalParameter { .. }
+                    | AdministrationChange::DeleteGlobalParameter { .. },
                 ) => batch.has_other_shovels = true,
                 Change::CreateQueue(queue) => {
                     self.metrics.add(&Traffic {

@@ -696,9 +696,10 @@ fn program() -> Result<&'static Path> {
         .map_err(|error| anyhow::anyhow!("no broker to test: {error}"))
 }
 
-/// Messages that report open ports: [`LEADS`], and that of a follower.
-pub(super) const PORTS_ARE_OPEN: [&str; 2] = [
+/// Messages that report open ports: [`LEADS`], that of a standby, and that of a follower.
+pub(super) const PORTS_ARE_OPEN: [&str; 3] = [
     LEADS,
+    "restoring a backup",
     "the ports are open; this node forwards clients to the leader of the cluster",
 ];
 

@@ -21,6 +21,7 @@ pub mod replicas;
 pub mod reserved_port;
 pub mod sample;
 pub mod sandbox;
+pub mod seaweedfs;
 pub mod sidecar;
 pub mod trial;
 pub mod workers;

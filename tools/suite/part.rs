@@ -263,6 +263,13 @@ pub(crate) fn all() -> Vec<Part> {
             Work::Test(Test::all("replication")),
         ),
         part(
+            "backup",
+            "backup, restore and standby, with a real S3 server",
+            TEST,
+            1.0,
+            Work::Test(Test::all("backup").threads(4)),
+        ),
+        part(
             "simulation",
             "nodes and clusters that lose power",
             TEST,

@@ -63,6 +63,8 @@ enum Command {
     Move(InPod),
     /// Print the progress of spec.migrateFrom: `kubectl warren migration NAME status`.
     Migration(InPod),
+    /// Print the state of spec.backup: `kubectl warren backup NAME status`.
+    Backup(InPod),
     /// Stop deliveries to the consumers of a pod, and wait until they hold no messages.
     Drain(Drain),
     /// Print the number of pods of each consumer, and the figures behind it.
@@ -172,6 +174,7 @@ impl Plugin {
             Command::Replay(in_pod) => (&["replay"], in_pod),
             Command::Move(in_pod) => (&["move"], in_pod),
             Command::Migration(in_pod) => (&["migration"], in_pod),
+            Command::Backup(in_pod) => (&["backup"], in_pod),
             Command::Drain(drain) => return self.kubectl.drain(drain),
             Command::ExplainScale { name } => return self.kubectl.explain_scale(name),
             Command::Ui(ui) => return self.kubectl.open_page(ui),

@@ -1,5 +1,6 @@
 //! The command line, with a file per command.
 
+mod backup;
 mod cluster;
 mod config;
 mod data_folder;
@@ -94,6 +95,9 @@ enum Command {
     /// Take over the queues of a running RabbitMQ.
     #[command(subcommand, after_help = migration::EXAMPLES)]
     Migration(migration::Migration),
+    /// List, verify or restore a backup, or swap with a standby.
+    #[command(subcommand, after_help = backup::EXAMPLES)]
+    Backup(backup::Backup),
     /// Inspect the message log of a stopped or running node.
     #[command(subcommand)]
     Log(LogCommand),
@@ -158,6 +162,7 @@ impl Cli {
             Command::Definitions(command) => command.run(),
             Command::Cluster(command) => command.run(),
             Command::Migration(command) => command.run(),
+            Command::Backup(command) => command.run(),
             Command::Log(command) => command.run(),
             Command::Token(token) => token.run(),
             Command::Completions { shell } => manual::completions(shell, command(), manual::NAME),

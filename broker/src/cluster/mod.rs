@@ -66,6 +66,7 @@ pub(crate) use self::lease::Lease;
 pub(crate) use self::membership::MembershipHandle;
 pub(crate) use self::other_logs::PeerLogs;
 pub(crate) use self::ports::ClusterPorts;
+pub(crate) use self::recover::found_with_log;
 pub use self::recover::recover_cluster;
 pub(crate) use self::status::{ClusterReport, FollowerState, MemberReport, MemberRole};
 pub(crate) use self::stored_member::{StoredMember, permit_leading_alone};
@@ -118,12 +119,12 @@ impl Cluster {
     ///
     /// # Errors
     /// The leadership has ended, so the work would never be complete.
-    pub(crate) async fn while_leading(
+    pub(crate) async fn while_leading<T>(
         &self,
-        work: impl Future<Output = ()>,
-    ) -> Result<(), MustRestart> {
+        work: impl Future<Output = T>,
+    ) -> Result<T, MustRestart> {
         tokio::select! {
-            () = work => Ok(()),
+            result = work => Ok(result),
             () = self.resigned() => Err(MustRestart),
         }
     }

@@ -1,4 +1,4 @@
-//! Continues a cluster after most of its nodes are lost.
+//! Continues a cluster after most of its nodes are lost, or begins one with a restored log.
 
 use std::path::Path;
 
@@ -45,6 +45,19 @@ pub fn recover_cluster(data_dir: &Path) -> anyhow::Result<()> {
         .save(&content)
         .and_then(|()| stored.write_second_copy())
         .context("the members are unknown now; run this command again")
+}
+
+/// Makes the node with this data folder the only member of a new cluster. Its log comes from another cluster, and ends
+/// with the record `last`.
+pub(crate) fn found_with_log(data_dir: &Path, cluster: u128, last: RecordId) -> anyhow::Result<()> {
+    let (stored, mut content) = StoredMemberFile::replace(data_dir, Some(cluster))?;
+    content.revision += 1;
+    // Records up to this one have the members of the other cluster.
+    content.membership.changed_by = last;
+    content.membership.previous = content.membership.current.clone();
+    content.membership.previous_changed_by = last;
+    stored.save(&content)?;
+    stored.write_second_copy()
 }
 
 /// Returns the last record of the log. Opening the log fails while the node runs.

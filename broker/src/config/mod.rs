@@ -6,6 +6,7 @@
 
 mod accept;
 mod authentication;
+mod backup;
 mod cluster;
 mod default_user;
 mod default_variables;
@@ -38,6 +39,7 @@ pub use accept::{AcceptConfig, Network};
 pub use authentication::{
     AuthenticationConfig, IssuerConfig, KubernetesConfig, RightsFrom, SignatureAlgorithm,
 };
+pub use backup::{BackupConfig, RestoreConfig};
 pub use cluster::ClusterConfig;
 pub use default_user::DefaultUserConfig;
 pub use default_variables::{DefaultCredentials, DefaultVariables};
@@ -101,6 +103,10 @@ pub struct Config {
     pub telemetry: TelemetryConfig,
     /// The other nodes of the cluster. Default: none.
     pub cluster: Option<ClusterConfig>,
+    /// The continuous backup. Default: none.
+    pub backup: Option<BackupConfig>,
+    /// The backup that fills an empty data folder. Default: none.
+    pub restore: Option<RestoreConfig>,
 }
 
 impl Default for Config {
@@ -124,6 +130,8 @@ impl Default for Config {
             limits: LimitsConfig::default(),
             telemetry: TelemetryConfig::default(),
             cluster: None,
+            backup: None,
+            restore: None,
         }
     }
 }
@@ -158,6 +166,8 @@ impl Config {
             limits,
             telemetry,
             cluster,
+            backup,
+            restore,
         } = self;
         if data_dir.as_os_str().is_empty() {
             invalid.add("data_dir", "must not be empty");
@@ -185,6 +195,12 @@ impl Config {
         telemetry.check(invalid);
         if let Some(cluster) = cluster {
             cluster.check(invalid);
+        }
+        if let Some(backup) = backup {
+            backup.check(invalid);
+        }
+        if let Some(restore) = restore {
+            restore.check(backup.as_ref(), invalid);
         }
     }
 }

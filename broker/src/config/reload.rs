@@ -1,4 +1,4 @@
-//! Reloads `[authentication]` and the nodes in `[cluster]` while the node runs. Other settings apply after a restart.
+//! Reloads `[authentication]`, `[restore]` and the nodes in `[cluster]` while the node runs. Other settings apply after a restart.
 
 use std::mem;
 use std::path::PathBuf;
@@ -9,7 +9,9 @@ use tokio::time::{MissedTickBehavior, interval};
 use toml::{Table, Value};
 use tracing::{error, info, warn};
 
-use super::{AuthenticationConfig, ClusterConfig, Config, ConfigError, Settings, Sources};
+use super::{
+    AuthenticationConfig, ClusterConfig, Config, ConfigError, RestoreConfig, Settings, Sources,
+};
 use crate::blocking;
 use crate::limits::CONFIG_POLL_INTERVAL;
 use crate::observability::metrics::Metrics;
@@ -22,6 +24,8 @@ pub(crate) struct ReloadedSettings {
     pub(crate) cluster: watch::Receiver<ClusterConfig>,
     /// True if the file has a section `[cluster]`.
     pub(crate) has_cluster: watch::Receiver<bool>,
+    /// The section `[restore]`, which has no effect after the data folder is filled.
+    pub(crate) restore: watch::Receiver<Option<RestoreConfig>>,
 }
 
 /// Reads the configuration file every [`CONFIG_POLL_INTERVAL`], and updates the [`ReloadedSettings`]. An invalid
@@ -38,6 +42,7 @@ pub(crate) struct ConfigWatcher {
     authentication: watch::Sender<AuthenticationConfig>,
     cluster: watch::Sender<ClusterConfig>,
     has_cluster: watch::Sender<bool>,
+    restore: watch::Sender<Option<RestoreConfig>>,
     metrics: Metrics,
 }
 
@@ -53,6 +58,7 @@ impl ConfigWatcher {
             authentication: watch::Sender::new(current.authentication.clone()),
             has_cluster: watch::Sender::new(cluster.is_some()),
             cluster: watch::Sender::new(cluster.unwrap_or_default()),
+            restore: watch::Sender::new(current.restore.clone()),
             current,
             metrics,
         }
@@ -64,6 +70,7 @@ impl ConfigWatcher {
             authentication: self.authentication.subscribe(),
             cluster: self.cluster.subscribe(),
             has_cluster: self.has_cluster.subscribe(),
+            restore: self.restore.subscribe(),
         }
     }
 
@@ -119,6 +126,11 @@ impl ConfigWatcher {
         }
         let mut changes = self.apply_authentication(&next.authentication);
         changes.extend(self.apply_cluster(next.cluster.as_ref()));
+        if self.current.restore != next.restore {
+            self.current.restore.clone_from(&next.restore);
+            self.restore.send_replace(next.restore.clone());
+            changes.push("restore changed".to_owned());
+        }
         if !changes.is_empty() {
             self.metrics.config.reloads_taken.inc();
             info!(

@@ -133,6 +133,7 @@ impl Dispatcher {
         request: ReceivedRequest,
     ) -> Result<Response, ApiError> {
         request.caller.check_access(route.access)?;
+        super::backup::check_demotion(route, &self.shared)?;
         let columns = request
             .query
             .get("columns")

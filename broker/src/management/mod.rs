@@ -4,6 +4,7 @@
 //! a request and checks its limits. Handlers read from a snapshot of the topology, or ask the metadata task for a change in
 //! the caller's name, so AMQP and HTTP have the same access rules.
 
+mod backup;
 mod bindings;
 mod caller;
 mod cluster;
@@ -70,6 +71,7 @@ fn routes() -> impl Iterator<Item = &'static Route> {
         cluster::ROUTES,
         members::ROUTES,
         problems::ROUTES,
+        backup::ROUTES,
         vhosts::ROUTES,
         users::ROUTES,
         permissions::ROUTES,

@@ -11,6 +11,7 @@ use super::request::ApiRequest;
 use super::response::{ApiError, ApiResponse, ApiResult};
 use super::route::Handler::{Async, Sync};
 use super::route::{Access, ResponseSize, Route, delete, get};
+use crate::backup::parameters::{SHOVELS_STOPPED_REASON, are_shovels_stopped};
 use crate::node;
 use crate::shovel::{self, State};
 
@@ -98,7 +99,7 @@ async fn restart(request: ApiRequest) -> ApiResult {
 fn to_json(request: &ApiRequest, shovel: &Shovel) -> Json {
     let status = request.shared.shovels.status(shovel);
     let (state, since) = status.map_or_else(
-        || (State::Starting, SystemTime::now()),
+        || (state_without_task(request), SystemTime::now()),
         |status| status.get(),
     );
     let mut fields = Map::new();
@@ -145,6 +146,16 @@ fn to_json(request: &ApiRequest, shovel: &Shovel) -> Json {
         }
     }
     fields.into()
+}
+
+fn state_without_task(request: &ApiRequest) -> State {
+    if request.shared.demotion.is_some() {
+        State::Terminated("this broker is demoted".to_owned())
+    } else if are_shovels_stopped(&request.shared) {
+        State::Terminated(SHOVELS_STOPPED_REASON.to_owned())
+    } else {
+        State::Starting
+    }
 }
 
 /// Returns the time in UTC, in RabbitMQ's format.

@@ -23,6 +23,7 @@ pub(crate) use plan::Progress;
 pub(crate) use settings::Settings;
 pub(crate) use source::Source;
 
+use crate::backup::parameters::are_shovels_stopped;
 use crate::definitions;
 use crate::node::Shared;
 use crate::observability::statistics::QueueReport;
@@ -91,6 +92,7 @@ pub(crate) async fn run_migration(shared: Arc<Shared>) {
     let mut work = Work::default();
     loop {
         let settings = stored_settings(&shared.topology.load());
+        let settings = settings.filter(|_| !are_shovels_stopped(&shared));
         if settings != current {
             work = Work::default();
             *shared.migration.0.lock() = None;

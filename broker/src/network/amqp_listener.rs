@@ -31,7 +31,10 @@ pub(crate) async fn listen(
     loop {
         let next = async {
             let client = acceptor.accept().await;
-            admit(client, tls.as_ref(), &shared).await;
+            // The clients of a demoted broker then try their next address.
+            if shared.demotion.is_none() {
+                admit(client, tls.as_ref(), &shared).await;
+            }
         };
         tokio::select! {
             () = next => {}

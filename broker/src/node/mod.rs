@@ -21,6 +21,7 @@ use warren_core::queue::ShardInput;
 use warren_core::topology::{QueueRecord, Topology};
 use warren_storage::LogWriter;
 
+use crate::backup::parameters::demotion_changed;
 use crate::cluster::Cluster;
 use crate::config::{Config, Sources};
 use crate::network::ports::{PortsTls, Servers};
@@ -67,7 +68,7 @@ impl Node {
     /// bound.
     pub async fn start(sources: Sources, config: Config) -> anyhow::Result<Self> {
         let definitions = read_definitions(&config);
-        let mut startup = Startup::prepare(sources, config)?;
+        let mut startup = Startup::prepare(sources, config)?.restore().await?;
         let recovered = startup.recover().await?;
         let definitions = usable_definitions(definitions, &recovered.opened)?;
         startup.serve(recovered, definitions).await
@@ -82,12 +83,13 @@ impl Node {
         }
     }
 
-    /// Waits until the process has to start again: an administrator wants another node to lead, or the configuration
-    /// file makes this node a member of a cluster, or a node without others. Then call
+    /// Waits until the process has to start again: an administrator wants another node to lead, a demotion begins
+    /// or ends, or the configuration file makes this node a member of a cluster, or a node without others. Then call
     /// [`stop_to_restart`](Self::stop_to_restart).
     pub async fn restart_requested(&self) {
         tokio::select! {
             () = self.hand_over_requested() => {}
+            () = demotion_changed(&self.shared) => info!("a demotion begins or ends; this node starts again"),
             () = self.cluster_section_changed() => {
                 info!("the configuration file adds or removes the section [cluster]; this node starts again");
             }

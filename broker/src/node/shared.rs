@@ -11,6 +11,7 @@ use warren_core::limits::MessageLimits;
 use warren_core::topology::Topology;
 
 use crate::authentication::Authenticator;
+use crate::backup::Backup;
 use crate::clock::Clock;
 use crate::cluster::ClusterHandle;
 use crate::metadata::MetadataHandle;
@@ -55,7 +56,7 @@ pub(crate) struct Shared {
     pub(crate) handshakes: Handshakes,
     pub(crate) shovels: Shovels,
     pub(crate) migration: Migration,
-    /// Changes whenever the topology may have other shovels or another migration.
+    /// Changes whenever the topology may have other shovels, another migration or other global parameters.
     pub(crate) shovel_changes: watch::Sender<()>,
     /// The start of the monotonic time that sessions and queues use.
     pub(crate) started: Instant,
@@ -64,6 +65,11 @@ pub(crate) struct Shared {
     /// All addresses on which the node listens.
     pub(crate) listening: Vec<ListeningPort>,
     pub(crate) cluster: ClusterHandle,
+    pub(crate) cluster_id: u128,
+    /// `None`: the node writes no backup.
+    pub(crate) backup: Option<Arc<Backup>>,
+    /// Id of the demotion with which this process has started. It then serves no clients.
+    pub(crate) demotion: Option<String>,
     pub(super) stopping: watch::Sender<bool>,
     /// The memory and disk alarms.
     pub(crate) alarms: Arc<Alarms>,

@@ -16,6 +16,9 @@ use crate::shard::ShardMessage;
 /// Time for client connections to close when another node takes over, or this one starts again.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// Time for the last upload of a node without others. In a cluster, the next leader continues the backup.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(5);
+
 impl Node {
     /// Closes all client connections at once, because another node may serve clients now.
     pub async fn abandon(&self) {
@@ -63,6 +66,12 @@ impl Node {
             warn!(
                 "timeout while writing the last acknowledgements to the log; some messages will be redelivered after the restart"
             );
+        }
+        if let (Some(backup), None) = (&self.shared.backup, &self.cluster) {
+            let end = end.min(Instant::now() + BACKUP_TIMEOUT);
+            if timeout_at(end, backup.flush()).await.is_err() {
+                warn!("the backup lacks the last records until the next start");
+            }
         }
         if let Some(traces) = &self.shared.traces {
             traces.flush(end).await;

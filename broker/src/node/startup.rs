@@ -12,8 +12,10 @@ use super::configured_content;
 use super::follower::{Follower, FormerFollower};
 use super::tasks::{Resources, start_tasks};
 use super::{Node, Shared};
+use crate::backup::parameters::record_restore;
+use crate::backup::standby::{self, Standby};
 use crate::cluster::consensus::Consensus;
-use crate::cluster::{Cluster, ClusterHandle, StoredMember};
+use crate::cluster::{Cluster, ClusterHandle, MustRestart, StoredMember};
 use crate::config::{AuthenticationConfig, Config, ConfigWatcher, ReloadedSettings, Sources};
 use crate::definitions::Definitions;
 use crate::migration::run_migration;
@@ -75,6 +77,26 @@ impl Startup {
         })
     }
 
+    /// Fills an empty data folder from a backup, if the configuration has one.
+    ///
+    /// # Errors
+    /// [`MustRestart`] when the folder is filled, or when the section `[restore]` has changed.
+    pub(super) async fn restore(mut self) -> anyhow::Result<Self> {
+        let Some(restore) = standby::needed(&self.config)? else {
+            return Ok(self);
+        };
+        let standby = Standby::new(restore.clone(), self.metrics.clone());
+        let _servers = self.ports.serve_metrics(&self.tls, &standby.router());
+        log_ports(&self.ports, self.started, "restoring a backup");
+        // Clients would otherwise wait for a response.
+        drop(self.ports);
+        tokio::select! {
+            restored = standby.run(&self.config.data_dir) => restored?,
+            Ok(()) = self.settings.restore.changed() => {}
+        }
+        Err(MustRestart.into())
+    }
+
     /// Replays the log. A member of a cluster first copies it from the leader, until this node leads.
     pub(super) async fn recover(&mut self) -> anyhow::Result<Recovered> {
         let config = &self.config;
@@ -124,10 +146,14 @@ impl Startup {
         if let Some(cluster) = cluster {
             cluster.serve(writer.handle(), Arc::clone(&shared.connections));
         }
-        let created = configured_content::create(definitions, &self.config, &shared);
+        let created = async {
+            record_restore(&self.config.data_dir, &shared).await?;
+            configured_content::create(definitions, &self.config, &shared).await;
+            anyhow::Ok(())
+        };
         match cluster {
-            Some(cluster) => cluster.while_leading(created).await?,
-            None => created.await,
+            Some(cluster) => cluster.while_leading(created).await??,
+            None => created.await?,
         }
         self.offer_local_access(cluster, &shared);
         tokio::spawn(apply_authentication(

@@ -18,6 +18,7 @@ use warren_replication::RecordId;
 use warren_storage::LogWriter;
 
 use crate::authentication::Authenticator;
+use crate::backup::{Backup, parameters, start_archiver};
 use crate::clock::Clock;
 use crate::cluster::ClusterHandle;
 use crate::config::Config;
@@ -143,7 +144,13 @@ pub(super) fn start_tasks(
         spawn_vital("shard", ShardTask::new(parts, &log, &shared).run());
     }
     let checked_bytes = config.log.check_bytes_per_second;
-    Ok((shared, start_log_maintenance(log, checked_bytes, metrics)))
+    let backup = shared.backup.clone();
+    if let Some(backup) = backup.clone() {
+        let (data_dir, demotion) = (config.data_dir.clone(), shared.demotion.clone());
+        start_archiver(backup, log.retention.clone(), data_dir, demotion)?;
+    }
+    let writer = start_log_maintenance(log, checked_bytes, metrics, backup);
+    Ok((shared, writer))
 }
 
 /// Connects a shard with the log. `last`: the last record of each shard.
@@ -182,7 +189,16 @@ fn share(
         metrics.clone(),
     );
     let traces = config.telemetry.traces.clone();
+    let cluster_id = log.retention.cluster_id();
+    let backup = config.backup.clone().map(|config| {
+        let consensus = log.consensus.clone();
+        Arc::new(Backup::new(config, cluster_id, consensus, metrics.clone()))
+    });
+    let demotion = parameters::demotion(&topology.load(), cluster_id);
     Shared {
+        cluster_id,
+        backup,
+        demotion,
         damage: DamageReport::new(topology.clone(), metrics.clone()),
         topology,
         shards: handles.shards,
@@ -215,7 +231,12 @@ fn share(
 
 /// Starts the tasks that make checkpoints, check the log and watch the free space of the volume.
 /// `checked_bytes`: maximum speed of the check in bytes per second.
-fn start_log_maintenance(log: NodeLog, checked_bytes: u64, metrics: Metrics) -> LogWriter {
+fn start_log_maintenance(
+    log: NodeLog,
+    checked_bytes: u64,
+    metrics: Metrics,
+    backup: Option<Arc<Backup>>,
+) -> LogWriter {
     let NodeLog {
         writer,
         repair,
@@ -255,6 +276,8 @@ fn start_log_maintenance(log: NodeLog, checked_bytes: u64, metrics: Metrics) -> 
         repair,
         signals,
         compacting: Arc::default(),
+        backup,
+        reserve_bytes: bounds.reserve_bytes,
         metrics,
     };
     spawn_vital("checkpoint", checkpointer.run());

@@ -25,6 +25,7 @@ use warren_replication::Member;
 use warren_replication::RecordId;
 use warren_storage::{CheckpointPlan, FileDisk, LogEnd, LogError, Reclaimed, Retention};
 
+use crate::backup::Backup;
 use crate::blocking;
 use crate::cluster::consensus::Consensus;
 use crate::limits::COMPACTION_BYTES;
@@ -74,6 +75,9 @@ pub(crate) struct Checkpointer {
     pub(crate) compaction_bytes: u64,
     /// Has other owners while a compaction is running.
     pub(crate) compacting: Arc<()>,
+    pub(crate) backup: Option<Arc<Backup>>,
+    /// Free space in bytes below which the disk alarm blocks publishers.
+    pub(crate) reserve_bytes: u64,
     pub(crate) metrics: Metrics,
 }
 
@@ -155,13 +159,18 @@ impl Checkpointer {
         (contributions.len() == self.signals.len()).then_some((point, contributions))
     }
 
-    /// Keeps the records that followers lack, up to a limit. A follower that lacks more copies the whole log.
+    /// Keeps the records that followers or the backup lack, up to a limit. A follower that lacks more copies the whole log,
+    /// and the backup continues with a new base.
     fn keep_segments_of_followers(&self) {
         if let Ok(space) = self.retention.space() {
             let oldest = self.retention.oldest();
-            let (last, limit) = self
+            let (mut last, limit) = self
                 .consensus
                 .read(|member| (member.last_of_followers(oldest), member.kept_bytes(space)));
+            // The backup must not cause the disk alarm.
+            let has_space = space.available > 2 * self.reserve_bytes;
+            let backup = self.backup.as_ref().filter(|_| has_space);
+            last.extend(backup.and_then(|backup| backup.needed_after(oldest.index)));
             self.retention.keep_after(&last, limit);
         }
     }

@@ -132,6 +132,23 @@ pub(crate) fn open(
     })
 }
 
+/// Replays a log in other files than those of a running node into `replay`. Returns its last record.
+pub(crate) fn replay_files(
+    disk: impl Disk,
+    cluster_id: u128,
+    replay: &mut impl LogReplay,
+) -> anyhow::Result<RecordId> {
+    let options = Options {
+        cluster_id,
+        is_valid: is_valid_payload,
+        ..Options::default()
+    };
+    let mut replayer = Replayer::new(replay);
+    let log = Log::open(disk, options, |found| replayer.add(found))?;
+    replayer.finish()?;
+    Ok(log.last())
+}
+
 /// Locks the folder of the log, and returns the settings of the log for its volume.
 pub(crate) fn volume(
     config: &Config,

@@ -20,7 +20,7 @@ use crate::observability::probes;
 use crate::sync::Mutex;
 
 /// The content type of Prometheus' text format.
-pub(super) const TEXT: [(http::HeaderName, &str); 1] = [(
+pub(crate) const TEXT: [(http::HeaderName, &str); 1] = [(
     http::header::CONTENT_TYPE,
     "text/plain; version=0.0.4; charset=utf-8",
 )];
@@ -73,7 +73,7 @@ async fn metrics(
 }
 
 /// Responds with a page of metrics.
-pub(super) fn page_response(page: Result<Bytes, prometheus::Error>) -> Response {
+pub(crate) fn page_response(page: Result<Bytes, prometheus::Error>) -> Response {
     match page {
         Ok(text) => (TEXT, text).into_response(),
         Err(error) => {

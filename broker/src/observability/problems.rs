@@ -29,15 +29,24 @@ pub(crate) enum ProblemKind {
     DiskStalled,
     /// Messages have changed on the disk, and no node has them any more.
     MessagesDamaged,
+    /// The backup lacks old records, or its destination belongs to another log.
+    BackupFailed,
+    /// The last scheduled verification of the backup has failed.
+    BackupUnverified,
+    /// A node cannot fill its data folder from a backup.
+    RestoreFailed,
 }
 
 impl ProblemKind {
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 8] = [
         Self::NoLeader,
         Self::CopyFailed,
         Self::VolumeFull,
         Self::DiskStalled,
         Self::MessagesDamaged,
+        Self::BackupFailed,
+        Self::BackupUnverified,
+        Self::RestoreFailed,
     ];
 
     /// Problems of a follower that does not store new messages. They end when it leads.
@@ -56,6 +65,9 @@ impl ProblemKind {
             Self::VolumeFull => "volume_full",
             Self::DiskStalled => "disk_stalled",
             Self::MessagesDamaged => "messages_damaged",
+            Self::BackupFailed => "backup_failed",
+            Self::BackupUnverified => "backup_unverified",
+            Self::RestoreFailed => "restore_failed",
         }
     }
 }

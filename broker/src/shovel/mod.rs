@@ -38,6 +38,7 @@ pub(crate) use status::{State, Status};
 pub(crate) use uri::{BrokerUri, Server};
 use worker::Worker;
 
+use crate::backup::parameters::are_shovels_stopped;
 use crate::node::Shared;
 use crate::sync::Mutex;
 
@@ -73,6 +74,9 @@ impl Shovels {
     /// Ends the tasks of deleted and changed shovels, and starts those of new ones.
     fn update(&self, shared: &Arc<Shared>, topology: &Topology) {
         let mut running = self.running.lock();
+        if are_shovels_stopped(shared) {
+            return running.clear();
+        }
         running.retain(|(vhost, name), known| {
             let current = topology.vhost(vhost).and_then(|vhost| vhost.shovel(name));
             current == Some(&known.shovel)

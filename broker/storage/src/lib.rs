@@ -17,6 +17,7 @@
 //! - [`checkpoint`]: the checkpoint and its file format;
 //! - `checkpoint_copy`: its second copy, on a node without others;
 //! - `log_files`: copying all files to another node;
+//! - `archive`: reading the files for a backup, and giving restored ones to a new cluster;
 //! - [`retention`]: writing checkpoints, installing those of the leader, and deleting segments;
 //! - [`damage`]: repairing records whose bytes have changed on the disk;
 //! - [`inspection`]: read-only inspection of a folder;
@@ -26,6 +27,7 @@
 //!
 //! This package does not depend on AMQP, Tokio or the wall clock. Only [`writer`] starts threads.
 
+mod archive;
 mod bit_flip;
 pub mod checkpoint;
 mod checkpoint_copy;
@@ -47,6 +49,7 @@ mod segment_reader;
 mod sequence;
 pub mod writer;
 
+pub use archive::{RecoveryFiles, change_owner};
 pub use bit_flip::repair as repair_flipped_bit;
 pub use checkpoint::{Checkpoint, CheckpointPlan, Reclaimed, Retained, Snapshot};
 pub use damage::{CheckPayload, DamagedPart};

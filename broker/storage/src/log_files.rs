@@ -73,7 +73,10 @@ impl<D: Disk> Retention<D> {
         self.open_checkpoint(&self.folder().checkpoints())
     }
 
-    fn open_checkpoint(&self, checkpoints: &Checkpoints) -> Result<Option<LogFile<D>>, LogError> {
+    pub(crate) fn open_checkpoint(
+        &self,
+        checkpoints: &Checkpoints,
+    ) -> Result<Option<LogFile<D>>, LogError> {
         let Some(checkpoint) = checkpoints.last else {
             return Ok(None);
         };

@@ -48,6 +48,11 @@ impl<D: Disk> Retention<D> {
         &self.folder
     }
 
+    /// Returns the id of the cluster that owns the log.
+    pub fn cluster_id(&self) -> u128 {
+        self.cluster_id
+    }
+
     /// Returns the sequence numbers of all segments, oldest first. The log writes to the last one.
     pub fn segments(&self) -> Vec<u32> {
         self.folder

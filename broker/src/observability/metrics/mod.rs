@@ -1,6 +1,7 @@
 //! Registration of the broker's metrics. They have RabbitMQ's names where it has an equivalent, and
 //! the prefix `warren_` otherwise.
 
+mod backup;
 mod clients;
 mod cluster;
 mod log;
@@ -27,6 +28,7 @@ use crate::limits::SCRAPES;
 use crate::observability::logging;
 use crate::observability::problems::Problems;
 use crate::observability::statistics::connection::MeterReading;
+pub(crate) use backup::BackupMetrics;
 use log::LogMetrics;
 use traffic::SharedTraffic;
 pub(crate) use traffic::Traffic;
@@ -86,6 +88,8 @@ pub(crate) struct Metrics {
     pub(crate) traces: TraceMetrics,
     /// Clients that this node forwards to the leader.
     pub(crate) forwarded_connections: IntGauge,
+    /// The backup, and the progress of a standby.
+    pub(crate) backup: BackupMetrics,
     /// Problems that an administrator has to solve.
     pub(crate) problems: Problems,
 }
@@ -249,6 +253,7 @@ impl Metrics {
                 "warren_cluster_forwarded_connections",
                 "Client connections that this node forwards to the leader",
             )?,
+            backup: BackupMetrics::new(&registry)?,
             problems: Problems::new(&registry)?,
             registry,
         })
@@ -347,7 +352,7 @@ impl Metrics {
     ///
     /// # Errors
     /// A metric cannot be written as text, which is a bug.
-    fn render(&self, segments: u64, bytes: u64) -> Result<String, prometheus::Error> {
+    pub(crate) fn render(&self, segments: u64, bytes: u64) -> Result<String, prometheus::Error> {
         self.log.set_size(segments, bytes);
         prometheus::TextEncoder::new().encode_to_string(&self.registry.gather())
     }

@@ -1,0 +1,370 @@
+//! Copies the committed records of the leader to the bucket.
+//!
+//! The archiver has a thread and a runtime of its own, so that reads of the log, checksums and TLS do not delay any
+//! client. It holds no segment open. Checkpoints keep segments for it up to a limit. If they delete one that it needs, it
+//! continues with a new base, and the backup has a gap.
+
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use tokio::time::{Instant, sleep, timeout_at};
+use tracing::{info, warn};
+use warren_replication::Member;
+use warren_storage::{FileDisk, ReadError, RecoveryFiles, Retention};
+
+use super::bucket::Bucket;
+use super::catalog::{Catalog, RestorePoint};
+use super::maintenance::maintain;
+use super::manifest::{Contents, FORMAT, Manifest, Moment, Segments};
+use super::status::{Backup, Kept};
+use super::upload::{Upload, checkpoint_id};
+use crate::clock::rfc3339;
+use crate::overload::alarms::memory_limit::process_memory_limit;
+
+/// Maximum number of manifests after a base. A restore reads all of them.
+const MANIFESTS_PER_BASE: u64 = 256;
+
+/// Memory limit of the process for each part that is uploaded at once, in bytes. An upload needs up to 8 MiB.
+const MEMORY_PER_UPLOAD: u64 = 256 << 20;
+
+const UPLOADS_MAX: u64 = 4;
+
+/// Time after a failure until the next attempt.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Time after a [`Refusal`] until the next attempt.
+const REFUSAL_DELAY: Duration = Duration::from_secs(30);
+
+/// The file in the data folder of a node whose log differs from its backup. The node may delete the segment that proves it.
+const DIVERGED_FILE: &str = "backup-diverged";
+
+/// The destination has the backup of another log, which the archiver must not continue.
+#[derive(Debug, thiserror::Error)]
+enum Refusal {
+    #[error(
+        "the destination has the backup of another cluster ({0}). A new or restored broker needs an empty destination: \
+         choose another path"
+    )]
+    OtherCluster(String),
+    #[error(
+        "the destination has records that this broker's log lacks. A copy of this broker's volume writes there, or this \
+         volume is an old copy. Choose an empty destination"
+    )]
+    Diverged,
+}
+
+/// Starts the thread that writes the backup. `demotion`: the id of the cluster's demotion, after which the backup ends.
+///
+/// # Errors
+/// The thread cannot be started.
+pub(crate) fn start_archiver(
+    backup: Arc<Backup>,
+    log: Retention<FileDisk>,
+    data_dir: PathBuf,
+    demotion: Option<String>,
+) -> anyhow::Result<()> {
+    let archiver = Archiver {
+        backup: Arc::clone(&backup),
+        log,
+        diverged_file: data_dir.join(DIVERGED_FILE),
+        demotion,
+        concurrency: (process_memory_limit()? / MEMORY_PER_UPLOAD).clamp(1, UPLOADS_MAX) as usize,
+        bucket: None,
+        progress: None,
+    };
+    tokio::spawn(Arc::clone(&backup).watch_log());
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let run = move || runtime.block_on(async { tokio::join!(archiver.run(), maintain(&backup)) });
+    let thread = std::thread::Builder::new().name("backup".to_owned());
+    thread.spawn(run).context("cannot start a thread")?;
+    Ok(())
+}
+
+struct Archiver {
+    backup: Arc<Backup>,
+    log: Retention<FileDisk>,
+    diverged_file: PathBuf,
+    demotion: Option<String>,
+    concurrency: usize,
+    /// `None`: the next attempt reads the credentials again.
+    bucket: Option<Bucket>,
+    /// `None`: the next attempt reads the last manifest.
+    progress: Option<Progress>,
+}
+
+/// The end of the backup.
+#[derive(Default)]
+struct Progress {
+    /// `None`: the destination is empty.
+    last: Option<Manifest>,
+    /// The files at the end of `last`, and the parts that are uploaded for the next manifest.
+    staged: Contents,
+    /// True if the log has deleted records that follow `last`.
+    has_gap: bool,
+    /// False if `staged` began without the files of `last`.
+    shares_parts: bool,
+    /// True if `staged` has a checkpoint that no manifest names.
+    needs_base: bool,
+}
+
+impl Archiver {
+    /// Writes a manifest twice in each interval, so that an upload may take half of it. Ends after a demotion.
+    async fn run(mut self) {
+        let period = Duration::from_secs(self.backup.config.interval_seconds) / 2;
+        loop {
+            let next = Instant::now() + period;
+            match self.archive().await {
+                Ok(()) if self.demotion.is_some() => {
+                    self.backup.succeeded();
+                    return info!("the backup has all messages of this demoted broker");
+                }
+                Ok(()) => {
+                    self.backup.succeeded();
+                    let _ = timeout_at(next, self.backup.urgent.notified()).await;
+                }
+                Err(error) => {
+                    let is_refused = error.is::<Refusal>();
+                    self.backup.failed(&error, is_refused);
+                    self.bucket = None;
+                    sleep(if is_refused {
+                        REFUSAL_DELAY
+                    } else {
+                        RETRY_DELAY
+                    })
+                    .await;
+                }
+            }
+        }
+    }
+
+    /// Returns when the bucket has all records that were committed before the call.
+    async fn archive(&mut self) -> anyhow::Result<()> {
+        let bucket = self.open_bucket()?;
+        loop {
+            let mut progress = match self.progress.take() {
+                Some(progress) => progress,
+                None => self.read_progress(&bucket).await?,
+            };
+            let written = self.write_manifest(&bucket, &mut progress).await;
+            // Otherwise another archiver was faster, or the response to this one was lost.
+            if !matches!(written, Ok(false)) {
+                self.progress = Some(progress);
+            }
+            match written {
+                Ok(true) => return Ok(()),
+                Err(error) if !is_deleted(&error) => return Err(error),
+                Ok(false) | Err(_) => sleep(Duration::from_millis(100)).await,
+            }
+        }
+    }
+
+    fn open_bucket(&mut self) -> anyhow::Result<Bucket> {
+        if let Some(bucket) = &self.bucket {
+            return Ok(bucket.clone());
+        }
+        let location = self.backup.config.location();
+        location.create()?;
+        Ok(self.bucket.insert(Bucket::open(&location)?).clone())
+    }
+
+    /// Reads the end of the backup, and checks that this log continues it.
+    async fn read_progress(&self, bucket: &Bucket) -> anyhow::Result<Progress> {
+        let Some(catalog) = Catalog::find(bucket).await? else {
+            bucket.check_conditional_writes().await?;
+            return Ok(Progress::default());
+        };
+        let last = bucket.manifest(catalog.last()).await?;
+        let is_continued = self.continues(&last)?;
+        let mut staged = Contents::default();
+        if is_continued {
+            staged = RestorePoint::at_end(bucket, last.number).await?.contents;
+            self.backup.continues(&last, self.token(&last));
+        }
+        Ok(Progress {
+            last: Some(last),
+            staged,
+            has_gap: !is_continued,
+            shares_parts: is_continued,
+            needs_base: false,
+        })
+    }
+
+    /// Returns whether the log contains the end of a manifest. False: it has deleted that segment.
+    fn continues(&self, last: &Manifest) -> anyhow::Result<bool> {
+        if last.cluster != self.backup.cluster {
+            bail!(Refusal::OtherCluster(last.cluster.clone()));
+        }
+        let committed = self.backup.note_moment();
+        let is_behind = committed.point() < last.end.point() || committed.last() < last.end.last();
+        let digests = self.log.digest(last.end.point())?.zip(last.digest);
+        let destination = &self.backup.config.destination;
+        if is_behind || digests.is_some_and(|(own, stored)| own != stored) {
+            // A leader that was replaced also lacks records, and ends soon.
+            if self.backup.consensus.lease().is_valid() {
+                fs::write(&self.diverged_file, destination)?;
+            }
+            bail!(Refusal::Diverged);
+        }
+        let diverged_from = fs::read_to_string(&self.diverged_file).ok();
+        if digests.is_none() && diverged_from.as_ref() == Some(destination) {
+            bail!(Refusal::Diverged);
+        }
+        if diverged_from.is_some() {
+            fs::remove_file(&self.diverged_file)?;
+        }
+        Ok(digests.is_some())
+    }
+
+    /// Returns the token of a manifest that ends the current demotion.
+    fn token(&self, manifest: &Manifest) -> Option<String> {
+        manifest
+            .token()
+            .filter(|_| manifest.demotion == self.demotion)
+    }
+
+    /// Writes the next manifest if there are new records. Returns false if the bucket ends with another manifest than expected.
+    async fn write_manifest(
+        &self,
+        bucket: &Bucket,
+        progress: &mut Progress,
+    ) -> anyhow::Result<bool> {
+        if let Some(last) = progress.last.as_ref().filter(|_| !progress.has_gap) {
+            let is_idle = self.backup.note_moment().index <= last.end.index;
+            if self.token(last).is_some() || (is_idle && self.demotion.is_none()) {
+                return Ok(true);
+            }
+        }
+        let files = self.log.recovery_files()?;
+        let end = self.moment_after_checkpoint().await;
+        let manifest = self.upload(bucket, progress, files, end).await?;
+        // Without this check, an archiver that was idle for long could write a number that the maintenance has deleted.
+        if manifest.number > 1 && !bucket.has_manifest(manifest.number - 1).await? {
+            return Ok(false);
+        }
+        let Some(len) = bucket.create_manifest(&manifest).await? else {
+            return Ok(false);
+        };
+        self.backup.metrics.backup.uploaded(len);
+        self.report(&manifest, progress);
+        progress.finish(manifest);
+        Ok(true)
+    }
+
+    /// Returns a moment with all records that the snapshots of the current checkpoint contain.
+    async fn moment_after_checkpoint(&self) -> Moment {
+        let released = self.backup.consensus.read(Member::last_released);
+        loop {
+            let moment = self.backup.note_moment();
+            if moment.index >= released.index {
+                return moment;
+            }
+            sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    /// Uploads the parts up to `end`, and returns their manifest.
+    async fn upload(
+        &self,
+        bucket: &Bucket,
+        progress: &mut Progress,
+        files: RecoveryFiles<FileDisk>,
+        end: Moment,
+    ) -> anyhow::Result<Manifest> {
+        let mut manifest = self.next_manifest(progress, end)?;
+        let upload = Upload {
+            bucket,
+            log: &self.log,
+            metrics: &self.backup.metrics.backup,
+            number: manifest.number,
+            end,
+            concurrency: self.concurrency,
+        };
+        if let Some(last) = progress.last.as_ref().filter(|_| !progress.has_gap) {
+            let segments = last.end.segment..=end.segment;
+            let uploaded = upload.segments(&mut progress.staged, segments).await;
+            progress.has_gap = uploaded.as_ref().is_err_and(is_deleted);
+            uploaded?;
+            manifest.appended = progress.staged.after(last.end.point());
+            let stored = progress.staged.checkpoint.as_ref().map(|stored| stored.id);
+            progress.needs_base |= stored != checkpoint_id(&files);
+            if !progress.needs_base && manifest.number - last.base < MANIFESTS_PER_BASE {
+                manifest.base = last.base;
+                return Ok(manifest);
+            }
+        } else {
+            self.backup.keep(Kept::After(files.replay_from.last.index));
+        }
+        manifest.contents = Some(upload.base(&mut progress.staged, files).await?);
+        Ok(manifest)
+    }
+
+    /// Returns the next manifest as a base without parts.
+    fn next_manifest(&self, progress: &Progress, mut end: Moment) -> anyhow::Result<Manifest> {
+        let last = progress.last.as_ref();
+        let number = last.map_or(1, |last| last.number + 1);
+        let mut earlier = self.backup.moments_before(&end);
+        earlier.retain(|moment| {
+            !progress.has_gap && last.is_some_and(|last| last.end.index < moment.index)
+        });
+        // The search for a time needs their order, also if the clock of the last leader was ahead.
+        let mut time = last.map_or(0, |last| last.end.time);
+        for moment in earlier.iter_mut().chain([&mut end]) {
+            time = time.max(moment.time);
+            moment.time = time;
+        }
+        let shared = last.filter(|_| progress.shares_parts);
+        Ok(Manifest {
+            format: FORMAT,
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            cluster: self.backup.cluster.clone(),
+            number,
+            base: number,
+            origin: shared.map_or(number, |last| last.origin),
+            follows_gap: progress.has_gap,
+            demotion: self.demotion.clone(),
+            earlier,
+            end,
+            digest: self.log.digest(end.point())?,
+            appended: Segments::new(),
+            contents: None,
+        })
+    }
+
+    fn report(&self, manifest: &Manifest, progress: &Progress) {
+        match &progress.last {
+            None => self.backup.set_earliest(manifest.end.time),
+            Some(last) if manifest.follows_gap => {
+                self.backup.metrics.backup.gaps.inc();
+                warn!(
+                    after = rfc3339(last.end.time),
+                    before = rfc3339(manifest.end.time),
+                    "the backup has a gap, because the log deleted records before their upload; earlier and later moments can \
+                     be restored"
+                );
+            }
+            Some(_) => {}
+        }
+        self.backup.continues(manifest, manifest.token());
+    }
+}
+
+impl Progress {
+    /// Continues after a manifest that this archiver has written.
+    fn finish(&mut self, mut manifest: Manifest) {
+        if let Some(contents) = manifest.contents.take() {
+            self.staged = contents;
+        }
+        self.last = Some(manifest);
+        (self.has_gap, self.shares_parts, self.needs_base) = (false, true, false);
+    }
+}
+
+/// Returns whether a checkpoint has deleted a segment during an upload.
+fn is_deleted(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(ReadError::Deleted { .. }))
+}

@@ -1,0 +1,236 @@
+//! The URL of a backup, and the credentials for its object store.
+
+use std::fs::{self, DirBuilder};
+use std::io::ErrorKind;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use object_store::aws::AmazonS3Builder;
+use object_store::azure::MicrosoftAzureBuilder;
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::local::LocalFileSystem;
+use object_store::prefix::PrefixStore;
+use object_store::{ObjectStore, RetryConfig};
+
+use super::http::Connector;
+use crate::network::https_client::Authorities;
+
+/// The files that a folder with credentials can have. Other settings of `object_store` name files of this host, and the
+/// owner of a Secret must not send those to a server.
+const SETTINGS: [&str; 21] = [
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+    "AWS_SESSION_TOKEN",
+    "AWS_REGION",
+    "AWS_DEFAULT_REGION",
+    "AWS_ENDPOINT_URL",
+    "AWS_ALLOW_HTTP",
+    "AWS_VIRTUAL_HOSTED_STYLE_REQUEST",
+    "AWS_SERVER_SIDE_ENCRYPTION",
+    "AWS_SSE_KMS_KEY_ID",
+    "AWS_SSE_CUSTOMER_KEY_BASE64",
+    "GOOGLE_SERVICE_ACCOUNT_KEY",
+    "GOOGLE_BASE_URL",
+    "AZURE_STORAGE_ACCOUNT_NAME",
+    "AZURE_STORAGE_ACCOUNT_KEY",
+    "AZURE_STORAGE_SAS_TOKEN",
+    "AZURE_STORAGE_ENDPOINT",
+    "AZURE_ALLOW_HTTP",
+    "AZURE_CLIENT_ID",
+    "AZURE_CLIENT_SECRET",
+    "AZURE_TENANT_ID",
+];
+
+/// The file in a folder with credentials that has the CAs of the store.
+const CA_FILE: &str = "ca.crt";
+
+/// The place of a backup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Location {
+    /// `s3://bucket/path`, `gs://bucket/path`, `az://container/path` or `file:///path`.
+    pub url: String,
+    /// Folder with a file for each setting of the store, such as `AWS_ACCESS_KEY_ID`. The files take precedence over
+    /// environment variables with these names.
+    pub credentials: Option<PathBuf>,
+}
+
+/// The parts of a URL.
+#[derive(Debug, PartialEq, Eq)]
+enum Target<'a> {
+    Folder(&'a Path),
+    Bucket {
+        provider: Provider,
+        name: &'a str,
+        prefix: object_store::path::Path,
+    },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Provider {
+    S3,
+    Google,
+    Azure,
+}
+
+/// Returns the reason if a text is not the URL of a backup.
+pub(crate) fn check_url(url: &str) -> Result<(), &'static str> {
+    Target::parse(url).map(drop)
+}
+
+impl<'a> Target<'a> {
+    fn parse(url: &'a str) -> Result<Self, &'static str> {
+        const EXPECTED: &str =
+            "must be s3://bucket/path, gs://bucket/path, az://container/path or file:///path";
+        let (scheme, rest) = url.split_once("://").ok_or(EXPECTED)?;
+        let provider = match scheme {
+            "file" if rest.starts_with('/') => return Ok(Self::Folder(Path::new(rest))),
+            "s3" => Provider::S3,
+            "gs" => Provider::Google,
+            "az" => Provider::Azure,
+            _ => return Err(EXPECTED),
+        };
+        let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+        if name.is_empty() || !name.bytes().all(is_name) {
+            return Err(EXPECTED);
+        }
+        Ok(Self::Bucket {
+            provider,
+            name,
+            prefix: object_store::path::Path::parse(prefix).map_err(|_| EXPECTED)?,
+        })
+    }
+}
+
+impl Location {
+    /// Creates the folder of a `file://` URL.
+    pub(super) fn create(&self) -> anyhow::Result<()> {
+        if let Ok(Target::Folder(folder)) = Target::parse(&self.url) {
+            let mut builder = DirBuilder::new();
+            let created = builder.recursive(true).mode(0o700).create(folder);
+            created.with_context(|| format!("cannot create the folder {}", folder.display()))?;
+        }
+        Ok(())
+    }
+
+    /// Reads the credentials, and returns a client of the store. Sends no request.
+    pub(super) fn open(&self) -> anyhow::Result<Arc<dyn ObjectStore>> {
+        match Target::parse(&self.url).map_err(|reason| anyhow!("the URL {reason}"))? {
+            Target::Folder(folder) => {
+                let store = LocalFileSystem::new_with_prefix(folder)
+                    .with_context(|| format!("cannot open the folder {}", folder.display()))?;
+                Ok(Arc::new(store.with_fsync(true)))
+            }
+            Target::Bucket {
+                provider,
+                name,
+                prefix,
+            } => {
+                let store = self.open_bucket(provider, name)?;
+                Ok(Arc::new(PrefixStore::new(store, prefix)))
+            }
+        }
+    }
+
+    fn open_bucket(&self, provider: Provider, name: &str) -> anyhow::Result<Box<dyn ObjectStore>> {
+        let connector = Connector::new(&self.authorities())?;
+        // The callers report a failure and try again.
+        let retry = RetryConfig {
+            max_retries: 5,
+            retry_timeout: Duration::from_secs(10),
+            ..RetryConfig::default()
+        };
+        Ok(match provider {
+            Provider::S3 => {
+                let mut builder = AmazonS3Builder::from_env().with_bucket_name(name);
+                for (key, value) in self.settings("AWS_")? {
+                    builder = builder.with_config(key.parse()?, value);
+                }
+                let builder = builder.with_http_connector(connector);
+                Box::new(builder.with_retry(retry).build()?)
+            }
+            Provider::Google => {
+                let mut builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(name);
+                for (key, value) in self.settings("GOOGLE_")? {
+                    builder = builder.with_config(key.parse()?, value);
+                }
+                let builder = builder.with_http_connector(connector);
+                Box::new(builder.with_retry(retry).build()?)
+            }
+            Provider::Azure => {
+                let mut builder = MicrosoftAzureBuilder::from_env().with_container_name(name);
+                for (key, value) in self.settings("AZURE_")? {
+                    builder = builder.with_config(key.parse()?, value);
+                }
+                let builder = builder.with_http_connector(connector);
+                Box::new(builder.with_retry(retry).build()?)
+            }
+        })
+    }
+
+    fn authorities(&self) -> Authorities {
+        let file = self.credentials.as_ref().map(|folder| folder.join(CA_FILE));
+        file.filter(|file| file.exists())
+            .map_or(Authorities::System, Authorities::File)
+    }
+
+    /// Reads the files whose names begin with `prefix`. Returns the names in lower case, and the contents.
+    fn settings(&self, prefix: &str) -> anyhow::Result<Vec<(String, String)>> {
+        let Some(folder) = &self.credentials else {
+            return Ok(Vec::new());
+        };
+        let unreadable = |path: &Path| format!("cannot read the credentials in {}", path.display());
+        fs::read_dir(folder).with_context(|| unreadable(folder))?;
+        let mut settings = Vec::new();
+        for name in SETTINGS.iter().filter(|name| name.starts_with(prefix)) {
+            let file = folder.join(name);
+            match fs::read_to_string(&file) {
+                Ok(value) => settings.push((name.to_lowercase(), value.trim().to_owned())),
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                Err(error) => return Err(error).with_context(|| unreadable(&file)),
+            }
+        }
+        Ok(settings)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use object_store::aws::AmazonS3ConfigKey;
+    use object_store::azure::AzureConfigKey;
+    use object_store::gcp::GoogleConfigKey;
+
+    use super::*;
+
+    #[test]
+    fn object_store_knows_all_settings() {
+        for name in SETTINGS.map(str::to_lowercase) {
+            let is_known = match name.split('_').next() {
+                Some("aws") => name.parse::<AmazonS3ConfigKey>().is_ok(),
+                Some("google") => name.parse::<GoogleConfigKey>().is_ok(),
+                _ => name.parse::<AzureConfigKey>().is_ok(),
+            };
+            assert!(is_known, "{name}");
+        }
+    }
+
+    #[test]
+    fn urls_need_a_known_scheme_and_no_login() {
+        for url in ["s3://a", "gs://a/b/c/", "az://a/b", "file:///a"] {
+            assert_eq!(check_url(url), Ok(()), "{url}");
+        }
+        for url in [
+            "/a",
+            "s3://",
+            "s3://u:p@a/b",
+            "s3://a/../b",
+            "file://a",
+            "https://a",
+        ] {
+            assert!(check_url(url).is_err(), "{url}");
+        }
+    }
+}

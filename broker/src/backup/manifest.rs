@@ -1,0 +1,309 @@
+//! The format of a backup. No object changes after it is written.
+//!
+//! ```text
+//! manifests/<number>        JSON of a `Manifest`, then a line with its crc32c. Numbers count from 1 without holes
+//! parts/<number>-<random>   up to 4 MiB of a file of the log, uploaded for the manifest with this number
+//! verified/<time>           empty; the time of the last scheduled verification in milliseconds since 1970
+//! ```
+//!
+//! An archiver writes the parts first, and then creates the next manifest only if it is absent. Of two archivers, one
+//! fails, and no manifest names its parts.
+//!
+//! Each manifest names the parts that continue the log of the previous one. A *base* also names all parts that its last
+//! moment needs: the checkpoint, older segments with live messages, and the log after the checkpoint. A restore reads a
+//! base and the manifests after it.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, bail, ensure};
+use serde::{Deserialize, Serialize};
+use warren_replication::RecordId;
+use warren_storage::{LogEnd, LogPoint};
+
+/// Version of this format.
+pub(super) const FORMAT: u32 = 1;
+
+/// Maximum length of a part in bytes. An upload cuts a file at multiples of it.
+pub(super) const PART_BYTES: u64 = 4 << 20;
+
+/// One step of a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Manifest {
+    /// See [`FORMAT`].
+    pub(super) format: u32,
+    /// The release of Warren that wrote the manifest.
+    pub(super) release: String,
+    /// Id of the cluster, in hexadecimal digits.
+    pub(super) cluster: String,
+    pub(super) number: u64,
+    /// Number of the newest base, which may be this manifest.
+    pub(super) base: u64,
+    /// Number of the last base that shares no parts with earlier manifests.
+    pub(super) origin: u64,
+    /// True if records after the previous manifest are missing. Such a manifest is a base without earlier moments.
+    pub(super) follows_gap: bool,
+    /// Id of the demotion after which the cluster accepts no more messages.
+    pub(super) demotion: Option<String>,
+    /// Moments after the previous manifest, oldest first. They need the base of the previous manifest.
+    pub(super) earlier: Vec<Moment>,
+    /// The last moment.
+    pub(super) end: Moment,
+    /// See [`Retention::digest`](warren_storage::Retention::digest). `None`: the segment was deleted meanwhile.
+    pub(super) digest: Option<u32>,
+    /// The log between the end of the previous manifest and `end`.
+    pub(super) appended: Segments,
+    /// Only in a base: all files for `end`.
+    pub(super) contents: Option<Contents>,
+}
+
+/// The end of the committed log at one time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Moment {
+    /// Milliseconds since 1970.
+    pub(super) time: u64,
+    pub(super) segment: u32,
+    pub(super) offset: u32,
+    pub(super) term: u64,
+    pub(super) index: u64,
+}
+
+/// The files of a log.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Contents {
+    pub(super) checkpoint: Option<StoredCheckpoint>,
+    pub(super) segments: Segments,
+}
+
+/// Segment files by sequence number.
+pub(super) type Segments = BTreeMap<u32, StoredFile>;
+
+/// A checkpoint in the bucket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct StoredCheckpoint {
+    /// Its number, and the index of the last record before its replay position.
+    pub(super) id: (u64, u64),
+    pub(super) file: StoredFile,
+}
+
+/// A file in the bucket. Bytes after the last part are zeros.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct StoredFile {
+    pub(super) len: u64,
+    /// Consecutive parts.
+    pub(super) parts: Vec<Part>,
+}
+
+/// An object with bytes of a file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Part {
+    /// Name below `parts/`.
+    pub(super) object: String,
+    /// Offset in the file.
+    pub(super) offset: u64,
+    /// Number of bytes in the file.
+    pub(super) len: u32,
+    /// Checksum of these bytes.
+    pub(super) crc32c: u32,
+    /// True if the object is a block of LZ4.
+    pub(super) lz4: bool,
+}
+
+/// The fields that all formats have.
+#[derive(Deserialize)]
+struct Version {
+    format: u32,
+    release: String,
+}
+
+impl Manifest {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let json = serde_json::to_string(self).expect("texts and numbers are valid in JSON");
+        format!("{json}\n{}\n", crc32c::crc32c(json.as_bytes())).into_bytes()
+    }
+
+    /// Decodes the object with the manifest `number`.
+    pub(super) fn decode(number: u64, bytes: &[u8]) -> anyhow::Result<Self> {
+        let text = String::from_utf8_lossy(bytes);
+        let (json, crc) = text.trim_end().rsplit_once('\n').unwrap_or_default();
+        ensure!(
+            crc.parse() == Ok(crc32c::crc32c(json.as_bytes())),
+            "manifest {number} does not match its checksum"
+        );
+        let invalid = || format!("manifest {number} is invalid");
+        let Version { format, release } = serde_json::from_str(json).with_context(invalid)?;
+        if format != FORMAT {
+            bail!(
+                "manifest {number} has format {format}, but this release reads format {FORMAT}. Use release {release}, \
+                 which wrote it"
+            );
+        }
+        let manifest: Self = serde_json::from_str(json).with_context(invalid)?;
+        let is_base = manifest.base == number;
+        let is_consistent = manifest.number == number
+            && (1..=number).contains(&manifest.base)
+            && is_base == manifest.contents.is_some();
+        ensure!(is_consistent, invalid());
+        Ok(manifest)
+    }
+
+    /// Returns the token with which a standby takes over, if the cluster was demoted.
+    pub(super) fn token(&self) -> Option<String> {
+        Some(format!("{}-{}", self.number, self.demotion.as_ref()?))
+    }
+}
+
+impl Moment {
+    pub(super) fn new(time: u64, end: LogEnd) -> Self {
+        Self {
+            time,
+            segment: end.point.segment,
+            offset: end.point.offset,
+            term: end.last.term,
+            index: end.last.index,
+        }
+    }
+
+    pub(super) fn point(&self) -> LogPoint {
+        LogPoint {
+            segment: self.segment,
+            offset: self.offset,
+        }
+    }
+
+    pub(super) fn last(&self) -> RecordId {
+        RecordId {
+            term: self.term,
+            index: self.index,
+        }
+    }
+
+    /// Returns the number of bytes of a segment that belong to this moment.
+    pub(super) fn used_len(&self, segment: u32, file_len: u64) -> u64 {
+        if segment == self.segment {
+            self.offset.into()
+        } else {
+            file_len
+        }
+    }
+}
+
+impl Contents {
+    /// Continues with the next manifest.
+    pub(super) fn apply(&mut self, manifest: &Manifest) {
+        match &manifest.contents {
+            Some(contents) => self.clone_from(contents),
+            None => self.append(&manifest.appended),
+        }
+    }
+
+    /// Adds the parts that continue the log.
+    pub(super) fn append(&mut self, appended: &Segments) {
+        for (seq, more) in appended {
+            let file = self.segments.entry(*seq).or_default();
+            file.len = more.len;
+            file.parts.extend_from_slice(&more.parts);
+        }
+    }
+
+    /// Removes the parts after a moment. The last part may still have later bytes.
+    pub(super) fn cut(&mut self, moment: &Moment) {
+        self.segments.retain(|seq, _| *seq <= moment.segment);
+        if let Some(file) = self.segments.get_mut(&moment.segment) {
+            file.parts.retain(|part| part.offset < moment.offset.into());
+        }
+    }
+
+    /// Returns the parts from `point` on, which is the start of a part or of a segment.
+    pub(super) fn after(&self, point: LogPoint) -> Segments {
+        let later = self.segments.range(point.segment..);
+        let mut later: Segments = later.map(|(seq, file)| (*seq, file.clone())).collect();
+        if let Some(file) = later.get_mut(&point.segment) {
+            file.parts.retain(|part| part.offset >= point.offset.into());
+        }
+        later
+    }
+
+    pub(super) fn parts(&self) -> impl Iterator<Item = &Part> {
+        let checkpoint = self.checkpoint.iter().map(|checkpoint| &checkpoint.file);
+        let files = checkpoint.chain(self.segments.values());
+        files.flat_map(|file| &file.parts)
+    }
+}
+
+impl StoredFile {
+    /// Returns the offset after the last part.
+    pub(super) fn end(&self) -> u64 {
+        self.parts.last().map_or(0, Part::end)
+    }
+}
+
+impl Part {
+    pub(super) fn end(&self) -> u64 {
+        self.offset.saturating_add(self.len.into())
+    }
+}
+
+/// Returns the id of a cluster as manifests contain it.
+pub(super) fn cluster_name(id: u128) -> String {
+    format!("{id:032x}")
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// Returns a moment at which segment 0 ends after `time` blocks of 4096 bytes.
+    pub(in crate::backup) fn moment(time: u64) -> Moment {
+        Moment {
+            time,
+            segment: 0,
+            offset: 4096 * time as u32,
+            term: 1,
+            index: time,
+        }
+    }
+
+    /// Returns a manifest without parts.
+    pub(in crate::backup) fn manifest(number: u64, base: u64, times: &[u64]) -> Manifest {
+        let (end, earlier) = times.split_last().unwrap();
+        Manifest {
+            format: FORMAT,
+            release: "1.2.3".to_owned(),
+            cluster: cluster_name(7),
+            number,
+            base,
+            origin: 1,
+            follows_gap: false,
+            demotion: None,
+            earlier: earlier.iter().copied().map(moment).collect(),
+            end: moment(*end),
+            digest: None,
+            appended: Segments::new(),
+            contents: (base == number).then(Contents::default),
+        }
+    }
+
+    #[test]
+    fn each_flipped_bit_of_a_manifest_is_noticed() {
+        let original = manifest(2, 1, &[5, 6]);
+        let bytes = original.encode();
+        assert_eq!(Manifest::decode(2, &bytes).unwrap(), original);
+        // The last byte is the line break after the checksum.
+        for bit in 0..8 * (bytes.len() - 1) {
+            let mut changed = bytes.clone();
+            changed[bit / 8] ^= 1 << (bit % 8);
+            assert!(Manifest::decode(2, &changed).is_err(), "bit {bit}");
+        }
+        assert!(Manifest::decode(3, &bytes).is_err());
+    }
+
+    #[test]
+    fn manifest_of_another_format_names_its_release() {
+        let newer = Manifest {
+            format: FORMAT + 1,
+            ..manifest(1, 1, &[5])
+        };
+        let error = Manifest::decode(1, &newer.encode()).unwrap_err();
+        assert!(error.to_string().contains("Use release 1.2.3"), "{error}");
+    }
+}

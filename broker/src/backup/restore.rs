@@ -1,0 +1,326 @@
+//! Fills an empty data folder from a backup, and makes it the folder of a new cluster.
+//!
+//! ```text
+//! restoring/     the files of the log; the name of a checkpoint contains its id
+//! restoring.json the moment for which `restoring/` has all bytes
+//! ```
+//!
+//! The folder `restoring` gets the name `log` last. So no broker opens half a log, and a restore can continue after a crash.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context, ensure};
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use serde::{Deserialize, Serialize};
+use tokio::task::block_in_place;
+use tokio_util::task::AbortOnDropHandle;
+use warren_storage::segment::file_name;
+use warren_storage::{Disk, FileDisk, Files, change_owner, checkpoint};
+
+use super::Location;
+use super::bucket::Bucket;
+use super::catalog::{Catalog, RestorePoint};
+use super::manifest::{Moment, Part, StoredFile, cluster_name};
+use super::parameters::{Restored, Takeover};
+use super::verify::{Verified, replay};
+use crate::clock::rfc3339;
+use crate::cluster::found_with_log;
+use crate::node_log::data_folder;
+use crate::overload::alarms::memory_limit::process_memory_limit;
+use crate::random::random;
+
+const STAGING_FOLDER: &str = "restoring";
+const STATE_FILE: &str = "restoring.json";
+
+/// Memory limit of the process for each part that is downloaded at once, in bytes. A download needs up to 12 MiB.
+const MEMORY_PER_DOWNLOAD: u64 = 64 << 20;
+
+const DOWNLOADS_MAX: u64 = 8;
+
+/// Restores the last moment up to `time`, or the latest one, to a data folder without a log. Needs a runtime with several
+/// threads.
+///
+/// # Errors
+/// The folder has a log, or the backup has no such moment, cannot be read, or is damaged.
+pub async fn restore(
+    location: &Location,
+    time: Option<u64>,
+    data_dir: &Path,
+) -> anyhow::Result<Verified> {
+    ensure!(
+        !has_data(data_dir),
+        "{} is the data folder of a broker, and a restore never replaces messages. Choose an empty folder",
+        data_dir.display()
+    );
+    let bucket = Bucket::open(location)?;
+    let point = Catalog::read(&bucket).await?.restore_point(time).await?;
+    let mut folder = RestoredFolder::open(data_dir)?;
+    folder.download(&bucket, &point).await?;
+    block_in_place(|| {
+        let cluster_id = folder.finish(location, Takeover::Restore)?;
+        replay(FileDisk::open(data_dir.join("log"))?, cluster_id, &point)
+    })
+}
+
+/// Returns whether a data folder belongs to a cluster.
+pub(super) fn has_data(data_dir: &Path) -> bool {
+    let is_member = data_dir.join("members").exists() && !is_unfinished(data_dir);
+    is_member || data_dir.join("log").exists()
+}
+
+/// Returns whether a restore has begun in a data folder.
+pub(super) fn is_unfinished(data_dir: &Path) -> bool {
+    data_dir.join(STAGING_FOLDER).exists() && !data_dir.join("log").exists()
+}
+
+/// A data folder during a restore. No other process can open it meanwhile.
+pub(super) struct RestoredFolder {
+    data_dir: PathBuf,
+    disk: FileDisk,
+    /// `None`: the folder has no complete moment.
+    state: Option<State>,
+    /// Objects that were written to the files since the last complete moment.
+    written: BTreeSet<String>,
+}
+
+/// A moment for which the files have all bytes. They may have later ones, too.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct State {
+    cluster: String,
+    /// See [`Manifest::origin`](super::manifest::Manifest::origin).
+    origin: u64,
+    moment: Moment,
+    /// Name of the file with the checkpoint.
+    checkpoint: Option<String>,
+    /// Number of needed bytes in each file.
+    used: BTreeMap<String, u64>,
+}
+
+impl RestoredFolder {
+    /// Begins a restore, or continues one.
+    pub(super) fn open(data_dir: &Path) -> anyhow::Result<Self> {
+        data_folder::create(data_dir)?;
+        let is_continued = is_unfinished(data_dir);
+        let disk = FileDisk::open(data_dir.join(STAGING_FOLDER))?;
+        let state = fs::read(data_dir.join(STATE_FILE)).unwrap_or_default();
+        let mut folder = Self {
+            data_dir: data_dir.to_owned(),
+            disk,
+            state: serde_json::from_slice(&state).ok(),
+            written: BTreeSet::new(),
+        };
+        if !is_continued || folder.state.is_none() {
+            folder.save(None)?;
+        }
+        Ok(folder)
+    }
+
+    /// Returns the moment for which the folder has all files.
+    pub(super) fn moment(&self) -> Option<Moment> {
+        self.state.as_ref().map(|state| state.moment)
+    }
+
+    /// Returns the cluster whose files the folder has.
+    pub(super) fn cluster(&self) -> Option<&str> {
+        self.state.as_ref().map(|state| state.cluster.as_str())
+    }
+
+    /// Downloads the bytes of `point` that the folder lacks. After an error, the folder still has its last moment, unless
+    /// `point` does not continue that one.
+    pub(super) async fn download(
+        &mut self,
+        bucket: &Bucket,
+        point: &RestorePoint,
+    ) -> anyhow::Result<()> {
+        let (next, files) = State::of(point);
+        match &self.state {
+            Some(state) if *state == next => return Ok(()),
+            Some(state) if !next.continues(state) => self.save(None)?,
+            _ => {}
+        }
+        let mut missing = Vec::new();
+        for (name, stored) in files {
+            let known = self.state.as_ref().and_then(|state| state.used.get(&name));
+            let known = known.copied().unwrap_or_default();
+            let parts = stored.parts.iter().filter(|part| part.end() > known);
+            let mut parts = parts.peekable();
+            if parts.peek().is_some() {
+                let file = self.open_file(&name, stored.len)?;
+                missing.extend(parts.map(|part| Download::new(&file, part, known)));
+            }
+        }
+        self.write_parts(bucket, missing).await?;
+        self.save(Some(next))
+    }
+
+    fn open_file(&self, name: &str, len: u64) -> anyhow::Result<Arc<File>> {
+        let file = match self.disk.open(name) {
+            Ok(file) if self.disk.len(&file)? == len => Ok(file),
+            _ => self.disk.create(name, len),
+        };
+        let folder = self.disk.path().display();
+        let file = file.with_context(|| format!("cannot create {name} in {folder}"))?;
+        Ok(Arc::new(file))
+    }
+
+    /// Writes and syncs the parts.
+    async fn write_parts(&mut self, bucket: &Bucket, parts: Vec<Download>) -> anyhow::Result<()> {
+        let mut files: Vec<_> = parts.iter().map(|part| Arc::clone(&part.file)).collect();
+        files.dedup_by(|one, other| Arc::ptr_eq(one, other));
+        let mut parts = parts;
+        parts.retain(|download| !self.written.contains(&download.part.object));
+        let concurrency = (process_memory_limit()? / MEMORY_PER_DOWNLOAD).clamp(1, DOWNLOADS_MAX);
+        let mut downloads = stream::iter(parts)
+            .map(|download| AbortOnDropHandle::new(tokio::spawn(download.run(bucket.clone()))))
+            .buffer_unordered(concurrency as usize);
+        while let Some(downloaded) = downloads.try_next().await? {
+            let (download, bytes) = downloaded?;
+            block_in_place(|| download.write(&bytes)).context("cannot write to the data folder")?;
+            self.written.insert(download.part.object);
+        }
+        block_in_place(|| files.iter().try_for_each(|file| file.sync_data()))?;
+        Ok(self.disk.sync_dir()?)
+    }
+
+    /// Stores the state, and then deletes the files that it does not need.
+    fn save(&mut self, state: Option<State>) -> anyhow::Result<()> {
+        replace_file(&self.data_dir, STATE_FILE, &serde_json::to_vec(&state)?)?;
+        self.state = state;
+        self.written.clear();
+        self.remove_other_files()
+    }
+
+    fn remove_other_files(&self) -> anyhow::Result<()> {
+        for name in self.disk.list()? {
+            let state = self.state.as_ref();
+            if name != "lock" && state.is_none_or(|state| !state.used.contains_key(&name)) {
+                self.disk.remove(&name)?;
+            }
+        }
+        Ok(self.disk.sync_dir()?)
+    }
+
+    /// Makes the last complete moment the log of a new cluster, whose only member this node is. Returns the cluster's id.
+    pub(super) fn finish(self, source: &Location, takeover: Takeover) -> anyhow::Result<u128> {
+        let state = self.state.as_ref();
+        let state = state.context("no moment of the backup is downloaded yet")?;
+        self.remove_other_files()?;
+        self.erase_after(&state.moment)?;
+        let staging = self.disk.path();
+        if let Some(name) = &state.checkpoint {
+            fs::copy(staging.join(name), staging.join(checkpoint::FILE_NAME))?;
+        }
+        let cluster_id = random().max(1);
+        change_owner(&self.disk, cluster_id)?;
+        let restored = Restored {
+            cluster: cluster_name(cluster_id),
+            source: source.url.clone(),
+            time: rfc3339(state.moment.time),
+            takeover,
+        };
+        restored.save(&self.data_dir)?;
+        found_with_log(&self.data_dir, cluster_id, state.moment.last())?;
+        let log = self.data_dir.join("log");
+        fs::rename(staging, &log)?;
+        File::open(&self.data_dir)?.sync_all()?;
+        remove_if_present(&self.data_dir.join(STATE_FILE))?;
+        if let Some(name) = &state.checkpoint {
+            remove_if_present(&log.join(name))?;
+        }
+        Ok(cluster_id)
+    }
+
+    /// Replaces the records after a moment by zeros.
+    fn erase_after(&self, moment: &Moment) -> io::Result<()> {
+        static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
+        let file = self.disk.open(&file_name(moment.segment))?;
+        let len = self.disk.len(&file)?;
+        for offset in (u64::from(moment.offset)..len).step_by(ZEROS.len()) {
+            let count = (len - offset).min(ZEROS.len() as u64);
+            file.write_all_at(&ZEROS[..count as usize], offset)?;
+        }
+        file.sync_data()
+    }
+}
+
+impl State {
+    /// Returns the state with all bytes of `point`, and its files by name.
+    fn of(point: &RestorePoint) -> (Self, Vec<(String, &StoredFile)>) {
+        let (mut files, mut used) = (Vec::new(), BTreeMap::new());
+        for (seq, file) in &point.contents.segments {
+            used.insert(file_name(*seq), point.moment.used_len(*seq, file.len));
+            files.push((file_name(*seq), file));
+        }
+        let checkpoint = point.contents.checkpoint.as_ref().map(|stored| {
+            let name = format!("checkpoint-{}-{}", stored.id.0, stored.id.1);
+            used.insert(name.clone(), stored.file.len);
+            files.push((name.clone(), &stored.file));
+            name
+        });
+        let state = Self {
+            cluster: point.manifest.cluster.clone(),
+            origin: point.manifest.origin,
+            moment: point.moment,
+            checkpoint,
+            used,
+        };
+        (state, files)
+    }
+
+    fn continues(&self, earlier: &Self) -> bool {
+        let is_same_log = self.cluster == earlier.cluster && self.origin == earlier.origin;
+        is_same_log && self.moment.index >= earlier.moment.index
+    }
+}
+
+/// A part that a file lacks.
+struct Download {
+    file: Arc<File>,
+    part: Part,
+    /// Bytes at the start of the part that the file has. They stay, because they may come from another node.
+    skipped: usize,
+}
+
+impl Download {
+    /// `known`: the number of bytes that the file has.
+    fn new(file: &Arc<File>, part: &Part, known: u64) -> Self {
+        Self {
+            file: Arc::clone(file),
+            part: part.clone(),
+            skipped: known.saturating_sub(part.offset) as usize,
+        }
+    }
+
+    async fn run(self, bucket: Bucket) -> anyhow::Result<(Self, Bytes)> {
+        let bytes = bucket.part(&self.part).await?;
+        Ok((self, bytes))
+    }
+
+    fn write(&self, bytes: &[u8]) -> io::Result<()> {
+        let offset = self.part.offset + self.skipped as u64;
+        self.file.write_all_at(&bytes[self.skipped..], offset)
+    }
+}
+
+/// Replaces a file in a folder durably and at once.
+pub(super) fn replace_file(folder: &Path, name: &str, content: &[u8]) -> anyhow::Result<()> {
+    let (path, unfinished) = (folder.join(name), folder.join(format!("{name}.new")));
+    fs::write(&unfinished, content)
+        .and_then(|()| File::open(&unfinished)?.sync_all())
+        .and_then(|()| fs::rename(&unfinished, &path))
+        .and_then(|()| File::open(folder)?.sync_all())
+        .with_context(|| format!("cannot write {}", path.display()))
+}
+
+pub(super) fn remove_if_present(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
+}

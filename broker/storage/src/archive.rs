@@ -1,0 +1,143 @@
+//! Access to the files of a log for a backup, and to a restored copy of them.
+//!
+//! A backup copies the checkpoint and the bytes of the segments up to a committed record. Nodes of a cluster have
+//! the same records at the same places, but their headers differ in `synced_upto`. So a copy may continue with the
+//! bytes of another node only between two records.
+
+use std::collections::BTreeSet;
+
+use crate::checkpoint::{self, CheckpointReader, FILE_NAME, Head, UNFINISHED_NAME};
+use crate::disk::{Disk, write_synced};
+use crate::log::LogError;
+use crate::log_files::LogFile;
+use crate::reader::ReadError;
+use crate::recovery::{OpenError, read_header, sequence_numbers};
+use crate::retention::Retention;
+use crate::segment::{
+    LogEnd, LogPoint, Position, SEGMENT_HEADER_LEN, SEGMENT_VERSION, SegmentHeader, file_name,
+};
+use crate::segment_reader::SegmentReader;
+
+/// The files from which a log would be opened now. Holding this value does not keep any segment.
+pub struct RecoveryFiles<D: Disk> {
+    /// The checkpoint. `None`: the log has none yet.
+    pub checkpoint: Option<LogFile<D>>,
+    /// Number of the checkpoint, or 0.
+    pub number: u64,
+    /// The log needs all records from here on.
+    pub replay_from: LogEnd,
+    /// Earlier segments with live records.
+    pub retained: BTreeSet<u32>,
+}
+
+impl<D: Disk> Retention<D> {
+    /// Returns the checkpoint with the segments that it needs.
+    ///
+    /// # Errors
+    /// The disk fails, or the head of the checkpoint is damaged.
+    pub fn recovery_files(&self) -> Result<RecoveryFiles<D>, OpenError> {
+        let checkpoints = self.folder().checkpoints();
+        let mut files = RecoveryFiles {
+            checkpoint: self.open_checkpoint(&checkpoints)?,
+            number: 0,
+            replay_from: LogEnd::default(),
+            retained: BTreeSet::new(),
+        };
+        if let Some(last) = checkpoints.last {
+            let head = CheckpointReader::open(&self.folder().disk)?.head;
+            files.retained = head.retained.into_keys().collect();
+            (files.number, files.replay_from) = (last.number, last.replay_from);
+        }
+        Ok(files)
+    }
+
+    /// Returns the length of a segment's file, in bytes.
+    ///
+    /// # Errors
+    /// The segment was deleted.
+    pub fn segment_len(&self, segment: u32) -> Result<u32, ReadError> {
+        let found = self.folder().segment(segment);
+        Ok(found.ok_or(ReadError::Deleted { segment })?.len)
+    }
+
+    /// Returns bytes of a segment's file without verifying them.
+    ///
+    /// # Errors
+    /// The segment was deleted, or the disk fails.
+    pub fn read_bytes(&self, position: Position) -> Result<Vec<u8>, ReadError> {
+        let segment = position.segment;
+        let found = self.folder().segment(segment);
+        let found = found.ok_or(ReadError::Deleted { segment })?;
+        let mut bytes = vec![0; position.len as usize];
+        let disk = &self.folder().disk;
+        disk.read_at(&found.file, &mut bytes, position.offset.into())
+            .map_err(|source| ReadError::Io { position, source })?;
+        Ok(bytes)
+    }
+
+    /// Returns a checksum of the records of one segment up to `end`. It is the same on all nodes of a cluster, and
+    /// differs between copies of a volume that were continued separately. `None`: the segment was deleted.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn digest(&self, end: LogPoint) -> Result<Option<u32>, OpenError> {
+        let Some(segment) = self.folder().segment(end.segment) else {
+            return Ok(None);
+        };
+        let mut reader = SegmentReader::new(&self.folder().disk, &segment);
+        let mut digest = crc32c::crc32c(&segment.epoch.to_le_bytes());
+        let mut offset = SEGMENT_HEADER_LEN;
+        while offset < end.offset
+            && let Some(header) = reader.header(offset)?
+        {
+            for field in [header.id.term, header.id.index, header.crc_payload.into()] {
+                digest = crc32c::crc32c_append(digest, &field.to_le_bytes());
+            }
+            offset += header.record_len() as u32;
+        }
+        Ok(Some(digest))
+    }
+}
+
+/// Gives the files of a log that is not open to another cluster. Call it again after a crash.
+///
+/// # Errors
+/// The disk fails, or the checkpoint or the header of a segment is damaged.
+pub fn change_owner<D: Disk>(disk: &D, cluster_id: u128) -> Result<(), OpenError> {
+    let names = disk
+        .list()
+        .map_err(LogError::io("list the files of", "the log folder"))?;
+    for seq in sequence_numbers(&names) {
+        let (header, file) = read_header(disk, seq)?;
+        // Version 1 has no owner.
+        if header.version == SEGMENT_VERSION {
+            let header = SegmentHeader {
+                cluster_id,
+                ..header
+            };
+            write_synced(disk, &file, &header.encode(), 0)
+                .map_err(LogError::io("write to", &file_name(seq)))?;
+        }
+    }
+    if names.iter().any(|name| name == FILE_NAME) {
+        change_owner_of_checkpoint(disk, cluster_id)?;
+    }
+    Ok(())
+}
+
+/// Writes the whole checkpoint again, because each of its checksums depends on the head.
+fn change_owner_of_checkpoint<D: Disk>(disk: &D, cluster_id: u128) -> Result<(), OpenError> {
+    let restored = checkpoint::read(disk)?;
+    let head = Head {
+        cluster_id,
+        previous: Some(restored.previous()?),
+        kept_from: None,
+        ..restored.head
+    };
+    disk.create(UNFINISHED_NAME, head.file_len(&restored.snapshots))
+        .and_then(|file| checkpoint::write(disk, &file, &head, &restored.snapshots))
+        .and_then(|()| disk.rename(UNFINISHED_NAME, FILE_NAME))
+        .and_then(|()| disk.sync_dir())
+        .map_err(LogError::io("write", FILE_NAME))?;
+    Ok(())
+}

@@ -1,0 +1,152 @@
+//! Restores to random moments, checked against a model of the queues.
+
+use std::ops::Range;
+
+use anyhow::{Context, Result, ensure};
+use k8s_openapi::jiff::Timestamp;
+use warren_storage::Random;
+use warren_tests::harness::Broker;
+use warren_tools::sample::sample_size;
+
+use crate::world::{Node, Publisher, SMALL_LOG, Store, archived, now, numbers, take_messages};
+
+/// The last queue has no consumer, so checkpoints retain and compact its segments.
+const QUEUES: [&str; 3] = ["first", "second", "backlog"];
+
+/// The numbers of the messages in each queue.
+type Queues = [Range<u64>; 3];
+
+/// A change of the queues. Times are milliseconds since 1970.
+struct Step {
+    began: u64,
+    /// The time at which the broker had confirmed the change.
+    confirmed: u64,
+    /// The time at which the backup was known to have it.
+    archived: Option<u64>,
+    after: Queues,
+}
+
+struct Model {
+    steps: Vec<Step>,
+    random: Random,
+}
+
+#[test]
+fn restore_to_a_random_moment_has_the_queues_of_that_moment() -> Result<()> {
+    let seed = now();
+    check_moments(Random(seed)).with_context(|| format!("seed {seed}"))
+}
+
+fn check_moments(random: Random) -> Result<()> {
+    let store = Store::in_folder()?;
+    let config = format!("{SMALL_LOG}{}", store.backup());
+    let mut node = Node::start(&config)?;
+    let mut model = Model::begin(&node.broker, random)?;
+    // Small messages give manifests with several moments, and large ones many bases.
+    for len in [20, 5_000, 20, 5_000] {
+        model.change_for_a_second(&node.broker, len)?;
+        node = node.restart(&config)?;
+        model.wait_for_backup(&node.broker)?;
+    }
+    node.broker.kill()?;
+    let first = model.steps[0].archived.context("it is archived")?;
+    let span = now() - first;
+    for _ in 0..sample_size(12, 50) {
+        let time = first + model.random.next_u64() % span;
+        model.check(&store, time)?;
+    }
+    model.check(&store, now())
+}
+
+impl Model {
+    fn begin(broker: &Broker, random: Random) -> Result<Self> {
+        let mut publisher = Publisher::connect(broker.address)?;
+        publisher.connection.declare_queues(QUEUES)?;
+        let empty = Step {
+            began: 0,
+            confirmed: 0,
+            archived: None,
+            after: Queues::default(),
+        };
+        let steps = vec![empty];
+        let mut model = Self { steps, random };
+        model.wait_for_backup(broker)?;
+        Ok(model)
+    }
+
+    fn wait_for_backup(&mut self, broker: &Broker) -> Result<()> {
+        archived(broker)?;
+        self.steps.last_mut().context("a step")?.archived = Some(now());
+        Ok(())
+    }
+
+    fn change_for_a_second(&mut self, broker: &Broker, len: usize) -> Result<()> {
+        let mut publisher = Publisher::connect(broker.address)?;
+        let (end, least) = (now() + 1_000, self.steps.len() + 60);
+        while now() < end || self.steps.len() < least {
+            self.change(&mut publisher, len)?;
+        }
+        Ok(())
+    }
+
+    /// Acknowledges or purges messages of a random queue, and publishes to it. The confirm proves both changes.
+    fn change(&mut self, publisher: &mut Publisher, len: usize) -> Result<()> {
+        let mut after = self.steps.last().context("a step")?.after.clone();
+        let index = self.random.below(QUEUES.len());
+        let (name, queue, began) = (QUEUES[index], &mut after[index], now());
+        let connection = &mut publisher.connection;
+        let mut count = 1 + self.random.below(5) as u64;
+        if name == "backlog" {
+            count = 1;
+        } else if self.random.once_in(10) {
+            connection.purge_queue(name)?;
+            queue.start = queue.end;
+        } else {
+            for _ in queue.by_ref().take(self.random.below(6)) {
+                let message = connection.get_to_acknowledge(name)?.context("a message")?;
+                connection.ack(message.delivery_tag, false)?;
+            }
+        }
+        let len = if name == "backlog" { 20 } else { len };
+        publisher.publish(name, queue.end..queue.end + count, len)?;
+        queue.end += count;
+        self.steps.push(Step {
+            began,
+            confirmed: now(),
+            archived: None,
+            after,
+        });
+        Ok(())
+    }
+
+    /// Checks that a restore has all changes that were confirmed before its moment, and none that began after it.
+    fn check(&self, store: &Store, time: u64) -> Result<()> {
+        let wanted = Timestamp::from_millisecond(time as i64)?.to_string();
+        let (folder, output) = store.restore(Some(&wanted))?;
+        let moment: Timestamp = output["time"].as_str().context("a time")?.parse()?;
+        let moment = moment.as_millisecond() as u64;
+        ensure!(moment <= time, "{output} is after {wanted}");
+        let is_included = |step: &&Step| {
+            step.confirmed < moment || step.archived.is_some_and(|archived| archived <= time)
+        };
+        let least = self.steps.iter().rfind(is_included).context("a step")?;
+        let most = self.steps.iter().rfind(|step| step.began <= moment);
+        let most = most.context("a step")?;
+        let broker = Broker::start(&folder)?;
+        let mut messages = 0;
+        for (index, name) in QUEUES.into_iter().enumerate() {
+            let found = take_messages(broker.address, name)?;
+            let (least, most) = (&least.after[index], &most.after[index]);
+            let is_possible = (least.start..=most.start).any(|start| {
+                (least.end..=most.end).any(|end| start <= end && found == numbers(start..end))
+            });
+            ensure!(
+                is_possible,
+                "{name} at {wanted} has {found:?}, which is not between {least:?} and {most:?}"
+            );
+            messages += found.len();
+        }
+        ensure!(output["messages"] == messages, "{output}: {messages}");
+        Ok(())
+    }
+}

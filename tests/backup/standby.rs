@@ -1,0 +1,127 @@
+//! A standby that follows a backup, and takes over.
+
+use std::fs;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+use warren_tests::harness::{Broker, Cluster, Connection, HANG, request_as};
+use warren_tools::process::retry;
+
+use crate::world::{
+    Node, Publisher, SMALL_LOG, Store, archived, numbers, publish, take_messages, wait_for,
+};
+
+const DEMOTION: &str = "/api/warren/backup/demotion";
+
+/// Waits until the progress of a standby is as expected.
+fn wait_for_progress(standby: &Node, is_so: impl Fn(&Value) -> bool) -> Result<()> {
+    retry(HANG, || {
+        let progress = serde_json::from_str(&standby.broker.http("/restore")?.1)?;
+        ensure!(is_so(&progress), "{progress}");
+        Ok(())
+    })
+}
+
+/// Publishes messages that stay, and others that cause checkpoints.
+fn publish_with_checkpoints(broker: &Broker, first: u64) -> Result<()> {
+    let mut publisher = Publisher::connect(broker.address)?;
+    for next in (first..first + 100).step_by(10) {
+        publisher.publish("orders", next..next + 10, 100)?;
+        publisher.publish("consumed", 0..150, 1_000)?;
+        publisher.connection.purge_queue("consumed")?;
+    }
+    Ok(())
+}
+
+#[test]
+fn standby_takes_over_with_the_current_token_and_all_messages() -> Result<()> {
+    let (east, west) = (Store::in_folder()?, Store::in_folder()?);
+    let following = format!("{}{}standby = true\n", west.backup(), east.source());
+    // It starts before there is a backup.
+    let standby = Node::start(&following)?;
+    let primary = Node::start(&format!("{SMALL_LOG}{}", east.backup()))?;
+    publish_with_checkpoints(&primary.broker, 0)?;
+    let old_token = primary.run(&["demote"])?;
+    assert!(Connection::open(primary.broker.address).is_err());
+    let (management, queue) = (primary.broker.management, "/api/queues/%2F/late");
+    let (status, _) = request_as("guest:guest", management, "PUT", queue, Some(&json!({})))?;
+    assert_eq!(status, 400);
+
+    primary.run(&["demote", "--end"])?;
+    retry(HANG, || Connection::open(primary.broker.address))?;
+    publish_with_checkpoints(&primary.broker, 100)?;
+    let token = primary.run(&["demote"])?;
+    let with_token = |token| format!("{following}promotion_token = {token:?}");
+    standby.folder.configure(&with_token(&old_token))?;
+    wait_for_progress(&standby, |progress| {
+        let problem = progress["problem"].as_str();
+        problem.is_some_and(|problem| problem.contains("does not end with the promotion token"))
+    })?;
+    assert!(Connection::open(standby.broker.address).is_err());
+
+    // The demotion and its token outlast a restart.
+    let primary = primary.restart(&east.backup())?;
+    assert_eq!(primary.run(&["demote"])?, token);
+    standby.folder.configure(&with_token(&token))?;
+    let state = wait_for(&standby.broker, |state| state["backup"]["complete"] == true)?;
+    assert_eq!(state["restored"]["takeover"], "planned");
+    assert_eq!(state["demoted"], false);
+    assert_eq!(west.messages("orders")?, numbers(0..200));
+    let served = take_messages(standby.broker.address, "orders")?;
+    assert_eq!(served, numbers(0..200));
+    Ok(())
+}
+
+#[test]
+fn forced_standby_needs_no_bucket_and_names_its_last_moment() -> Result<()> {
+    let store = Store::in_folder()?;
+    let following = format!("{}standby = true\n", store.source());
+    let primary = Node::start(&format!("{SMALL_LOG}{}", store.backup()))?;
+    let mut standby = Node::start(&following)?;
+    let mut latest = Value::Null;
+    for first in [0, 100] {
+        publish_with_checkpoints(&primary.broker, first)?;
+        latest = archived(&primary.broker)?["latest"].take();
+        wait_for_progress(&standby, |progress| progress["time"] == latest)?;
+        standby = standby.restart(&following)?;
+    }
+    let segments = fs::read_dir(standby.folder.path().join("restoring"))?.count();
+    assert!(segments < 40, "the standby keeps {segments} files");
+
+    primary.broker.kill()?;
+    fs::remove_dir_all(store.path(""))?;
+    let standby = standby.restart(&format!("{following}accept_loss = true"))?;
+    let state = wait_for(&standby.broker, |state| state["restored"].is_object())?;
+    let expected = json!({"source": store.url, "time": latest, "takeover": "forced"});
+    assert_eq!(state["restored"], expected);
+    let served = take_messages(standby.broker.address, "orders")?;
+    assert_eq!(served, numbers(0..200));
+    Ok(())
+}
+
+#[test]
+fn demoted_cluster_serves_no_client_after_a_failover() -> Result<()> {
+    let store = Store::in_folder()?;
+    let mut cluster = Cluster::start_with(3, &store.backup(), "")?;
+    let first = cluster.node(cluster.leader()?)?;
+    publish(first, 0..100)?;
+    request_as("guest:guest", first.management, "PUT", DEMOTION, None)?;
+    let token_of = |broker| {
+        let state = wait_for(broker, |it| it["backup"]["demotion_token"].is_string())?;
+        anyhow::Ok(state["backup"]["demotion_token"].clone())
+    };
+    let token = token_of(first)?;
+
+    let killed = cluster.leader()?;
+    cluster.kill(killed)?;
+    let next = cluster.node(cluster.leader_after(killed)?)?;
+    let state = wait_for(next, |it| it["backup"]["demotion_token"].is_string())?;
+    assert_eq!(state["backup"]["demotion_token"], token);
+    for address in cluster.addresses() {
+        assert!(Connection::open(address).is_err());
+    }
+    let listed = store.run("list", &[]).context("list")?;
+    assert_eq!(listed["demotion_token"], token);
+    assert_eq!(store.messages("orders")?, numbers(0..100));
+    Ok(())
+}

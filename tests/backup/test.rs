@@ -1,0 +1,217 @@
+//! Backups of real broker processes, in a folder and in a real S3 server.
+
+mod measure;
+mod moments;
+mod s3;
+mod standby;
+mod world;
+
+use std::fs;
+
+use anyhow::{Context, Result};
+use serde_json::json;
+use warren_tests::harness::{Broker, Cluster, DataFolder, HANG, request_as, wait_until};
+
+use world::{
+    Node, Publisher, SMALL_LOG, Store, archived, assert_fails, numbers, publish, take_messages,
+    text, wait_for, wait_for_problem,
+};
+
+#[test]
+fn commands_list_verify_and_restore_a_backup() -> Result<()> {
+    let store = Store::in_folder()?;
+    // With this interval, only the shutdown uploads the messages.
+    let config = store.section("backup", "destination") + "interval_seconds = 3600";
+    let node = Node::start(&config)?;
+    archived(&node.broker)?;
+    assert!(node.run(&["status"])?.contains("archiving"));
+    // These messages fit into the first segment, whose end would cause an upload, too.
+    publish(&node.broker, 900..1_100)?;
+    node.broker.stop()?;
+
+    let (listed, verified) = (store.run("list", &[])?, store.run("verify", &[])?);
+    assert_eq!(verified["time"], listed["latest"]);
+    assert_eq!(verified["queues"], 1);
+    assert_eq!(verified["messages"], 200);
+    assert_eq!(store.messages("orders")?, numbers(900..1_100));
+    let first = store.restore(listed["earliest"].as_str())?.1;
+    assert_eq!(first["queues"], 0);
+
+    let too_early = store.restore(Some("2020-01-01T00:00:00Z"));
+    assert_fails(too_early, "before the earliest moment");
+    assert_fails(store.restore(Some("yesterday")), "such as 2026");
+    let in_place = store.run("restore", &["--data-dir", text(node.folder.path())]);
+    assert_fails(in_place, "never replaces messages");
+    fs::remove_dir_all(store.path("manifests"))?;
+    assert_fails(store.run("list", &[]), "there is no backup");
+    Ok(())
+}
+
+#[test]
+fn restored_broker_cannot_write_to_the_backup_of_the_original() -> Result<()> {
+    let store = Store::in_folder()?;
+    let config = format!("{}keep_seconds = 1", store.backup());
+    let original = Node::start(&store.backup())?;
+    publish(&original.broker, 0..10)?;
+    archived(&original.broker)?;
+
+    let restored = Node::start_on(store.restore(None)?.0, &config)?;
+    publish(&restored.broker, 100..110)?;
+    let state = wait_for(&restored.broker, |it| it["backup"]["state"] == "refused")?;
+    let reason = state["backup"]["last_failure_reason"].to_string();
+    assert!(reason.contains("another cluster"), "{reason}");
+    assert_eq!(state["restored"]["source"], store.url);
+    wait_for_problem(&restored.broker, "backup_failed", true)?;
+
+    publish(&original.broker, 10..20)?;
+    archived(&original.broker)?;
+    assert_eq!(store.messages("orders")?, numbers(0..20));
+    Ok(())
+}
+
+#[test]
+fn only_one_of_two_copies_of_a_volume_continues_the_backup() -> Result<()> {
+    let store = Store::in_folder()?;
+    let config = format!("{SMALL_LOG}{}", store.backup());
+    let Node { broker, folder, .. } = Node::start(&config)?;
+    publish(&broker, 0..10)?;
+    broker.stop()?;
+    // Both have the same cluster, terms and places of records.
+    let copy = Node::start_on(folder.copy()?, &config)?;
+    let mut nodes = vec![Node::start_on(folder, &config)?, copy];
+    publish(&nodes[0].broker, 100..110)?;
+    publish(&nodes[1].broker, 200..210)?;
+
+    let mut refused = None;
+    wait_until(HANG, || {
+        for (index, node) in nodes.iter().enumerate() {
+            if node.broker.api("/api/warren/backup")?["backup"]["state"] == "refused" {
+                refused = Some(index);
+            }
+        }
+        Ok(refused.is_some())
+    })?;
+    let refused = refused.context("one is refused")?;
+    let (loser, winner) = (nodes.remove(refused), nodes.remove(0));
+    archived(&winner.broker)?;
+
+    // The refusal outlasts the segment in which both logs differ.
+    let mut publisher = Publisher::connect(loser.broker.address)?;
+    wait_until(HANG, || {
+        publisher.publish("orders", 0..100, 1_000)?;
+        publisher.connection.purge_queue("orders")?;
+        Ok(!loser.folder.path().join("log/wal-00000000").exists())
+    })?;
+    let loser = loser.restart(&config)?;
+    wait_for(&loser.broker, |it| it["backup"]["state"] == "refused")?;
+
+    let first = if refused == 0 { 200 } else { 100 };
+    let expected = [numbers(0..10), numbers(first..first + 10)].concat();
+    assert_eq!(store.messages("orders")?, expected);
+    Ok(())
+}
+
+#[test]
+fn old_objects_are_deleted_unless_the_window_needs_them() -> Result<()> {
+    let store = Store::in_folder()?;
+    let node = Node::start(&format!("{SMALL_LOG}{}keep_seconds = 1", store.backup()))?;
+    let mut publisher = Publisher::connect(node.broker.address)?;
+    publisher.publish("old", 0..3, 100)?;
+    archived(&node.broker)?;
+    for _ in 0..30 {
+        publisher.publish("orders", 0..100, 1_000)?;
+        publisher.connection.purge_queue("orders")?;
+    }
+    archived(&node.broker)?;
+    let (manifests, parts) = (store.objects("manifests")?, store.objects("parts")?);
+    wait_until(HANG, || {
+        publisher.publish("orders", 0..100, 1_000)?;
+        publisher.connection.purge_queue("orders")?;
+        let remaining = parts.iter().filter(|part| part.exists()).count();
+        Ok(remaining < parts.len() / 2 && !manifests.iter().any(|old| old.exists()))
+    })?;
+    node.broker.kill()?;
+
+    let listed = store.run("list", &[])?;
+    for moment in ["earliest", "latest"] {
+        let (folder, _) = store.restore(listed[moment].as_str())?;
+        let broker = Broker::start(&folder)?;
+        assert_eq!(take_messages(broker.address, "old")?, numbers(0..3));
+    }
+    Ok(())
+}
+
+#[test]
+fn damaged_or_missing_object_fails_verification_and_restore() -> Result<()> {
+    let store = Store::in_folder()?;
+    let node = Node::start(&format!("{}verify_seconds = 1", store.backup()))?;
+    publish(&node.broker, 0..100)?;
+    archived(&node.broker)?;
+    wait_for(&node.broker, |it| it["backup"]["last_verified"].is_string())?;
+
+    let part = store.objects("parts")?.pop().context("a part")?;
+    let intact = fs::read(&part)?;
+    let mut damaged = intact.clone();
+    damaged[intact.len() / 2] ^= 1;
+    fs::write(&part, damaged)?;
+    assert_fails(store.run("verify", &[]), "does not match its checksum");
+    assert_fails(store.restore(None), "does not match its checksum");
+    wait_for_problem(&node.broker, "backup_unverified", true)?;
+    fs::remove_file(&part)?;
+    assert_fails(store.run("verify", &[]), "is missing");
+
+    // No broker starts with half a log, and the restore can be repeated.
+    let folder = DataFolder::new()?;
+    let flags = ["--data-dir", text(folder.path())];
+    assert_fails(store.run("restore", &flags), "is missing");
+    assert!(Broker::start(&folder).is_err());
+    fs::write(&part, intact)?;
+    assert_eq!(store.run("restore", &flags)?["messages"], 100);
+    wait_for_problem(&node.broker, "backup_unverified", false)
+}
+
+#[test]
+fn backup_of_a_cluster_becomes_a_new_cluster() -> Result<()> {
+    let (store, next) = (Store::in_folder()?, Store::in_folder()?);
+    let original = Cluster::start_with(3, &store.backup(), "")?;
+    let leader = original.node(original.leader()?)?;
+    publish(leader, 0..100)?;
+    archived(leader)?;
+    drop(original);
+
+    // The restored log has the records that made the old nodes members.
+    let mut restored = Cluster::start_with(3, &(store.source() + &next.backup()), "")?;
+    let first = restored.leader()?;
+    publish(restored.node(first)?, 100..200)?;
+    restored.kill(first)?;
+    let second = restored.node(restored.leader_after(first)?)?;
+    assert_eq!(archived(second)?["state"], "archiving");
+    assert_eq!(next.messages("orders")?, numbers(0..200));
+    assert_eq!(take_messages(second.address, "orders")?, numbers(0..200));
+    Ok(())
+}
+
+#[test]
+fn shovels_of_a_restored_broker_wait_for_an_administrator() -> Result<()> {
+    let store = Store::in_folder()?;
+    let original = Node::start(&store.backup())?;
+    let shovel = json!({"value": {
+        "src-uri": "amqp://", "src-queue": "orders", "dest-uri": "amqp://", "dest-queue": "moved",
+    }});
+    let path = "/api/parameters/shovel/%2F/mover";
+    let management = original.broker.management;
+    let (status, _) = request_as("guest:guest", management, "PUT", path, Some(&shovel))?;
+    assert_eq!(status, 201);
+    archived(&original.broker)?;
+
+    let restored = Node::start_on(store.restore(None)?.0, "")?;
+    let restored = restored.restart("")?;
+    let broker = &restored.broker;
+    let shovels = broker.api("/api/shovels")?;
+    let reason = shovels[0]["reason"].to_string();
+    assert!(reason.contains("stopped after a restore"), "{shovels}");
+    restored.run(&["start-shovels"])?;
+    wait_until(HANG, || {
+        Ok(broker.api("/api/shovels")?[0]["state"] == "running")
+    })
+}

@@ -1,0 +1,148 @@
+//! SeaweedFS, the S3 server of the tests. Debian has no package of it, so it comes from conda-forge.
+
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::json;
+use tempfile::TempDir;
+
+use crate::command::{find_installed, is_installed, output_of, tail};
+use crate::process::{HANG, retry};
+use crate::programs::{Lock, cache_folder};
+use crate::reserved_port::ReservedPort;
+
+/// The bucket that the server has at its start.
+pub const BUCKET: &str = "backups";
+
+/// The access key of the only user.
+pub const ACCESS_KEY: &str = "warren";
+
+/// The secret key of this user.
+pub const SECRET_KEY: &str = "secret-of-the-tests";
+
+const VERSION: &str = "4.18";
+
+/// The servers in the process. Each has a port for HTTP and one for gRPC.
+const SERVERS: [&str; 4] = ["master", "volume", "filer", "s3"];
+
+/// A running server with an empty bucket. Dropping the value ends it and removes its data.
+#[derive(Debug)]
+pub struct SeaweedFs {
+    process: Child,
+    /// Two ports for each of [`SERVERS`].
+    ports: Vec<[ReservedPort; 2]>,
+    folder: TempDir,
+}
+
+impl SeaweedFs {
+    /// Starts the server on loopback addresses, and waits until it stores data.
+    ///
+    /// # Errors
+    /// The program cannot be installed, or does not start.
+    pub fn start() -> Result<Self> {
+        let folder = TempDir::with_prefix("warren-s3-")?;
+        let credentials = json!([{"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}]);
+        let user = json!({"name": "warren", "credentials": credentials, "actions": ["Admin"]});
+        let users = json!({"identities": [user]});
+        fs::write(folder.path().join("s3.json"), users.to_string())?;
+        let mut command = Command::new(program()?);
+        command.current_dir(folder.path()).args(ARGUMENTS);
+        let mut ports = Vec::new();
+        for server in SERVERS {
+            let [http, grpc] = [ReservedPort::new()?, ReservedPort::new()?];
+            command.arg(format!("-{server}.port={}", http.address.port()));
+            command.arg(format!("-{server}.port.grpc={}", grpc.address.port()));
+            ports.push([http, grpc]);
+        }
+        let log = folder.path().join("log");
+        command.stdin(Stdio::null()).stdout(Stdio::null());
+        let process = command.stderr(File::create(&log)?).spawn();
+        let server = Self {
+            process: process.context("start SeaweedFS")?,
+            ports,
+            folder,
+        };
+        retry(HANG, || server.create_bucket()).with_context(|| tail(&log))?;
+        Ok(server)
+    }
+
+    /// Returns the address of the S3 API.
+    pub fn address(&self) -> SocketAddr {
+        self.ports[3][0].address
+    }
+
+    /// Writes a file through the filer, which needs no signature. The folder of the file is the bucket.
+    fn create_bucket(&self) -> Result<()> {
+        let mut filer = TcpStream::connect(self.ports[2][0].address)?;
+        filer.set_read_timeout(Some(HANG))?;
+        let head = format!("PUT /buckets/{BUCKET}/ready HTTP/1.0\r\nContent-Length: 2");
+        filer.write_all(format!("{head}\r\n\r\nok").as_bytes())?;
+        let mut response = String::new();
+        filer.read_to_string(&mut response)?;
+        ensure!(response.starts_with("HTTP/1.0 201"), "{response}");
+        TcpStream::connect(self.address())?;
+        Ok(())
+    }
+}
+
+const ARGUMENTS: [&str; 14] = [
+    "server",
+    "-dir=.",
+    "-ip=127.0.0.1",
+    "-ip.bind=127.0.0.1",
+    "-master.peers=none",
+    "-master.telemetry=false",
+    "-master.volumeSizeLimitMB=4096",
+    "-volume.max=100",
+    "-volume.minFreeSpace=0",
+    "-filer.localSocket=filer.sock",
+    "-s3",
+    "-s3.config=s3.json",
+    "-s3.localSocket=s3.sock",
+    "-s3.port.iceberg=0",
+];
+
+impl Drop for SeaweedFs {
+    fn drop(&mut self) {
+        // Both calls fail only if the process has ended already.
+        self.process.kill().ok();
+        self.process.wait().ok();
+        // No flag moves these sockets to the folder.
+        for (server, [_, grpc]) in SERVERS.iter().zip(&self.ports) {
+            let port = grpc.address.port();
+            fs::remove_file(format!("/tmp/seaweedfs-{server}-grpc-{port}.sock")).ok();
+        }
+        if std::thread::panicking() {
+            eprintln!("{}", tail(&self.folder.path().join("log")));
+        }
+    }
+}
+
+/// Returns the program from the cache, where micromamba, mamba or conda installs it. Without them, returns an installed one.
+fn program() -> Result<PathBuf> {
+    let folder = cache_folder()?.join(format!("seaweedfs-{VERSION}"));
+    let lock = cache_folder()?.join("seaweedfs.lock");
+    let _lock = Lock::of(&lock, "another run installs SeaweedFS")?;
+    let (program, complete) = (folder.join("bin/weed"), folder.join("complete"));
+    if complete.exists() {
+        return Ok(program);
+    }
+    let mut installers = ["micromamba", "mamba", "conda"].into_iter();
+    let Some(installer) = installers.find(|name| is_installed(name)) else {
+        return find_installed("weed").context(
+            "the tests of backups need SeaweedFS: install micromamba, which then installs it, or put `weed` on the PATH",
+        );
+    };
+    eprintln!("installing SeaweedFS");
+    fs::remove_dir_all(&folder).ok();
+    let mut create = Command::new(installer);
+    create.args(["create", "--yes", "--quiet", "--channel", "conda-forge"]);
+    create.arg("--prefix").arg(&folder);
+    output_of(create.arg(format!("seaweedfs={VERSION}")))?;
+    File::create(complete)?;
+    Ok(program)
+}
