@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use warren_tests::harness::{Broker, Cluster, Connection, HANG, request_as};
 use warren_tools::process::retry;
@@ -97,6 +97,51 @@ fn forced_standby_needs_no_bucket_and_names_its_last_moment() -> Result<()> {
     let served = take_messages(standby.broker.address, "orders")?;
     assert_eq!(served, numbers(0..200));
     Ok(())
+}
+
+#[test]
+fn small_parts_of_a_quiet_broker_are_merged() -> Result<()> {
+    let store = Store::in_folder()?;
+    let following = format!("{}standby = true\n", store.source());
+    let primary = Node::start(&format!(
+        "[log]\ncheckpoint_bytes = 131072\n{}",
+        store.backup()
+    ))?;
+    let standby = Node::start(&following)?;
+    let mut publisher = Publisher::connect(primary.broker.address)?;
+    for number in 0..66 {
+        publisher.publish("orders", number..number + 1, 100)?;
+        archived(&primary.broker)?;
+    }
+    // A checkpoint causes a base, which the standby applies to its files.
+    let mut next = 66;
+    retry(HANG, || {
+        publisher.publish("orders", next..next + 20, 1_000)?;
+        next += 20;
+        archived(&primary.broker)?;
+        let base = last_base(&store)?;
+        let parts = base["contents"]["segments"]["0"]["parts"].as_array();
+        let is_merged = base["number"] != 1 && parts.is_some_and(|parts| parts.len() < 5);
+        ensure!(is_merged, "{base}");
+        Ok(())
+    })?;
+    assert_eq!(store.messages("orders")?, numbers(0..next));
+    let standby = standby.restart(&format!("{following}accept_loss = true"))?;
+    wait_for(&standby.broker, |state| state["restored"].is_object())?;
+    let served = take_messages(standby.broker.address, "orders")?;
+    assert_eq!(served, numbers(0..next));
+    Ok(())
+}
+
+fn last_base(store: &Store) -> Result<Value> {
+    for path in store.objects("manifests")?.into_iter().rev() {
+        let text = fs::read_to_string(path)?;
+        let manifest: Value = serde_json::from_str(text.lines().next().context("JSON")?)?;
+        if manifest["contents"].is_object() {
+            return Ok(manifest);
+        }
+    }
+    bail!("the backup has no base")
 }
 
 #[test]

@@ -58,12 +58,18 @@ pub struct Summary {
 /// There is no backup, or it cannot be read.
 pub async fn list(location: &Location) -> anyhow::Result<Summary> {
     let bucket = Bucket::open(location)?;
-    let catalog = Catalog::read(&bucket).await?;
+    let (catalog, first) = loop {
+        let catalog = Catalog::read(&bucket).await?;
+        let first = catalog.first_base().await;
+        if first.is_ok() || !catalog.is_outdated().await? {
+            break (catalog, first?);
+        }
+    };
     let last = bucket.manifest(catalog.last()).await?;
     let parts = bucket.list(PARTS);
     let bytes = parts.try_fold(catalog.bytes, async |sum, part| Ok(sum + part.bytes));
     Ok(Summary {
-        earliest: rfc3339(catalog.first_base().await?.end.time),
+        earliest: rfc3339(first.end.time),
         latest: rfc3339(last.end.time),
         bytes: bytes.await?,
         demotion_token: last.token(),
@@ -109,14 +115,24 @@ impl Catalog {
         found.context("there is no backup at this URL. Use the destination of the broker that writes the backup")
     }
 
+    /// Returns whether the maintenance has deleted manifests since the listing. That explains a missing one.
+    pub(super) async fn is_outdated(&self) -> anyhow::Result<bool> {
+        Ok(!self.bucket.has_manifest(self.oldest).await?)
+    }
+
     pub(super) fn last(&self) -> u64 {
         *self.numbers.end()
     }
 
-    /// Returns the number of the newest manifest that is missing between others.
-    pub(super) fn hole(&self) -> Option<u64> {
+    /// Checks that no manifest is missing between others, and that this release can read the oldest one.
+    pub(super) async fn check(&self) -> anyhow::Result<()> {
         let first = *self.numbers.start();
-        (self.oldest < first).then(|| first - 1)
+        ensure!(
+            self.oldest == first,
+            "manifest {} is missing, so earlier moments cannot be restored",
+            first - 1
+        );
+        self.first_base().await.map(drop)
     }
 
     /// Returns the base with the earliest moment that can be restored.
@@ -143,7 +159,7 @@ impl Catalog {
     }
 
     /// Returns the last moment up to `time`, or the latest one.
-    pub(super) async fn restore_point(&self, time: Option<u64>) -> anyhow::Result<RestorePoint> {
+    async fn restore_point(&self, time: Option<u64>) -> anyhow::Result<RestorePoint> {
         let Some(time) = time else {
             return RestorePoint::at_end(&self.bucket, self.last()).await;
         };
@@ -178,6 +194,17 @@ impl Catalog {
 }
 
 impl RestorePoint {
+    /// Returns the last moment up to `time`, or the latest one.
+    pub(super) async fn find(bucket: &Bucket, time: Option<u64>) -> anyhow::Result<Self> {
+        loop {
+            let catalog = Catalog::read(bucket).await?;
+            let point = catalog.restore_point(time).await;
+            if point.is_ok() || !catalog.is_outdated().await? {
+                return point;
+            }
+        }
+    }
+
     /// Returns the last moment of a manifest.
     pub(super) async fn at_end(bucket: &Bucket, number: u64) -> anyhow::Result<Self> {
         let manifest = bucket.manifest(number).await?;
@@ -289,7 +316,8 @@ mod tests {
         let (_folder, bucket) = backup().await;
         bucket.delete(MANIFESTS, &[numbered(3)]).await.unwrap();
         let catalog = Catalog::read(&bucket).await.unwrap();
-        assert_eq!(catalog.hole(), Some(3));
+        let error = catalog.check().await.unwrap_err().to_string();
+        assert!(error.contains("manifest 3 is missing"), "{error}");
         assert_eq!(catalog.first_base().await.unwrap().number, 5);
     }
 }

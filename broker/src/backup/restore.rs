@@ -25,7 +25,7 @@ use warren_storage::{Disk, FileDisk, Files, change_owner, checkpoint};
 
 use super::Location;
 use super::bucket::Bucket;
-use super::catalog::{Catalog, RestorePoint};
+use super::catalog::RestorePoint;
 use super::manifest::{Moment, Part, StoredFile, cluster_name};
 use super::parameters::{Restored, Takeover};
 use super::verify::{Verified, replay};
@@ -59,7 +59,7 @@ pub async fn restore(
         data_dir.display()
     );
     let bucket = Bucket::open(location)?;
-    let point = Catalog::read(&bucket).await?.restore_point(time).await?;
+    let point = RestorePoint::find(&bucket, time).await?;
     let mut folder = RestoredFolder::open(data_dir)?;
     folder.download(&bucket, &point).await?;
     block_in_place(|| {

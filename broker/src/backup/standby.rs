@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::bucket::Bucket;
-use super::catalog::{Catalog, RestorePoint};
+use super::catalog::RestorePoint;
 use super::parameters::Takeover;
 use super::restore::{RestoredFolder, has_data, is_unfinished};
 use super::status::reason;
@@ -36,7 +36,10 @@ use crate::observability::metrics::Metrics;
 use crate::observability::problems::ProblemKind;
 use crate::sync::Mutex;
 
-/// Time between two looks for the next manifest, and between two attempts.
+/// Maximum time between two failing attempts. Each of them lists all manifests.
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(16);
+
+/// Time between two looks for the next manifest.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Time for which a forced promotion tries to download later moments.
@@ -59,15 +62,15 @@ pub(crate) fn needed(config: &Config) -> anyhow::Result<Option<&RestoreConfig>> 
         );
         return Ok(None);
     };
-    if has_data(data_dir) {
+    // The other nodes copy the log from the one that creates the cluster. They have a member file before that.
+    let founds = config.cluster.as_ref().is_none_or(|cluster| cluster.found);
+    if has_data(data_dir) && (founds || data_dir.join("log").exists()) {
         ensure!(
             !restore.is_waiting(),
             "restore.standby is true, but {shown} is the data folder of a broker. A standby needs an empty folder"
         );
         return Ok(None);
     }
-    // The other nodes copy the log from the one that creates the cluster.
-    let founds = config.cluster.as_ref().is_none_or(|cluster| cluster.found);
     Ok(founds.then_some(restore))
 }
 
@@ -138,7 +141,7 @@ impl Standby {
 
     /// Downloads moments until this broker may serve clients.
     async fn follow(&self, folder: &mut RestoredFolder) -> Takeover {
-        let mut source = None;
+        let (mut source, mut delay) = (None, POLL_INTERVAL);
         loop {
             let downloaded = self.download(folder, &mut source).await;
             match downloaded.and_then(|token| self.takeover(token.as_deref())) {
@@ -146,7 +149,11 @@ impl Standby {
                 Ok(None) => self.metrics.problems.clear(ProblemKind::RestoreFailed),
                 Err(error) => self.failed(&error),
             }
-            sleep(POLL_INTERVAL).await;
+            delay = match source {
+                Some(_) => POLL_INTERVAL,
+                None => RETRY_DELAY_MAX.min(2 * delay),
+            };
+            sleep(delay).await;
         }
     }
 
@@ -231,8 +238,7 @@ impl Standby {
 impl Source {
     async fn open(config: &RestoreConfig) -> anyhow::Result<Self> {
         let bucket = Bucket::open(&config.location())?;
-        let catalog = Catalog::read(&bucket).await?;
-        let point = catalog.restore_point(config.time_ms()).await?;
+        let point = RestorePoint::find(&bucket, config.time_ms()).await?;
         Ok(Self { bucket, point })
     }
 
@@ -247,8 +253,7 @@ impl Source {
                 None if self.bucket.has_manifest(number).await? => return Ok(self),
                 // The maintenance has deleted both manifests, or an administrator all of them.
                 _ => {
-                    let catalog = Catalog::read(&self.bucket).await?;
-                    self.point = catalog.restore_point(None).await?;
+                    self.point = RestorePoint::find(&self.bucket, None).await?;
                     return Ok(self);
                 }
             }

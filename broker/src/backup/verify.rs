@@ -112,12 +112,12 @@ struct OpenFile {
 impl StoredLog {
     async fn open(bucket: &Bucket, time: Option<u64>) -> anyhow::Result<Self> {
         let catalog = Catalog::read(bucket).await?;
-        if let Some(number) = catalog.hole() {
-            bail!("manifest {number} is missing, so earlier moments cannot be restored");
+        if let Err(error) = catalog.check().await
+            && !catalog.is_outdated().await?
+        {
+            return Err(error);
         }
-        // This release may not read the format of the oldest moments.
-        catalog.first_base().await?;
-        let point = catalog.restore_point(time).await?;
+        let point = RestorePoint::find(bucket, time).await?;
         let mut files = BTreeMap::new();
         for (seq, stored) in point.contents.segments.clone() {
             let used = point.moment.used_len(seq, stored.len);

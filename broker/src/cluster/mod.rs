@@ -186,6 +186,6 @@ mod tests {
                 cluster.consensus.step(Member::saved);
             }
         }
-        assert!(cluster.while_leading(pending()).await.is_err());
+        assert!(cluster.while_leading(pending::<()>()).await.is_err());
     }
 }
