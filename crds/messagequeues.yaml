@@ -1298,6 +1298,76 @@ spec:
                     - name
                     x-kubernetes-list-type: map
                 type: object
+              backup:
+                description: "A continuous backup of messages, users and topology in an object store. Default: none."
+                nullable: true
+                properties:
+                  credentialsSecretRef:
+                    description: |-
+                      Secret in the same namespace with the settings of the store, such as AWS_ACCESS_KEY_ID,
+                      AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL. Default: the identity of the pod or its node.
+                    nullable: true
+                    properties:
+                      name:
+                        description: Name of the Secret.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    required:
+                    - name
+                    type: object
+                  demoted:
+                    description: |-
+                      true: the broker refuses all clients, completes its backup, and reports
+                      status.backup.demotionToken for a standby. false: it serves clients again. Default: no change.
+                    nullable: true
+                    type: boolean
+                  destination:
+                    description: |-
+                      s3://bucket/path, gs://bucket/path or az://container/path. Each MessageQueue needs its own path,
+                      also a restored one.
+                    maxLength: 512
+                    type: string
+                    x-kubernetes-validations:
+                    - message: >-
+                        backup.destination must be s3://bucket/path, gs://bucket/path or
+                        az://container/path
+                      rule: self.matches('^(s3|gs|az)://[-A-Za-z0-9._]+(/[-A-Za-z0-9_][-A-Za-z0-9._]*)*/?$')
+                  interval:
+                    description: "Time within which a confirmed message is in the backup. Default: 10s."
+                    maxLength: 32
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: backup.interval must be a time from 1s to 1h, for example 10s
+                      rule: >-
+                        self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1s') &&
+                        duration(self) <= duration('1h')
+                  keep:
+                    description: "Each moment of this period can be restored. Default: 336h (14 days)."
+                    maxLength: 32
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: backup.keep must be a time from 1m to 87600h, for example 336h
+                      rule: >-
+                        self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1m') &&
+                        duration(self) <= duration('87600h')
+                  verifyInterval:
+                    description: |-
+                      Time between two verifications, in which the broker downloads the latest moment and checks all
+                      its checksums. Default: no verification.
+                    maxLength: 32
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: backup.verifyInterval must be a time from 1m to 87600h, for example 24h
+                      rule: >-
+                        self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1m') &&
+                        duration(self) <= duration('87600h')
+                required:
+                - destination
+                type: object
               config:
                 description: Settings of the broker.
                 properties:
@@ -2377,6 +2447,38 @@ spec:
                   rule: "!has(self.requests) || !has(self.limits) || !has(self.requests.cpu) || !has(self.limits.cpu) || !isQuantity(string(self.requests.cpu)) || !isQuantity(string(self.limits.cpu)) || quantity(string(self.requests.cpu)).compareTo(quantity(string(self.limits.cpu))) <= 0"
                 - message: resources.requests.memory must not be above resources.limits.memory
                   rule: "!has(self.requests) || !has(self.limits) || !has(self.requests.memory) || !has(self.limits.memory) || !isQuantity(string(self.requests.memory)) || !isQuantity(string(self.limits.memory)) || quantity(string(self.requests.memory)).compareTo(quantity(string(self.limits.memory))) <= 0"
+              restore:
+                description: "The backup with which a new MessageQueue begins. Remove the field afterwards. Default: none."
+                nullable: true
+                properties:
+                  credentialsSecretRef:
+                    description: As backup.credentialsSecretRef. Read access is sufficient.
+                    nullable: true
+                    properties:
+                      name:
+                        description: Name of the Secret.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    required:
+                    - name
+                    type: object
+                  source:
+                    description: The backup.destination of another MessageQueue.
+                    maxLength: 512
+                    type: string
+                    x-kubernetes-validations:
+                    - message: restore.source must be s3://bucket/path, gs://bucket/path or az://container/path
+                      rule: self.matches('^(s3|gs|az)://[-A-Za-z0-9._]+(/[-A-Za-z0-9_][-A-Za-z0-9._]*)*/?$')
+                  time:
+                    description: "The moment to restore, such as 2026-12-23T09:00:00Z. Default: the latest one."
+                    format: date-time
+                    maxLength: 40
+                    nullable: true
+                    type: string
+                required:
+                - source
+                type: object
               securityContext:
                 description: "User and groups of the broker pods. Default: 65532, or those that OpenShift assigns."
                 nullable: true
@@ -2473,6 +2575,51 @@ spec:
                     service.loadBalancerClass and service.loadBalancerSourceRanges need
                     service.type LoadBalancer
                   rule: "!has(self.loadBalancerClass) && !has(self.loadBalancerSourceRanges) || self.type == 'LoadBalancer'"
+              standbyOf:
+                description: |-
+                  The backup that a new MessageQueue follows, without serving clients until its promotion. Remove
+                  the field afterwards. Default: none.
+                nullable: true
+                properties:
+                  acceptLoss:
+                    description: "true: the standby takes over without a token. Messages after status.restore.time are missing."
+                    nullable: true
+                    type: boolean
+                  credentialsSecretRef:
+                    description: As backup.credentialsSecretRef. Read access is sufficient.
+                    nullable: true
+                    properties:
+                      name:
+                        description: Name of the Secret.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    required:
+                    - name
+                    type: object
+                  promotionToken:
+                    description: |-
+                      The status.backup.demotionToken of the other MessageQueue. The standby takes over with all
+                      messages.
+                    maxLength: 64
+                    nullable: true
+                    pattern: ^[0-9]+-[0-9a-f]+$
+                    type: string
+                  source:
+                    description: The backup.destination of another MessageQueue.
+                    maxLength: 512
+                    type: string
+                    x-kubernetes-validations:
+                    - message: >-
+                        standbyOf.source must be s3://bucket/path, gs://bucket/path or
+                        az://container/path
+                      rule: self.matches('^(s3|gs|az)://[-A-Za-z0-9._]+(/[-A-Za-z0-9_][-A-Za-z0-9._]*)*/?$')
+                required:
+                - source
+                type: object
+                x-kubernetes-validations:
+                - message: "standbyOf.acceptLoss is for a promotion without a token: remove one of them"
+                  rule: "!has(self.promotionToken) || !has(self.acceptLoss) || !self.acceptLoss"
               storage:
                 default:
                   deletionPolicy: Retain
@@ -3074,6 +3221,42 @@ spec:
                 description: Host and port for AMQP clients in the cluster.
                 nullable: true
                 type: string
+              backup:
+                description: State of `spec.backup`.
+                nullable: true
+                properties:
+                  bytes:
+                    default: 0
+                    description: Size of all objects in bytes.
+                    format: int64
+                    type: integer
+                  demotionToken:
+                    description: >-
+                      The value for standbyOf.promotionToken, when a demoted broker has completed its
+                      backup.
+                    nullable: true
+                    type: string
+                  earliest:
+                    description: Earliest moment that can be restored.
+                    nullable: true
+                    type: string
+                  lastFailure:
+                    description: Time of the last failed upload of the current leader.
+                    nullable: true
+                    type: string
+                  lastFailureReason:
+                    description: Reason of this failure.
+                    nullable: true
+                    type: string
+                  lastVerified:
+                    description: Time of the last successful verification.
+                    nullable: true
+                    type: string
+                  latest:
+                    description: Latest moment that can be restored. It does not change while the broker is idle.
+                    nullable: true
+                    type: string
+                type: object
               binding:
                 description: |-
                   Secret with address and credentials for clients, as defined by the Service Binding
@@ -3105,7 +3288,8 @@ spec:
                   specified certificate. UsersReady and TopologyReady: the broker matches spec.auth and
                   spec.topology. ConsumersReady: the broker reports the load of all consumers, and their
                   targets can be scaled. CutOver: the source of spec.migrateFrom has neither messages nor programs. Paused: the annotation warrenmq.dev/paused stops all changes.
-                  UpgradePending: the broker pods come from another release of the operator.
+                  UpgradePending: the broker pods come from another release of the operator. BackupReady: the broker
+                  uploads new messages to spec.backup. Restored: the broker began with spec.restore or spec.standbyOf.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -3308,6 +3492,26 @@ spec:
                 description: Number of broker pods.
                 format: int32
                 type: integer
+              restore:
+                description: Origin of a restored MessageQueue, or progress of a standby.
+                nullable: true
+                properties:
+                  source:
+                    description: The backup.
+                    type: string
+                  takeover:
+                    description: |-
+                      How the broker began to serve clients: restore, planned (with a token) or forced (with
+                      acceptLoss). Absent before that.
+                    nullable: true
+                    type: string
+                  time:
+                    description: The restored moment, or the latest one that a standby has downloaded.
+                    nullable: true
+                    type: string
+                required:
+                - source
+                type: object
               topology:
                 description: Objects in the broker that differ from `spec.topology`. At most 32.
                 items:
@@ -3352,6 +3556,14 @@ spec:
             quantity(string(self.spec.storage.size)).compareTo(quantity(self.status.volumeSize)) >= 0
         - message: "spec.storage.storageClassName cannot be changed: an existing volume keeps its StorageClass"
           rule: "!has(self.status) || !has(self.status.volumeSize) || (has(self.spec.storage.storageClassName) ? has(oldSelf.spec.storage.storageClassName) && self.spec.storage.storageClassName == oldSelf.spec.storage.storageClassName : !has(oldSelf.spec.storage.storageClassName))"
+        - message: spec.restore and spec.standbyOf exclude each other
+          rule: "!has(self.spec.restore) || !has(self.spec.standbyOf)"
+        - message: "spec.restore and spec.standbyOf never replace messages: create a new MessageQueue with them"
+          rule: "!has(self.spec.restore) && !has(self.spec.standbyOf) || has(oldSelf.spec.restore) || has(oldSelf.spec.standbyOf)"
+        - message: "spec.backup.destination has the backup of another MessageQueue: choose an empty path"
+          rule: "!has(self.spec.backup) || (!has(self.spec.restore) || self.spec.restore.source != self.spec.backup.destination) && (!has(self.spec.standbyOf) || self.spec.standbyOf.source != self.spec.backup.destination)"
+        - message: "a standby that has taken over cannot become a standby again: remove spec.standbyOf, or create a new MessageQueue"
+          rule: "!has(self.spec.standbyOf) || has(self.spec.standbyOf.promotionToken) || has(self.spec.standbyOf.acceptLoss) && self.spec.standbyOf.acceptLoss || !has(oldSelf.status) || !has(oldSelf.status.restore) || !has(oldSelf.status.restore.takeover) || has(oldSelf.spec.standbyOf) && self.spec.standbyOf == oldSelf.spec.standbyOf"
     served: true
     storage: true
     subresources:

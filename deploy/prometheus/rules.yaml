@@ -127,3 +127,26 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The cluster member {{ $labels.member }} has lacked more than 10,000 records for 15 minutes."
+      - alert: BackupIsLate
+        expr: warren_problem{kind="backup_failed"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The backup of {{ $labels.instance }} lacks recent messages. `warren-broker backup status` shows the reason."
+      - alert: BackupHasGap
+        expr: increase(warren_backup_gaps_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The backup of {{ $labels.instance }} cannot restore a period of the last hour, because its uploads were too slow."
+      - alert: BackupIsUnverified
+        expr: warren_problem{kind="backup_unverified"} > 0
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "The verification of the backup of {{ $labels.instance }} fails. `warren-broker status` shows the reason."
+      - alert: StandbyFails
+        expr: warren_problem{kind="restore_failed"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot read the backup that it follows or restores. Its log shows the reason."

@@ -178,3 +178,34 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: leader, member: c}
             exp_annotations: {summary: "The cluster member c has lacked more than 10,000 records for 15 minutes."}
+  - interval: 1m
+    input_series:
+      - {series: 'warren_problem{instance="a", kind="backup_failed"}', values: "0x9 1x20"}
+      - {series: 'warren_problem{instance="a", kind="backup_unverified"}', values: "0x9 1x20"}
+      - {series: 'warren_problem{instance="standby", kind="restore_failed"}', values: "0x9 1x20"}
+      - {series: 'warren_backup_gaps_total{instance="a"}', values: "0x9 1x20"}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: BackupIsLate}
+      - eval_time: 12m
+        alertname: BackupIsLate
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a, kind: backup_failed}
+            exp_annotations: {summary: "The backup of a lacks recent messages. `warren-broker backup status` shows the reason."}
+      - {eval_time: 9m, alertname: BackupHasGap}
+      - eval_time: 12m
+        alertname: BackupHasGap
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: "The backup of a cannot restore a period of the last hour, because its uploads were too slow."}
+      - {eval_time: 20m, alertname: BackupIsUnverified}
+      - eval_time: 26m
+        alertname: BackupIsUnverified
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a, kind: backup_unverified}
+            exp_annotations: {summary: "The verification of the backup of a fails. `warren-broker status` shows the reason."}
+      - {eval_time: 12m, alertname: StandbyFails}
+      - eval_time: 16m
+        alertname: StandbyFails
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: standby, kind: restore_failed}
+            exp_annotations: {summary: "standby cannot read the backup that it follows or restores. Its log shows the reason."}

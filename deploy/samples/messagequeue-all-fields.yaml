@@ -126,6 +126,21 @@ spec:
   migrateFrom:                 # a running RabbitMQ whose queues move to this broker
     managementSecretRef: {name: old-rabbitmq}          # uri, username, password and, for a private CA, ca.crt
     amqpUri: amqp://old-rabbitmq:5672                  # default: the port that the management API reports
+  backup:                      # a continuous copy of all messages in an object store
+    destination: s3://company-backups/orders-2         # also gs:// and az://
+    credentialsSecretRef: {name: backup-credentials}   # AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and more
+    interval: 10s
+    keep: 336h
+    verifyInterval: 24h        # default: no verification
+    demoted: false             # true: refuse clients, and report the token for a standby
+  restore:                     # the backup with which a new MessageQueue begins
+    source: s3://company-backups/orders
+    credentialsSecretRef: {name: backup-credentials}
+    time: "2026-12-23T09:00:00Z"                       # default: the latest moment
+  # standbyOf:                 # instead of restore: follow the backup, and serve no clients
+  #   source: s3://company-backups/orders
+  #   promotionToken: 4711-8c1f0a9e77d2b643            # take over with all messages
+  #   acceptLoss: false        # true: take over without a token
   resources:
     requests: {cpu: 500m, memory: 256Mi}
     limits: {memory: 1Gi}

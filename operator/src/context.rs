@@ -12,6 +12,7 @@ use crate::auth::issuer_ca;
 use crate::auth::token_reviews::TokenReviews;
 use crate::broker_api::Endpoint;
 use crate::config::Settings;
+use crate::declarations::backup::BackupSpec;
 use crate::declarations::tasks::{DeclarationSpec, DeclarationTasks};
 use crate::managing_operator::Requests;
 use crate::metrics::Metrics;
@@ -117,6 +118,7 @@ fn declaration_spec(plan: &Plan, observed: &Observed) -> DeclarationSpec {
         auth: plan.spec.auth.clone(),
         topology: plan.spec.topology.clone(),
         migrate_from: plan.spec.migrate_from.clone(),
+        backup: BackupSpec::of(&plan.spec),
     }
 }
 

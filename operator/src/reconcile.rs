@@ -518,6 +518,7 @@ async fn compute_status(
         alarms: context.declarations.alarms(queue),
         broker_problems: context.declarations.problems(queue),
         migration: context.declarations.migration(queue),
+        backup: context.declarations.backup(queue),
         expansion: &result.expansion,
         kept_release: result.kept_release.as_deref(),
         problem: result.problem.clone(),

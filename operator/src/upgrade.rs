@@ -16,6 +16,7 @@ use crate::api::{BrokerConfig, MessageQueueSpec, Service, UpgradePolicy};
 use crate::managing_operator::OPERATOR_ANNOTATION;
 use crate::platform::fingerprint::fingerprint;
 use crate::resources::Objects;
+use crate::resources::backup::restart_settings;
 use crate::resources::config_map::{keep_restart_part, restart_part};
 use crate::resources::stateful_set::{config_hash, template_config_hash};
 use crate::validate::{Plan, PlannedTls};
@@ -102,6 +103,10 @@ fn settings_hash(plan: &Plan) -> String {
         auth: _,
         topology: _,
         migrate_from: _,
+        // See `restart_settings`.
+        backup: _,
+        restore: _,
+        standby_of: _,
         consumers: _,
         network_policy: _,
         monitoring: _,
@@ -144,6 +149,7 @@ fn settings_hash(plan: &Plan) -> String {
         setting("plainPort", &plan.has_plain_port().then_some(true)),
         setting("user", &plan.default_user.credentials.username),
         setting("audience", &plan.audience()),
+        setting("backup", &restart_settings(&plan.spec)),
     ];
     fingerprint(settings.iter().flatten().map(String::as_str))
 }

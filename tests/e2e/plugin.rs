@@ -74,7 +74,7 @@ fn check_page(cluster: &Cluster) -> Result<()> {
 }
 
 /// A command of the plugin, as kubectl starts it.
-fn warren(cluster: &Cluster, arguments: &[&str]) -> Result<Command> {
+pub(crate) fn warren(cluster: &Cluster, arguments: &[&str]) -> Result<Command> {
     let program = Release::broker_program(Profile::Dev)?;
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = [cluster.bin().to_owned()]

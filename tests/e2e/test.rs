@@ -2,6 +2,7 @@
 //! confirmed message.
 
 mod availability;
+mod backup;
 mod consumers;
 mod ledger;
 mod orders;
@@ -97,6 +98,7 @@ fn no_confirmed_message_is_lost_end_to_end() -> Result<()> {
                 }),
                 scope.spawn(|| step("programs use localhost", || sidecar::check(cluster))),
                 scope.spawn(|| step("replicas change", || replicas::check(cluster))),
+                scope.spawn(|| step("a backup is restored", || backup::check(cluster))),
                 scope.spawn(|| consumers::check(cluster, SampleSizes::of_sample())),
                 scope.spawn(|| match sample::is_full() {
                     true => step("a password and certificates are replaced", || {
@@ -121,6 +123,12 @@ fn no_confirmed_message_is_lost_end_to_end() -> Result<()> {
 #[ignore = "is a part of the test above"]
 fn several_replicas() -> Result<()> {
     with_cluster(|cluster, _| step("replicas change", || replicas::check(cluster)))
+}
+
+#[test]
+#[ignore = "is a part of the test above"]
+fn backup_and_standby() -> Result<()> {
+    with_cluster(|cluster, _| step("a backup is restored", || backup::check(cluster)))
 }
 
 #[test]

@@ -19,6 +19,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::auth::Auth;
+use super::backup::{Backup, BackupStatus, Restore, RestoreStatus, StandbyOf};
 use super::config::BrokerConfig;
 use super::consumers::{Consumer, ConsumerStatus};
 use super::migration::{MigrateFrom, MigrationStatus};
@@ -87,7 +88,19 @@ use super::without_defaults;
     ).message("spec.storage.size cannot be less than the size of the volume (status.volumeSize): Kubernetes cannot shrink volumes"),
     validation = Rule::new(
         "!has(self.status) || !has(self.status.volumeSize) || (has(self.spec.storage.storageClassName) ? has(oldSelf.spec.storage.storageClassName) && self.spec.storage.storageClassName == oldSelf.spec.storage.storageClassName : !has(oldSelf.spec.storage.storageClassName))"
-    ).message("spec.storage.storageClassName cannot be changed: an existing volume keeps its StorageClass")
+    ).message("spec.storage.storageClassName cannot be changed: an existing volume keeps its StorageClass"),
+    validation = Rule::new("!has(self.spec.restore) || !has(self.spec.standbyOf)").message(
+        "spec.restore and spec.standbyOf exclude each other"
+    ),
+    validation = Rule::new(
+        "!has(self.spec.restore) && !has(self.spec.standbyOf) || has(oldSelf.spec.restore) || has(oldSelf.spec.standbyOf)"
+    ).message("spec.restore and spec.standbyOf never replace messages: create a new MessageQueue with them"),
+    validation = Rule::new(
+        "!has(self.spec.backup) || (!has(self.spec.restore) || self.spec.restore.source != self.spec.backup.destination) && (!has(self.spec.standbyOf) || self.spec.standbyOf.source != self.spec.backup.destination)"
+    ).message("spec.backup.destination has the backup of another MessageQueue: choose an empty path"),
+    validation = Rule::new(
+        "!has(self.spec.standbyOf) || has(self.spec.standbyOf.promotionToken) || has(self.spec.standbyOf.acceptLoss) && self.spec.standbyOf.acceptLoss || !has(oldSelf.status) || !has(oldSelf.status.restore) || !has(oldSelf.status.restore.takeover) || has(oldSelf.spec.standbyOf) && self.spec.standbyOf == oldSelf.spec.standbyOf"
+    ).message("a standby that has taken over cannot become a standby again: remove spec.standbyOf, or create a new MessageQueue")
 )]
 #[serde(rename_all = "camelCase")]
 pub struct MessageQueueSpec {
@@ -145,6 +158,19 @@ pub struct MessageQueueSpec {
     /// A running RabbitMQ whose queues move to this broker. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migrate_from: Option<MigrateFrom>,
+
+    /// A continuous backup of messages, users and topology in an object store. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<Backup>,
+
+    /// The backup with which a new MessageQueue begins. Remove the field afterwards. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<Restore>,
+
+    /// The backup that a new MessageQueue follows, without serving clients until its promotion. Remove
+    /// the field afterwards. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby_of: Option<StandbyOf>,
 
     /// Workloads that consume queues. The operator scales them by the load of their queues.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -241,6 +267,9 @@ impl Default for MessageQueueSpec {
             auth: Auth::default(),
             topology: Topology::default(),
             migrate_from: None,
+            backup: None,
+            restore: None,
+            standby_of: None,
             consumers: Vec::new(),
             config: BrokerConfig::default(),
             network_policy: None,
@@ -564,6 +593,14 @@ pub struct MessageQueueStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migration: Option<MigrationStatus>,
 
+    /// State of `spec.backup`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupStatus>,
+
+    /// Origin of a restored MessageQueue, or progress of a standby.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<RestoreStatus>,
+
     /// Conditions of the MessageQueue. Ready: the broker matches the specification, and clients can
     /// connect unless spec.replicas is 0. Available: at least one broker pod is ready. Progressing: a change is being
     /// applied. Degraded: a user must solve a problem. Stalled: the operator cannot apply the
@@ -571,7 +608,8 @@ pub struct MessageQueueStatus {
     /// specified certificate. UsersReady and TopologyReady: the broker matches spec.auth and
     /// spec.topology. ConsumersReady: the broker reports the load of all consumers, and their
     /// targets can be scaled. CutOver: the source of spec.migrateFrom has neither messages nor programs. Paused: the annotation warrenmq.dev/paused stops all changes.
-    /// UpgradePending: the broker pods come from another release of the operator.
+    /// UpgradePending: the broker pods come from another release of the operator. BackupReady: the broker
+    /// uploads new messages to spec.backup. Restored: the broker began with spec.restore or spec.standbyOf.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,

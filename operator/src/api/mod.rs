@@ -3,6 +3,7 @@
 //! The definitions in `crds/` and in the chart are generated from these types.
 
 mod auth;
+mod backup;
 mod config;
 mod consumers;
 mod duration;
@@ -15,6 +16,7 @@ mod tls;
 mod topology;
 
 pub use auth::{Auth, Permission, Rights, SecretKey, ServiceAccount, TopicPermission, User};
+pub use backup::{Backup, BackupStatus, Restore, RestoreStatus, StandbyOf};
 pub use config::BrokerConfig;
 pub use consumers::{Consumer, ConsumerStatus, Target};
 pub use issuer::{ConfigMapKey, Issuer, RightsFrom, SignatureAlgorithm};

@@ -8,6 +8,7 @@
 //! ([`inventory`]), on the same volume as the objects. The list is therefore also correct for a new
 //! MessageQueue that takes over the volume of a deleted one.
 
+pub mod backup;
 pub mod desired;
 pub mod inventory;
 pub mod migration;

@@ -9,6 +9,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
+use super::backup::{BackupReport, BackupSpec};
 use super::migration::MigrationReport;
 use super::read_limiter::{ReadLimiter, ReadQuota};
 use super::sync::SyncReport;
@@ -40,6 +41,8 @@ pub struct DeclarationSpec {
     pub topology: Topology,
     /// Another broker whose queues move to this one.
     pub migrate_from: Option<MigrateFrom>,
+    /// The backup of the broker, and the one that it restores.
+    pub backup: BackupSpec,
 }
 
 /// Objects in the broker that differ from their declaration.
@@ -82,6 +85,8 @@ pub(super) struct Output {
     pub(super) alarms: BTreeSet<Alarm>,
     /// State of the migration at the last check.
     pub(super) migration: Option<MigrationReport>,
+    /// State of the backup or restore at the last check.
+    pub(super) backup: Option<BackupReport>,
     /// Problems of the brokers at the last check.
     pub(super) problems: Vec<BrokerProblem>,
 }
@@ -209,6 +214,12 @@ impl DeclarationTasks {
         lock(&output).migration.clone()
     }
 
+    /// State of the backup or restore, if it is known.
+    pub fn backup(&self, queue: &MessageQueue) -> Option<BackupReport> {
+        let output = self.output(&QueueRef::of(queue))?;
+        lock(&output).backup.clone()
+    }
+
     /// Changes in the broker since the last call.
     pub fn take_changes(&self, queue: &MessageQueue) -> SyncReport {
         let output = self.output(&QueueRef::of(queue));
@@ -257,6 +268,7 @@ mod tests {
             auth: serde_json::from_value(auth).unwrap(),
             topology: Topology::default(),
             migrate_from: None,
+            backup: BackupSpec::default(),
         }
     }
 

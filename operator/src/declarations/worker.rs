@@ -8,7 +8,8 @@
 //! Every five seconds the worker reads the version of the broker's objects. It sends no other call
 //! while the version is unchanged and all objects match their declaration.
 //!
-//! Every 15 seconds it reads the alarms and the problems of the broker, and the progress of a migration.
+//! Every 15 seconds it reads the alarms and the problems of the broker, and the progress of a migration. With a backup or a
+//! restore, it reads their state every five seconds.
 //!
 //! During a password rotation it also tests whether the broker accepts the next password of the
 //! default user.
@@ -28,6 +29,7 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 use tracing::{debug, info, warn};
 
+use super::backup::{self, ReportLimiter};
 use super::desired::{DesiredState, DesiredUser, Login};
 use super::migration::{self, MigrationReport, continue_migration, end_migration};
 use super::password::Password;
@@ -93,6 +95,7 @@ pub(super) struct Worker {
     next_alarm_check: Instant,
     /// True if the specification has no migration, and the broker neither.
     has_no_migration: bool,
+    backup_reports: ReportLimiter,
     /// True if the last synchronization failed.
     has_failed: bool,
 }
@@ -146,6 +149,7 @@ impl Worker {
             next_login: LoginAttempt::now(),
             next_alarm_check: Instant::now(),
             has_no_migration: false,
+            backup_reports: ReportLimiter::default(),
             has_failed: false,
         }
     }
@@ -169,6 +173,7 @@ impl Worker {
                 self.has_no_migration = false;
                 (self.next_read, self.next_alarm_check) = (Instant::now(), Instant::now());
             }
+            self.check_backup(&spec).await;
             let Some(endpoint) = spec.endpoint.clone() else {
                 self.publish_alarms(BTreeSet::new());
                 self.publish_problems(Vec::new());
@@ -398,6 +403,28 @@ impl Worker {
         self.publish_alarms(api.alarms().await?);
         self.publish_problems(api.problems().await?);
         Ok(())
+    }
+
+    /// Writes the state of the backup or restore to the output. It stays the same while the broker does not respond.
+    async fn check_backup(&mut self, spec: &DeclarationSpec) {
+        if spec.endpoint.is_none() && spec.backup.restores() {
+            // A standby is not ready, and reads its promotion from the configuration.
+            self.check_mounted_objects(spec).await;
+        }
+        let report = match backup::check(&self.queue, &spec.backup, spec.endpoint.as_ref()).await {
+            Ok(report) => report,
+            Err(error) => return debug!(object = %self.queue, %error, "cannot check the backup"),
+        };
+        let mut output = lock(&self.channels.output);
+        let is_new = match &report {
+            Some(report) => self.backup_reports.accepts(output.backup.as_ref(), report),
+            None => output.backup.is_some(),
+        };
+        if is_new {
+            output.backup = report;
+            drop(output);
+            self.request_reconcile();
+        }
     }
 
     /// Begins or ends the migration, and returns its state.

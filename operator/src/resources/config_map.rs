@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
+use super::backup::{backup_section, restore_section};
 use super::owned::{OwnedResource, Stage};
 use super::secret::CA_ENTRY;
 use super::{
@@ -160,7 +161,8 @@ password_file = "{user}/password"
 next_password_file = "{user}/next-password"
 previous_password_file = "{user}/previous-password"
 previous_password_until_file = "{user}/previous-password-until"
-{sections}"#,
+{sections}{backup}"#,
+        backup = backup_section(&plan.spec),
         top = settings.top,
         sections = settings.sections,
     )
@@ -336,7 +338,7 @@ pub(super) fn user_files(config: &BrokerConfig) -> Vec<UserFile<'_>> {
 /// The sections that brokers reload.
 fn reloaded_configuration(plan: &Plan) -> String {
     let cluster = cluster_section(plan, &Settings::new(plan).cluster);
-    let sections = cluster + &authentication_section(plan);
+    let sections = cluster + &restore_section(&plan.spec) + &authentication_section(plan);
     if sections.is_empty() {
         return sections;
     }

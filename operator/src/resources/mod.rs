@@ -6,6 +6,7 @@
 //! Builders are pure functions of a [`Plan`]. The same plan gives the same objects, so a reconcile
 //! without changes sends no write requests.
 
+pub(crate) mod backup;
 pub mod certificate;
 pub mod config_map;
 pub mod network_policy;

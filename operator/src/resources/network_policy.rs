@@ -36,11 +36,14 @@ impl OwnedResource for BrokerNetworkPolicy {
         }
         let mut management = access.management.clone();
         management.extend(operator_pods(plan));
+        let mut metrics = access.metrics.clone();
+        // A broker that downloads a backup reports its progress there.
+        metrics.extend(operator_pods(plan).filter(|_| plan.spec.restore_source().is_some()));
         let client_ports = service::client_ports(plan).into_iter();
         let client_rules = client_ports.map(|port| ingress_rule(port.name, &clients));
         let rules = [
             ingress_rule(service::management_port(plan).name, &management),
-            ingress_rule(Some("metrics".to_owned()), &access.metrics),
+            ingress_rule(Some("metrics".to_owned()), &metrics),
             ingress_rule(
                 plan.replication
                     .as_ref()

@@ -31,7 +31,7 @@ use super::service::NodesService;
 use super::service_account::BrokerServiceAccount;
 use super::{
     AMQP_PORT, AMQPS_PORT, BROKER_CONTAINER, MANAGEMENT_PORT, MANAGEMENT_TLS_PORT, METRICS_PORT,
-    NODES_PORT, NODES_PORT_NAME, metadata, paths,
+    NODES_PORT, NODES_PORT_NAME, backup, metadata, paths,
 };
 use crate::api::{DeletionPolicy, ResourceAmounts, Resources};
 use crate::names::{DATA_VOLUME, QueueRef};
@@ -177,6 +177,7 @@ fn pod_template(plan: &Plan) -> PodTemplateSpec {
                 ]
                 .into_iter()
                 .flatten()
+                .chain(backup::volumes(spec))
                 .collect(),
             ),
             security_context: Some(pod_security_context(plan)),
@@ -335,6 +336,7 @@ fn volume_mounts(plan: &Plan) -> Vec<VolumeMount> {
     if plan.audience().is_some() {
         mounts.push(read_only_mount(ACCOUNT_VOLUME, paths::ACCOUNT_FOLDER));
     }
+    mounts.extend(backup::mounts(&plan.spec));
     mounts
 }
 

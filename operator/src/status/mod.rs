@@ -4,6 +4,7 @@
 //! contain no times or counters that change by themselves, so an unchanged state causes no write.
 
 mod alarms;
+mod backup;
 mod consumers;
 mod declarations;
 mod members;
@@ -25,6 +26,7 @@ use crate::api::{
     PAUSED_ANNOTATION,
 };
 use crate::broker_api::{Alarm, BrokerProblem};
+use crate::declarations::backup::BackupReport;
 use crate::declarations::migration::MigrationReport;
 use crate::declarations::tasks::DeclarationStatus;
 use crate::names::QueueRef;
@@ -61,6 +63,12 @@ pub const CONSUMERS_READY: &str = "ConsumersReady";
 
 /// Condition type: the source of a migration has neither messages nor programs. Absent without a migration.
 pub const CUT_OVER: &str = "CutOver";
+
+/// Condition type: the broker uploads new messages. Absent without a backup.
+pub const BACKUP_READY: &str = "BackupReady";
+
+/// Condition type: the broker began with the messages of a backup. Absent without `spec.restore` and `spec.standbyOf`.
+pub const RESTORED: &str = "Restored";
 
 /// Condition type: connections are encrypted.
 pub const TLS_READY: &str = "TLSReady";
@@ -107,6 +115,8 @@ pub struct StatusInput<'a> {
     pub broker_problems: Vec<BrokerProblem>,
     /// State of the migration from another broker, if it is known.
     pub migration: Option<MigrationReport>,
+    /// State of the backup or restore, if it is known.
+    pub backup: Option<BackupReport>,
     /// Volume claim of the first broker, and the result of its expansion.
     pub expansion: &'a VolumeExpansion,
     /// Release that made the broker pods, if it is not this one.
@@ -183,6 +193,8 @@ pub fn compute(input: &StatusInput<'_>) -> MessageQueueStatus {
         consumers: input.consumers.clone(),
         topology: declarations::topology_problems(input),
         migration: migration::status(input),
+        backup: backup::status(input),
+        restore: backup::restore_status(input),
         conditions: conditions(input, ready_replicas),
     }
 }
@@ -306,6 +318,7 @@ fn conditions(input: &StatusInput<'_>, ready_replicas: i32) -> Vec<Condition> {
     conditions.extend(declarations);
     conditions.extend(consumers::condition(input));
     conditions.extend(migration::condition(input));
+    conditions.extend(backup::conditions(input));
     conditions.extend(upgrade_pending(input));
     conditions.extend(paused(input));
     conditions
@@ -327,7 +340,7 @@ fn degraded(input: &StatusInput<'_>, progress: &Progress, declarations: &[Condit
         .or_else(|| progress.blocker.clone())
         .or_else(|| alarms::problem(input))
         .or_else(|| broker_problem(input))
-        .or_else(|| members::disconnected(input))
+        .or_else(|| members::disconnected(input).filter(|_| !backup::is_downloading(input)))
         .or_else(|| volume::problem(input.queue, input.expansion))
         .or_else(|| tls::problem(input))
         .or_else(|| input.omission.clone())

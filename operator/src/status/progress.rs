@@ -3,7 +3,7 @@
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
-use super::{PROGRESSING, Problem, READY, STOPPED, StatusInput, pods, tls, volume};
+use super::{PROGRESSING, Problem, READY, STOPPED, StatusInput, backup, pods, tls, volume};
 use crate::api::Role;
 
 /// State of the StatefulSet.
@@ -29,6 +29,8 @@ pub(super) struct Progress {
     missing_certificate: Option<Problem>,
     /// Reason why the specification is not applied, or why a broker pod does not start.
     pub(super) blocker: Option<Problem>,
+    /// Reason why a running broker serves no clients: it restores a backup, is a standby, or is demoted.
+    idle: Option<Problem>,
     /// True if a new broker copies the messages of the others. It is not ready meanwhile.
     has_learner: bool,
     /// True if a change is on its way. The operator does not work on a change that it refuses.
@@ -43,7 +45,8 @@ impl Progress {
             None if missing_certificate.is_some() => tls::problem(input),
             problem => problem.clone(),
         };
-        let is_settled = matches!(rollout, Rollout::Complete | Rollout::Stopped);
+        let is_settled =
+            matches!(rollout, Rollout::Complete | Rollout::Stopped) || backup::is_standby(input);
         let is_underway = refusal.is_none() && (missing_certificate.is_some() || !is_settled);
         let blocker = match rollout {
             Rollout::Complete | Rollout::Stopped | Rollout::Stopping => refusal,
@@ -51,12 +54,14 @@ impl Progress {
                 refusal
                     .or_else(|| pods::problem(input.pods, input.pod_refusal, input.now))
                     .map(|problem| volume::explain(problem, input.expansion))
+                    .or_else(|| backup::problem(input))
             }
         };
         let mut members = input.members.into_iter().flatten();
         Self {
             rollout,
             has_learner: members.any(|member| member.role == Role::Learner),
+            idle: backup::state(input),
             missing_certificate,
             blocker,
             is_underway,
@@ -68,6 +73,7 @@ impl Progress {
         let (reason, message) = self.explanation();
         let is_ready = self.blocker.is_none()
             && self.missing_certificate.is_none()
+            && self.idle.is_none()
             && matches!(self.rollout, Rollout::Complete | Rollout::Stopped);
         input.condition(READY, is_ready, reason, message)
     }
@@ -95,8 +101,8 @@ impl Progress {
 
     /// Reason and message of the current step.
     fn state(&self) -> (&str, &str) {
-        if let Some(missing) = &self.missing_certificate {
-            return (missing.reason, &missing.message);
+        if let Some(state) = self.missing_certificate.as_ref().or(self.idle.as_ref()) {
+            return (state.reason, &state.message);
         }
         match self.rollout {
             Rollout::Stopped => (

@@ -138,6 +138,7 @@ impl<'a> StatusInput<'a> {
             alarms: BTreeSet::new(),
             broker_problems: Vec::new(),
             migration: None,
+            backup: None,
             expansion: &NO_EXPANSION,
             kept_release: None,
             omission: None,

@@ -179,7 +179,18 @@ data:
     endpoint = "https://collector.example.com:4318/v1/traces"
     one_in = 10
 
+    [backup]
+    credentials = "/etc/warren-backup"
+    destination = "s3://company-backups/orders-2"
+    interval_seconds = 10
+    keep_seconds = 1209600
+    verify_seconds = 86400
+
     # A running broker takes what follows without a restart.
+    [restore]
+    credentials = "/etc/warren-restore"
+    source = "s3://company-backups/orders"
+    time = "2026-12-23T09:00:00Z"
     [[authentication.issuers]]
     issuer = "https://login.example.com/realms/shop"
     audience = "orders"
@@ -373,6 +384,12 @@ spec:
     - namespaceSelector:
         matchLabels:
           kubernetes.io/metadata.name: monitoring
+    - namespaceSelector:
+        matchLabels:
+          kubernetes.io/metadata.name: warren
+      podSelector:
+        matchLabels:
+          app.kubernetes.io/component: operator
     ports:
     - port: metrics
       protocol: TCP
@@ -407,7 +424,7 @@ metadata:
   annotations:
     warrenmq.dev/operator: warren/warren
     warrenmq.dev/release: "0.1.0"
-    warrenmq.dev/request: 0a7fbfb3e78200ab
+    warrenmq.dev/request: 2948e9a39ca6225e
   labels:
     app.kubernetes.io/component: broker
     app.kubernetes.io/managed-by: warren-operator
@@ -436,7 +453,7 @@ spec:
     metadata:
       annotations:
         example.com/backup: "true"
-        warrenmq.dev/config-hash: b5ae735c07a8406c
+        warrenmq.dev/config-hash: 5f0fd0ba79bd8986
       labels:
         app.kubernetes.io/component: broker
         app.kubernetes.io/managed-by: warren-operator
@@ -534,6 +551,12 @@ spec:
           readOnly: true
         - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
           name: account
+          readOnly: true
+        - mountPath: /etc/warren-backup
+          name: backup
+          readOnly: true
+        - mountPath: /etc/warren-restore
+          name: restore
           readOnly: true
       enableServiceLinks: false
       imagePullSecrets:
@@ -644,6 +667,20 @@ spec:
               - key: ca.crt
                 path: ca.crt
               name: kube-root-ca.crt
+      - name: backup
+        projected:
+          defaultMode: 288
+          sources:
+          - secret:
+              name: backup-credentials
+              optional: true
+      - name: restore
+        projected:
+          defaultMode: 288
+          sources:
+          - secret:
+              name: backup-credentials
+              optional: true
   updateStrategy:
     type: RollingUpdate
   volumeClaimTemplates:

@@ -1,0 +1,220 @@
+//! Reads the state of a broker's backup or restore, and demotes the broker.
+
+use std::time::{Duration, Instant};
+
+use http::Method;
+use serde_json::Value;
+
+use crate::api::{BackupStatus, MessageQueueSpec, RestoreStatus};
+use crate::auth::credentials::Credentials;
+use crate::broker_api::{BrokerApi, BrokerError, Endpoint};
+use crate::names::QueueRef;
+use crate::resources::METRICS_PORT;
+
+const PATH: &str = "/api/warren/backup";
+const DEMOTION_PATH: &str = "/api/warren/backup/demotion";
+
+/// The path on the metrics port of a broker that downloads a backup.
+const PROGRESS_PATH: &str = "/restore";
+
+/// Minimum time between two reports that differ only in times and sizes. Each of them writes the status.
+const REFRESH_PERIOD: Duration = Duration::from_secs(60);
+
+/// Limit for a text of the broker, in bytes.
+const TEXT_LENGTH_MAX: usize = 2 << 10;
+
+/// The parts of a specification that concern backups.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupSpec {
+    has_backup: bool,
+    demoted: Option<bool>,
+    /// The backup that the broker restores or follows.
+    source: Option<String>,
+}
+
+impl BackupSpec {
+    /// Returns the parts of `spec`.
+    pub fn of(spec: &MessageQueueSpec) -> Self {
+        Self {
+            has_backup: spec.backup.is_some(),
+            demoted: spec.backup.as_ref().and_then(|backup| backup.demoted),
+            source: spec.restore_source().map(str::to_owned),
+        }
+    }
+
+    /// Returns whether the broker may download a backup while it is not ready.
+    pub(super) fn restores(&self) -> bool {
+        self.source.is_some()
+    }
+}
+
+/// The state that a broker reports.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BackupReport {
+    /// The first broker downloads a backup, and serves no clients.
+    Downloading {
+        /// The source, and the last complete moment.
+        status: RestoreStatus,
+        /// The reason why it cannot continue.
+        problem: Option<String>,
+    },
+    /// The cluster has a leader.
+    Running {
+        /// `starting`, `archiving`, `failing` or `refused`, with the status. `None`: the leader writes no backup.
+        backup: Option<(String, BackupStatus)>,
+        /// `None`: the cluster began without messages.
+        restored: Option<RestoreStatus>,
+        /// True if the broker refuses clients.
+        is_demoted: bool,
+    },
+}
+
+impl BackupReport {
+    /// Returns the report with only the presence of values that change by themselves.
+    fn without_progress(&self) -> Self {
+        let blank = |text: &mut Option<String>| text.iter_mut().for_each(String::clear);
+        let mut report = self.clone();
+        match &mut report {
+            Self::Downloading { status, .. } => blank(&mut status.time),
+            Self::Running { backup: None, .. } => {}
+            Self::Running {
+                backup: Some((_, status)),
+                ..
+            } => {
+                blank(&mut status.earliest);
+                blank(&mut status.latest);
+                blank(&mut status.last_failure);
+                blank(&mut status.last_failure_reason);
+                status.bytes = 0;
+            }
+        }
+        report
+    }
+}
+
+/// Decides when the status gets a new report.
+#[derive(Debug, Default)]
+pub(super) struct ReportLimiter {
+    last: Option<Instant>,
+}
+
+impl ReportLimiter {
+    /// Returns whether `next` should replace the `current` report.
+    pub(super) fn accepts(&mut self, current: Option<&BackupReport>, next: &BackupReport) -> bool {
+        let is_recent = self.last.is_some_and(|at| at.elapsed() < REFRESH_PERIOD);
+        let is_similar = current.is_some_and(|it| it.without_progress() == next.without_progress());
+        let accepts = current != Some(next) && !(is_recent && is_similar);
+        if accepts {
+            self.last = Some(Instant::now());
+        }
+        accepts
+    }
+}
+
+/// Returns the state of the broker, after it has begun or ended a demotion. `endpoint`: `None` if no broker is ready.
+pub(super) async fn check(
+    queue: &QueueRef,
+    spec: &BackupSpec,
+    endpoint: Option<&Endpoint>,
+) -> Result<Option<BackupReport>, BrokerError> {
+    match (endpoint, &spec.source) {
+        (Some(endpoint), source) if spec.has_backup || source.is_some() => {
+            running(&BrokerApi::new(endpoint)?, spec).await.map(Some)
+        }
+        (None, Some(source)) => downloading(queue, source).await.map(Some),
+        _ => Ok(None),
+    }
+}
+
+async fn running(api: &BrokerApi, spec: &BackupSpec) -> Result<BackupReport, BrokerError> {
+    let state = call(api, Method::GET, PATH).await?;
+    let is_demoted = state["demoted"] == true;
+    if let Some(demoted) = spec.demoted.filter(|demoted| *demoted != is_demoted) {
+        let method = if demoted { Method::PUT } else { Method::DELETE };
+        call(api, method, DEMOTION_PATH).await?;
+    }
+    let (backup, restored) = (&state["backup"], &state["restored"]);
+    let status = BackupStatus {
+        earliest: text(&backup["earliest"]),
+        latest: text(&backup["latest"]),
+        bytes: backup["bytes"].as_i64().unwrap_or_default(),
+        last_failure: text(&backup["last_failure"]),
+        last_failure_reason: text(&backup["last_failure_reason"]),
+        last_verified: text(&backup["last_verified"]),
+        demotion_token: text(&backup["demotion_token"]).filter(|_| spec.demoted != Some(false)),
+    };
+    Ok(BackupReport::Running {
+        backup: text(&backup["state"]).map(|state| (state, status)),
+        restored: text(&restored["source"]).map(|source| RestoreStatus {
+            source,
+            time: text(&restored["time"]),
+            takeover: text(&restored["takeover"]),
+        }),
+        is_demoted: spec.demoted.unwrap_or(is_demoted),
+    })
+}
+
+async fn downloading(queue: &QueueRef, source: &str) -> Result<BackupReport, BrokerError> {
+    // The metrics port has no TLS, so it must not receive a password.
+    let api = BrokerApi::new(&Endpoint {
+        address: format!("{}:{METRICS_PORT}", queue.node_host(0)),
+        ca_certificates: None,
+        credentials: Credentials {
+            username: String::new(),
+            password: String::new(),
+        },
+    })?;
+    let progress = call(&api, Method::GET, PROGRESS_PATH).await?;
+    Ok(BackupReport::Downloading {
+        status: RestoreStatus {
+            source: source.to_owned(),
+            time: text(&progress["time"]),
+            takeover: None,
+        },
+        problem: text(&progress["problem"]),
+    })
+}
+
+async fn call(api: &BrokerApi, method: Method, path: &str) -> Result<Value, BrokerError> {
+    let answer = api.call(method, path, None).await?;
+    if !answer.status.is_success() {
+        return Err(BrokerError::invalid_answer(path, answer.reason()));
+    }
+    Ok(answer.body)
+}
+
+fn text(value: &Value) -> Option<String> {
+    let text = value.as_str()?;
+    Some(text[..text.floor_char_boundary(TEXT_LENGTH_MAX)].to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report(latest: &str, token: Option<&str>) -> BackupReport {
+        let status = BackupStatus {
+            latest: Some(latest.to_owned()),
+            demotion_token: token.map(str::to_owned),
+            ..BackupStatus::default()
+        };
+        BackupReport::Running {
+            backup: Some(("archiving".to_owned(), status)),
+            restored: None,
+            is_demoted: false,
+        }
+    }
+
+    #[test]
+    fn progress_waits_for_its_period_and_a_token_does_not() {
+        let (mut limiter, first) = (ReportLimiter::default(), report("09:00", None));
+        assert!(limiter.accepts(None, &first));
+        // A time in the future stays recent, however long the test takes.
+        limiter.last = Some(Instant::now() + 100 * REFRESH_PERIOD);
+        assert!(!limiter.accepts(Some(&first), &report("09:01", None)));
+        assert!(limiter.accepts(Some(&first), &report("09:01", Some("7-ab"))));
+        limiter.last = None;
+        assert!(!limiter.accepts(Some(&first), &first));
+        assert!(limiter.accepts(Some(&first), &report("09:01", None)));
+    }
+}
