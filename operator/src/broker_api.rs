@@ -192,9 +192,9 @@ impl BrokerApi {
         // The callers try again at their own pace.
         config.default_retry = false;
         config.proxy_url = None;
-        if let Some(certificates) = &endpoint.ca_certificates {
-            config.root_cert = Some(der(certificates)?);
-        }
+        // Without a list, the client fails also for plain HTTP, because the operator's image has no CAs.
+        let certificates = endpoint.ca_certificates.as_deref().map(der);
+        config.root_cert = Some(certificates.transpose()?.unwrap_or_default());
         config.auth_info = AuthInfo {
             username: Some(endpoint.credentials.username.clone()),
             password: Some(endpoint.credentials.password.clone().into()),

@@ -129,8 +129,11 @@ impl Plan {
     /// Number of broker pods.
     pub fn pods(&self) -> i32 {
         let replicas = self.spec.replicas;
+        // Further pods of a standby would have no leader, and cause alerts.
+        let standby = self.spec.standby_of.as_ref();
+        let waits = standby.is_some_and(|standby| !standby.is_promoted());
         match &self.replication {
-            Some(replication) if replicas > 0 => replication.replicas,
+            Some(replication) if replicas > 0 && !waits => replication.replicas,
             _ => replicas.min(1),
         }
     }

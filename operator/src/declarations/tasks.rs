@@ -128,14 +128,15 @@ impl DeclarationTasks {
         }
     }
 
-    /// Starts or updates the task of a MessageQueue. A task starts as soon as the broker is ready.
+    /// Starts or updates the task of a MessageQueue. A task starts as soon as the broker is ready, or
+    /// before that if it restores a backup.
     pub fn set(&self, queue: &QueueRef, spec: DeclarationSpec) {
         let mut tasks = self.tasks();
         if let Some(task) = tasks.get(queue) {
             task.update(spec);
             return;
         }
-        if spec.endpoint.is_none() {
+        if spec.endpoint.is_none() && (!spec.backup.restores() || spec.pods.is_empty()) {
             return;
         }
         let (sender, specs) = watch::channel(spec);
