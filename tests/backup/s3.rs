@@ -28,9 +28,27 @@ fn backup_survives_a_failing_store() -> Result<()> {
             let proxy = S3Proxy::start(&server, Ipv4Addr::LOCALHOST.into());
             scope.spawn(move || scenario(&proxy?).context(name))
         });
+        server_needs_a_trusted_certificate(&server).context("TLS")?;
         let mut results = running.into_iter().map(|thread| thread.join());
         results.try_for_each(|result| result.expect("no assertion fails"))
     })
+}
+
+fn server_needs_a_trusted_certificate(server: &SeaweedFs) -> Result<()> {
+    let proxy = S3Proxy::start(server, Ipv4Addr::LOCALHOST.into())?;
+    let store = Store::behind(&proxy, "tls")?;
+    let (url, certificate) = server.https();
+    store.set_credential("AWS_ENDPOINT_URL", &url)?;
+    store.set_credential("AWS_ALLOW_HTTP", "false")?;
+    assert_fails(store.run("list", &[]), "invalid peer certificate");
+    store.set_credential("ca.crt", certificate)?;
+    let node = Node::start(&store.backup())?;
+    // These messages need several parts of the maximum length.
+    Publisher::connect(node.broker.address)?.publish("orders", 0..2, 9 << 20)?;
+    archived(&node.broker)?;
+    assert_eq!(store.run("verify", &[])?["messages"], 2);
+    assert_eq!(store.messages("orders")?, numbers(0..2));
+    Ok(())
 }
 
 /// Kills two leaders during uploads that fail in all ways.

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
@@ -35,6 +35,9 @@ pub struct SeaweedFs {
     process: Child,
     /// Two ports for each of [`SERVERS`].
     ports: Vec<[ReservedPort; 2]>,
+    https: ReservedPort,
+    /// The self-signed certificate for HTTPS, in PEM.
+    certificate: String,
     folder: TempDir,
 }
 
@@ -45,12 +48,11 @@ impl SeaweedFs {
     /// The program cannot be installed, or does not start.
     pub fn start() -> Result<Self> {
         let folder = TempDir::with_prefix("warren-s3-")?;
-        let credentials = json!([{"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}]);
-        let user = json!({"name": "warren", "credentials": credentials, "actions": ["Admin"]});
-        let users = json!({"identities": [user]});
-        fs::write(folder.path().join("s3.json"), users.to_string())?;
+        let certificate = write_credentials(folder.path())?;
+        let https = ReservedPort::new()?;
         let mut command = Command::new(program()?);
         command.current_dir(folder.path()).args(ARGUMENTS);
+        command.arg(format!("-s3.port.https={}", https.address.port()));
         let mut ports = Vec::new();
         for server in SERVERS {
             let [http, grpc] = [ReservedPort::new()?, ReservedPort::new()?];
@@ -64,6 +66,8 @@ impl SeaweedFs {
         let server = Self {
             process: process.context("start SeaweedFS")?,
             ports,
+            https,
+            certificate,
             folder,
         };
         retry(HANG, || server.create_bucket()).with_context(|| tail(&log))?;
@@ -73,6 +77,11 @@ impl SeaweedFs {
     /// Returns the address of the S3 API.
     pub fn address(&self) -> SocketAddr {
         self.ports[3][0].address
+    }
+
+    /// Returns the URL of the S3 API with TLS, and its certificate in PEM.
+    pub fn https(&self) -> (String, &str) {
+        (format!("https://{}", self.https.address), &self.certificate)
     }
 
     /// Writes a file through the filer, which needs no signature. The folder of the file is the bucket.
@@ -89,7 +98,19 @@ impl SeaweedFs {
     }
 }
 
-const ARGUMENTS: [&str; 14] = [
+/// Writes the user and the certificate of the server, and returns the certificate.
+fn write_credentials(folder: &Path) -> Result<String> {
+    let credentials = json!([{"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}]);
+    let user = json!({"name": "warren", "credentials": credentials, "actions": ["Admin"]});
+    let users = json!({"identities": [user]});
+    fs::write(folder.join("s3.json"), users.to_string())?;
+    let pair = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
+    fs::write(folder.join("tls.key"), pair.signing_key.serialize_pem())?;
+    fs::write(folder.join("tls.crt"), pair.cert.pem())?;
+    Ok(pair.cert.pem())
+}
+
+const ARGUMENTS: [&str; 16] = [
     "server",
     "-dir=.",
     "-ip=127.0.0.1",
@@ -102,6 +123,8 @@ const ARGUMENTS: [&str; 14] = [
     "-filer.localSocket=filer.sock",
     "-s3",
     "-s3.config=s3.json",
+    "-s3.cert.file=tls.crt",
+    "-s3.key.file=tls.key",
     "-s3.localSocket=s3.sock",
     "-s3.port.iceberg=0",
 ];
