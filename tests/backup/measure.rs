@@ -44,7 +44,7 @@ fn measure_loss_after_a_disaster() -> Result<()> {
     Ok(())
 }
 
-/// Starts the backup of a backlog, so that the broker does nothing else, and restores it.
+/// Starts the backup of a backlog, so that the broker has no other work, and restores it.
 #[test]
 #[ignore = "takes minutes, and needs 30 GB on an idle machine"]
 fn measure_cost_and_restore() -> Result<()> {

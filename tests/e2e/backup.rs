@@ -76,7 +76,7 @@ pub(crate) fn check(cluster: &Cluster) -> Result<()> {
 
 /// Lets pods reach the store, and creates the Secret with its credentials.
 fn offer_store(cluster: &Cluster, server: &SeaweedFs) -> Result<S3Proxy> {
-    // The kernel selects this machine's address in the network of the nodes, and sends nothing.
+    // The kernel selects this machine's address in the network of the nodes without sending a packet.
     let socket = UdpSocket::bind("0.0.0.0:0")?;
     socket.connect((cluster.node_address()?, 1))?;
     let proxy = S3Proxy::start(server, socket.local_addr()?.ip())?;

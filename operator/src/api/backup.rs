@@ -183,7 +183,7 @@ pub struct RestoreStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time: Option<String>,
 
-    /// How the broker began to serve clients: restore, planned (with a token) or forced (with
+    /// Kind of the start: restore, planned (with a token) or forced (with
     /// acceptLoss). Absent before that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub takeover: Option<String>,
