@@ -12,7 +12,7 @@ use warren_tools::seaweedfs::SeaweedFs;
 use crate::world::{Node, Publisher, Store, archived};
 
 /// The variable with the size of the backlog in MB. Default: 10,000.
-const MEGABYTES: &str = "WARREN_BACKUP_MEGABYTES";
+const MEGABYTES: &str = "BACKLOG_MEGABYTES";
 
 /// Messages per second.
 const RATE: u64 = 20_000;

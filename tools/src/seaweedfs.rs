@@ -18,7 +18,7 @@ use crate::reserved_port::ReservedPort;
 /// The bucket that the server has at its start.
 pub const BUCKET: &str = "backups";
 
-/// The access key of the only user.
+/// The access key of the user.
 pub const ACCESS_KEY: &str = "warren";
 
 /// The secret key of this user.
@@ -84,25 +84,33 @@ impl SeaweedFs {
         (format!("https://{}", self.https.address), &self.certificate)
     }
 
-    /// Writes a file through the filer, which needs no signature. The folder of the file is the bucket.
+    /// Creates the bucket as a folder of the filer. The first write through S3 then waits for up to 15 s after the start.
     fn create_bucket(&self) -> Result<()> {
-        let mut filer = TcpStream::connect(self.ports[2][0].address)?;
-        filer.set_read_timeout(Some(HANG))?;
-        let head = format!("PUT /buckets/{BUCKET}/ready HTTP/1.0\r\nContent-Length: 2");
-        filer.write_all(format!("{head}\r\n\r\nok").as_bytes())?;
-        let mut response = String::new();
-        filer.read_to_string(&mut response)?;
-        ensure!(response.starts_with("HTTP/1.0 201"), "{response}");
-        TcpStream::connect(self.address())?;
-        Ok(())
+        put(
+            self.ports[2][0].address,
+            &format!("/buckets/{BUCKET}/folder"),
+        )?;
+        put(self.address(), &format!("/{BUCKET}/ready"))
     }
+}
+
+/// Writes a short file with a request that has no signature.
+fn put(server: SocketAddr, path: &str) -> Result<()> {
+    let mut stream = TcpStream::connect(server)?;
+    stream.set_read_timeout(Some(HANG))?;
+    stream.write_all(format!("PUT {path} HTTP/1.0\r\nContent-Length: 2\r\n\r\nok").as_bytes())?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    ensure!(response.starts_with("HTTP/1.0 20"), "{path}: {response}");
+    Ok(())
 }
 
 /// Writes the user and the certificate of the server, and returns the certificate.
 fn write_credentials(folder: &Path) -> Result<String> {
     let credentials = json!([{"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}]);
     let user = json!({"name": "warren", "credentials": credentials, "actions": ["Admin"]});
-    let users = json!({"identities": [user]});
+    let anonymous = json!({"name": "anonymous", "actions": [format!("Write:{BUCKET}")]});
+    let users = json!({"identities": [user, anonymous]});
     fs::write(folder.join("s3.json"), users.to_string())?;
     let pair = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
     fs::write(folder.join("tls.key"), pair.signing_key.serialize_pem())?;

@@ -7,15 +7,15 @@
 //! ```
 //!
 //! Modules, in reading order:
-//! - [`manifest`]: the format of a backup;
-//! - [`location`], [`http`] and [`bucket`]: access to the object store;
-//! - [`catalog`]: finds the manifests for a moment;
-//! - [`status`]: the state that the archiver shares with the node;
-//! - [`archiver`] and [`upload`]: copy committed records to the bucket;
-//! - [`maintenance`]: deletes old objects, and verifies the backup on a schedule;
-//! - [`verify`]: reads a backup without a data folder;
-//! - [`restore`] and [`standby`]: fill an empty data folder, once or continuously;
-//! - [`parameters`]: the state of a restore or demotion that all nodes of a cluster need.
+//! - `manifest`: the format of a backup;
+//! - `location`, `http` and `bucket`: access to the object store;
+//! - `catalog`: finds the manifests for a moment;
+//! - `status`: the state that the archiver shares with the node;
+//! - `archiver` and `upload`: copy committed records to the bucket;
+//! - `maintenance`: deletes old objects, and verifies the backup on a schedule;
+//! - `verify`: reads a backup without a data folder;
+//! - `restore` and `standby`: fill an empty data folder, once or continuously;
+//! - `parameters`: the state of a restore or demotion that all nodes of a cluster need.
 
 mod archiver;
 mod bucket;
