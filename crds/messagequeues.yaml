@@ -3501,7 +3501,7 @@ spec:
                     type: string
                   takeover:
                     description: |-
-                      How the broker began to serve clients: restore, planned (with a token) or forced (with
+                      Kind of the start: restore, planned (with a token) or forced (with
                       acceptLoss). Absent before that.
                     nullable: true
                     type: string

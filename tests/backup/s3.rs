@@ -4,12 +4,14 @@ use std::net::Ipv4Addr;
 use std::thread;
 
 use anyhow::{Context, Result, ensure};
-use warren_tests::harness::{Cluster, DataFolder, HANG, S3Fault, S3Proxy, wait_until};
+use warren_tests::harness::{
+    Broker, Cluster, Connection, DataFolder, HANG, S3Fault, S3Proxy, wait_until,
+};
 use warren_tools::seaweedfs::{SECRET_KEY, SeaweedFs};
 
 use crate::world::{
-    Node, Publisher, SMALL_LOG, Store, archived, assert_fails, numbers, publish, wait_for,
-    wait_for_problem,
+    Node, Publisher, SMALL_LOG, Store, archived, assert_fails, numbers, publish, take_messages,
+    wait_for, wait_for_problem,
 };
 
 type Scenario = fn(&S3Proxy) -> Result<()>;
@@ -79,10 +81,16 @@ fn next_leader_continues_the_backup(proxy: &S3Proxy) -> Result<()> {
     let leader = cluster.node(cluster.leader()?)?;
     archived(leader)?;
     assert_eq!(leader.metric("warren_backup_gaps_total")?, 0.0);
+    // A kill can undo the last purge.
+    let mut connection = Connection::with_channel(leader.address)?;
+    let (unpurged, _) = connection.declare_queue("consumed", true, true)?;
     drop(cluster);
     assert_eq!(store.messages("orders")?, numbers(0..next));
     proxy.set(S3Fault::None);
-    assert_eq!(store.run("verify", &[])?["messages"], next);
+    assert_eq!(
+        store.run("verify", &[])?["messages"],
+        next + u64::from(unpurged)
+    );
     Ok(())
 }
 
@@ -116,7 +124,9 @@ fn silent_store_blocks_no_publisher(proxy: &S3Proxy) -> Result<()> {
     wait_for_problem(&node.broker, "backup_failed", false)?;
     assert!(node.broker.metric("warren_backup_gaps_total")? >= 1.0);
     assert_eq!(store.messages("orders")?, numbers(0..20));
-    assert_eq!(store.restore(before["latest"].as_str())?.1["messages"], 10);
+    let (folder, _) = store.restore(before["latest"].as_str())?;
+    let earlier = Broker::start(&folder)?;
+    assert_eq!(take_messages(earlier.address, "orders")?, numbers(0..10));
     assert_fails(store.restore(Some(&in_gap)), "no moments between");
     Ok(())
 }

@@ -78,17 +78,20 @@ fn forced_standby_needs_no_bucket_and_names_its_last_moment() -> Result<()> {
     let following = format!("{}standby = true\n", store.source());
     let primary = Node::start(&format!("{SMALL_LOG}{}", store.backup()))?;
     let mut standby = Node::start(&following)?;
-    let mut latest = Value::Null;
     for first in [0, 100] {
         publish_with_checkpoints(&primary.broker, first)?;
-        latest = archived(&primary.broker)?["latest"].take();
-        wait_for_progress(&standby, |progress| progress["time"] == latest)?;
+        let state = archived(&primary.broker)?;
+        wait_for_progress(&standby, |it| {
+            it["time"].as_str() >= state["latest"].as_str()
+        })?;
         standby = standby.restart(&following)?;
     }
     let segments = fs::read_dir(standby.folder.path().join("restoring"))?.count();
     assert!(segments < 40, "the standby keeps {segments} files");
 
     primary.broker.kill()?;
+    let latest = store.run("list", &[])?["latest"].take();
+    wait_for_progress(&standby, |progress| progress["time"] == latest)?;
     fs::remove_dir_all(store.path(""))?;
     let standby = standby.restart(&format!("{following}accept_loss = true"))?;
     let state = wait_for(&standby.broker, |state| state["restored"].is_object())?;

@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 use tower::service_fn;
 use warren_operator::api::{Auth, MessageQueue, MessageQueueSpec, Topology};
 use warren_operator::auth::default_user::NextPassword;
+use warren_operator::declarations::backup::BackupSpec;
 use warren_operator::declarations::password::is_hash_of;
 use warren_operator::declarations::tasks::{DeclarationSpec, DeclarationStatus, DeclarationTasks};
 use warren_operator::names::QueueRef;
@@ -116,6 +117,7 @@ fn spec(world: &World, auth: Value) -> Result<DeclarationSpec> {
         auth: serde_json::from_value::<Auth>(auth)?,
         topology: Topology::default(),
         migrate_from: None,
+        backup: BackupSpec::default(),
     })
 }
 
