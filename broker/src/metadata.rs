@@ -147,7 +147,7 @@ struct Batch {
     answers: VecDeque<(oneshot::Sender<MetadataResult>, MetadataResult)>,
     /// Changes to write to the audit log at that time.
     audited: Vec<PendingChange>,
-    /// A shovel, the permissions of a user or the migration were created, changed or deleted.
+    /// A shovel, the permissions of a user, a global parameter or the migration were created, changed or deleted.
     changes_shovels: bool,
     /// A virtual host was created, changed or deleted.
     changes_vhosts: bool,
@@ -393,6 +393,8 @@ impl MetadataTask {
                     | AdministrationChange::DeleteShovel { .. }
                     | AdministrationChange::PutPermissions(_)
                     | AdministrationChange::DeletePermissions { .. }
+                    | AdministrationChange::PutGlobalParameter { .. }
+                    | AdministrationChange::DeleteGlobalParameter { .. }
                     | AdministrationChange::SetMigration { .. },
                 ) => batch.changes_shovels = true,
                 Change::CreateQueue(queue) => {

@@ -65,6 +65,8 @@ enum Command {
     Move(InPod),
     /// Print the progress of spec.migrateFrom: `kubectl warren migration NAME status`.
     Migration(InPod),
+    /// Print the state of spec.backup: `kubectl warren backup NAME status`.
+    Backup(InPod),
     /// Let the Service of the old broker lead to this one, as the last step of a migration.
     TakeService(TakeService),
     /// Stop deliveries to the consumers of a pod, and wait until they hold no messages.
@@ -176,6 +178,7 @@ impl Plugin {
             Command::Replay(in_pod) => (&["replay"], in_pod),
             Command::Move(in_pod) => (&["move"], in_pod),
             Command::Migration(in_pod) => (&["migration"], in_pod),
+            Command::Backup(in_pod) => (&["backup"], in_pod),
             Command::TakeService(take) => return take.run(&self.kubectl),
             Command::Drain(drain) => return self.kubectl.drain(drain),
             Command::ExplainScale { name } => return self.kubectl.explain_scale(name),

@@ -24,6 +24,7 @@ pub(crate) use plan::Progress;
 pub(crate) use settings::Settings;
 pub(crate) use source::Source;
 
+use crate::backup::parameters::are_shovels_stopped;
 use crate::definitions;
 use crate::node::Shared;
 use crate::shovel::{MovedQueue, QueueMove};
@@ -104,7 +105,7 @@ struct QueueWork {
 pub(crate) async fn run_migration(shared: Arc<Shared>) {
     let (mut stopping, mut changes) = (shared.stopping(), shared.shovel_changes.subscribe());
     loop {
-        let current = stored_settings(&shared.topology.load());
+        let current = active_settings(&shared);
         let mut work = Work::default();
         *shared.migration.0.lock() = None;
         let poll = async {
@@ -115,7 +116,7 @@ pub(crate) async fn run_migration(shared: Arc<Shared>) {
             pending().await
         };
         let change = async {
-            while stored_settings(&shared.topology.load()) == current {
+            while active_settings(&shared) == current {
                 let _ = changes.changed().await;
             }
         };
@@ -125,6 +126,11 @@ pub(crate) async fn run_migration(shared: Arc<Shared>) {
             _ = stopping.wait_for(|is_stopping| *is_stopping) => return,
         }
     }
+}
+
+/// Returns the settings of the migration, unless a restore or a demotion has stopped it.
+fn active_settings(shared: &Shared) -> Option<Settings> {
+    stored_settings(&shared.topology.load()).filter(|_| !are_shovels_stopped(shared))
 }
 
 /// Returns the settings of the migration. `None`: there is none.
