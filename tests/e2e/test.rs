@@ -104,7 +104,6 @@ fn no_confirmed_message_is_lost_end_to_end() -> Result<()> {
                     })
                 }),
                 scope.spawn(|| step("replicas change", || replicas::check(cluster))),
-                scope.spawn(|| step("a backup is restored", || backup::check(cluster))),
                 scope.spawn(|| consumers::check(cluster, SampleSizes::of_sample())),
                 scope.spawn(|| match sample::is_full() {
                     true => step("a password and certificates are replaced", || {
@@ -120,6 +119,8 @@ fn no_confirmed_message_is_lost_end_to_end() -> Result<()> {
             }
             anyhow::Ok(ledger)
         })?;
+        // Its five brokers and its S3 server need the processors for themselves.
+        step("a backup is restored", || backup::check(cluster))?;
         // All MessageQueues share the chart's operator, so these steps run last.
         replace_chart(orders, release, &ledger)
     })
