@@ -31,16 +31,20 @@ impl Topology {
                 self.repeated_exchange(vhost, request, &exchange.name)
             }
             Action::BindQueue(bind) => {
-                let is_known = self.may(request, Verb::Find, Resource::Queue, &bind.destination);
+                let is_known = self.may(request, Verb::Consume, Resource::Queue, &bind.destination);
                 (is_known && super::bind::has_queue_binding(vhost, bind)).then(done)
             }
             _ => None,
         }
     }
 
+    /// A permission to publish to an exchange also matches the queue with its name. Users who can read
+    /// nothing in the virtual host are such publishers.
     fn repeated_queue(&self, vhost: &Vhost, request: &Request, name: &str) -> Option<Prepared> {
         let queue = vhost.queue(name)?;
         let is_repeated = queue.exclusive_owner.is_none()
+            && (self.may(request, Verb::Consume, Resource::Queue, name)
+                || self.has_read_permission(&request.identity, vhost.name()))
             && self.may(request, Verb::Find, Resource::Queue, name)
             && !self.may(request, Verb::Declare, Resource::Queue, name);
         is_repeated.then(|| Prepared {

@@ -80,3 +80,14 @@ fn user_who_may_declare_learns_of_other_arguments() {
         assert_eq!(code(&mut declared("predeclared"), [".*"; 3], action), 406);
     }
 }
+
+#[test]
+fn write_permission_reveals_no_bindings_and_without_any_read_permission_no_queue() {
+    let mut fixture = declared("predeclared");
+    for (read, queue_code) in [("", 403), ("^replies$", 200)] {
+        let [queue, _, binding] = declarations_of_a_consumer();
+        let publisher = ["", "^invoices$", read];
+        assert_eq!(code(&mut fixture, publisher, queue), queue_code);
+        assert_eq!(code(&mut fixture, publisher, binding), 403);
+    }
+}
