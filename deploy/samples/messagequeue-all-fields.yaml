@@ -22,7 +22,7 @@ spec:
     ipFamilyPolicy: PreferDualStack
     # loadBalancerClass and loadBalancerSourceRanges need type LoadBalancer
   management:
-    route:                     # the web page behind a Gateway of the Gateway API
+    route:                     # the web page behind a Gateway; needs the chart's value rbac.routes
       hostname: mq.example.com
       gateway: {name: internal, namespace: gateways, sectionName: https}
   tls:

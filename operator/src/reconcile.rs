@@ -800,10 +800,7 @@ impl ReconcileError {
                 reason: "MonitoringFailed",
                 message: error.to_string(),
             }),
-            Self::Route(error) => Some(Problem {
-                reason: "RouteFailed",
-                message: error.to_string(),
-            }),
+            Self::Route(error) => Some(route::failure(error.to_string())),
             _ => None,
         }
     }

@@ -202,6 +202,24 @@ fn the_rights_of_the_operator_are_these() {
 }
 
 #[test]
+fn only_a_value_lets_the_operator_write_routes() {
+    let settings = [
+        "--show-only",
+        "templates/rbac.yaml",
+        "--set",
+        "rbac.routes=true",
+    ];
+    check("chart-rbac-routes.yaml", &settings);
+    let rule = "backendtlspolicies]\n    verbs: [get, list, watch, delete]";
+    let is_limited = |settings| {
+        String::from_utf8(render(settings).stdout)
+            .unwrap()
+            .contains(rule)
+    };
+    assert!(is_limited(&settings[..2]) && !is_limited(&settings));
+}
+
+#[test]
 fn no_right_has_a_wildcard_and_secrets_are_neither_listed_nor_watched_nor_deleted() {
     for settings in [
         "watchNamespaces=[]",

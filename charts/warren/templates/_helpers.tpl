@@ -94,7 +94,7 @@ These rules allow kinds and verbs. admission-policies.yaml limits the contents o
   verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [gateway.networking.k8s.io]
   resources: [httproutes, backendtlspolicies]
-  verbs: [get, list, watch, create, patch, delete]
+  verbs: [get, list, watch, {{ if .Values.rbac.routes }}create, patch, {{ end }}delete]
 - apiGroups: [cert-manager.io]
   resources: [certificates]
   verbs: [get, list, watch, create, patch, delete]

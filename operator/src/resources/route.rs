@@ -137,6 +137,19 @@ pub fn missing_api(plan: &Plan) -> Option<Problem> {
     })
 }
 
+/// The problem of a route whose objects the API server has refused with this message.
+pub fn failure(mut message: String) -> Problem {
+    let mut reason = "RouteFailed";
+    // Admission policies also respond with 403, so only the text shows that RBAC refused.
+    if message.contains("is forbidden: User") && message.contains("gateway.networking.k8s.io") {
+        reason = "RouteForbidden";
+        message = "spec.management.route needs the operator's permission to write HTTPRoutes and BackendTLSPolicies: set \
+                   rbac.routes of the chart to true"
+            .to_owned();
+    }
+    Problem { reason, message }
+}
+
 fn has_apis(plan: &Plan) -> bool {
     plan.apis.has::<HTTPRoute>() && (plan.apis.has::<BackendTLSPolicy>() || !plan.tls.is_enabled())
 }

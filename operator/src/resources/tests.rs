@@ -705,6 +705,17 @@ fn route_exists_only_if_the_gateway_can_verify_the_broker() {
 }
 
 #[test]
+fn missing_permission_for_routes_names_the_value_of_the_chart() {
+    let rbac = r#"httproutes.gateway.networking.k8s.io "a" is forbidden: User "b" cannot patch resource "httproutes""#;
+    let problem = route::failure(rbac.into());
+    assert_eq!(problem.reason, "RouteForbidden");
+    assert!(problem.message.contains("rbac.routes"));
+    let policy =
+        r#"httproutes.gateway.networking.k8s.io "a" is forbidden: ValidatingAdmissionPolicy"#;
+    assert_eq!(route::failure(policy.into()).reason, "RouteFailed");
+}
+
+#[test]
 fn labels_for_monitoring_do_not_replace_those_of_the_operator() {
     let labels = [
         ("release".to_owned(), "p".to_owned()),

@@ -94,17 +94,23 @@ async fn install_rights(admin: &Client, operator: &Client) {
     within(await_policies(operator)).await;
 }
 
-/// Applies the objects of these kinds, which have no namespace, from the chart with its default values.
+/// Applies the objects of these kinds, which have no namespace, from the chart with `rbac.routes` and default values.
 pub(crate) async fn install_from_chart(admin: &Client, kinds: &[&str]) {
     let rendered = include_str!("../objects/chart-defaults.yaml");
     let objects: Vec<DynamicObject> = serde_saphyr::from_multiple(rendered).unwrap();
-    for object in objects {
+    let roles = include_str!("../objects/chart-rbac-routes.yaml");
+    let roles: Vec<DynamicObject> = serde_saphyr::from_multiple(roles).unwrap();
+    for object in &objects {
+        let is_same = |role: &&DynamicObject| {
+            role.types == object.types && role.metadata.name == object.metadata.name
+        };
+        let object = roles.iter().find(is_same).unwrap_or(object);
         let kind = GroupVersionKind::try_from(object.types.as_ref().unwrap()).unwrap();
         if kinds.contains(&kind.kind.as_str()) {
             let api: Api<DynamicObject> =
                 Api::all_with(admin.clone(), &ApiResource::from_gvk(&kind));
             let parameters = PatchParams::apply("warren-tests").force();
-            api.patch(&object.name_any(), &parameters, &Patch::Apply(&object))
+            api.patch(&object.name_any(), &parameters, &Patch::Apply(object))
                 .await
                 .unwrap();
         }

@@ -118,7 +118,7 @@ rules:
     verbs: [get, list, watch, create, patch, delete]
   - apiGroups: [gateway.networking.k8s.io]
     resources: [httproutes, backendtlspolicies]
-    verbs: [get, list, watch, create, patch, delete]
+    verbs: [get, list, watch, delete]
   - apiGroups: [cert-manager.io]
     resources: [certificates]
     verbs: [get, list, watch, create, patch, delete]

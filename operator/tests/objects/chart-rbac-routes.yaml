@@ -1,0 +1,205 @@
+---
+# Source: warren/templates/rbac.yaml
+# Right of brokers to verify tokens.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: warren-token-reviews
+  labels:
+    app.kubernetes.io/name: warren-operator
+    app.kubernetes.io/instance: warren
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: warren-0.1.0
+rules:
+  - apiGroups: [authentication.k8s.io]
+    resources: [tokenreviews]
+    verbs: [create]
+---
+# Source: warren/templates/rbac.yaml
+# Right of the operator to change this binding, but only to this role.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: warren-token-reviews-operator
+  labels:
+    app.kubernetes.io/name: warren-operator
+    app.kubernetes.io/instance: warren
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: warren-0.1.0
+rules:
+  - apiGroups: [rbac.authorization.k8s.io]
+    resources: [clusterrolebindings]
+    resourceNames: [warren-token-reviews]
+    verbs: [get, patch]
+  - apiGroups: [rbac.authorization.k8s.io]
+    resources: [clusterroles]
+    resourceNames: [warren-token-reviews]
+    verbs: [bind]
+---
+# Source: warren/templates/rbac.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: warren
+  labels:
+    app.kubernetes.io/name: warren-operator
+    app.kubernetes.io/instance: warren
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: warren-0.1.0
+rules:
+  - apiGroups: [warrenmq.dev]
+    resources: [messagequeues, queues, queueaccesses]
+    verbs: [get, list, watch]
+  - apiGroups: [warrenmq.dev]
+    resources: [messagequeues/status, queues/status, queueaccesses/status]
+    verbs: [patch]
+  - apiGroups: [""]
+    resources: [namespaces]
+    verbs: [get, list, watch]
+  - apiGroups: [apps]
+    resources: [statefulsets]
+    verbs: [get, list, watch, create, patch, delete]
+  - apiGroups: [apps]
+    resources: [deployments/scale, statefulsets/scale]
+    verbs: [get, patch]
+  - apiGroups: [policy]
+    resources: [poddisruptionbudgets]
+    verbs: [get, list, watch, create, patch, delete]
+  - apiGroups: [networking.k8s.io]
+    resources: [networkpolicies]
+    verbs: [get, list, watch, create, patch, delete]
+  - apiGroups: [monitoring.coreos.com]
+    resources: [servicemonitors, prometheusrules]
+    verbs: [get, list, watch, create, patch, delete]
+  - apiGroups: [gateway.networking.k8s.io]
+    resources: [httproutes, backendtlspolicies]
+    verbs: [get, list, watch, create, patch, delete]
+  - apiGroups: [cert-manager.io]
+    resources: [certificates]
+    verbs: [get, list, watch, create, patch, delete]
+  - apiGroups: [""]
+    resources: [configmaps, services, serviceaccounts]
+    verbs: [get, list, watch, create, patch, delete]
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [get, list, watch, patch, delete]
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    verbs: [get, patch]
+  - apiGroups: [""]
+    resources: [secrets]
+    verbs: [get, create, patch]
+  - apiGroups: [events.k8s.io]
+    resources: [events]
+    verbs: [list, create, patch]
+---
+# Source: warren/templates/rbac.yaml
+# Brokers with this right. The operator manages the subjects. Without subjects here, an upgrade keeps them.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: warren-token-reviews
+  labels:
+    app.kubernetes.io/name: warren-operator
+    app.kubernetes.io/instance: warren
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: warren-0.1.0
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: warren-token-reviews
+---
+# Source: warren/templates/rbac.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: warren-token-reviews-operator
+  labels:
+    app.kubernetes.io/name: warren-operator
+    app.kubernetes.io/instance: warren
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: warren-0.1.0
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: warren-token-reviews-operator
+subjects:
+  - kind: ServiceAccount
+    name: warren
+    namespace: warren
+---
+# Source: warren/templates/rbac.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: warren
+  labels:
+    app.kubernetes.io/name: warren-operator
+    app.kubernetes.io/instance: warren
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: warren-0.1.0
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: warren
+subjects:
+  - kind: ServiceAccount
+    name: warren
+    namespace: warren
+---
+# Source: warren/templates/rbac.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: warren-lease
+  namespace: warren
+  labels:
+    app.kubernetes.io/name: warren-operator
+    app.kubernetes.io/instance: warren
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: warren-0.1.0
+rules:
+  # Kubernetes cannot restrict the verb create to a name.
+  - apiGroups: [coordination.k8s.io]
+    resources: [leases]
+    verbs: [create]
+  - apiGroups: [coordination.k8s.io]
+    resources: [leases]
+    resourceNames: [warren]
+    verbs: [get, update]
+---
+# Source: warren/templates/rbac.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: warren-lease
+  namespace: warren
+  labels:
+    app.kubernetes.io/name: warren-operator
+    app.kubernetes.io/instance: warren
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: warren-0.1.0
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: warren-lease
+subjects:
+  - kind: ServiceAccount
+    name: warren
+    namespace: warren
