@@ -1,5 +1,6 @@
 # One broker for several namespaces, with every field of Queue and QueueAccess. See docs/kubernetes/teams.md.
 # The namespaces shop, billing and platform must exist, the first two with the label messaging=yes.
+# So must the ServiceAccounts shop/invoices and billing/payments, and the Deployment shop/invoices.
 apiVersion: warrenmq.dev/v1alpha1
 kind: Queue
 metadata: {name: invoices, namespace: shop}
@@ -32,7 +33,7 @@ metadata: {name: invoices, namespace: shop}
 spec:
   messageQueue: {name: shared, namespace: platform}
   serviceAccount: invoices
-  consume: [invoices]
+  consume: [invoices, invoices.dead-letters]
   publish: [orders]
 ---
 apiVersion: warrenmq.dev/v1alpha1

@@ -30,6 +30,7 @@ use crate::names::{QUEUE_LABEL, QueueRef};
 use crate::platform::Shutdown;
 use crate::platform::backoff::{Backoff, jittered};
 use crate::reconcile::{Outcome, ReconcileError, Reconciled, reconcile};
+use crate::scaling::Claims;
 use crate::scaling::tasks::ScalingTasks;
 use crate::teams::SharedBrokers;
 use crate::watch::optional_apis::{self, InstalledApis};
@@ -106,6 +107,8 @@ pub struct ControllerOptions {
     pub recorder: Recorder,
     /// Brokers for the Queues and QueueAccesses of all namespaces.
     pub shared_brokers: SharedBrokers,
+    /// Targets that the consumers of all MessageQueues and Queues scale.
+    pub claims: Claims,
     /// Right of brokers to use the TokenReview API.
     pub token_reviews: TokenReviews,
     /// Settings that apply to all MessageQueues.
@@ -127,6 +130,7 @@ pub async fn run(options: ControllerOptions, synced: impl FnOnce() + Send, shutd
         metrics,
         recorder,
         shared_brokers,
+        claims,
         token_reviews,
         settings,
     } = options;
@@ -155,11 +159,10 @@ pub async fn run(options: ControllerOptions, synced: impl FnOnce() + Send, shutd
             operator_requests: Requests::default(),
             watches,
             declarations: Arc::new(DeclarationTasks::new(client.clone(), changed.clone())),
-            scaling: Arc::new(ScalingTasks::new(
-                client.clone(),
-                changed.clone(),
-                metrics.consumers.clone(),
-            )),
+            scaling: Arc::new(
+                ScalingTasks::new(client.clone(), changed.clone(), metrics.consumers.clone())
+                    .with_claims(claims),
+            ),
             shared_brokers,
             token_reviews,
             settings,

@@ -21,6 +21,7 @@ use crate::metrics::Metrics;
 use crate::names::FIELD_MANAGER;
 use crate::platform::Shutdown;
 use crate::platform::leader::Candidate;
+use crate::scaling::Claims;
 use crate::teams::{self, SharedBrokers, TeamsOptions};
 use crate::watch::optional_apis;
 
@@ -128,23 +129,31 @@ impl Operator {
         };
         let settings = self.config.settings(has_assigned_ids);
         let scopes = self.scopes.iter();
-        let brokers = SharedBrokers::default();
+        let (brokers, claims) = (SharedBrokers::default(), Claims::default());
         let teams = teams::run(TeamsOptions {
             client: self.client.clone(),
             scopes: self.scopes.clone(),
             brokers: brokers.clone(),
+            claims: claims.clone(),
             metrics: self.metrics.clone(),
             recorder: self.recorder.clone(),
         });
         tokio::select! {
-            _ = join_all(scopes.map(|scope| self.run_controller(scope, &settings, &brokers))) => {}
+            _ = join_all(scopes.map(|scope| self.run_controller(scope, &settings, &brokers, &claims))) => {}
             () = teams => {}
         }
     }
 
-    async fn run_controller(&self, scope: &Scope, settings: &Settings, brokers: &SharedBrokers) {
+    async fn run_controller(
+        &self,
+        scope: &Scope,
+        settings: &Settings,
+        brokers: &SharedBrokers,
+        claims: &Claims,
+    ) {
         let options = ControllerOptions {
             shared_brokers: brokers.clone(),
+            claims: claims.clone(),
             client: self.client.clone(),
             scope: scope.clone(),
             metrics: self.metrics.clone(),

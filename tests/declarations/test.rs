@@ -1,6 +1,7 @@
 //! Objects that a MessageQueue declares, synchronised with a real broker: created, repaired,
 //! rejected with a reason, and deleted only if allowed and unused.
 
+mod namespace;
 mod oauth;
 mod tasks;
 

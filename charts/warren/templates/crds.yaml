@@ -3590,6 +3590,8 @@ spec:
                 maxProperties: 16
                 type: object
                 x-kubernetes-validations:
+                - message: keys must have at most 128 characters
+                  rule: self.all(key, size(key) <= 128)
                 - message: "arguments: use the fields type and orderingKey instead of x-queue-type and x-ordering-key"
                   rule: "!('x-queue-type' in self) && !('x-ordering-key' in self)"
               bindings:
@@ -3604,6 +3606,9 @@ spec:
                       description: Arguments as in RabbitMQ, such as x-match. Values are integers or texts.
                       maxProperties: 16
                       type: object
+                      x-kubernetes-validations:
+                      - message: keys must have at most 128 characters
+                        rule: self.all(key, size(key) <= 128)
                     exchange:
                       description: >-
                         Name of an exchange that a Queue of this namespace declares, or of one such as
@@ -3727,8 +3732,8 @@ spec:
               deletionPolicy:
                 description: |-
                   Treatment of messages when this object is deleted. With Retain, the queue stays until it has
-                  neither messages nor consumers. Delete deletes it with its messages and dead letters.
-                  Default: Retain.
+                  neither messages nor consumers. Delete deletes it with its messages, dead letters and
+                  delayed exchanges. Default: Retain.
                 enum:
                 - Retain
                 - Delete
@@ -3747,6 +3752,9 @@ spec:
                         texts.
                       maxProperties: 16
                       type: object
+                      x-kubernetes-validations:
+                      - message: keys must have at most 128 characters
+                        rule: self.all(key, size(key) <= 128)
                     name:
                       description: Name of the exchange.
                       maxLength: 200
@@ -3835,6 +3843,9 @@ spec:
                   max-length and message-ttl.
                 maxProperties: 16
                 type: object
+                x-kubernetes-validations:
+                - message: keys must have at most 128 characters
+                  rule: self.all(key, size(key) <= 128)
               type:
                 description: |-
                   Type of the queue: quorum, classic or stream. Without `deadLetters`, a quorum queue drops a
@@ -3854,6 +3865,10 @@ spec:
               rule: "!has(self.deadLetters) || !has(self.deadLetters.after) || !has(self.type) || self.type == 'quorum'"
             - message: "a stream cannot have deadLetters, orderingKey or consumers: it keeps consumed messages"
               rule: "!has(self.type) || self.type != 'stream' || !has(self.deadLetters) && !has(self.orderingKey) && !has(self.consumers)"
+            - message: "deadLetters sets dead-letter-exchange and dead-letter-routing-key: remove them from policy, or remove deadLetters"
+              rule: "!has(self.deadLetters) || !has(self.policy) || !('dead-letter-exchange' in self.policy) && !('dead-letter-routing-key' in self.policy)"
+            - message: "x-dead-letter-exchange and x-dead-letter-routing-key would override deadLetters: remove them from arguments, or remove deadLetters"
+              rule: "!has(self.deadLetters) || !has(self.arguments) || !('x-dead-letter-exchange' in self.arguments) && !('x-dead-letter-routing-key' in self.arguments)"
           status:
             default:
               observedGeneration: -1

@@ -82,6 +82,12 @@ pub const DEAD_LETTERS_SUFFIX: &str = ".dead-letters";
     ),
     validation = Rule::new("!has(self.type) || self.type != 'stream' || !has(self.deadLetters) && !has(self.orderingKey) && !has(self.consumers)").message(
         "a stream cannot have deadLetters, orderingKey or consumers: it keeps consumed messages"
+    ),
+    validation = Rule::new("!has(self.deadLetters) || !has(self.policy) || !('dead-letter-exchange' in self.policy) && !('dead-letter-routing-key' in self.policy)").message(
+        "deadLetters sets dead-letter-exchange and dead-letter-routing-key: remove them from policy, or remove deadLetters"
+    ),
+    validation = Rule::new("!has(self.deadLetters) || !has(self.arguments) || !('x-dead-letter-exchange' in self.arguments) && !('x-dead-letter-routing-key' in self.arguments)").message(
+        "x-dead-letter-exchange and x-dead-letter-routing-key would override deadLetters: remove them from arguments, or remove deadLetters"
     )
 )]
 pub struct QueueSpec {
@@ -143,8 +149,8 @@ pub struct QueueSpec {
     pub consumers: Option<QueueConsumers>,
 
     /// Treatment of messages when this object is deleted. With Retain, the queue stays until it has
-    /// neither messages nor consumers. Delete deletes it with its messages and dead letters.
-    /// Default: Retain.
+    /// neither messages nor consumers. Delete deletes it with its messages, dead letters and
+    /// delayed exchanges. Default: Retain.
     #[serde(default)]
     pub deletion_policy: DeletionPolicy,
 }
@@ -347,12 +353,20 @@ fn flat_arguments(_: &mut SchemaGenerator) -> Schema {
         "type": "object",
         "maxProperties": 16,
         "additionalProperties": {"x-kubernetes-int-or-string": true, "maxLength": 255},
+        "x-kubernetes-validations": [key_length_rule()],
+    })
+}
+
+fn key_length_rule() -> serde_json::Value {
+    serde_json::json!({
+        "rule": "self.all(key, size(key) <= 128)",
+        "message": "keys must have at most 128 characters",
     })
 }
 
 fn queue_arguments(generator: &mut SchemaGenerator) -> Schema {
     let mut schema = flat_arguments(generator);
-    let rules = serde_json::json!([{
+    let rules = serde_json::json!([key_length_rule(), {
         "rule": "!('x-queue-type' in self) && !('x-ordering-key' in self)",
         "message": "arguments: use the fields type and orderingKey instead of x-queue-type and x-ordering-key",
     }]);

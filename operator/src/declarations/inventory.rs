@@ -22,7 +22,7 @@ use crate::broker_api::{Answer, BrokerApi, BrokerError};
 /// them.
 const PART_LENGTH_MAX: usize = 12 << 10;
 
-/// Limit for the number of parts that are read. The largest MessageQueue needs far fewer.
+/// Limit for the number of parts. The largest MessageQueue needs far fewer.
 const PARTS_MAX: usize = 64;
 
 #[derive(Serialize, Deserialize)]
@@ -99,13 +99,19 @@ impl Inventory {
     /// Replaces the list.
     ///
     /// # Errors
-    /// The broker does not respond, or rejects a parameter.
+    /// The list is too long to be read again, or the broker does not respond or rejects a parameter.
     pub async fn write(
         &self,
         api: &BrokerApi,
         objects: &[BrokerObject],
     ) -> Result<(), BrokerError> {
         let mut parts = parts(objects);
+        if parts.len() > PARTS_MAX {
+            return Err(BrokerError::Unavailable(format!(
+                "the list of declared objects needs {} global parameters, and the limit is {PARTS_MAX}: delete unused objects in the broker",
+                parts.len()
+            )));
+        }
         if objects.is_empty() && self.is_removed_if_empty {
             parts.clear();
         }

@@ -14,9 +14,9 @@ struct TargetKey {
     target: Target,
 }
 
-/// All claimed targets.
+/// All claimed targets. Clones share them.
 #[derive(Clone, Default)]
-pub(super) struct Claims(Arc<Mutex<HashMap<TargetKey, ConsumerRef>>>);
+pub struct Claims(Arc<Mutex<HashMap<TargetKey, ConsumerRef>>>);
 
 /// The exclusive right to scale a target. It ends when the claim is dropped.
 pub(super) struct Claim {

@@ -28,6 +28,7 @@ mod scale;
 pub mod tasks;
 
 use crate::names::QueueRef;
+pub use claims::Claims;
 
 /// An entry of `spec.consumers`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -126,6 +126,12 @@ impl ScalingTasks {
         }
     }
 
+    /// Shares the claims on targets with other sets, so that only one of them scales a target.
+    pub fn with_claims(mut self, claims: Claims) -> Self {
+        self.context.claims = claims;
+        self
+    }
+
     /// Makes the tasks send no reports to brokers. A broker keeps only the last report, which must be
     /// that of its MessageQueue.
     pub fn without_reports(mut self) -> Self {

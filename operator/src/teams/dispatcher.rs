@@ -19,6 +19,8 @@ use tokio::task::JoinSet;
 use tracing::{debug, warn};
 
 use super::brokers::Brokers;
+use super::cache::{shrink_access, shrink_metadata, shrink_queue};
+use super::retained::RetainedQueues;
 use super::worker::Worker;
 use super::{Team, TeamInput, TeamsOptions};
 use crate::api::{ForeignExchange, NamespaceQueue, QueueAccess};
@@ -38,13 +40,27 @@ type Changes = BoxStream<'static, Result<(), watcher::Error>>;
 /// Keeps the Queues and QueueAccesses of all scopes in their brokers. Never returns.
 pub async fn run(options: TeamsOptions) {
     let (mut stores, mut streams) = (Stores::default(), Vec::new());
+    let retained = RetainedQueues::default();
     for scope in &options.scopes {
         let client = &options.client;
-        stores.queues.push(store(scope.api(client), &mut streams));
-        stores.accesses.push(store(scope.api(client), &mut streams));
+        let retained = retained.clone();
+        let prepare = move |queue: &mut NamespaceQueue| {
+            shrink_queue(queue);
+            retained.observe(queue);
+        };
+        stores
+            .queues
+            .push(store(scope.api(client), prepare, &mut streams));
+        stores
+            .accesses
+            .push(store(scope.api(client), shrink_access, &mut streams));
         // A Role permits reading its own namespace, but no watch.
         if *scope == Scope::All {
-            stores.namespaces = Some(store(Api::all(client.clone()), &mut streams));
+            stores.namespaces = Some(store(
+                Api::all(client.clone()),
+                shrink_metadata,
+                &mut streams,
+            ));
         }
     }
     let changed = Notify::new();
@@ -62,6 +78,7 @@ pub async fn run(options: TeamsOptions) {
         brokers: options.brokers.subscribe(),
         options: options.clone(),
         stores,
+        retained,
         inputs: HashMap::new(),
         workers: JoinSet::new(),
         searched: HashSet::new(),
@@ -70,19 +87,20 @@ pub async fn run(options: TeamsOptions) {
     futures::join!(watches, dispatcher.run(&changed));
 }
 
-/// Starts a watch, and adds its changes to `streams`.
-fn store<K>(api: Api<K>, streams: &mut Vec<Changes>) -> Store<K>
+/// Starts a watch, and adds its changes to `streams`. `prepare` gets the object of each event, also of
+/// a deletion, before the store changes.
+fn store<K>(
+    api: Api<K>,
+    prepare: impl FnMut(&mut K) + Send + 'static,
+    streams: &mut Vec<Changes>,
+) -> Store<K>
 where
     K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
 {
     let (store, writer) = reflector::store();
     let changes = watcher(api, watcher::Config::default().page_size(PAGE_SIZE))
         .default_backoff()
-        .modify(|object| {
-            let metadata = object.meta_mut();
-            (metadata.managed_fields, metadata.owner_references) = (None, None);
-            (metadata.annotations, metadata.labels) = (None, None);
-        })
+        .modify(prepare)
         .reflect(writer);
     streams.push(changes.map(|event| event.map(drop)).boxed());
     store
@@ -160,6 +178,7 @@ fn open_exchanges(queue: &NamespaceQueue, teams: &mut HashMap<Team, TeamInput>) 
 struct Dispatcher {
     options: TeamsOptions,
     stores: Stores,
+    retained: RetainedQueues,
     brokers: watch::Receiver<Brokers>,
     /// Inputs of the workers. A worker ends after it has deleted the last object of its team.
     inputs: HashMap<Team, watch::Sender<TeamInput>>,
@@ -229,7 +248,7 @@ impl Dispatcher {
             return;
         }
         let (sender, inputs) = watch::channel(input);
-        let worker = Worker::new(self.options.clone(), team.clone());
+        let worker = Worker::new(self.options.clone(), team.clone(), self.retained.clone());
         self.workers.spawn(worker.run(inputs));
         self.inputs.insert(team, sender);
     }

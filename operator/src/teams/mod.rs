@@ -14,8 +14,10 @@
 
 mod brokers;
 mod ca;
+mod cache;
 mod dispatcher;
 mod plan;
+mod retained;
 mod status;
 mod worker;
 
@@ -30,6 +32,7 @@ use crate::api::{ForeignExchange, MessageQueueRef, NamespaceQueue, QueueAccess};
 use crate::controller::Scope;
 use crate::metrics::Metrics;
 use crate::names::QueueRef;
+use crate::scaling::Claims;
 use brokers::SharedBroker;
 pub use brokers::SharedBrokers;
 pub use dispatcher::run;
@@ -43,6 +46,8 @@ pub struct TeamsOptions {
     pub scopes: Vec<Scope>,
     /// Brokers of the MessageQueues in these namespaces.
     pub brokers: SharedBrokers,
+    /// Targets that the consumers of all MessageQueues and Queues scale.
+    pub claims: Claims,
     /// Metrics of the operator.
     pub metrics: Arc<Metrics>,
     /// Publisher of Events.

@@ -10,22 +10,23 @@ use kube::{Resource, ResourceExt};
 use serde_json::{Value, json};
 
 use super::brokers::BrokerSettings;
+use super::cache::{SPEC_LENGTH_MAX, is_too_long};
 use super::status::{Reason, Verdict};
 use super::{Team, TeamInput};
 use crate::api::{
     Arguments, Consumer, DeletionPolicy, DestinationType, Exchange, NamespaceExchange,
-    NamespaceQueue, ObjectStatus, Policy, Queue, QueueAccess, QueueBinding, QueueType,
+    NamespaceQueue, ObjectProblem, ObjectStatus, Policy, Queue, QueueAccess, QueueBinding,
+    QueueType,
 };
 use crate::declarations::desired::{DesiredState, DesiredUser, Login};
 use crate::declarations::inventory;
 use crate::declarations::object::BrokerObject;
-use crate::declarations::sync::namespace::DesiredNamespace;
-use crate::declarations::sync::{SyncReport, UNCHANGEABLE};
+use crate::declarations::sync::namespace::{
+    DesiredNamespace, INVENTORY_LENGTH_MAX, MessageStore, TOO_LONG,
+};
+use crate::declarations::sync::{DELAYED_EXCHANGE, SyncReport, UNCHANGEABLE};
 use permissions::Grants;
-
-/// Limit for the names of all declared objects of a team, in bytes of JSON. The broker stores them
-/// in global parameters, which all teams share.
-const INVENTORY_LENGTH_MAX: usize = 256 << 10;
+pub(super) use permissions::PATTERN_LENGTH_MAX;
 
 /// Priority of the policy of a Queue.
 const POLICY_PRIORITY: i32 = 100;
@@ -104,6 +105,10 @@ impl TeamPlan {
             owners: HashMap::new(),
             inventory_length: 0,
         };
+        let mut accesses: Vec<&QueueAccess> = input.accesses.iter().map(|it| &**it).collect();
+        accesses.sort_by_key(|access| seniority(access.meta(), access.status.as_ref()));
+        // Users come first, so that long Queues disconnect no program.
+        let accesses = plan.reserve_users(broker, accesses);
         let mut queues: Vec<&NamespaceQueue> = input.queues.iter().map(|it| &**it).collect();
         queues.sort_by_key(|queue| seniority(queue.meta(), queue.status.as_ref()));
         let names = queues.iter().map(|queue| queue.queue_name()).collect();
@@ -113,24 +118,25 @@ impl TeamPlan {
         }
         for queue in &queues {
             plan.check_bindings(queue);
+            plan.retain_exchanges(queue);
         }
-        plan.add_accesses(broker, input);
+        plan.add_users(&accesses, &names, broker, input);
         plan
     }
 
     /// Verdicts by UID, after a synchronization with this result.
     pub(super) fn verdicts(&self, report: &SyncReport) -> HashMap<String, Verdict> {
         let problems = report.users.iter().chain(&report.topology);
-        let problems: HashMap<&str, &str> = problems
-            .map(|problem| (problem.object.as_str(), problem.message.as_str()))
+        let problems: HashMap<&str, &ObjectProblem> = problems
+            .map(|problem| (problem.object.as_str(), problem))
             .collect();
         let vhost = BrokerObject::Vhost(self.vhost.clone());
         let mut verdicts = HashMap::new();
         for (uid, object) in &self.objects {
             let mut declared = [&vhost].into_iter().chain(&object.declared);
             let refusal = declared.find_map(|declared| {
-                let message = problems.get(declared.to_string().as_str())?;
-                Some(refused_by_broker(declared, message))
+                let problem = problems.get(declared.to_string().as_str())?;
+                Some(refused_by_broker(declared, problem))
             });
             let verdict = refusal.filter(|_| object.verdict.is_ready());
             verdicts.insert(
@@ -144,12 +150,19 @@ impl TeamPlan {
     /// Adds the objects of a Queue. `names` are the queues of all Queues.
     fn add_queue(&mut self, queue: &NamespaceQueue, names: &BTreeSet<String>) -> ObjectPlan {
         let name = queue.queue_name();
-        let protected = &mut self.desired.protected;
-        protected.extend([name.clone(), queue.dead_letter_name()]);
+        self.desired.protected.extend(message_stores(queue));
         if let Some(owner) = self.owners.get(&name) {
             let message =
                 format!("Queue {owner} owns the queue {name}: delete one of both objects");
             return ObjectPlan::refused(Reason::TakenBy, message);
+        }
+        if is_too_long(queue) {
+            self.desired.keeps_topology = true;
+            let message = format!(
+                "the specification may have {} KiB as JSON: remove or shorten bindings and arguments",
+                SPEC_LENGTH_MAX >> 10
+            );
+            return ObjectPlan::refused(Reason::TooLong, message);
         }
         let mut own = declarations(&self.vhost, queue, names);
         let declared = own.objects();
@@ -160,7 +173,10 @@ impl TeamPlan {
         self.owners.insert(name, queue.name_any());
         if queue.spec.deletion_policy == DeletionPolicy::Delete {
             let queues = own.topology.queues.iter().map(|it| it.name.clone());
-            self.desired.disposable.extend(queues);
+            let stores = queues
+                .map(MessageStore::Queue)
+                .chain(delayed_exchanges(queue));
+            self.desired.disposable.extend(stores);
         }
         self.consumers.extend(consumer(&self.vhost, queue));
         let topology = &mut self.desired.state.topology;
@@ -190,6 +206,15 @@ impl TeamPlan {
         verdict
     }
 
+    /// Keeps a delayed exchange if one of its Queues has the policy Retain.
+    fn retain_exchanges(&mut self, queue: &NamespaceQueue) {
+        if queue.spec.deletion_policy == DeletionPolicy::Retain {
+            for exchange in delayed_exchanges(queue) {
+                self.desired.disposable.remove(&exchange);
+            }
+        }
+    }
+
     /// Reports a binding to an exchange that no Queue declares.
     fn check_bindings(&mut self, queue: &NamespaceQueue) {
         let mut exchanges = queue.spec.bindings.iter().map(|it| &it.exchange);
@@ -205,33 +230,74 @@ impl TeamPlan {
         }
     }
 
-    /// Adds a user for each ServiceAccount, with the permissions of all its QueueAccesses.
-    fn add_accesses(&mut self, broker: &BrokerSettings, input: &TeamInput) {
-        let mut accesses: Vec<&QueueAccess> = input.accesses.iter().map(|it| &**it).collect();
-        accesses.sort_by_key(|access| seniority(access.meta(), access.status.as_ref()));
-        let mut users: BTreeMap<String, Grants> = BTreeMap::new();
+    /// Counts the users against the limit of the inventory. Returns the accepted QueueAccesses.
+    fn reserve_users<'a>(
+        &mut self,
+        broker: &BrokerSettings,
+        accesses: Vec<&'a QueueAccess>,
+    ) -> Vec<&'a QueueAccess> {
+        let (mut accepted, mut reserved) = (Vec::new(), BTreeSet::new());
         for access in accesses {
-            let account = &access.spec.service_account;
-            let user = format!("system:serviceaccount:{}:{account}", self.vhost);
-            let mut grants = users.get(&user).cloned().unwrap_or_default();
-            grants.add(&access.spec, |name| self.has_queue(name), &input.opened);
-            let declared = vec![BrokerObject::User(user.clone())];
-            let object = if broker.own_users.contains(&user) {
+            let user = self.user(access);
+            let refusal = if broker.own_users.contains(&user) {
                 let message = format!(
-                    "the MessageQueue sets the permissions of ServiceAccount {account} in spec.auth.serviceAccounts: use another account"
+                    "the MessageQueue sets the permissions of ServiceAccount {} in spec.auth.serviceAccounts: use another account",
+                    access.spec.service_account
                 );
                 ObjectPlan::refused(Reason::TakenBy, message)
-            } else if let Err(message) = grants.check_length() {
-                ObjectPlan::refused(Reason::TooLong, message)
-            } else if !self.reserve(&declared) {
-                ObjectPlan::too_long()
+            } else if reserved.contains(&user) || self.reserve(&[BrokerObject::User(user.clone())])
+            {
+                reserved.insert(user);
+                accepted.push(access);
+                continue;
             } else {
-                users.insert(user, grants);
-                let verdict = self.check_access(access, broker, input);
-                ObjectPlan { verdict, declared }
+                ObjectPlan::too_long()
             };
             self.objects
-                .insert(access.uid().unwrap_or_default(), object);
+                .insert(access.uid().unwrap_or_default(), refusal);
+        }
+        accepted
+    }
+
+    /// Adds a user for each ServiceAccount, with the permissions of all its QueueAccesses. `names` are
+    /// the queues of all Queues.
+    fn add_users(
+        &mut self,
+        accesses: &[&QueueAccess],
+        names: &BTreeSet<String>,
+        broker: &BrokerSettings,
+        input: &TeamInput,
+    ) {
+        let mut queues = names.clone();
+        queues.extend(
+            self.desired
+                .state
+                .topology
+                .queues
+                .iter()
+                .map(|it| it.name.clone()),
+        );
+        let mut users: BTreeMap<String, Grants> = BTreeMap::new();
+        let mut too_long = Vec::new();
+        for &access in accesses {
+            let user = self.user(access);
+            let grants = users.entry(user.clone()).or_default();
+            let mut extended = grants.clone();
+            let verdict = if extended.add(&access.spec, &self.vhost, &queues, &input.opened) {
+                *grants = extended;
+                self.check_access(access, broker, input)
+            } else {
+                too_long.push(access);
+                Verdict::accepted(Reason::TooLong, permissions::too_long_message())
+            };
+            let declared = vec![BrokerObject::User(user)];
+            let uid = access.uid().unwrap_or_default();
+            self.objects.insert(uid, ObjectPlan { verdict, declared });
+        }
+        // They get the room that the other QueueAccesses of their accounts have left.
+        for access in too_long {
+            let grants = users.entry(self.user(access)).or_default();
+            grants.add(&access.spec, &self.vhost, &queues, &input.opened);
         }
         for (name, grants) in users {
             self.desired.state.users.push(DesiredUser {
@@ -240,6 +306,11 @@ impl TeamPlan {
                 rights: grants.rights(&self.vhost),
             });
         }
+    }
+
+    fn user(&self, access: &QueueAccess) -> String {
+        let account = &access.spec.service_account;
+        format!("system:serviceaccount:{}:{account}", self.vhost)
     }
 
     /// Reports the first part of an accepted QueueAccess that has no effect.
@@ -305,8 +376,7 @@ impl ObjectPlan {
 
     fn too_long() -> Self {
         let message = format!(
-            "the names of all queues, exchanges, bindings and users of a namespace may have {} KiB, and one binding 12 KiB: \
-             remove some",
+            "the names of all queues, exchanges, bindings and users of a namespace may have {} KiB: remove some",
             INVENTORY_LENGTH_MAX >> 10
         );
         Self::refused(Reason::TooLong, message)
@@ -319,7 +389,23 @@ fn seniority(metadata: &ObjectMeta, status: Option<&ObjectStatus>) -> (Option<Ti
     (metadata.creation_timestamp.clone(), is_new)
 }
 
-fn refused_by_broker(object: &BrokerObject, message: &str) -> Verdict {
+/// The objects of a Queue that can contain messages.
+pub(super) fn message_stores(queue: &NamespaceQueue) -> impl Iterator<Item = MessageStore> {
+    let queues = [queue.queue_name(), queue.dead_letter_name()].map(MessageStore::Queue);
+    queues.into_iter().chain(delayed_exchanges(queue))
+}
+
+fn delayed_exchanges(queue: &NamespaceQueue) -> impl Iterator<Item = MessageStore> {
+    let exchanges = queue.spec.exchanges.iter();
+    let delayed = exchanges.filter(|it| it.type_ == DELAYED_EXCHANGE);
+    delayed.map(|it| MessageStore::Exchange(it.name.clone()))
+}
+
+fn refused_by_broker(object: &BrokerObject, problem: &ObjectProblem) -> Verdict {
+    let message = &problem.message;
+    if problem.reason == TOO_LONG {
+        return Verdict::accepted(Reason::TooLong, message.clone());
+    }
     match message.strip_suffix(UNCHANGEABLE) {
         Some(difference) => {
             let message = format!(

@@ -3,7 +3,7 @@
 //! It synchronizes at once when a specification changes, and otherwise at least once a minute. That
 //! check costs one call to the broker while the broker's topology is unchanged.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::fmt::Debug;
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
@@ -23,6 +23,7 @@ use tracing::{debug, info, warn};
 
 use super::brokers::SharedBroker;
 use super::plan::{TeamPlan, admit};
+use super::retained::RetainedQueues;
 use super::status::{Reason, StatusInput, Verdict, is_same};
 use super::{Team, TeamInput, TeamsOptions, ca};
 use crate::api::{Consumer, MessageQueue, ObjectStatus};
@@ -81,6 +82,7 @@ pub(super) struct Worker {
     options: TeamsOptions,
     team: Team,
     cache: SyncCache,
+    retained: RetainedQueues,
     synced: Option<Synced>,
     scaling: ScalingTasks,
     /// Receives an item when the status of a consumer changes.
@@ -95,11 +97,14 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    pub(super) fn new(options: TeamsOptions, team: Team) -> Self {
+    pub(super) fn new(options: TeamsOptions, team: Team, retained: RetainedQueues) -> Self {
         let (changed, scaled) = unbounded_channel();
         let metrics = options.metrics.consumers.clone();
         Self {
-            scaling: ScalingTasks::new(options.client.clone(), changed, metrics).without_reports(),
+            scaling: ScalingTasks::new(options.client.clone(), changed, metrics)
+                .with_claims(options.claims.clone())
+                .without_reports(),
+            retained,
             scaled,
             options,
             team,
@@ -163,7 +168,7 @@ impl Worker {
         };
         if input.is_empty() {
             self.scaling.remove(&self.scaling_key());
-            return self.release(&broker.api()?).await;
+            return self.release(&broker.api()?, input).await;
         }
         // A cached namespace could have the UID of its predecessor.
         let namespaces: Api<Namespace> = Api::all(self.options.client.clone());
@@ -174,12 +179,15 @@ impl Worker {
         }
         // The kubelet adds a ConfigMap to a running pod only after a minute, so it comes first.
         let ca_problem = self.copy_ca(broker, input).await;
-        let plan = TeamPlan::new(&self.team, &broker.settings, input);
+        let mut plan = TeamPlan::new(&self.team, &broker.settings, input);
+        let retained = self.retained.snapshot(&self.team);
+        plan.desired.protected.extend(retained.stores());
         let uid = namespace.uid().unwrap_or_default();
         let report = match self.declare(&broker.api()?, uid, &plan).await? {
             Ok(report) => report,
             Err(verdict) => return self.refuse(broker, verdict).await,
         };
+        self.retained.forget(retained, input);
         self.scale(broker, plan.consumers.clone());
         let mut verdicts = plan.verdicts(&report);
         for access in &input.accesses {
@@ -223,12 +231,14 @@ impl Worker {
     }
 
     /// Deletes the objects of a team without Queues and QueueAccesses.
-    async fn release(&mut self, api: &BrokerApi) -> Result<Outcome, SyncError> {
+    async fn release(&mut self, api: &BrokerApi, input: &TeamInput) -> Result<Outcome, SyncError> {
+        let retained = self.retained.snapshot(&self.team);
         let mut sync = NamespaceSync::new(api, &self.team.namespace, &mut self.cache);
         let is_finished = match sync.owner().await? {
             VhostOwner::Other => sync.revoke().await.map(|()| true)?,
-            VhostOwner::None | VhostOwner::Namespace(_) => sync.release(&BTreeSet::new()).await?,
+            VhostOwner::None | VhostOwner::Namespace(_) => sync.release(&retained.stores()).await?,
         };
+        self.retained.forget(retained, input);
         log_changes(&self.team, &sync.into_report());
         Ok(match is_finished {
             true => Outcome::Finished,

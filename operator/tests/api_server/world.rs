@@ -32,6 +32,7 @@ use warren_operator::managing_operator::Requests;
 use warren_operator::metrics::Metrics;
 use warren_operator::names::QueueRef;
 use warren_operator::reconcile::{Outcome, reconcile};
+use warren_operator::scaling::Claims;
 use warren_operator::scaling::tasks::ScalingTasks;
 use warren_operator::teams::SharedBrokers;
 use warren_operator::watch::Watches;
@@ -216,6 +217,7 @@ impl Controller {
             scope: Scope::Namespace(world.namespace.clone()),
             recorder: Recorder::new(client.clone(), "warren-operator".into()),
             shared_brokers: SharedBrokers::default(),
+            claims: Claims::default(),
             token_reviews: TokenReviews::new(client.clone(), metrics.clone(), None, Vec::new()),
             settings: settings(),
             metrics: metrics.clone(),

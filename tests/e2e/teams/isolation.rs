@@ -176,6 +176,24 @@ fn with_manifests(intruder: Team<'_>, victim: Team<'_>) -> Result<usize> {
             reason,
         )?;
     }
+    let long_key = "k".repeat(129);
+    for (spec, reason) in [
+        (json!({"policy": {long_key: 1}}), "at most 128 characters"),
+        (
+            json!({"deadLetters": {}, "policy": {"dead-letter-exchange": "x"}}),
+            "remove them from policy",
+        ),
+        (
+            json!({"deadLetters": {}, "arguments": {"x-dead-letter-routing-key": "x"}}),
+            "remove them from arguments",
+        ),
+    ] {
+        check_rejected(
+            intruder.apply(&object("Queue", "invalid", spec)),
+            "Queue",
+            reason,
+        )?;
+    }
     // The operator could not decode deeply nested arguments.
     let nested = object("Queue", "nested", json!({"arguments": {"a": [[1]]}}));
     check_rejected(

@@ -11,7 +11,7 @@ use crate::broker_api::{BrokerError, encoded};
 use crate::declarations::object::BrokerObject;
 
 /// Type of exchanges that keep messages until their delay is over.
-const DELAYED_EXCHANGE: &str = "x-delayed-message";
+pub const DELAYED_EXCHANGE: &str = "x-delayed-message";
 
 impl Sync<'_> {
     /// Deletes objects that are no longer declared. Returns those that cannot be deleted now.

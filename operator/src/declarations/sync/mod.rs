@@ -23,6 +23,7 @@ use super::password::{self, Password};
 use crate::api::ObjectProblem;
 use crate::broker_api::{Answer, BrokerApi, BrokerError};
 use crate::platform::fingerprint::fingerprint;
+pub use deletion::DELAYED_EXCHANGE;
 
 /// Time until a rejected declaration is sent again without a change. An object that it needs may
 /// exist by then.

@@ -14,7 +14,7 @@ use super::{Sync, SyncCache, SyncReport, key, list};
 use crate::api::{DEAD_LETTERS_SUFFIX, VhostLimits};
 use crate::broker_api::{BrokerApi, BrokerError};
 use crate::declarations::desired::DesiredState;
-use crate::declarations::inventory::Inventory;
+use crate::declarations::inventory::{self, Inventory};
 use crate::declarations::object::BrokerObject;
 
 /// Start of the tag with the UID of the namespace.
@@ -23,6 +23,22 @@ pub const OWNER_TAG: &str = "namespace-uid:";
 /// Tag with which the broker lets programs repeat the declarations of existing objects.
 const PREDECLARED_TAG: &str = "predeclared";
 
+/// Limit for the names of all objects of a namespace, in bytes of JSON. The broker stores them in
+/// global parameters, which all namespaces share.
+pub const INVENTORY_LENGTH_MAX: usize = 256 << 10;
+
+/// Reason of the problem of an object beyond [`INVENTORY_LENGTH_MAX`].
+pub const TOO_LONG: &str = "TooLong";
+
+/// An object that can contain messages.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum MessageStore {
+    /// Name of a queue.
+    Queue(String),
+    /// Name of a delayed exchange.
+    Exchange(String),
+}
+
 /// The objects that a namespace should have in a broker.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct DesiredNamespace {
@@ -30,10 +46,10 @@ pub struct DesiredNamespace {
     pub state: DesiredState,
     /// Limits of the virtual host.
     pub limits: VhostLimits,
-    /// Declared queues that are deleted with their messages when their Queue is deleted.
-    pub disposable: BTreeSet<String>,
-    /// Queues whose Queue exists. They never lose messages.
-    pub protected: BTreeSet<String>,
+    /// Declared objects that are deleted with their messages when their Queue is deleted.
+    pub disposable: BTreeSet<MessageStore>,
+    /// Objects whose Queue exists, or was last seen with Retain. They never lose messages.
+    pub protected: BTreeSet<MessageStore>,
     /// True if a refused Queue may have objects in the broker. Only users are deleted then.
     pub keeps_topology: bool,
 }
@@ -55,7 +71,7 @@ pub struct NamespaceSync<'a> {
     namespace: &'a str,
     /// All objects that the operator has declared for the namespace.
     declared: Inventory,
-    /// The queues among them that are deleted with their messages.
+    /// The objects among them that are deleted with their messages.
     disposable: Inventory,
 }
 
@@ -104,38 +120,155 @@ impl<'a> NamespaceSync<'a> {
         uid: &str,
         desired: &DesiredNamespace,
     ) -> Result<(), BrokerError> {
+        let objects = desired.state.objects();
+        let needed: HashSet<String> = objects.iter().map(key).collect();
+        let is_needed = |object: &BrokerObject| needed.contains(&key(object));
+        let stored = self.declared.read(self.sync.api).await?;
+        // Revoked access must not wait for other objects, or for room in the list.
+        let (revoked, mut owned): (Vec<_>, Vec<_>) = stored
+            .iter()
+            .cloned()
+            .partition(|object| object.is_user() && !is_needed(object));
+        owned.extend(self.sync.delete_all(revoked, &desired.state).await?);
         if !self.declare_vhost(uid).await? {
             return Ok(());
         }
-        let objects = desired.state.objects();
-        let needed: HashSet<String> = objects.iter().map(key).collect();
-        let owned = self.declared.extend(self.sync.api, objects).await?;
-        let (mut kept, leftovers): (Vec<_>, Vec<_>) = owned
-            .iter()
-            .cloned()
-            .partition(|object| needed.contains(&key(object)));
-        let (users, leftovers): (Vec<_>, Vec<_>) =
-            leftovers.into_iter().partition(BrokerObject::is_user);
-        // Revoked access must not wait for other objects.
-        kept.extend(self.sync.delete_all(users, &desired.state).await?);
+        self.add_new(&mut owned, objects);
+        if owned != stored
+            && let Err(error) = self.declared.write(self.sync.api, &owned).await
+        {
+            // Known users can have lost permissions.
+            self.declare_users(&desired.state, &stored).await?;
+            return Err(error);
+        }
         self.sync
             .declare_limits(self.namespace, &desired.limits)
             .await?;
-        for declaration in desired.state.topology() {
-            self.sync.declare(&declaration).await?;
-        }
-        for user in &desired.state.users {
-            self.sync.declare_user(user).await?;
-        }
+        self.declare_topology(&desired.state, &owned).await?;
+        self.declare_users(&desired.state, &owned).await?;
+        let (mut kept, leftovers): (Vec<_>, Vec<_>) = owned
+            .iter()
+            .cloned()
+            .partition(|object| object.is_user() || is_needed(object));
         kept.extend(self.delete(leftovers, desired).await?);
         if kept.len() < owned.len() {
             self.declared.write(self.sync.api, &kept).await?;
         }
-        self.sync
-            .cache
-            .objects
-            .retain(|key, _| needed.contains(key));
+        let cached = &mut self.sync.cache.objects;
+        cached.retain(|key, _| needed.contains(key));
         Ok(())
+    }
+
+    /// Adds the missing `objects` to `owned`, whose users come first. If the list with its leftovers
+    /// would be too long, only users are added.
+    fn add_new(&mut self, owned: &mut Vec<BrokerObject>, mut objects: Vec<BrokerObject>) {
+        let mut known: HashSet<String> = owned.iter().map(key).collect();
+        objects.retain(|object| known.insert(key(object)));
+        let length: usize = owned.iter().chain(&objects).map(inventory::length).sum();
+        for object in objects {
+            if object.is_user() || length <= INVENTORY_LENGTH_MAX {
+                owned.push(object);
+                continue;
+            }
+            let message = format!(
+                "the names of a namespace may have {} KiB, including the retained queues and delayed exchanges of deleted Queues: \
+                 remove some",
+                INVENTORY_LENGTH_MAX >> 10
+            );
+            self.sync.add_problem(&object, TOO_LONG, message);
+        }
+        owned.sort_by_key(|object| !object.is_user());
+    }
+
+    /// Declares the users that are in `owned`.
+    async fn declare_users(
+        &mut self,
+        desired: &DesiredState,
+        owned: &[BrokerObject],
+    ) -> Result<(), BrokerError> {
+        for user in &desired.users {
+            if owned.contains(&BrokerObject::User(user.name.clone())) {
+                self.sync.declare_user(user).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Declares the other objects that are in `owned`, and checks that the policies take effect.
+    async fn declare_topology(
+        &mut self,
+        desired: &DesiredState,
+        owned: &[BrokerObject],
+    ) -> Result<(), BrokerError> {
+        let owned: HashSet<String> = owned.iter().map(key).collect();
+        let mut declarations = desired.topology();
+        declarations.retain(|it| owned.contains(&key(&it.object)));
+        let mut policies = Vec::new();
+        for declaration in &declarations {
+            if let BrokerObject::Policy(_, queue) = &declaration.object {
+                // A policy for another type could end the dead letters of the existing queue.
+                if self.has_other_type(queue, desired).await? {
+                    continue;
+                }
+                policies.push(queue);
+            }
+            self.sync.declare(declaration).await?;
+        }
+        for queue in policies {
+            self.check_policy(queue).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the queue exists with another type than its declaration.
+    async fn has_other_type(
+        &self,
+        name: &str,
+        desired: &DesiredState,
+    ) -> Result<bool, BrokerError> {
+        let declared = desired.topology.queues.iter().find(|it| it.name == name);
+        let declared = declared.and_then(|queue| queue.arguments.get("x-queue-type"));
+        let found = self.read_queue(name).await?;
+        Ok(found
+            .zip(declared)
+            .is_some_and(|(found, declared)| found["type"] != *declared))
+    }
+
+    /// Reports a queue that does not use the policy with its name. The broker accepts a policy with a
+    /// key for another type of queue, and then applies none of its keys.
+    async fn check_policy(&mut self, name: &str) -> Result<(), BrokerError> {
+        let policy = BrokerObject::Policy(self.namespace.to_owned(), name.to_owned());
+        let object = policy.to_string();
+        if self
+            .sync
+            .report
+            .topology
+            .iter()
+            .any(|it| it.object == object)
+        {
+            return Ok(());
+        }
+        let Some(found) = self.read_queue(name).await? else {
+            return Ok(());
+        };
+        let cause = match found["policy"].as_str() {
+            Some(effective) if effective == name => return Ok(()),
+            Some(other) if !other.is_empty() => {
+                format!("ask an administrator about the policy {other:.255}, or remove")
+            }
+            _ => "remove".to_owned(),
+        };
+        let message = format!(
+            "it does not apply to the queue, so policy and deadLetters have no effect: {cause} the keys that this type of queue does not support"
+        );
+        self.sync.add_problem(&policy, "Refused", message);
+        Ok(())
+    }
+
+    async fn read_queue(&self, name: &str) -> Result<Option<Value>, BrokerError> {
+        let queue = BrokerObject::Queue(self.namespace.to_owned(), name.to_owned());
+        self.read(&format!("{}?columns=type,policy", queue.path()))
+            .await
     }
 
     /// Deletes the users of the namespace. All other objects stay.
@@ -154,12 +287,15 @@ impl<'a> NamespaceSync<'a> {
     }
 
     /// Deletes all objects and the virtual host, except queues whose messages must stay. Returns
-    /// whether the virtual host is gone. `protected`: the queues of the Queues that exist now, for
-    /// example in a namespace that was restored from a backup.
+    /// whether the virtual host is gone. `protected`: see [`DesiredNamespace::protected`]. Queues
+    /// exist, for example, in a namespace that was restored from a backup.
     ///
     /// # Errors
     /// The broker does not respond.
-    pub async fn release(&mut self, protected: &BTreeSet<String>) -> Result<bool, BrokerError> {
+    pub async fn release(
+        &mut self,
+        protected: &BTreeSet<MessageStore>,
+    ) -> Result<bool, BrokerError> {
         let api = self.sync.api;
         self.revoke().await?;
         let owned = self.declared.read(api).await?;
@@ -204,8 +340,12 @@ impl<'a> NamespaceSync<'a> {
 
     async fn read_vhost(&self) -> Result<Option<Value>, BrokerError> {
         let path = BrokerObject::Vhost(self.namespace.to_owned()).path();
-        let path = format!("{path}?disable_stats=true&columns=tags");
-        let answer = self.sync.call(Method::GET, &path, None).await?;
+        self.read(&format!("{path}?disable_stats=true&columns=tags"))
+            .await
+    }
+
+    async fn read(&self, path: &str) -> Result<Option<Value>, BrokerError> {
+        let answer = self.sync.call(Method::GET, path, None).await?;
         match answer.status {
             StatusCode::NOT_FOUND => Ok(None),
             status if status.is_success() => Ok(Some(answer.body)),
@@ -213,28 +353,13 @@ impl<'a> NamespaceSync<'a> {
         }
     }
 
-    /// Deletes objects that are no longer declared, and updates the list of disposable queues.
-    /// Returns the objects that stay.
+    /// Deletes objects that are no longer declared. Returns the objects that stay.
     async fn delete(
         &mut self,
         leftovers: Vec<BrokerObject>,
         desired: &DesiredNamespace,
     ) -> Result<Vec<BrokerObject>, BrokerError> {
-        let api = self.sync.api;
-        let listed = self.disposable.read(api).await?;
-        let mut disposable: Vec<_> = desired.disposable.iter().map(|it| self.queue(it)).collect();
-        let protected: Vec<_> = desired.protected.iter().map(|it| self.queue(it)).collect();
-        for queue in &listed {
-            if protected.contains(queue) || !leftovers.contains(queue) {
-                continue;
-            }
-            if !self.delete_with_messages(queue).await? {
-                disposable.push(queue.clone());
-            }
-        }
-        if disposable != listed {
-            self.disposable.write(api, &disposable).await?;
-        }
+        self.delete_disposable(&leftovers, desired).await?;
         if desired.keeps_topology {
             return Ok(leftovers);
         }
@@ -252,17 +377,56 @@ impl<'a> NamespaceSync<'a> {
         Ok(kept)
     }
 
-    /// Returns whether the queue is gone.
-    async fn delete_with_messages(&mut self, queue: &BrokerObject) -> Result<bool, BrokerError> {
-        let answer = self.sync.call(Method::DELETE, &queue.path(), None).await?;
+    /// Deletes the disposable objects among `leftovers`, and updates their list.
+    async fn delete_disposable(
+        &mut self,
+        leftovers: &[BrokerObject],
+        desired: &DesiredNamespace,
+    ) -> Result<(), BrokerError> {
+        let listed = self.disposable.read(self.sync.api).await?;
+        let mut disposable: Vec<_> = desired
+            .disposable
+            .iter()
+            .map(|it| self.object(it))
+            .collect();
+        let protected: Vec<_> = desired.protected.iter().map(|it| self.object(it)).collect();
+        let mut due: Vec<_> = listed.iter().collect();
+        due.retain(|object| leftovers.contains(object) && !protected.contains(object));
+        // An edit of a Queue deletes no messages, and a refused Queue may declare the exchange.
+        let deletes_exchanges =
+            !desired.keeps_topology && due.iter().any(|it| matches!(it, BrokerObject::Queue(..)));
+        let bindings = &desired.state.topology.bindings;
+        for object in due {
+            if let BrokerObject::Exchange(_, name) = object
+                && (!deletes_exchanges || bindings.iter().any(|it| it.source == *name))
+            {
+                continue;
+            }
+            if !self.delete_with_messages(object).await? {
+                disposable.push(object.clone());
+            }
+        }
+        if disposable != listed {
+            self.disposable.write(self.sync.api, &disposable).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the object is gone.
+    async fn delete_with_messages(&mut self, object: &BrokerObject) -> Result<bool, BrokerError> {
+        let answer = self.sync.call(Method::DELETE, &object.path(), None).await?;
         if answer.status.is_success() {
-            self.sync.report.deleted.push(queue.to_string());
+            self.sync.report.deleted.push(object.to_string());
         }
         Ok(answer.status.is_success() || answer.status == StatusCode::NOT_FOUND)
     }
 
-    fn queue(&self, name: &str) -> BrokerObject {
-        BrokerObject::Queue(self.namespace.to_owned(), name.to_owned())
+    fn object(&self, store: &MessageStore) -> BrokerObject {
+        let vhost = self.namespace.to_owned();
+        match store {
+            MessageStore::Queue(name) => BrokerObject::Queue(vhost, name.clone()),
+            MessageStore::Exchange(name) => BrokerObject::Exchange(vhost, name.clone()),
+        }
     }
 }
 

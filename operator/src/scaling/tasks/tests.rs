@@ -180,3 +180,30 @@ async fn growing_does_not_wait_for_drains() {
     let grown = timeout(HANG, world.until("one", 9)).await;
     assert!(grown.is_ok(), "the scaler waits for the request for drains");
 }
+
+#[tokio::test]
+async fn sets_with_shared_claims_do_not_scale_the_same_target() {
+    let (first, mut second) = (World::new().await, World::new().await);
+    second.tasks = second.tasks.with_claims(first.tasks.context.claims.clone());
+    first.scale("few", "one");
+    timeout(HANG, first.until("one", 3)).await.unwrap();
+    let (queue, consumer) = (QueueRef::new("shop", "other"), consumer("many", "one"));
+    let spec = ScalingSpec {
+        endpoint: second.endpoint.clone(),
+        is_ready: true,
+        consumers: vec![consumer.clone()],
+    };
+    second.tasks.set(&queue, spec, &[]);
+    let is_taken = |status: ConsumerStatus| json!(status)["reason"] == "TargetTaken";
+    let reported = async {
+        while !second
+            .tasks
+            .status(&queue, &consumer.name)
+            .is_some_and(is_taken)
+        {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(HANG, reported).await.unwrap();
+    assert_ne!(second.sizes.lock().unwrap().get("one"), Some(&7));
+}

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::api::{ForeignExchange, Permission, QueueAccessSpec, Rights};
 
 /// Limit of the broker for a pattern, in bytes. It would keep the earlier permissions of the user.
-const PATTERN_LENGTH_MAX: usize = 1_024;
+pub(in crate::teams) const PATTERN_LENGTH_MAX: usize = 1_024;
 
 /// Pattern for server-named queues, which programs need for replies and subscriptions.
 const SERVER_NAMED: &str = r"amq\.gen-.*";
@@ -33,47 +33,37 @@ impl Default for Grants {
 }
 
 impl Grants {
-    /// Adds the names of a QueueAccess. Exchanges of other namespaces must be in `opened`.
+    /// Adds the names of a QueueAccess in the namespace `home`, and returns whether all of them fit.
+    /// Exchanges of other namespaces must be in `opened`.
     pub(super) fn add(
         &mut self,
         access: &QueueAccessSpec,
-        is_queue: impl Fn(&str) -> bool,
+        home: &str,
+        queues: &BTreeSet<String>,
         opened: &BTreeSet<ForeignExchange>,
-    ) {
-        self.read
-            .extend(access.consume.iter().map(|it| escaped(it)));
-        self.write
-            .extend(access.publish.iter().map(|it| escaped(it)));
-        if access.publish.iter().any(|name| is_queue(name)) {
-            self.write.insert(escaped(DEFAULT_EXCHANGE));
+    ) -> bool {
+        let mut fits = true;
+        for name in &access.consume {
+            fits &= insert(&mut self.read, name);
+        }
+        if access.publish.iter().any(|name| queues.contains(name)) {
+            fits &= insert(&mut self.write, DEFAULT_EXCHANGE);
+        }
+        for name in &access.publish {
+            fits &= insert(&mut self.write, name);
         }
         for foreign in access.publish_to.iter().filter(|it| opened.contains(it)) {
-            let exchanges = self.foreign.entry(foreign.namespace.clone()).or_default();
-            exchanges.insert(escaped(&foreign.exchange));
+            let exchanges = match foreign.namespace == home {
+                true => &mut self.write,
+                false => self.foreign.entry(foreign.namespace.clone()).or_default(),
+            };
+            fits &= insert(exchanges, &foreign.exchange);
         }
-    }
-
-    /// Checks that the broker accepts all patterns.
-    ///
-    /// # Errors
-    /// A message for the user.
-    pub(super) fn check_length(&self) -> Result<(), String> {
-        let all = [&self.read, &self.write]
-            .into_iter()
-            .chain(self.foreign.values());
-        match all.map(|names| pattern(names).len()).max() {
-            Some(length) if length > PATTERN_LENGTH_MAX => Err(format!(
-                "the names that the ServiceAccount consumes or publishes to need {length} characters, and the limit is \
-                 {PATTERN_LENGTH_MAX}: use several ServiceAccounts"
-            )),
-            _ => Ok(()),
-        }
+        fits
     }
 
     /// Permissions of a user of the namespace `home`.
-    pub(super) fn rights(mut self, home: &str) -> Rights {
-        self.write
-            .extend(self.foreign.remove(home).unwrap_or_default());
+    pub(super) fn rights(self, home: &str) -> Rights {
         let mut permissions = vec![Permission {
             vhost: home.to_owned(),
             configure: format!("^{SERVER_NAMED}$"),
@@ -93,6 +83,24 @@ impl Grants {
             ..Rights::default()
         }
     }
+}
+
+/// Message for a QueueAccess whose names do not all fit.
+pub(super) fn too_long_message() -> String {
+    format!(
+        "the names that a ServiceAccount consumes, or publishes to, may have {PATTERN_LENGTH_MAX} characters, so the last ones are \
+         not permitted: use several ServiceAccounts"
+    )
+}
+
+/// Adds a name if the broker accepts the longer pattern. Returns whether the pattern has the name.
+fn insert(alternatives: &mut BTreeSet<String>, name: &str) -> bool {
+    let name = escaped(name);
+    if pattern(alternatives).len() + "|".len() + name.len() > PATTERN_LENGTH_MAX {
+        return alternatives.contains(&name);
+    }
+    alternatives.insert(name);
+    true
 }
 
 fn pattern(alternatives: &BTreeSet<String>) -> String {

@@ -1,8 +1,9 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::api::{ForeignExchange, ObjectProblem};
+use crate::api::ForeignExchange;
 use crate::names::QueueRef;
+use crate::teams::cache::{shrink_access, shrink_queue};
 
 fn team() -> Team {
     Team {
@@ -96,7 +97,10 @@ fn another_queue_can_own_the_dead_letters() {
     let queues = &plan.desired.state.topology.queues;
     assert_eq!(queues.len(), 2);
     assert_eq!(queues[1].arguments["x-single-active-consumer"], true);
-    assert_eq!(plan.desired.disposable, ["q".to_owned()].into());
+    assert_eq!(
+        plan.desired.disposable,
+        [MessageStore::Queue("q".into())].into()
+    );
 }
 
 #[test]
@@ -150,17 +154,83 @@ fn accesses_of_an_account_add_up_to_literal_names_and_opened_exchanges() {
 
 #[test]
 fn refused_accesses_grant_nothing() {
-    let names: Vec<String> = (0..5).map(|number| format!("{number:0250}")).collect();
-    let accesses = vec![
-        object("long", 1, json!({"serviceAccount": "w", "consume": names})),
-        object("taken", 2, json!({"serviceAccount": "admin"})),
-    ];
-    let plan = plan_of(vec![], accesses);
-    assert_eq!(
-        [reason(&plan, "long"), reason(&plan, "taken")],
-        [Reason::TooLong, Reason::TakenBy]
-    );
+    let taken = object("taken", 2, json!({"serviceAccount": "admin"}));
+    let plan = plan_of(vec![], vec![taken]);
+    assert_eq!(reason(&plan, "taken"), Reason::TakenBy);
     assert!(plan.desired.state.users.is_empty());
+}
+
+#[test]
+fn long_access_keeps_its_user_and_the_names_that_fit() {
+    let names: Vec<String> = (0..64).map(|number| format!("{number:0250}")).collect();
+    let mut long: Arc<QueueAccess> =
+        object("long", 1, json!({"serviceAccount": "w", "consume": names}));
+    shrink_access(Arc::make_mut(&mut long));
+    assert!(long.spec.consume.len() < 10);
+    let other = "q".repeat(200);
+    let short = object(
+        "short",
+        2,
+        json!({"serviceAccount": "w", "consume": [other]}),
+    );
+    let plan = plan_of(vec![object(&other, 1, json!({}))], vec![long, short]);
+    assert_eq!(
+        [reason(&plan, "long"), reason(&plan, "short")],
+        [Reason::TooLong, Reason::Declared]
+    );
+    let expected = format!(r"^({}|amq\.gen-.*|{other})$", names[..3].join("|"));
+    assert_eq!(
+        plan.desired.state.users[0].rights.permissions[0].read,
+        expected
+    );
+}
+
+#[test]
+fn queues_leave_room_for_users() {
+    let queues = (0..2_000).map(|number| object(&format!("{number:0120}"), 1, json!({})));
+    let access = object("a", 2, json!({"serviceAccount": "w".repeat(128)}));
+    let plan = plan_of(queues.collect(), vec![access]);
+    assert!(plan.desired.keeps_topology);
+    assert_eq!(reason(&plan, "a"), Reason::Declared);
+}
+
+#[test]
+fn long_specification_is_not_cached_and_deletes_nothing() {
+    let binding = |number| json!({"exchange": "amq.topic", "routingKey": format!("{number:0255}")});
+    let spec = json!({"name": "q", "bindings": (0..32).map(binding).collect::<Vec<_>>()});
+    let mut queues: Vec<Arc<NamespaceQueue>> =
+        vec![object("long", 1, spec), object("short", 1, json!({}))];
+    for queue in &mut queues {
+        let queue = Arc::make_mut(queue);
+        queue.metadata.finalizers = Some(vec!["f".repeat(1_000)]);
+        shrink_queue(queue);
+        assert!(json!(queue).to_string().len() < 1_000);
+    }
+    let plan = plan_of(queues, vec![]);
+    assert_eq!(
+        [reason(&plan, "long"), reason(&plan, "short")],
+        [Reason::TooLong, Reason::Declared]
+    );
+    let queue = MessageStore::Queue("q".into());
+    assert!(plan.desired.keeps_topology && plan.desired.protected.contains(&queue));
+}
+
+#[test]
+fn delayed_exchange_is_disposable_if_all_its_queues_are() {
+    let [own, shared] = ["own", "shared"].map(|it| json!({"name": it, "type": DELAYED_EXCHANGE}));
+    let queues = vec![
+        object("kept", 1, json!({"exchanges": [shared]})),
+        object(
+            "q",
+            2,
+            json!({"exchanges": [own, shared], "deletionPolicy": "Delete"}),
+        ),
+    ];
+    let expected = [
+        MessageStore::Queue("q".into()),
+        MessageStore::Exchange("own".into()),
+    ];
+    assert_eq!(plan_of(queues, vec![]).desired.disposable, expected.into());
 }
 
 #[test]
@@ -173,7 +243,8 @@ fn queues_beyond_the_limit_are_refused_and_nothing_is_deleted() {
         [reason(&plan, "q0"), reason(&plan, "q29")],
         [Reason::Declared, Reason::TooLong]
     );
-    assert!(plan.desired.keeps_topology && plan.desired.protected.contains("q29"));
+    let last = MessageStore::Queue("q29".into());
+    assert!(plan.desired.keeps_topology && plan.desired.protected.contains(&last));
 }
 
 #[test]

@@ -1,0 +1,56 @@
+//! Limits for the objects in the stores of the watches. Each namespace can create them, also one that
+//! no MessageQueue allows.
+
+use std::collections::HashSet;
+
+use kube::{Resource, ResourceExt};
+
+use super::plan::PATTERN_LENGTH_MAX;
+use crate::api::{NamespaceQueue, QueueAccess};
+
+/// Limit for the specification of a Queue, in bytes of JSON.
+pub(super) const SPEC_LENGTH_MAX: usize = 8 << 10;
+
+/// Annotation of a stored Queue that lacks the long parts of its specification.
+const TOO_LONG: &str = "too-long";
+
+/// Removes the metadata whose length a user chooses.
+pub(super) fn shrink_metadata(object: &mut impl Resource) {
+    let metadata = object.meta_mut();
+    (metadata.managed_fields, metadata.owner_references) = (None, None);
+    (metadata.annotations, metadata.labels) = (None, None);
+    metadata.finalizers = None;
+}
+
+/// Marks a Queue beyond [`SPEC_LENGTH_MAX`], and removes its lists and maps.
+pub(super) fn shrink_queue(queue: &mut NamespaceQueue) {
+    shrink_metadata(queue);
+    let spec = &mut queue.spec;
+    if serde_json::to_vec(spec).is_ok_and(|json| json.len() <= SPEC_LENGTH_MAX) {
+        return;
+    }
+    (spec.arguments, spec.policy) = Default::default();
+    (spec.exchanges, spec.bindings) = Default::default();
+    queue
+        .annotations_mut()
+        .insert(TOO_LONG.into(), String::new());
+}
+
+/// Returns whether [`shrink_queue`] has marked the Queue.
+pub(super) fn is_too_long(queue: &NamespaceQueue) -> bool {
+    queue.annotations().contains_key(TOO_LONG)
+}
+
+/// Removes the names after the first one that exceeds a pattern, so the QueueAccess stays too long.
+pub(super) fn shrink_access(access: &mut QueueAccess) {
+    shrink_metadata(access);
+    for names in [&mut access.spec.consume, &mut access.spec.publish] {
+        let (mut known, mut length) = (HashSet::new(), 0);
+        names.retain(|name| {
+            let is_kept = length <= PATTERN_LENGTH_MAX && known.insert(name.clone());
+            length += if is_kept { name.len() } else { 0 };
+            is_kept
+        });
+        names.shrink_to_fit();
+    }
+}
