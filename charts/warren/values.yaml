@@ -58,7 +58,7 @@ rbac:
   # Allow the operator to give brokers access to the TokenReview API, which spec.auth.serviceAccounts needs. This creates a
   # ClusterRole and a ClusterRoleBinding. auto: only if the operator watches all namespaces. Other values: always, never.
   tokenReviews: auto
-  # Allow the operator to create the HTTPRoutes of spec.management.route. Everybody who can write a MessageQueue can then claim
+  # Allow the operator to create the HTTPRoutes of spec.management.route. Write access to a MessageQueue is then enough to claim
   # any host name on the Gateways that allow routes from its namespace.
   routes: false
   # Add MessageQueues, Queues and QueueAccesses to the ClusterRoles view, edit and admin of Kubernetes.
