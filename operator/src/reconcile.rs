@@ -4,6 +4,8 @@
 //! reconcile depends only on the state of the cluster, so the next one continues after an
 //! interruption.
 
+mod outcome;
+
 use std::borrow::Cow;
 use std::time::Duration;
 
@@ -20,7 +22,6 @@ use crate::broker_api::BrokerApi;
 use crate::context::{Context, consumer_statuses};
 use crate::events;
 use crate::managing_operator::OtherOperator;
-use crate::metrics::GONE;
 use crate::names::QueueRef;
 use crate::observe::{
     LocalState, ObserveError, Observed, ObservedTls, observe, observe_pod_refusal, observe_pods,
@@ -40,6 +41,7 @@ use crate::validate::{
 };
 use crate::volumes::expansion::{VolumeExpansion, expand_volume, keep_claim_template, own_claims};
 use crate::volumes::retention::{delete_surplus_volumes, retain_volume};
+pub use outcome::{Outcome, ReconcileError, Reconciled};
 
 /// Time between two attempts to remove brokers from a cluster.
 const SHRINK_PERIOD: Duration = Duration::from_secs(2);
@@ -692,117 +694,4 @@ fn overdue_certificate(observed: &Observed) -> Option<i64> {
     let secret = observed.objects.tls_secret.as_ref()?.name_any();
     let used = tls_secret_of(observed.objects.stateful_set.as_ref()?)?;
     certificates.overdue.filter(|_| used == secret)
-}
-
-/// Result of a reconcile that did not fail.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Reconciled {
-    /// State of the MessageQueue after the reconcile.
-    pub outcome: Outcome,
-    /// Time until a certificate must be renewed, a password expires, or a cluster can shrink.
-    pub due_in: Option<Duration>,
-}
-
-/// State of a MessageQueue after a reconcile.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    /// The cluster matches the specification.
-    Settled,
-    /// All objects are written, and the cluster has not finished the change yet.
-    Progressing,
-    /// The user has paused the operator for this MessageQueue.
-    Paused,
-    /// The operator refuses the specification. The status contains the reason.
-    Refused,
-    /// The MessageQueue does not exist. Kubernetes deletes its objects.
-    Gone,
-}
-
-impl Outcome {
-    /// Value of the metric label `result`.
-    pub fn label(self) -> &'static str {
-        match self {
-            Self::Settled => "settled",
-            Self::Progressing => "progressing",
-            Self::Paused => "paused",
-            Self::Refused => "refused",
-            Self::Gone => GONE,
-        }
-    }
-}
-
-/// Error of a reconcile, with a variant for each step that sends requests.
-#[derive(Debug, thiserror::Error)]
-pub enum ReconcileError {
-    /// The state of the cluster cannot be read.
-    #[error(transparent)]
-    Observe(#[from] ObserveError),
-    /// An object cannot be written.
-    #[error(transparent)]
-    Apply(ApplyError),
-    /// An object that is no longer needed cannot be deleted.
-    #[error(transparent)]
-    Prune(ApplyError),
-    /// The request to cert-manager cannot be written.
-    #[error(transparent)]
-    Certificate(ApplyError),
-    /// The objects for Prometheus cannot be written.
-    #[error(transparent)]
-    Monitoring(ApplyError),
-    /// The route to the web page cannot be written.
-    #[error(transparent)]
-    Route(ApplyError),
-    /// The status cannot be written.
-    #[error(transparent)]
-    Status(ApplyError),
-    /// The reconcile took too long.
-    #[error("the reconcile did not finish within {} s: the API server or the network does not respond", after.as_secs())]
-    Timeout {
-        /// Limit for a reconcile.
-        after: Duration,
-    },
-}
-
-impl ReconcileError {
-    /// Value of the metric label `step`.
-    pub fn step(&self) -> &'static str {
-        match self {
-            Self::Observe(_) => "observe",
-            Self::Apply(_) => "apply",
-            Self::Prune(_) => "prune",
-            Self::Certificate(_) => "certificate",
-            Self::Monitoring(_) => "monitoring",
-            Self::Route(_) => "route",
-            Self::Status(_) => "status",
-            Self::Timeout { .. } => "timeout",
-        }
-    }
-
-    /// The problem for the status, if the API server rejected a required object. Other errors are
-    /// temporary.
-    fn problem(&self) -> Option<Problem> {
-        match self {
-            Self::Apply(error) | Self::Prune(error) if error.is_rejection() => Some(Problem {
-                reason: "ApplyFailed",
-                message: error.to_string(),
-            }),
-            _ => None,
-        }
-    }
-
-    /// The problem for the status, if only an optional object is missing.
-    fn omission(&self) -> Option<Problem> {
-        match self {
-            Self::Certificate(error) => Some(Problem {
-                reason: "CertificateNotRequested",
-                message: error.to_string(),
-            }),
-            Self::Monitoring(error) => Some(Problem {
-                reason: "MonitoringFailed",
-                message: error.to_string(),
-            }),
-            Self::Route(error) => Some(route::failure(error.to_string())),
-            _ => None,
-        }
-    }
 }

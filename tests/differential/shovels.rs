@@ -23,7 +23,7 @@ struct Node {
 impl Node {
     fn put_as(&self, user: &str, path: &str, body: &Value) -> Result<u16> {
         let (status, answer) = request_as(user, self.management, "PUT", path, Some(body))?;
-        println!("{}: PUT {path}: {status} {answer}", self.name);
+        eprintln!("{}: PUT {path}: {status} {answer}", self.name);
         Ok(status)
     }
 

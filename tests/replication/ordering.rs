@@ -145,7 +145,7 @@ impl Run {
             if is_ordered {
                 arguments.put("x-ordering-key", "routing-key");
             }
-            if seed % 3 > 0 {
+            if !seed.is_multiple_of(3) {
                 arguments
                     .put("x-queue-type", "quorum")
                     .put("x-delivery-limit", 1_000);
