@@ -1,14 +1,19 @@
 //! Restores to random moments, checked against a model of the queues.
 
+use std::collections::BTreeSet;
+use std::fs;
 use std::ops::Range;
 
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::jiff::Timestamp;
+use serde_json::Value;
 use warren_storage::Random;
 use warren_tests::harness::Broker;
 use warren_tools::sample::sample_size;
 
-use crate::world::{Node, Publisher, SMALL_LOG, Store, archived, now, numbers, take_messages};
+use crate::world::{
+    Node, Publisher, SMALL_LOG, Store, archived, now, numbers, take_messages, text,
+};
 
 /// The last queue has no consumer, so checkpoints retain and compact its segments.
 const QUEUES: [&str; 3] = ["first", "second", "backlog"];
@@ -55,7 +60,33 @@ fn check_moments(random: Random) -> Result<()> {
         let time = first + model.random.next_u64() % span;
         model.check(&store, time)?;
     }
-    model.check(&store, now())
+    let mut between = moments_between_manifests(&store)?;
+    between.retain(|time| *time >= first);
+    ensure!(!between.is_empty(), "all moments are ends of manifests");
+    for _ in 0..2 {
+        let time = between[model.random.below(between.len())];
+        let restored = model.check(&store, time)?;
+        ensure!(restored == time, "{restored} instead of {time}");
+    }
+    model.check(&store, now()).map(drop)
+}
+
+/// Returns the times of the moments at which no manifest ends.
+fn moments_between_manifests(store: &Store) -> Result<Vec<u64>> {
+    let (mut times, mut ends) = (Vec::new(), BTreeSet::new());
+    // The killed broker may have left an unfinished file, whose name has a '#'.
+    let mut paths = store.objects("manifests")?;
+    paths.retain(|path| !text(path).contains('#'));
+    for path in paths {
+        let content = fs::read_to_string(path)?;
+        let manifest: Value = serde_json::from_str(content.lines().next().context("JSON")?)?;
+        ends.insert(manifest["end"]["time"].as_u64().context("a time")?);
+        for moment in manifest["earlier"].as_array().context("moments")? {
+            times.push(moment["time"].as_u64().context("a time")?);
+        }
+    }
+    times.retain(|time| !ends.contains(time));
+    Ok(times)
 }
 
 impl Model {
@@ -120,7 +151,8 @@ impl Model {
     }
 
     /// Checks that a restore has all changes that were confirmed before its moment, and none that began after it.
-    fn check(&self, store: &Store, time: u64) -> Result<()> {
+    /// Returns the time of the moment.
+    fn check(&self, store: &Store, time: u64) -> Result<u64> {
         let wanted = Timestamp::from_millisecond(time as i64)?.to_string();
         let (folder, output) = store.restore(Some(&wanted))?;
         let moment: Timestamp = output["time"].as_str().context("a time")?.parse()?;
@@ -147,6 +179,6 @@ impl Model {
             messages += found.len();
         }
         ensure!(output["messages"] == messages, "{output}: {messages}");
-        Ok(())
+        Ok(moment)
     }
 }

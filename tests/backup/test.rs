@@ -95,6 +95,12 @@ fn only_one_of_two_copies_of_a_volume_continues_the_backup() -> Result<()> {
     let (loser, winner) = (nodes.remove(refused), nodes.remove(0));
     archived(&winner.broker)?;
 
+    // The log has the refusal, so the next leader of a cluster has it, too.
+    let marker = loser
+        .broker
+        .api("/api/global-parameters/warren_backup_diverged")?;
+    assert_eq!(marker["value"]["destination"], store.url);
+
     // The refusal outlasts the segment in which both logs differ.
     let mut publisher = Publisher::connect(loser.broker.address)?;
     wait_until(HANG, || {

@@ -59,6 +59,8 @@ pub(crate) fn check(cluster: &Cluster) -> Result<()> {
     east.patch(json!({"backup": {"demoted": true}}))?;
     let token = east.wait_for("{.status.backup.demotionToken}", |it| !it.is_empty())?;
     east.wait_for_reason("Ready", "Demoted")?;
+    let removed = east.patch(json!({"backup": null}));
+    check_rejected(removed, "spec.backup", "while the broker is demoted")?;
     west.patch(json!({"standbyOf": {"promotionToken": token}}))?;
 
     past.wait_for_reason("Restored", "Restored")?;

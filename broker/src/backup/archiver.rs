@@ -4,8 +4,6 @@
 //! client. It holds no segment open. Checkpoints keep segments for it up to a limit. If they delete one that it needs, it
 //! continues with a new base, and the backup has a gap.
 
-use std::fs;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,12 +14,14 @@ use warren_replication::Member;
 use warren_storage::{FileDisk, ReadError, RecoveryFiles, Retention};
 
 use super::bucket::Bucket;
-use super::catalog::{Catalog, RestorePoint};
+use super::catalog::{RestorePoint, last_number};
 use super::maintenance::maintain;
 use super::manifest::{Contents, FORMAT, Manifest, Moment, Segments};
-use super::status::{Backup, Kept};
+use super::parameters::{diverged_from, set_diverged_from};
+use super::status::{Backup, Kept, catch_panic, reason};
 use super::upload::{Upload, checkpoint_id};
 use crate::clock::rfc3339;
+use crate::node::Shared;
 use crate::overload::alarms::memory_limit::process_memory_limit;
 
 /// Maximum number of manifests after a base. A restore reads all of them.
@@ -38,9 +38,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Time after a [`Refusal`] until the next attempt.
 const REFUSAL_DELAY: Duration = Duration::from_secs(30);
 
-/// The file in the data folder of a node whose log differs from its backup. The node may delete the segment that proves it.
-const DIVERGED_FILE: &str = "backup-diverged";
-
 /// The destination has the backup of another log, which the archiver must not continue.
 #[derive(Debug, thiserror::Error)]
 enum Refusal {
@@ -56,21 +53,20 @@ enum Refusal {
     Diverged,
 }
 
-/// Starts the thread that writes the backup. `demotion`: the id of the cluster's demotion, after which the backup ends.
+/// Starts the thread that writes the backup.
 ///
 /// # Errors
 /// The thread cannot be started.
 pub(crate) fn start_archiver(
     backup: Arc<Backup>,
     log: Retention<FileDisk>,
-    data_dir: PathBuf,
-    demotion: Option<String>,
+    shared: Arc<Shared>,
 ) -> anyhow::Result<()> {
     let archiver = Archiver {
         backup: Arc::clone(&backup),
         log,
-        diverged_file: data_dir.join(DIVERGED_FILE),
-        demotion,
+        demotion: shared.demotion.clone(),
+        shared,
         concurrency: (process_memory_limit()? / MEMORY_PER_UPLOAD).clamp(1, UPLOADS_MAX) as usize,
         bucket: None,
         progress: None,
@@ -88,7 +84,8 @@ pub(crate) fn start_archiver(
 struct Archiver {
     backup: Arc<Backup>,
     log: Retention<FileDisk>,
-    diverged_file: PathBuf,
+    shared: Arc<Shared>,
+    /// The id of the cluster's demotion, after which the backup ends.
     demotion: Option<String>,
     concurrency: usize,
     /// `None`: the next attempt reads the credentials again.
@@ -118,7 +115,7 @@ impl Archiver {
         let period = Duration::from_secs(self.backup.config.interval_seconds) / 2;
         loop {
             let next = Instant::now() + period;
-            match self.archive().await {
+            match catch_panic(self.archive()).await {
                 Ok(()) if self.demotion.is_some() => {
                     self.backup.succeeded();
                     return info!("the backup has all messages of this demoted broker");
@@ -174,12 +171,13 @@ impl Archiver {
 
     /// Reads the end of the backup, and checks that this log continues it.
     async fn read_progress(&self, bucket: &Bucket) -> anyhow::Result<Progress> {
-        let Some(catalog) = Catalog::find(bucket).await? else {
+        let Some(number) = last_number(bucket).await? else {
             bucket.check_conditional_writes().await?;
+            set_diverged_from(&self.shared, None).await?;
             return Ok(Progress::default());
         };
-        let last = bucket.manifest(catalog.last()).await?;
-        let is_continued = self.continues(&last)?;
+        let last = bucket.manifest(number).await?;
+        let is_continued = self.continues(&last).await?;
         let mut staged = Contents::default();
         if is_continued {
             staged = RestorePoint::at_end(bucket, last.number).await?.contents;
@@ -195,7 +193,7 @@ impl Archiver {
     }
 
     /// Returns whether the log contains the end of a manifest. False: it has deleted that segment.
-    fn continues(&self, last: &Manifest) -> anyhow::Result<bool> {
+    async fn continues(&self, last: &Manifest) -> anyhow::Result<bool> {
         if last.cluster != self.backup.cluster {
             bail!(Refusal::OtherCluster(last.cluster.clone()));
         }
@@ -205,18 +203,20 @@ impl Archiver {
         let destination = &self.backup.config.destination;
         if is_behind || digests.is_some_and(|(own, stored)| own != stored) {
             // A leader that was replaced also lacks records, and ends soon.
-            if self.backup.consensus.lease().is_valid() {
-                fs::write(&self.diverged_file, destination)?;
+            if self.backup.consensus.lease().is_valid()
+                && let Err(error) = set_diverged_from(&self.shared, Some(destination)).await
+            {
+                warn!(
+                    reason = reason(&error),
+                    "cannot record that the log differs from the backup"
+                );
             }
             bail!(Refusal::Diverged);
         }
-        let diverged_from = fs::read_to_string(&self.diverged_file).ok();
-        if digests.is_none() && diverged_from.as_ref() == Some(destination) {
+        if digests.is_none() && diverged_from(&self.shared).as_ref() == Some(destination) {
             bail!(Refusal::Diverged);
         }
-        if diverged_from.is_some() {
-            fs::remove_file(&self.diverged_file)?;
-        }
+        set_diverged_from(&self.shared, None).await?;
         Ok(digests.is_some())
     }
 

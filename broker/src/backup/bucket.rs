@@ -7,7 +7,8 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
-use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
+use object_store::{Error, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
+use tokio::sync::Notify;
 
 use super::Location;
 use super::manifest::{Manifest, PART_BYTES, Part};
@@ -29,6 +30,8 @@ const SAMPLE_BYTES: usize = 64 << 10;
 #[derive(Debug, Clone)]
 pub(super) struct Bucket {
     store: Arc<dyn ObjectStore>,
+    /// Notified after each successful read.
+    reads: Arc<Notify>,
 }
 
 /// An object whose name begins with a number.
@@ -44,12 +47,35 @@ impl Bucket {
     pub(super) fn open(location: &Location) -> anyhow::Result<Self> {
         Ok(Self {
             store: location.open()?,
+            reads: Arc::default(),
         })
+    }
+
+    /// Notifies `reads` after each successful read.
+    pub(super) fn notifying(self, reads: Arc<Notify>) -> Self {
+        Self { reads, ..self }
     }
 
     /// Lists the objects of a folder in any order. Skips those that Warren has not written.
     pub(super) fn list(&self, folder: &str) -> BoxStream<'static, anyhow::Result<Listed>> {
-        let objects = self.store.list(Some(&Path::from(folder)));
+        self.listed(self.store.list(Some(&Path::from(folder))))
+    }
+
+    /// Lists the manifests after a number. A store may ignore the number, and list all of them.
+    pub(super) fn list_manifests_after(
+        &self,
+        number: u64,
+    ) -> BoxStream<'static, anyhow::Result<Listed>> {
+        let (folder, offset) = (Path::from(MANIFESTS), path(MANIFESTS, &numbered(number)));
+        self.listed(self.store.list_with_offset(Some(&folder), &offset))
+    }
+
+    fn listed(
+        &self,
+        objects: BoxStream<'static, object_store::Result<ObjectMeta>>,
+    ) -> BoxStream<'static, anyhow::Result<Listed>> {
+        let reads = Arc::clone(&self.reads);
+        let objects = objects.inspect_ok(move |_| reads.notify_one());
         let listed = objects.try_filter_map(|object| async move {
             let is_direct = object.location.parts_count() == 2;
             let name = object.location.filename().filter(|_| is_direct);
@@ -73,11 +99,18 @@ impl Bucket {
     }
 
     pub(super) async fn has_manifest(&self, number: u64) -> anyhow::Result<bool> {
-        match self.store.head(&path(MANIFESTS, &numbered(number))).await {
-            Ok(_) => Ok(true),
-            Err(Error::NotFound { .. }) => Ok(false),
-            Err(error) => Err(error.into()),
-        }
+        Ok(self.manifest_time(number).await?.is_some())
+    }
+
+    /// Returns the time at which the store received a manifest, by the store's clock and in milliseconds since 1970.
+    pub(super) async fn manifest_time(&self, number: u64) -> anyhow::Result<Option<u64>> {
+        let time = match self.store.head(&path(MANIFESTS, &numbered(number))).await {
+            Ok(object) => Some(object.last_modified.timestamp_millis().max(0) as u64),
+            Err(Error::NotFound { .. }) => None,
+            Err(error) => return Err(error.into()),
+        };
+        self.reads.notify_one();
+        Ok(time)
     }
 
     /// Writes a manifest unless its number exists. Returns its length in bytes if this call has created it.
@@ -161,11 +194,13 @@ impl Bucket {
     }
 
     async fn get(&self, folder: &str, name: &str) -> anyhow::Result<Option<Bytes>> {
-        match self.store.get(&path(folder, name)).await {
-            Ok(object) => Ok(Some(object.bytes().await?)),
-            Err(Error::NotFound { .. }) => Ok(None),
-            Err(error) => Err(error.into()),
-        }
+        let bytes = match self.store.get(&path(folder, name)).await {
+            Ok(object) => Some(object.bytes().await?),
+            Err(Error::NotFound { .. }) => None,
+            Err(error) => return Err(error.into()),
+        };
+        self.reads.notify_one();
+        Ok(bytes)
     }
 
     /// Returns false if the object exists.

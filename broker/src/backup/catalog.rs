@@ -14,6 +14,9 @@ use crate::clock::rfc3339;
 /// Number of manifests that are downloaded at once.
 const DOWNLOADS: usize = 16;
 
+const NO_BACKUP: &str =
+    "there is no backup at this URL. Use the destination of the broker that writes the backup";
+
 /// The manifests of a backup at one time.
 #[derive(Debug)]
 pub(super) struct Catalog {
@@ -78,9 +81,33 @@ pub async fn list(location: &Location) -> anyhow::Result<Summary> {
     })
 }
 
+/// Returns the number of the last manifest, or `None` if there are none. Does not list all of them, because the default
+/// window has up to 242,000.
+pub(super) async fn last_number(bucket: &Bucket) -> anyhow::Result<Option<u64>> {
+    let Some(any) = bucket.list(MANIFESTS).try_next().await? else {
+        return Ok(None);
+    };
+    let (mut last, mut step) = (any.number, 1_u64);
+    while bucket.has_manifest(last.saturating_add(step)).await? {
+        (last, step) = (last.saturating_add(step), step.saturating_mul(2));
+    }
+    while step > 1 {
+        step /= 2;
+        if bucket.has_manifest(last.saturating_add(step)).await? {
+            last = last.saturating_add(step);
+        }
+    }
+    // The search may have ended at a hole.
+    let mut later = bucket.list_manifests_after(last);
+    while let Some(manifest) = later.try_next().await? {
+        last = last.max(manifest.number);
+    }
+    Ok(Some(last))
+}
+
 impl Catalog {
     /// Lists the manifests. Returns `None` if there are none.
-    pub(super) async fn find(bucket: &Bucket) -> anyhow::Result<Option<Self>> {
+    async fn find(bucket: &Bucket) -> anyhow::Result<Option<Self>> {
         let (mut numbers, mut bytes) = (Vec::new(), 0);
         let mut listed = bucket.list(MANIFESTS);
         while let Some(manifest) = listed.try_next().await? {
@@ -111,8 +138,7 @@ impl Catalog {
 
     /// Lists the manifests of a backup that has to exist.
     pub(super) async fn read(bucket: &Bucket) -> anyhow::Result<Self> {
-        let found = Self::find(bucket).await?;
-        found.context("there is no backup at this URL. Use the destination of the broker that writes the backup")
+        Self::find(bucket).await?.context(NO_BACKUP)
     }
 
     /// Returns whether the maintenance has deleted manifests since the listing. That explains a missing one.
@@ -124,14 +150,17 @@ impl Catalog {
         *self.numbers.end()
     }
 
+    /// Returns the number of the last manifest that is missing between others.
+    pub(super) fn missing(&self) -> Option<u64> {
+        let first = *self.numbers.start();
+        (self.oldest != first).then(|| first - 1)
+    }
+
     /// Checks that no manifest is missing between others, and that this release can read the oldest one.
     pub(super) async fn check(&self) -> anyhow::Result<()> {
-        let first = *self.numbers.start();
-        ensure!(
-            self.oldest == first,
-            "manifest {} is missing, so earlier moments cannot be restored",
-            first - 1
-        );
+        if let Some(number) = self.missing() {
+            bail!("manifest {number} is missing, so earlier moments cannot be restored");
+        }
         self.first_base().await.map(drop)
     }
 
@@ -158,11 +187,8 @@ impl Catalog {
         self.bucket.manifest(before.base).await
     }
 
-    /// Returns the last moment up to `time`, or the latest one.
-    async fn restore_point(&self, time: Option<u64>) -> anyhow::Result<RestorePoint> {
-        let Some(time) = time else {
-            return RestorePoint::at_end(&self.bucket, self.last()).await;
-        };
+    /// Returns the last moment up to `time`.
+    async fn restore_point(&self, time: u64) -> anyhow::Result<RestorePoint> {
         let earliest = self.first_base().await?.end.time;
         ensure!(
             earliest <= time,
@@ -196,10 +222,24 @@ impl Catalog {
 impl RestorePoint {
     /// Returns the last moment up to `time`, or the latest one.
     pub(super) async fn find(bucket: &Bucket, time: Option<u64>) -> anyhow::Result<Self> {
+        let Some(time) = time else {
+            return Self::latest(bucket).await;
+        };
         loop {
             let catalog = Catalog::read(bucket).await?;
             let point = catalog.restore_point(time).await;
             if point.is_ok() || !catalog.is_outdated().await? {
+                return point;
+            }
+        }
+    }
+
+    async fn latest(bucket: &Bucket) -> anyhow::Result<Self> {
+        loop {
+            let last = last_number(bucket).await?.context(NO_BACKUP)?;
+            let point = Self::at_end(bucket, last).await;
+            // The maintenance can only delete these manifests after a later base.
+            if point.is_ok() || last_number(bucket).await? == Some(last) {
                 return point;
             }
         }
@@ -249,19 +289,23 @@ impl RestorePoint {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::backup::bucket::numbered;
     use crate::backup::manifest::tests::manifest;
 
-    /// Returns a backup with the bases 1, 3 and 5, and a gap before the last one.
-    async fn backup() -> (tempfile::TempDir, Bucket) {
+    pub(in crate::backup) fn empty_bucket() -> (tempfile::TempDir, Bucket) {
         let folder = tempfile::tempdir().unwrap();
         let location = Location {
             url: format!("file://{}", folder.path().display()),
             credentials: None,
         };
-        let bucket = Bucket::open(&location).unwrap();
+        (folder, Bucket::open(&location).unwrap())
+    }
+
+    /// Returns a backup with the bases 1, 3 and 5, and a gap before the last one.
+    pub(in crate::backup) async fn backup() -> (tempfile::TempDir, Bucket) {
+        let (folder, bucket) = empty_bucket();
         let after_gap = Manifest {
             follows_gap: true,
             ..manifest(5, 5, &[90])
@@ -281,7 +325,7 @@ mod tests {
     }
 
     async fn restored(catalog: &Catalog, time: u64) -> Result<u64, String> {
-        let point = catalog.restore_point(Some(time)).await;
+        let point = catalog.restore_point(time).await;
         point
             .map(|point| point.moment.time)
             .map_err(|error| error.to_string())
@@ -319,5 +363,20 @@ mod tests {
         let error = catalog.check().await.unwrap_err().to_string();
         assert!(error.contains("manifest 3 is missing"), "{error}");
         assert_eq!(catalog.first_base().await.unwrap().number, 5);
+    }
+
+    #[tokio::test]
+    async fn last_manifest_is_found_with_any_holes() {
+        let (folder, bucket) = empty_bucket();
+        let manifests = folder.path().join(MANIFESTS);
+        for present in 0..512_u64 {
+            std::fs::create_dir(&manifests).unwrap();
+            let numbers = (1..=9).filter(|number| (present >> (number - 1)) & 1 == 1);
+            for number in numbers.clone() {
+                std::fs::write(manifests.join(numbered(number)), "").unwrap();
+            }
+            assert_eq!(last_number(&bucket).await.unwrap(), numbers.max());
+            std::fs::remove_dir_all(&manifests).unwrap();
+        }
     }
 }

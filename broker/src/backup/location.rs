@@ -1,5 +1,6 @@
 //! The URL of a backup, and the credentials for its object store.
 
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
 use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
@@ -7,9 +8,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
+use axum::http::Uri;
 use object_store::aws::AmazonS3Builder;
-use object_store::azure::MicrosoftAzureBuilder;
+use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
@@ -43,6 +45,35 @@ const SETTINGS: [&str; 21] = [
     "AZURE_CLIENT_SECRET",
     "AZURE_TENANT_ID",
 ];
+
+/// The settings that name a server.
+const ENDPOINTS: [&str; 3] = [
+    "AWS_ENDPOINT_URL",
+    "GOOGLE_BASE_URL",
+    "AZURE_STORAGE_ENDPOINT",
+];
+
+/// The settings that become a part of a host name. With a dot or a slash, they could name another server.
+const HOST_LABELS: [&str; 3] = [
+    "AWS_REGION",
+    "AWS_DEFAULT_REGION",
+    "AZURE_STORAGE_ACCOUNT_NAME",
+];
+
+/// The sets of settings that replace the identity of the pod or its node, with their `credential_type` for Azure.
+const KEYS: [(&[&str], Option<&str>); 5] = [
+    (&["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"], None),
+    (&["GOOGLE_SERVICE_ACCOUNT_KEY"], None),
+    (&["AZURE_STORAGE_ACCOUNT_KEY"], Some("access_key")),
+    (
+        &["AZURE_CLIENT_ID", "AZURE_CLIENT_SECRET", "AZURE_TENANT_ID"],
+        Some("client_secret"),
+    ),
+    (&["AZURE_STORAGE_SAS_TOKEN"], Some("sas_token")),
+];
+
+/// The contents of the files in a folder with credentials, by name.
+type Settings = BTreeMap<&'static str, String>;
 
 /// The file in a folder with credentials that has the CAs of the store.
 const CA_FILE: &str = "ca.crt";
@@ -147,7 +178,7 @@ impl Location {
             Provider::S3 => {
                 let mut builder = AmazonS3Builder::from_env().with_bucket_name(name);
                 for (key, value) in self.settings("AWS_")? {
-                    builder = builder.with_config(key.parse()?, value);
+                    builder = builder.with_config(key.to_lowercase().parse()?, value);
                 }
                 let builder = builder.with_http_connector(connector);
                 Box::new(builder.with_retry(retry).build()?)
@@ -155,15 +186,20 @@ impl Location {
             Provider::Google => {
                 let mut builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(name);
                 for (key, value) in self.settings("GOOGLE_")? {
-                    builder = builder.with_config(key.parse()?, value);
+                    builder = builder.with_config(key.to_lowercase().parse()?, value);
                 }
                 let builder = builder.with_http_connector(connector);
                 Box::new(builder.with_retry(retry).build()?)
             }
             Provider::Azure => {
                 let mut builder = MicrosoftAzureBuilder::from_env().with_container_name(name);
-                for (key, value) in self.settings("AZURE_")? {
-                    builder = builder.with_config(key.parse()?, value);
+                let settings = self.settings("AZURE_")?;
+                // Otherwise the workload identity of the pod would take precedence over some keys.
+                if let Some((_, Some(kind))) = find_key(&settings) {
+                    builder = builder.with_config(AzureConfigKey::CredentialType, kind);
+                }
+                for (key, value) in settings {
+                    builder = builder.with_config(key.to_lowercase().parse()?, value);
                 }
                 let builder = builder.with_http_connector(connector);
                 Box::new(builder.with_retry(retry).build()?)
@@ -177,30 +213,74 @@ impl Location {
             .map_or(Authorities::System, Authorities::File)
     }
 
-    /// Reads the files whose names begin with `prefix`. Returns the names in lower case, and the contents.
-    fn settings(&self, prefix: &str) -> anyhow::Result<Vec<(String, String)>> {
+    /// Reads and checks the files whose names begin with `prefix`.
+    fn settings(&self, prefix: &str) -> anyhow::Result<Settings> {
         let Some(folder) = &self.credentials else {
-            return Ok(Vec::new());
+            return Ok(Settings::new());
         };
         let unreadable = |path: &Path| format!("cannot read the credentials in {}", path.display());
         fs::read_dir(folder).with_context(|| unreadable(folder))?;
-        let mut settings = Vec::new();
-        for name in SETTINGS.iter().filter(|name| name.starts_with(prefix)) {
+        let mut settings = Settings::new();
+        for name in SETTINGS.into_iter().filter(|name| name.starts_with(prefix)) {
             let file = folder.join(name);
             match fs::read_to_string(&file) {
-                Ok(value) => settings.push((name.to_lowercase(), value.trim().to_owned())),
+                Ok(value) => {
+                    check_setting(name, value.trim())?;
+                    settings.insert(name, value.trim().to_owned());
+                }
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Err(error) => return Err(error).with_context(|| unreadable(&file)),
             }
+        }
+        if let Some(endpoint) = ENDPOINTS.iter().find(|name| settings.contains_key(**name)) {
+            let keys = KEYS.iter().map(|(names, _)| names.join(" with "));
+            let keys: Vec<_> = keys.filter(|names| names.starts_with(prefix)).collect();
+            ensure!(
+                find_key(&settings).is_some(),
+                "the credentials have {endpoint} but no key, so this server would receive the token of the pod or its \
+                 node. Add {}",
+                keys.join(", or ")
+            );
         }
         Ok(settings)
     }
 }
 
+/// Returns the first of [`KEYS`] that is complete.
+fn find_key(settings: &Settings) -> Option<(&'static [&'static str], Option<&'static str>)> {
+    let mut keys = KEYS.into_iter();
+    keys.find(|(names, _)| names.iter().all(|name| settings.contains_key(name)))
+}
+
+/// Checks that a setting is valid in a request. The error omits the value, which may be secret.
+fn check_setting(name: &str, value: &str) -> anyhow::Result<()> {
+    if ENDPOINTS.contains(&name) {
+        let is_url = value.parse::<Uri>().is_ok_and(|uri| {
+            let has_host = uri.host().is_some_and(|host| !host.is_empty());
+            matches!(uri.scheme_str(), Some("http" | "https")) && has_host && uri.query().is_none()
+        });
+        ensure!(
+            is_url,
+            "{name} in the credentials must be a URL such as https://store.example.com:9000"
+        );
+    } else if HOST_LABELS.contains(&name) {
+        let is_label = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+        ensure!(
+            value.bytes().all(is_label),
+            "{name} in the credentials may contain only letters, digits, '-' and '_'"
+        );
+    } else if name != "GOOGLE_SERVICE_ACCOUNT_KEY" {
+        ensure!(
+            !value.contains(char::is_control),
+            "{name} in the credentials contains a line break or another control character. Remove it"
+        );
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use object_store::aws::AmazonS3ConfigKey;
-    use object_store::azure::AzureConfigKey;
     use object_store::gcp::GoogleConfigKey;
 
     use super::*;
@@ -231,6 +311,58 @@ mod tests {
             "https://a",
         ] {
             assert!(check_url(url).is_err(), "{url}");
+        }
+    }
+
+    /// Returns the error of a store with these credentials, or an empty text.
+    fn refusal(url: &str, settings: &[(&str, &str)]) -> String {
+        let folder = tempfile::tempdir().unwrap();
+        for (name, value) in settings {
+            fs::write(folder.path().join(name), value).unwrap();
+        }
+        let location = Location {
+            url: url.to_owned(),
+            credentials: Some(folder.path().to_owned()),
+        };
+        let error = location.open().err();
+        error.map(|error| error.to_string()).unwrap_or_default()
+    }
+
+    #[test]
+    fn setting_that_is_invalid_in_a_request_is_refused() {
+        for (url, name, value) in [
+            ("s3://a", "AWS_ENDPOINT_URL", "store:9000"),
+            ("s3://a", "AWS_ENDPOINT_URL", "https://a b"),
+            ("s3://a", "AWS_REGION", "eu central"),
+            ("s3://a", "AWS_REGION", "example.com/"),
+            ("s3://a", "AWS_ACCESS_KEY_ID", "a\nb"),
+            ("gs://a", "GOOGLE_BASE_URL", "example.com"),
+            ("az://a", "AZURE_STORAGE_ACCOUNT_NAME", "example.com/"),
+        ] {
+            let error = refusal(url, &[(name, value)]);
+            assert!(
+                error.starts_with(&format!("{name} in the")),
+                "{value}: {error}"
+            );
+        }
+    }
+
+    #[test]
+    fn endpoint_needs_a_key() {
+        let server = "https://example.com:9000\n";
+        for (url, name) in ["s3://a", "gs://a", "az://a"].into_iter().zip(ENDPOINTS) {
+            let error = refusal(url, &[(name, server), ("AZURE_CLIENT_ID", "a")]);
+            assert!(error.contains("but no key"), "{url}: {error}");
+        }
+        let keys = KEYS
+            .iter()
+            .filter(|(names, _)| !names[0].starts_with("GOOGLE_"));
+        for (names, azure) in keys {
+            let mut settings = ENDPOINTS.map(|name| (name, server)).to_vec();
+            settings.push(("AZURE_STORAGE_ACCOUNT_NAME", "a"));
+            settings.extend(names.iter().map(|name| (*name, "YWI=")));
+            let url = azure.map_or("s3://a", |_| "az://a");
+            assert_eq!(refusal(url, &settings), "", "{names:?}");
         }
     }
 }

@@ -15,7 +15,7 @@
 //! - `maintenance`: deletes old objects, and verifies the backup on a schedule;
 //! - `verify`: reads a backup without a data folder;
 //! - `restore` and `standby`: fill an empty data folder, once or continuously;
-//! - `parameters`: the state of a restore or demotion that all nodes of a cluster need.
+//! - `parameters`: the state of a restore, a demotion or a refused backup that all nodes of a cluster need.
 
 mod archiver;
 mod bucket;

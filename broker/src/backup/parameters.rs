@@ -1,4 +1,4 @@
-//! The state of a restore or demotion that all nodes of a cluster need. It is stored in global parameters.
+//! The state of a restore, a demotion or a refused backup that all nodes of a cluster need. It is stored in global parameters.
 //!
 //! Each value contains the id of its cluster. So it has no effect in a cluster that has restored or imported it.
 
@@ -27,6 +27,9 @@ pub const SHOVELS_STOPPED: &str = "warren_shovels_stopped";
 
 /// The parameter of a cluster that serves no clients, because a standby takes over.
 const DEMOTED: &str = "warren_demoted";
+
+/// The parameter of a cluster whose log differs from its backup. Its nodes may delete the segment that proves it.
+const DIVERGED: &str = "warren_backup_diverged";
 
 /// The file in the data folder with [`Restored`], until the log has it.
 const RESTORED_FILE: &str = "restored.json";
@@ -131,6 +134,33 @@ pub(crate) async fn demotion_changed(shared: &Shared) {
     }
 }
 
+/// Returns the destination whose backup differs from the cluster's log.
+pub(super) fn diverged_from(shared: &Shared) -> Option<String> {
+    let value = find(&shared.topology.load(), DIVERGED, shared.cluster_id)?;
+    Some(value["destination"].as_str()?.to_owned())
+}
+
+/// Changes the result of [`diverged_from`] on all nodes.
+pub(super) async fn set_diverged_from(
+    shared: &Shared,
+    destination: Option<&str>,
+) -> anyhow::Result<()> {
+    if diverged_from(shared).as_deref() == destination {
+        return Ok(());
+    }
+    let cluster = cluster_name(shared.cluster_id);
+    let administration = match destination {
+        Some(destination) => put(
+            DIVERGED,
+            &json!({"cluster": cluster, "destination": destination}),
+        ),
+        None => Administration::DeleteGlobalParameter {
+            name: DIVERGED.to_owned(),
+        },
+    };
+    change(shared, administration).await
+}
+
 fn find(topology: &Topology, name: &str, cluster_id: u128) -> Option<Json> {
     let mut parameters = topology.global_parameters();
     let (_, value) = parameters.find(|(other, _)| &***other == name)?;
@@ -148,12 +178,13 @@ fn put(name: &str, value: &Json) -> Administration {
 async fn change(shared: &Shared, change: Administration) -> anyhow::Result<()> {
     let request = Request {
         connection: ConnectionId::NODE,
-        identity: Identity::Node(Arc::from("restore")),
+        identity: Identity::Node(Arc::from("backup")),
         vhost: Arc::from("/"),
         action: Action::Administer(change),
     };
     let answer = shared.metadata.request(MetadataRequest::Topology(request));
     let answer = answer.await.context("the node stops")?;
-    answer.map_err(|refusal| anyhow!("cannot store the origin of the restore: {refusal:?}"))?;
+    answer
+        .map_err(|refusal| anyhow!("cannot store a global parameter of the backup: {refusal:?}"))?;
     Ok(())
 }

@@ -3,6 +3,7 @@
 //! ```text
 //! restoring/     the files of the log; the name of a checkpoint contains its id
 //! restoring.json the moment for which `restoring/` has all bytes
+//! replacement/   both of these for a moment that shares no files with them, until a standby has downloaded it
 //! ```
 //!
 //! The folder `restoring` gets the name `log` last. So no broker opens half a log, and a restore can continue after a crash.
@@ -37,6 +38,7 @@ use crate::random::random;
 
 const STAGING_FOLDER: &str = "restoring";
 const STATE_FILE: &str = "restoring.json";
+const REPLACEMENT_FOLDER: &str = "replacement";
 
 /// Memory limit of the process for each part that is downloaded at once, in bytes. A download needs up to 12 MiB.
 const MEMORY_PER_DOWNLOAD: u64 = 64 << 20;
@@ -87,6 +89,8 @@ pub(super) struct RestoredFolder {
     state: Option<State>,
     /// Objects that were written to the files since the last complete moment.
     written: BTreeSet<String>,
+    /// The unfinished download in [`REPLACEMENT_FOLDER`].
+    replacement: Option<Box<Self>>,
 }
 
 /// A moment for which the files have all bytes. They may have later ones, too.
@@ -108,13 +112,17 @@ impl RestoredFolder {
         data_folder::create(data_dir)?;
         let is_continued = is_unfinished(data_dir);
         let disk = FileDisk::open(data_dir.join(STAGING_FOLDER))?;
-        let state = fs::read(data_dir.join(STATE_FILE)).unwrap_or_default();
         let mut folder = Self {
             data_dir: data_dir.to_owned(),
             disk,
-            state: serde_json::from_slice(&state).ok(),
+            state: State::read(data_dir)?,
             written: BTreeSet::new(),
+            replacement: None,
         };
+        if is_continued {
+            folder.adopt_replacement()?;
+        }
+        folder.remove_replacement()?;
         if !is_continued || folder.state.is_none() {
             folder.save(None)?;
         }
@@ -129,6 +137,68 @@ impl RestoredFolder {
     /// Returns the cluster whose files the folder has.
     pub(super) fn cluster(&self) -> Option<&str> {
         self.state.as_ref().map(|state| state.cluster.as_str())
+    }
+
+    /// Returns the number of parts that were downloaded for the next moment.
+    pub(super) fn pending_parts(&self) -> usize {
+        let replacement = self.replacement.as_ref();
+        self.written.len() + replacement.map_or(0, |folder| folder.written.len())
+    }
+
+    /// Like [`download`](Self::download), but always keeps the last moment until `point` is complete.
+    pub(super) async fn follow(
+        &mut self,
+        bucket: &Bucket,
+        point: &RestorePoint,
+    ) -> anyhow::Result<()> {
+        self.adopt_replacement()?;
+        let (next, _) = State::of(point);
+        if self
+            .state
+            .as_ref()
+            .is_none_or(|state| next.continues(state))
+        {
+            self.remove_replacement()?;
+            return self.download(bucket, point).await;
+        }
+        let replacement = match self.replacement.take() {
+            Some(replacement) => replacement,
+            None => Box::new(Self::open(&self.data_dir.join(REPLACEMENT_FOLDER))?),
+        };
+        self.replacement
+            .insert(replacement)
+            .download(bucket, point)
+            .await?;
+        self.adopt_replacement()
+    }
+
+    /// Moves the files of a complete replacement to this folder. Can be repeated after a crash or an error.
+    fn adopt_replacement(&mut self) -> anyhow::Result<()> {
+        let folder = self.data_dir.join(REPLACEMENT_FOLDER);
+        let Some(state) = State::read(&folder)? else {
+            return Ok(());
+        };
+        // Until all files are moved, they belong to two moments.
+        self.state = None;
+        for name in state.used.keys() {
+            let source = folder.join(STAGING_FOLDER).join(name);
+            if source.try_exists()? {
+                fs::rename(source, self.disk.path().join(name))?;
+            }
+        }
+        self.disk.sync_dir()?;
+        self.save(Some(state))?;
+        self.remove_replacement()
+    }
+
+    fn remove_replacement(&mut self) -> anyhow::Result<()> {
+        self.replacement = None;
+        let folder = self.data_dir.join(REPLACEMENT_FOLDER);
+        if folder.try_exists()? {
+            fs::remove_dir_all(folder)?;
+            File::open(&self.data_dir)?.sync_all()?;
+        }
+        Ok(())
     }
 
     /// Downloads the bytes of `point` that the folder lacks. After an error, the folder still has its last moment, unless
@@ -207,7 +277,9 @@ impl RestoredFolder {
     }
 
     /// Makes the last complete moment the log of a new cluster, whose only member this node is. Returns the cluster's id.
-    pub(super) fn finish(self, source: &Location, takeover: Takeover) -> anyhow::Result<u128> {
+    pub(super) fn finish(mut self, source: &Location, takeover: Takeover) -> anyhow::Result<u128> {
+        self.adopt_replacement()?;
+        self.remove_replacement()?;
         let state = self.state.as_ref();
         let state = state.context("no moment of the backup is downloaded yet")?;
         self.remove_other_files()?;
@@ -250,6 +322,16 @@ impl RestoredFolder {
 }
 
 impl State {
+    /// Returns the state in a data folder, or `None` if it has no complete moment.
+    fn read(data_dir: &Path) -> anyhow::Result<Option<Self>> {
+        let path = data_dir.join(STATE_FILE);
+        match fs::read(&path) {
+            Ok(bytes) => Ok(serde_json::from_slice(&bytes).ok()),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
+        }
+    }
+
     /// Returns the state with all bytes of `point`, and its files by name.
     fn of(point: &RestorePoint) -> (Self, Vec<(String, &StoredFile)>) {
         let (mut files, mut used) = (Vec::new(), BTreeMap::new());
@@ -322,5 +404,86 @@ pub(super) fn remove_if_present(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         result => result,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::bucket::PARTS;
+    use crate::backup::catalog::tests::empty_bucket;
+    use crate::backup::manifest::tests::manifest;
+    use crate::backup::manifest::{Contents, Manifest};
+
+    /// Returns a moment with a new origin. Its time is `origin`, like each byte of its two segments.
+    async fn point(bucket: &Bucket, origin: u8) -> RestorePoint {
+        let number = origin.into();
+        let mut contents = Contents::default();
+        for seq in 0..2 {
+            let (part, _) = bucket
+                .put_part(number, 0, vec![origin; 4096])
+                .await
+                .unwrap();
+            let file = StoredFile {
+                len: 4096,
+                parts: vec![part],
+            };
+            contents.segments.insert(seq, file);
+        }
+        let manifest = Manifest {
+            origin: number,
+            ..manifest(number, number, &[number])
+        };
+        RestorePoint {
+            moment: manifest.end,
+            manifest,
+            contents,
+        }
+    }
+
+    #[track_caller]
+    fn assert_has(folder: &RestoredFolder, origin: u8) {
+        assert_eq!(folder.moment().unwrap().time, u64::from(origin));
+        for seq in 0..2 {
+            let bytes = fs::read(folder.disk.path().join(file_name(seq))).unwrap();
+            assert!(bytes == [origin; 4096], "segment {seq}");
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn standby_keeps_its_moment_until_a_new_origin_is_complete() {
+        let ((_store, bucket), data) = (empty_bucket(), tempfile::tempdir().unwrap());
+        let mut folder = RestoredFolder::open(data.path()).unwrap();
+        folder
+            .follow(&bucket, &point(&bucket, 1).await)
+            .await
+            .unwrap();
+        let broken = point(&bucket, 2).await;
+        let lost = broken.contents.parts().last().unwrap().object.clone();
+        bucket.delete(PARTS, &[lost]).await.unwrap();
+        folder.follow(&bucket, &broken).await.unwrap_err();
+        assert_has(&folder, 1);
+        folder
+            .follow(&bucket, &point(&bucket, 3).await)
+            .await
+            .unwrap();
+        assert_has(&folder, 3);
+        assert!(!data.path().join(REPLACEMENT_FOLDER).exists());
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn replacement_is_completed_after_a_crash() {
+        let ((_store, bucket), data) = (empty_bucket(), tempfile::tempdir().unwrap());
+        let replacement = data.path().join(REPLACEMENT_FOLDER);
+        for (path, origin) in [(data.path(), 1), (replacement.as_path(), 2)] {
+            let mut folder = RestoredFolder::open(path).unwrap();
+            folder
+                .download(&bucket, &point(&bucket, origin).await)
+                .await
+                .unwrap();
+        }
+        let moved = Path::new(STAGING_FOLDER).join(file_name(0));
+        fs::rename(replacement.join(&moved), data.path().join(&moved)).unwrap();
+        assert_has(&RestoredFolder::open(data.path()).unwrap(), 2);
     }
 }

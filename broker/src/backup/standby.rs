@@ -12,13 +12,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::{anyhow, bail, ensure};
 use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::get;
 use serde_json::json;
+use tokio::sync::Notify;
 use tokio::task::block_in_place;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
@@ -27,7 +28,7 @@ use super::bucket::Bucket;
 use super::catalog::RestorePoint;
 use super::parameters::Takeover;
 use super::restore::{RestoredFolder, has_data, is_unfinished};
-use super::status::reason;
+use super::status::{catch_panic, reason};
 use crate::clock::rfc3339;
 use crate::config::{Config, RestoreConfig};
 use crate::network::http::server;
@@ -36,13 +37,13 @@ use crate::observability::metrics::Metrics;
 use crate::observability::problems::ProblemKind;
 use crate::sync::Mutex;
 
-/// Maximum time between two failing attempts. Each of them lists all manifests.
+/// Maximum time between two failing attempts. Each of them reads all manifests after the last base.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(16);
 
 /// Time between two looks for the next manifest.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time for which a forced promotion tries to download later moments.
+/// Time without a successful request after which a forced promotion continues with the moment that it has.
 const FORCED_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Number of failures in a row after which a forced promotion continues with the moment that it has.
@@ -80,6 +81,8 @@ pub(crate) struct Standby {
     metrics: Metrics,
     /// Time of the last downloaded moment, in milliseconds since 1970.
     time: Mutex<Option<u64>>,
+    /// Notified after each successful request to the source.
+    reads: Arc<Notify>,
 }
 
 /// The last moment of the source that a standby knows.
@@ -94,6 +97,7 @@ impl Standby {
             config,
             metrics,
             time: Mutex::new(None),
+            reads: Arc::default(),
         })
     }
 
@@ -162,12 +166,26 @@ impl Standby {
         let (mut source, mut failures) = (None, 0);
         while failures < FORCED_ATTEMPTS || folder.moment().is_none() {
             let limit = folder.moment().map_or(Duration::MAX, |_| FORCED_TIMEOUT);
-            match timeout(limit, self.download(folder, &mut source)).await {
-                Ok(Ok(_)) => return,
-                Ok(Err(error)) => self.failed(&error),
-                Err(_) => failures = FORCED_ATTEMPTS,
+            let parts = folder.pending_parts();
+            match while_reading(&self.reads, limit, self.download(folder, &mut source)).await {
+                Some(Ok(_)) => return,
+                Some(Err(error)) => {
+                    self.failed(&error);
+                    let has_advanced = folder.pending_parts() > parts;
+                    failures = if has_advanced {
+                        1
+                    } else {
+                        failures.saturating_add(1)
+                    };
+                }
+                None => {
+                    self.failed(&anyhow!(
+                        "no request has succeeded for {} s",
+                        limit.as_secs()
+                    ));
+                    failures = FORCED_ATTEMPTS;
+                }
             }
-            failures = failures.saturating_add(1);
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -178,9 +196,19 @@ impl Standby {
         folder: &mut RestoredFolder,
         known: &mut Option<Source>,
     ) -> anyhow::Result<Option<String>> {
+        let token = catch_panic(self.download_next(folder, known)).await;
+        self.report(folder);
+        token
+    }
+
+    async fn download_next(
+        &self,
+        folder: &mut RestoredFolder,
+        known: &mut Option<Source>,
+    ) -> anyhow::Result<Option<String>> {
         let source = match known.take() {
             Some(source) => source.advance().await?,
-            None => Source::open(&self.config).await?,
+            None => Source::open(&self.config, &self.reads).await?,
         };
         let manifest = &source.point.manifest;
         if self.config.standby && folder.cluster().is_some_and(|own| own != manifest.cluster) {
@@ -189,8 +217,11 @@ impl Standby {
                  cluster, start it with an empty volume"
             );
         }
-        folder.download(&source.bucket, &source.point).await?;
-        self.report(folder);
+        if self.config.standby {
+            folder.follow(&source.bucket, &source.point).await?;
+        } else {
+            folder.download(&source.bucket, &source.point).await?;
+        }
         let token = manifest.token();
         *known = Some(source);
         Ok(token)
@@ -236,8 +267,8 @@ impl Standby {
 }
 
 impl Source {
-    async fn open(config: &RestoreConfig) -> anyhow::Result<Self> {
-        let bucket = Bucket::open(&config.location())?;
+    async fn open(config: &RestoreConfig, reads: &Arc<Notify>) -> anyhow::Result<Self> {
+        let bucket = Bucket::open(&config.location())?.notifying(Arc::clone(reads));
         let point = RestorePoint::find(&bucket, config.time_ms()).await?;
         Ok(Self { bucket, point })
     }
@@ -261,6 +292,20 @@ impl Source {
     }
 }
 
+/// Returns the result of `work`, or `None` if `reads` is not notified for `limit`.
+async fn while_reading<T>(
+    reads: &Notify,
+    limit: Duration,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    let stalled = async { while timeout(limit, reads.notified()).await.is_ok() {} };
+    tokio::select! {
+        biased;
+        result = work => Some(result),
+        () = stalled => None,
+    }
+}
+
 async fn readyz(State(standby): State<Arc<Standby>>) -> (StatusCode, String) {
     let source = &standby.config.source;
     let state = match standby.time.lock().map(rfc3339) {
@@ -278,4 +323,28 @@ async fn progress(State(standby): State<Arc<Standby>>) -> String {
 
 async fn metrics(State(standby): State<Arc<Standby>>) -> Response {
     page_response(standby.metrics.render(0, 0).map(Into::into))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::catalog::tests::backup;
+
+    #[tokio::test(start_paused = true)]
+    async fn forced_promotion_waits_while_requests_succeed() {
+        let (reads, (_folder, bucket)) = (Arc::<Notify>::default(), backup().await);
+        let bucket = bucket.notifying(Arc::clone(&reads));
+        for (pause, expected) in [(29, Some(())), (31, None)] {
+            let download = async {
+                for number in 1..=5 {
+                    bucket.manifest(number).await.unwrap();
+                    sleep(Duration::from_secs(pause)).await;
+                }
+            };
+            assert_eq!(
+                while_reading(&reads, FORCED_TIMEOUT, download).await,
+                expected
+            );
+        }
+    }
 }

@@ -1,8 +1,11 @@
 //! The state that the archiver shares with the node: committed moments, progress and failures.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::anyhow;
+use futures::FutureExt;
 use serde_json::{Value as Json, json};
 use tokio::sync::{Notify, watch};
 use tokio::time::{MissedTickBehavior, interval};
@@ -292,6 +295,21 @@ impl State {
     }
 }
 
+/// Turns a panic into an error. `object_store` panics if a setting, also one of the environment, gives an invalid request.
+pub(super) async fn catch_panic<T>(
+    work: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
+    let result = AssertUnwindSafe(work).catch_unwind().await;
+    result.unwrap_or_else(|panic| {
+        let text = panic.downcast_ref::<String>().map(String::as_str);
+        let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
+        Err(anyhow!(
+            "a request to the store has panicked ({}). Check the endpoint, the region and the keys",
+            text.unwrap_or("no message")
+        ))
+    })
+}
+
 /// Returns the text of an error with those causes that it does not contain, in one line.
 pub(super) fn reason(error: &anyhow::Error) -> String {
     let mut text = error.to_string();
@@ -318,5 +336,12 @@ mod tests {
         }
         assert_eq!(state.pending.first(), Some(&moment(1)));
         assert_eq!(state.pending.last(), Some(&moment(100_000)));
+    }
+
+    #[tokio::test]
+    async fn panic_becomes_an_error_with_its_message() {
+        let result = catch_panic::<()>(async { panic!("request valid") }).await;
+        let reason = reason(&result.unwrap_err());
+        assert!(reason.contains("panicked (request valid)"), "{reason}");
     }
 }

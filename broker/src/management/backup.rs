@@ -28,7 +28,7 @@ pub(super) const ROUTES: &[Route] = &[
     delete(
         DEMOTION,
         Access::Administrator,
-        "Serve clients again after a demotion. The token becomes invalid.",
+        "Serve clients again after a demotion. A standby accepts the token until the backup has its next manifest.",
         Async(|request| Box::pin(end_demotion(request))),
     ),
 ];

@@ -146,8 +146,7 @@ pub(super) fn start_tasks(
     let checked_bytes = config.log.check_bytes_per_second;
     let backup = shared.backup.clone();
     if let Some(backup) = backup.clone() {
-        let (data_dir, demotion) = (config.data_dir.clone(), shared.demotion.clone());
-        start_archiver(backup, log.retention.clone(), data_dir, demotion)?;
+        start_archiver(backup, log.retention.clone(), Arc::clone(&shared))?;
     }
     let writer = start_log_maintenance(log, checked_bytes, metrics, backup);
     Ok((shared, writer))

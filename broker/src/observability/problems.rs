@@ -33,12 +33,14 @@ pub(crate) enum ProblemKind {
     BackupFailed,
     /// The last scheduled verification of the backup has failed.
     BackupUnverified,
+    /// The backup lacks a manifest of its window, or has moments in the future.
+    BackupWindowBroken,
     /// A node cannot fill its data folder from a backup.
     RestoreFailed,
 }
 
 impl ProblemKind {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::NoLeader,
         Self::CopyFailed,
         Self::VolumeFull,
@@ -46,6 +48,7 @@ impl ProblemKind {
         Self::MessagesDamaged,
         Self::BackupFailed,
         Self::BackupUnverified,
+        Self::BackupWindowBroken,
         Self::RestoreFailed,
     ];
 
@@ -67,6 +70,7 @@ impl ProblemKind {
             Self::MessagesDamaged => "messages_damaged",
             Self::BackupFailed => "backup_failed",
             Self::BackupUnverified => "backup_unverified",
+            Self::BackupWindowBroken => "backup_window_broken",
             Self::RestoreFailed => "restore_failed",
         }
     }

@@ -3563,6 +3563,8 @@ spec:
           rule: "!has(self.spec.restore) && !has(self.spec.standbyOf) || has(oldSelf.spec.restore) || has(oldSelf.spec.standbyOf)"
         - message: "spec.backup.destination has the backup of another MessageQueue: choose an empty path"
           rule: "!has(self.spec.backup) || (!has(self.spec.restore) || self.spec.restore.source != self.spec.backup.destination) && (!has(self.spec.standbyOf) || self.spec.standbyOf.source != self.spec.backup.destination)"
+        - message: "spec.backup cannot be removed while the broker is demoted: set spec.backup.demoted to false, and wait until status.backup has no demotionToken"
+          rule: "!has(oldSelf.spec.backup) || has(self.spec.backup) || (!has(oldSelf.spec.backup.demoted) || !oldSelf.spec.backup.demoted) && (!has(oldSelf.status) || !has(oldSelf.status.backup) || !has(oldSelf.status.backup.demotionToken))"
         - message: "a standby that has taken over cannot become a standby again: remove spec.standbyOf, or create a new MessageQueue"
           rule: "!has(self.spec.standbyOf) || has(self.spec.standbyOf.promotionToken) || has(self.spec.standbyOf.acceptLoss) && self.spec.standbyOf.acceptLoss || !has(oldSelf.status) || !has(oldSelf.status.restore) || !has(oldSelf.status.restore.takeover) || has(oldSelf.spec.standbyOf) && self.spec.standbyOf == oldSelf.spec.standbyOf"
     served: true

@@ -99,6 +99,9 @@ use super::without_defaults;
         "!has(self.spec.backup) || (!has(self.spec.restore) || self.spec.restore.source != self.spec.backup.destination) && (!has(self.spec.standbyOf) || self.spec.standbyOf.source != self.spec.backup.destination)"
     ).message("spec.backup.destination has the backup of another MessageQueue: choose an empty path"),
     validation = Rule::new(
+        "!has(oldSelf.spec.backup) || has(self.spec.backup) || (!has(oldSelf.spec.backup.demoted) || !oldSelf.spec.backup.demoted) && (!has(oldSelf.status) || !has(oldSelf.status.backup) || !has(oldSelf.status.backup.demotionToken))"
+    ).message("spec.backup cannot be removed while the broker is demoted: set spec.backup.demoted to false, and wait until status.backup has no demotionToken"),
+    validation = Rule::new(
         "!has(self.spec.standbyOf) || has(self.spec.standbyOf.promotionToken) || has(self.spec.standbyOf.acceptLoss) && self.spec.standbyOf.acceptLoss || !has(oldSelf.status) || !has(oldSelf.status.restore) || !has(oldSelf.status.restore.takeover) || has(oldSelf.spec.standbyOf) && self.spec.standbyOf == oldSelf.spec.standbyOf"
     ).message("a standby that has taken over cannot become a standby again: remove spec.standbyOf, or create a new MessageQueue")
 )]
