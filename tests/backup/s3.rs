@@ -71,7 +71,12 @@ fn next_leader_continues_the_backup(proxy: &S3Proxy) -> Result<()> {
             publisher.connection.purge_queue("consumed")?;
             next += 10;
         }
-        wait_until(HANG, || Ok(proxy.failures() >= failures + 3))?;
+        // An idle broker sends no requests that could fail.
+        wait_until(HANG, || {
+            publisher.publish("orders", next..next + 1, 100)?;
+            next += 1;
+            Ok(proxy.failures() >= failures + 3)
+        })?;
         cluster.kill(leader)?;
         let killed = leader;
         leader = cluster.leader_after(killed)?;
