@@ -164,12 +164,12 @@ fn changed_credentials_apply_without_a_restart(proxy: &S3Proxy) -> Result<()> {
     // The deletion of old objects uses other requests of S3.
     let mut publisher = Publisher::connect(node.broker.address)?;
     publisher.publish("consumed", 0..900, 1_000)?;
-    let first = archived(&node.broker)?["latest"].to_string();
+    let first = archived(&node.broker)?["latest"].take();
     wait_until(HANG, || {
         publisher.connection.purge_queue("consumed")?;
         publisher.publish("consumed", 0..50, 1_000)?;
         let listed = store.run("list", &[]).unwrap_or_default();
-        Ok(listed["earliest"].is_string() && listed["earliest"].to_string() > first)
+        Ok(listed["earliest"].as_str() > first.as_str())
     })?;
     assert!(!node.broker.has_logged("cannot delete old objects"));
     node.broker.kill()?;
