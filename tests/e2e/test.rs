@@ -27,6 +27,7 @@ use warren_tools::installation::{self, CLUSTER_HANG, TIMEOUT, install, state_of}
 use warren_tools::process::wait_until;
 use warren_tools::release::{Profile, Release, workspace};
 use warren_tools::sample;
+use warren_tools::seaweedfs::SeaweedFs;
 
 use consumers::SampleSizes;
 use ledger::Ledger;
@@ -122,7 +123,9 @@ fn no_confirmed_message_is_lost_end_to_end() -> Result<()> {
             anyhow::Ok(ledger)
         })?;
         // Its five brokers and its S3 server need the processors for themselves.
-        step("a backup is restored", || backup::check(cluster))?;
+        if SeaweedFs::is_available() {
+            step("a backup is restored", || backup::check(cluster))?;
+        }
         // All MessageQueues share the chart's operator, so these steps run last.
         replace_chart(orders, release, &ledger)
     })

@@ -26,6 +26,9 @@ pub const SECRET_KEY: &str = "secret-of-the-tests";
 
 const VERSION: &str = "4.18";
 
+/// The programs that can install SeaweedFS.
+const INSTALLERS: [&str; 3] = ["micromamba", "mamba", "conda"];
+
 /// The servers in the process. Each has a port for HTTP and one for gRPC.
 const SERVERS: [&str; 4] = ["master", "volume", "filer", "s3"];
 
@@ -42,6 +45,17 @@ pub struct SeaweedFs {
 }
 
 impl SeaweedFs {
+    /// Returns whether this machine has the program or can install it. Otherwise prints a warning.
+    pub fn is_available() -> bool {
+        let is_available = INSTALLERS.into_iter().any(is_installed) || program().is_ok();
+        if !is_available {
+            eprintln!(
+                "WARNING: backups in S3 were not tested; install micromamba, or put SeaweedFS's `weed` on the PATH"
+            );
+        }
+        is_available
+    }
+
     /// Starts the server on loopback addresses, and waits until it stores data.
     ///
     /// # Errors
@@ -162,8 +176,7 @@ fn program() -> Result<PathBuf> {
     if complete.exists() {
         return Ok(program);
     }
-    let mut installers = ["micromamba", "mamba", "conda"].into_iter();
-    let Some(installer) = installers.find(|name| is_installed(name)) else {
+    let Some(installer) = INSTALLERS.into_iter().find(|name| is_installed(name)) else {
         return find_installed("weed").context(
             "the tests of backups need SeaweedFS: install micromamba, which then installs it, or put `weed` on the PATH",
         );

@@ -10,6 +10,7 @@ use warren_tools::command::output_of;
 use warren_tools::programs::{Lock, Programs, cache_folder, cert_manager_definitions};
 use warren_tools::release::{Profile, Release};
 use warren_tools::sample;
+use warren_tools::seaweedfs::SeaweedFs;
 
 use crate::build::{self, Tests};
 use crate::part::Test;
@@ -110,7 +111,11 @@ pub(crate) fn unit_tests(tests: &Tests, full: bool) -> Result<Vec<TestResult>> {
 /// Runs an integration test.
 pub(crate) fn test(tests: &Tests, test: &Test, full: bool) -> Result<Vec<TestResult>> {
     check_names(tests, test)?;
-    libtest::run(&mut command(tests, test, full)?, &arguments(test))
+    let mut arguments = arguments(test);
+    if test.name == "backup" && !SeaweedFs::is_available() {
+        arguments.extend(["--skip", "s3::"].map(String::from));
+    }
+    libtest::run(&mut command(tests, test, full)?, &arguments)
 }
 
 /// Runs a test of the operator with a new API server.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::apply::ApplyError;
 use crate::metrics::GONE;
 use crate::observe::ObserveError;
+use crate::resources::route;
 use crate::status::Problem;
 
 /// Result of a reconcile that did not fail.

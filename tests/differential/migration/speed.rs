@@ -10,7 +10,7 @@ use warren_tools::rabbitmq::{Chroot, Server};
 
 use super::fill_queue;
 
-const MESSAGES: u64 = 200_000;
+const MESSAGES: u64 = 500_000;
 
 #[test]
 #[ignore = "a measurement; set WARREN_BROKER to an optimised program"]
