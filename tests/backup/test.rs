@@ -62,6 +62,7 @@ fn restored_broker_cannot_write_to_the_backup_of_the_original() -> Result<()> {
     assert!(reason.contains("another cluster"), "{reason}");
     assert_eq!(state["restored"]["source"], store.url);
     wait_for_problem(&restored.broker, "backup_failed", true)?;
+    assert_fails(restored.run(&["demote"]), "another cluster");
 
     publish(&original.broker, 10..20)?;
     archived(&original.broker)?;
@@ -163,6 +164,8 @@ fn damaged_or_missing_object_fails_verification_and_restore() -> Result<()> {
     assert_fails(store.run("verify", &[]), "does not match its checksum");
     assert_fails(store.restore(None), "does not match its checksum");
     wait_for_problem(&node.broker, "backup_unverified", true)?;
+    assert_fails(node.run(&["status"]), "does not match its checksum");
+    assert_fails(node.run(&["demote"]), "does not match its checksum");
     fs::remove_file(&part)?;
     assert_fails(store.run("verify", &[]), "is missing");
 

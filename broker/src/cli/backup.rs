@@ -126,8 +126,7 @@ impl Source {
         let runtime = tokio::runtime::Runtime::new().context("cannot start threads")?;
         let result = runtime.block_on(work).map_err(|error| {
             let what = format!("the backup cannot be {verb}");
-            let hint = "docs/backup.md lists the errors with their remedies";
-            CommandError::new(&what, 1, with_causes(&error), hint)
+            CommandError::new(&what, 1, with_causes(&error), ERRORS)
         })?;
         print(&self.output, &json!(result))
     }
@@ -137,6 +136,11 @@ fn status(output: &OutputFlags, client: &ManagementClient) -> anyhow::Result<()>
     let purpose = "the state of the backup cannot be read";
     let answer = response_json(&client.call(&Call::get(purpose, PATH, MANAGEMENT))?);
     let backup = &answer["backup"];
+    if answer["demoted"] == true {
+        eprintln!(
+            "the node is demoted and refuses clients; `warren-broker backup demote --end` ends that"
+        );
+    }
     if backup.is_null() {
         let hint = "set backup.destination, or spec.backup of the MessageQueue";
         return Err(CommandError::new(purpose, NOT_FOUND, "the node writes none", hint).into());
@@ -146,7 +150,26 @@ fn status(output: &OutputFlags, client: &ManagementClient) -> anyhow::Result<()>
         let hint = "see last_failure_reason; the node tries again";
         return Err(CommandError::unhealthy("its backup fails".to_owned(), hint).into());
     }
-    Ok(())
+    match damage(client)? {
+        Some(reason) => Err(CommandError::unhealthy(reason, ERRORS).into()),
+        None => Ok(()),
+    }
+}
+
+/// The hint for errors of a backup.
+const ERRORS: &str = "docs/backup.md lists the errors with their remedies";
+
+/// Returns the reason if the last verification by the node has failed.
+fn damage(client: &ManagementClient) -> Result<Option<String>, CommandError> {
+    let call = Call::get(
+        "the problems cannot be read",
+        "/api/warren/problems",
+        MANAGEMENT,
+    );
+    let problems = response_json(&client.call(&call)?);
+    let mut problems = problems.as_array().into_iter().flatten();
+    let unverified = problems.find(|problem| problem["kind"] == "backup_unverified");
+    Ok(unverified.and_then(|problem| problem["message"].as_str().map(String::from)))
 }
 
 fn start_shovels(client: &ManagementClient) -> anyhow::Result<()> {
@@ -165,6 +188,9 @@ fn start_shovels(client: &ManagementClient) -> anyhow::Result<()> {
 impl Demote {
     fn run(&self) -> anyhow::Result<()> {
         let purpose = "the demotion cannot be changed";
+        if !self.end {
+            self.check_backup(purpose)?;
+        }
         self.client.call(&Call {
             method: if self.end {
                 Method::DELETE
@@ -189,6 +215,18 @@ impl Demote {
         let why = format!("its backup is not complete after {} s", self.seconds);
         let hint = "run `warren-broker backup status`; to serve clients again, add --end";
         Err(CommandError::new("the node is demoted, but has no token", TIMEOUT, why, hint).into())
+    }
+
+    /// Checks that a standby could take over, before the node disconnects its clients.
+    fn check_backup(&self, purpose: &str) -> Result<(), CommandError> {
+        let answer = response_json(&self.client.call(&Call::get(purpose, PATH, MANAGEMENT))?);
+        let backup = &answer["backup"];
+        let refusal = backup["last_failure_reason"].as_str();
+        let refusal = refusal.filter(|_| backup["state"] == "refused");
+        match refusal.map(String::from).or(damage(&self.client)?) {
+            Some(reason) => Err(CommandError::new(purpose, 1, reason, ERRORS)),
+            None => Ok(()),
+        }
     }
 }
 

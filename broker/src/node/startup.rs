@@ -165,6 +165,11 @@ impl Startup {
         let (cluster, servers) = self.serve_ports(follower, &shared);
         shared.tasks.spawn(run_shovels(Arc::clone(&shared)));
         shared.tasks.spawn(run_migration(Arc::clone(&shared)));
+        if shared.demotion.is_some() {
+            warn!(
+                "this broker is demoted and refuses clients; `warren-broker backup demote --end` ends that"
+            );
+        }
         log_ports(&self.ports, self.started, "ready");
         Ok(Node {
             shared,

@@ -57,10 +57,14 @@ impl Topology {
         reject_delayed_queue(Entity::Queue, &name, vhost)?;
         let named = arguments::queue_named(&name, vhost.name());
         let renamed = old.replaced_name();
-        // An auto-delete queue would end with its last consumer, before its messages have moved.
-        if !old.is_logged() || !declaration.durable || old.auto_delete {
+        if old.auto_delete {
             return Err(precondition(format!(
-                "cannot replace {named}: only durable queues without auto-delete can be replaced"
+                "cannot replace {named}: an auto-delete queue would end with its last consumer, before its messages have moved"
+            )));
+        }
+        if !old.is_logged() || !declaration.durable {
+            return Err(precondition(format!(
+                "cannot replace {named}: only durable queues can be replaced"
             )));
         }
         if renamed.len() > limits::NAME_BYTES {
