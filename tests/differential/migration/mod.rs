@@ -228,6 +228,10 @@ impl World {
 /// Begins the migration. `amqp`: the address of the old broker, instead of the one that it reports.
 fn begin_migration(new: &Broker, old: &Server, amqp: Option<SocketAddr>) -> Result<()> {
     let management = old.management.context("it has a management API")?;
+    // RabbitMQ accepts clients before it has its first statistics.
+    wait_until(HANG, || {
+        Ok(request_as("guest:guest", management, "GET", "/api/overview", None)?.0 == 200)
+    })?;
     let settings = json!({
         "management_uri": format!("http://{management}"),
         "amqp_uri": amqp.map(|address| format!("amqp://{address}")),
