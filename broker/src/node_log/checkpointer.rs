@@ -123,6 +123,10 @@ impl Checkpointer {
             if has_others {
                 self.retention.use_spare_segment(false);
             }
+            // The runtime cancels waiting work when the node has stopped.
+            if written.as_ref().is_err_and(|error| error.is_cancelled()) {
+                return;
+            }
             match written.context("the checkpoint task ended early").flatten() {
                 Ok(written) => {
                     debug!(elapsed = ?begun.elapsed(), bytes = written.bytes, "checkpoint");
