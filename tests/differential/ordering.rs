@@ -20,7 +20,7 @@ const CONSUMERS: usize = 50;
 const WORK: Duration = Duration::from_millis(1);
 
 /// A run ends after this time, or when only the hot key has messages.
-const LONGEST_RUN: Duration = Duration::from_secs(30);
+const LONGEST_RUN: Duration = Duration::from_secs(15);
 
 const EXCHANGE: &str = "orders";
 
@@ -104,10 +104,9 @@ impl Load {
     /// Publishes all messages, and returns the number of those without the hot key.
     fn publish(self, broker: SocketAddr) -> Result<u64> {
         let mut connection = Connection::with_channel(broker)?;
-        connection.confirm_select()?;
         let keys: Vec<String> = (0..KEYS).map(|key| key.to_string()).collect();
         let (mut random, mut others) = (Random(1), 0);
-        for first in (0..MESSAGES).step_by(10_000) {
+        for _ in 0..MESSAGES / 10_000 {
             connection.publish_all((0..10_000).map(|_| {
                 let is_hot = self.has_hot_key && random.once_in(2);
                 others += u64::from(!is_hot);
@@ -118,8 +117,9 @@ impl Load {
                 };
                 (to_exchange(EXCHANGE, key), true, vec![0; 100])
             }))?;
-            connection.wait_for_confirms_after(first, first + 10_000)?;
         }
+        // The broker answers after it has read all messages.
+        connection.close()?;
         Ok(others)
     }
 
