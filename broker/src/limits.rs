@@ -387,7 +387,7 @@ pub(crate) const QUOTA_PAUSE: Duration = Duration::from_millis(10);
 /// source.
 pub(crate) const SHOVEL_PENDING_BYTES: usize = 4 << 20;
 
-/// The part of [`SHOVEL_PENDING_BYTES`] that each shovel has, whatever the others use. It exceeds a frame and a read together.
+/// The part of [`SHOVEL_PENDING_BYTES`] that each shovel has without a reservation. It exceeds a frame and a read together.
 pub(crate) const SHOVEL_OWN_BYTES: usize = 256 << 10;
 
 /// All shovels share the memory limit divided by this number, beyond their own bytes.

@@ -244,7 +244,7 @@ pub const GLOBAL_PARAMETER_BYTES: usize = 16 << 10;
 /// Shovels of all virtual hosts. The broker rejects further ones with 406.
 pub const SHOVELS: usize = 1_000;
 
-/// Shovels of one user who is no administrator.
+/// Maximum number of shovels of one policymaker.
 pub const USER_SHOVELS: usize = 50;
 
 /// Bytes of the definition of a shovel as JSON. The broker rejects longer ones with 406.

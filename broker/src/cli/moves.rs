@@ -95,7 +95,7 @@ impl Move {
             destination["dest-keep-addresses"] = true.into();
         }
         self.move_all(&self.queue.queue, destination)?;
-        // Publishers may have added messages, or somebody has deleted the shovel.
+        // Publishers may have added messages, or an administrator may have deleted the shovel.
         let left = self.state(&self.queue.queue)?["messages"].as_u64();
         Ok(print(&match left.unwrap_or_default() {
             0 => "all messages are moved\n".to_owned(),

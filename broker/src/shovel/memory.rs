@@ -49,7 +49,7 @@ impl Reservation {
             self.bytes = needed;
             return true;
         }
-        // An incomplete message reserves nothing while it waits, or two of them could wait for each other.
+        // A waiting message does not reserve its missing bytes. Two such reservations could block each other.
         self.set(held.saturating_sub(SHOVEL_OWN_BYTES));
         false
     }
