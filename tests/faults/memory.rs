@@ -95,7 +95,8 @@ fn transient_backlog_raises_the_memory_alarm_until_it_is_consumed() -> Result<()
 
 #[test]
 fn broker_stops_reading_from_publishers_at_very_low_memory() -> Result<()> {
-    let (group, folder) = (MemoryGroup::new(LIMIT)?, DataFolder::new()?);
+    // The first limit only has to hold the messages beside the program, whose pages need about 30 MiB in a debug build.
+    let (group, folder) = (MemoryGroup::new(2 * LIMIT)?, DataFolder::new()?);
     let broker = small_broker(&folder, &group)?;
     let mut publisher = Connection::with_channel(broker.address)?;
     publisher.confirm_select()?;
