@@ -1,6 +1,7 @@
 //! Damage to records that were synced: the disk returns other bytes than the log has written.
 //!
-//! - A single flipped bit is repaired on the disk, wherever the log reads the record.
+//! - A single flipped bit is repaired on the disk, wherever the log reads the record. So are two bits of a payload that has
+//!   checksums of its own.
 //! - [`LogReader::damaged_parts`] finds other damage in a segment. Other nodes of a cluster have the
 //!   same bytes at the same places, so one of them can [provide](LogReader::intact_records) the
 //!   records, and [`LogReader::replace`] writes them over the damaged ones.
@@ -128,15 +129,23 @@ impl BitRepairs {
             return Ok(Some((header, payload)));
         }
         let mut repaired = BytesMut::from(payload);
-        let Some(index) = bit_flip::repair(&mut repaired, header.crc_payload) else {
+        let Some(changed) = self.repair(&header, &mut repaired) else {
             return Ok(None);
         };
-        if !(self.is_valid)(header.tag, &repaired) {
-            return Ok(None);
+        for index in changed {
+            segment_reader.write(start + index as u32, &repaired[index..=index])?;
+            self.add();
         }
-        segment_reader.write(start + index as u32, &repaired[index..=index])?;
-        self.add();
         Ok(Some((header, repaired.freeze())))
+    }
+
+    /// Repairs one or two flipped bits of a payload, and returns the indexes of their bytes.
+    fn repair(&self, header: &RecordHeader, payload: &mut [u8]) -> Option<Vec<usize>> {
+        let is_valid = |payload: &[u8]| (self.is_valid)(header.tag, payload);
+        match bit_flip::repair(payload, header.crc_payload) {
+            Some(index) => is_valid(payload).then(|| vec![index]),
+            None => bit_flip::repair_pair(payload, header.crc_payload, is_valid).map(Vec::from),
+        }
     }
 
     /// Returns the header at `offset`, as [`SegmentReader::header`] does, and repairs a flipped bit on

@@ -113,6 +113,31 @@ fn unconfirmed_repair_is_rejected() {
 }
 
 #[test]
+fn two_flipped_bits_are_repaired_if_the_payload_can_confirm_them() {
+    let valid_log = valid_log();
+    let payload = valid_log.offsets[5] + 40;
+    let checked = Options {
+        is_valid: |tag, payload| tag.shard != 5 || item(5, 84).1 == payload,
+        ..small(SEGMENT_LEN, 2)
+    };
+    for second in 1..84 * 8 {
+        let damaged = || {
+            valid_log.with(|bytes| {
+                for bit in [second / 2, second] {
+                    bytes[payload + bit / 8] ^= 1 << (bit % 8);
+                }
+            })
+        };
+        assert_damaged(damaged(), "the payload has no checksum of its own");
+        let disk = damaged();
+        let (log, found) = open(disk.clone(), checked.clone()).expect("it is repaired");
+        assert_eq!(found, valid_log.items);
+        assert_eq!(log.reader().repaired_bits(), 2);
+        assert!(disk.contents(&file_name(0)) == valid_log.disk.contents(&file_name(0)));
+    }
+}
+
+#[test]
 fn error_names_file_offset_and_remedy() {
     let valid_log = valid_log();
     let disk = valid_log.with(|bytes| bytes[valid_log.offsets[1] + 40..][..4].fill(0));
