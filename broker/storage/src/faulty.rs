@@ -49,7 +49,8 @@ pub struct FaultyFile {
 #[derive(Clone)]
 struct State {
     block_len: usize,
-    inodes: Vec<Inode>,
+    /// Copies of a disk share the files that none of them changes.
+    inodes: Vec<Arc<Inode>>,
     names: BTreeMap<String, usize>,
     durable_names: BTreeMap<String, usize>,
     /// Changes of names since the last sync of the folder.
@@ -148,7 +149,7 @@ impl FaultyDisk {
     /// unsynced block, and for the changes of names, `choose` gets the number of possible outcomes
     /// and returns one of them. Outcome 0 means that no unsynced data reached the disk.
     pub fn crash(&self, choose: &mut dyn FnMut(usize) -> usize) -> Self {
-        let mut state = self.lock().clone();
+        let mut state = self.copy_state();
         let kept = choose(state.unsynced_names.len() + 1);
         let mut names = state.durable_names.clone();
         for change in state.unsynced_names.drain(..).take(kept) {
@@ -156,8 +157,8 @@ impl FaultyDisk {
         }
         state.durable_names = names.clone();
         state.names = names;
-        for inode in &mut state.inodes {
-            inode.crash(state.block_len, choose);
+        for inode in state.inodes.iter_mut().filter(|inode| !inode.is_synced()) {
+            Arc::make_mut(inode).crash(state.block_len, choose);
         }
         state.faults = Faults::default();
         Self::from_state(state)
@@ -166,7 +167,7 @@ impl FaultyDisk {
     /// Returns the disk after the process was killed at this moment, without the configured faults.
     /// All written data is there, and unsynced data is still unsynced.
     pub fn restart(&self) -> Self {
-        let mut state = self.lock().clone();
+        let mut state = self.copy_state();
         state.faults = Faults::default();
         Self::from_state(state)
     }
@@ -249,10 +250,10 @@ impl FaultyDisk {
         inode.write(state.block_len, bytes, 0);
         inode.sync();
         if let Some(number) = state.names.get(name).copied() {
-            state.inodes[number] = inode;
+            state.inodes[number] = inode.into();
         } else {
             let number = state.inodes.len();
-            state.inodes.push(inode);
+            state.inodes.push(inode.into());
             state.names.insert(name.to_owned(), number);
             state.durable_names.insert(name.to_owned(), number);
         }
@@ -267,6 +268,15 @@ impl FaultyDisk {
             BETWEEN.set(Some(between));
         }
         self.lock()
+    }
+
+    /// Returns the state without its history.
+    fn copy_state(&self) -> State {
+        let mut state = self.lock();
+        let history = std::mem::take(&mut state.history);
+        let copy = state.clone();
+        state.history = history;
+        copy
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -354,7 +364,7 @@ impl Disk for FaultyDisk {
     fn sync_data(&self, file: &FaultyFile) -> io::Result<()> {
         let mut state = self.change();
         if let Some(kind) = due(&mut state.faults.sync) {
-            state.inodes[file.inode].sync_failed = true;
+            state.inode_mut(file.inode).sync_failed = true;
             return Err(kind.into());
         }
         state.change(Change::Sync(file.inode));
@@ -451,13 +461,18 @@ impl State {
         self.history.changes.push(change);
     }
 
+    fn inode_mut(&mut self, inode: usize) -> &mut Inode {
+        Arc::make_mut(&mut self.inodes[inode])
+    }
+
     fn apply(&mut self, change: &Change) {
+        let block_len = self.block_len;
         match change {
             Change::Create(name, len) => {
-                self.inodes.push(Inode {
+                self.inodes.push(Arc::new(Inode {
                     len: *len,
                     ..Inode::default()
-                });
+                }));
                 let inode = self.inodes.len() - 1;
                 self.change_name(NameChange::Link(name.clone(), inode));
             }
@@ -465,9 +480,9 @@ impl State {
                 inode,
                 offset,
                 bytes,
-            } => self.inodes[*inode].write(self.block_len, bytes, *offset),
-            Change::Sync(inode) => self.inodes[*inode].sync(),
-            Change::Shorten { inode, len } => self.inodes[*inode].shorten(self.block_len, *len),
+            } => self.inode_mut(*inode).write(block_len, bytes, *offset),
+            Change::Sync(inode) => self.inode_mut(*inode).sync(),
+            Change::Shorten { inode, len } => self.inode_mut(*inode).shorten(block_len, *len),
             Change::Rename(from, to) => {
                 self.change_name(NameChange::Rename(from.clone(), to.clone()))
             }
@@ -504,6 +519,10 @@ impl NameChange {
 }
 
 impl Inode {
+    fn is_synced(&self) -> bool {
+        !self.sync_failed && self.blocks.values().all(|block| block.unsynced.is_empty())
+    }
+
     fn read(&self, block_len: usize, buf: &mut [u8], offset: u64) {
         for part in split_into_blocks(block_len, offset, buf.len()) {
             let block = self.blocks.get(&part.block);
