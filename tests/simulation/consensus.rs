@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use warren_replication::{LogTerms, Member, MemberFile, SharedMember, Start, Timeouts, View};
+use warren_replication::{LogTerms, Member, MemberFile, Node, SharedMember, Start, Timeouts, View};
 
 use crate::clock;
 
@@ -33,6 +33,11 @@ impl Consensus {
 
     pub(crate) fn view(&self) -> View {
         self.read(Member::view)
+    }
+
+    /// Returns a part of the consensus.
+    pub(crate) fn node<T>(&self, read: impl FnOnce(&Node) -> T) -> T {
+        read(self.0.borrow().node())
     }
 }
 

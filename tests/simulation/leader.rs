@@ -68,7 +68,7 @@ struct PendingCheckpoint {
 }
 
 /// The thread that owns the log.
-struct LogThread {
+pub(crate) struct LogThread {
     log: Log<FaultyDisk>,
     consensus: Consensus,
     /// Records that wait for the thread.
@@ -96,7 +96,7 @@ const COMPACTED_SEGMENTS: usize = 3;
 
 impl LogThread {
     /// Appends up to `count` waiting records, and writes them to the disk. A record without space keeps waiting.
-    fn write(&mut self, count: usize) {
+    pub(crate) fn write(&mut self, count: usize) {
         for _ in 0..count {
             let Some(record) = self.queue.pop_front() else {
                 break;
@@ -123,7 +123,7 @@ impl LogThread {
         self.written.push(AppendedRecord { tag, id, position });
     }
 
-    fn sync(&mut self) {
+    pub(crate) fn sync(&mut self) {
         if self.written.is_empty() {
             return;
         }
@@ -135,7 +135,7 @@ impl LogThread {
     }
 
     /// Records that all data of the idle log is synced.
-    fn mark(&mut self) {
+    pub(crate) fn mark(&mut self) {
         self.log.mark().expect("the disk works");
         let last = self.log.last();
         self.consensus.step(|member| member.written(last));
@@ -197,19 +197,8 @@ impl Leader {
         has_written
     }
 
-    /// Lets the log thread append up to `count` waiting records and write them.
-    pub(crate) fn write(&mut self, count: usize) {
-        running(&mut self.thread).write(count);
-    }
-
-    /// Lets the log thread sync the written records.
-    pub(crate) fn sync(&mut self) {
-        running(&mut self.thread).sync();
-    }
-
-    /// Lets the idle log record that all its data is synced.
-    pub(crate) fn mark(&mut self) {
-        running(&mut self.thread).mark();
+    pub(crate) fn thread(&mut self) -> &mut LogThread {
+        running(&mut self.thread)
     }
 
     /// Returns the last synced record.

@@ -1,11 +1,13 @@
 //! A node without others, its clients, and its disk, which can lose power after each change.
 
-use warren_replication::{Member, MemberFile, NodeId, Output, SharedMember};
+use std::convert::Infallible;
+
+use warren_replication::{MemberFile, NodeId, SharedMember};
 use warren_storage::{FaultyDisk, Log, Options, Random, Record};
 
 use crate::clients::Clients;
 use crate::consensus::Consensus;
-use crate::leader::Leader;
+use crate::leader::{Leader, LogThread};
 use crate::seeds::Coverage;
 use crate::shards::{self, SHARDS};
 
@@ -39,11 +41,7 @@ impl Node {
         file.found(1);
         file.term = log.last().term;
         let consensus = Consensus::new(file, log.terms().clone(), 0);
-        while let Some(output) = consensus.step(Member::next_output) {
-            if matches!(output, Output::Save(_)) {
-                consensus.step(Member::saved);
-            }
-        }
+        let Ok(()) = consensus.step(|member| member.save_with(|_| Ok::<_, Infallible>(())));
         log.begin_term(consensus.view().term);
         let mut leader = Leader::start(log, consensus);
         leader.append(Record::first_of_term());
@@ -71,22 +69,10 @@ impl Node {
         self.history.push((changes, self.clients.clone()));
     }
 
-    /// Lets the log thread append up to `count` waiting records and write them.
-    pub(crate) fn write(&mut self, count: usize) {
+    /// Returns the thread of the log, which changes the disk.
+    pub(crate) fn log(&mut self) -> &mut LogThread {
         self.remember_clients();
-        self.leader.write(count);
-    }
-
-    /// Lets the log thread sync the written records.
-    pub(crate) fn sync(&mut self) {
-        self.remember_clients();
-        self.leader.sync();
-    }
-
-    /// Lets the idle log record that all its data is synced.
-    pub(crate) fn mark(&mut self) {
-        self.remember_clients();
-        self.leader.mark();
+        self.leader.thread()
     }
 
     /// Closes a consumer when all its messages have arrived.

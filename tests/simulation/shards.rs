@@ -111,18 +111,11 @@ pub(crate) fn replay(found: Recovered, shards: &mut Shards) {
     }
 }
 
-/// Opens the log and restores the shards.
-pub(crate) fn recover(disk: &FaultyDisk, options: Options) -> (Log<FaultyDisk>, Shards) {
-    let mut shards = empty_shards();
-    let log = Log::open(disk.clone(), options, |found| {
-        replay(found, &mut shards);
-    });
-    (log.expect("what a crash leaves can be opened"), shards)
-}
-
 /// Returns the state of all shards after a start on `disk`.
 pub(crate) fn state(disk: &FaultyDisk, options: Options) -> State {
-    let (_, shards) = recover(disk, options);
+    let mut shards = empty_shards();
+    let log = Log::open(disk.clone(), options, |found| replay(found, &mut shards));
+    log.expect("what a crash leaves can be opened");
     let encoded =
         |(id, (last, shard)): (u16, (RecordId, Shard))| (id, (last, shard.snapshot().encode()));
     State {

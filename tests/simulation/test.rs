@@ -90,15 +90,15 @@ fn publish_deliver_and_settle_survive_every_crash() {
         node.publish(1, &[1, 2], 2, 20);
         node.publish(2, &[1], 1, 450);
         node.leader.propose(1, false);
-        node.write(9);
+        node.log().write(9);
         node.publish(1, &[2, 3], 1, 400);
-        node.sync();
+        node.log().sync();
         node.leader.propose(1, false);
         node.leader.propose(2, false);
         node.handle_signals(1, 9);
-        node.write(1);
-        node.write(9);
-        node.sync();
+        node.log().write(1);
+        node.log().write(9);
+        node.log().sync();
         node.settle_all();
         node.subscribe(1, 0);
         node.clients.get(&mut node.leader, 2, true);
@@ -106,12 +106,12 @@ fn publish_deliver_and_settle_survive_every_crash() {
         node.acknowledge(1, 1);
         node.clients.settle(&mut node.leader, 1, 0, 1, true);
         node.leader.propose(1, true);
-        node.write(9);
-        node.mark();
+        node.log().write(9);
+        node.log().mark();
         node.publish(2, &[1, 2], 1, 10);
-        node.sync();
+        node.log().sync();
         node.settle_all();
-        node.mark();
+        node.log().mark();
     };
     for block_len in BLOCK_LENS {
         let (disks, counts) = every_crash(block_len, steps);
@@ -150,17 +150,17 @@ fn checkpoints_and_compaction_survive_every_crash() {
         for shard in SHARDS {
             node.leader.propose(shard, true);
         }
-        node.write(9);
-        node.sync();
+        node.log().write(9);
+        node.log().sync();
         node.handle_signals(3, 9);
         node.request_snapshots(1);
         for shard in SHARDS {
             node.handle_signals(shard, 9);
         }
         node.finish_checkpoint(u64::MAX, 0);
-        node.write(1);
+        node.log().write(1);
         node.acknowledge(1, 1);
-        node.sync();
+        node.log().sync();
         node.settle_all();
         node.leader.begin_checkpoint();
         node.request_snapshots(3);
@@ -216,9 +216,9 @@ fn random_step(node: &mut Node, random: &mut Random) {
         }
         34 => node.disconnect(random.below(99)),
         35..53 => leader.propose(shard, random.once_in(2)),
-        53..63 => node.write(1 + random.below(5)),
-        63..72 => node.sync(),
-        72 => node.mark(),
+        53..63 => node.log().write(1 + random.below(5)),
+        63..72 => node.log().sync(),
+        72 => node.log().mark(),
         73..87 => node.handle_signals(shard, 1 + random.below(5)),
         // Too little space for a checkpoint, or space for one or two segments.
         87 => node.set_free_space(Some(random.pick(&[0, 300, 9_000, 30_000]))),

@@ -1,20 +1,9 @@
 //! The log of a follower, which becomes equal to the leader's.
 
-use std::time::Duration;
-
 use warren_consensus::{Accepted, Batch, NodeId};
 use warren_storage::{CopyError, Disk, Log, LogError, Piece};
 
-use crate::member::Member;
-
-/// Gives the threads of a node access to its [`Member`].
-pub trait SharedMember {
-    /// Changes the member, and performs the tasks that follow. Do not wait for the disk meanwhile.
-    fn step<T>(&self, change: impl FnOnce(&mut Member) -> T) -> T;
-
-    /// Returns a part of the member.
-    fn read<T>(&self, read: impl FnOnce(&Member) -> T) -> T;
-}
+use crate::member::{Member, SharedMember};
 
 /// Records from the leader.
 #[derive(Debug, Clone)]
@@ -103,7 +92,7 @@ impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
     pub fn copy(&mut self, leader: NodeId, received: ReceivedPiece) -> Result<(), LogError> {
         let accepted = self
             .member
-            .step(|member| member.accept(leader, &received.batch()));
+            .step(|member| member.node.accept(leader, &received.batch()));
         match accepted {
             Accepted::Write => self.append(received),
             Accepted::Known => Ok(()),
@@ -120,7 +109,7 @@ impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
             Ok(()) => self.copy(leader, received),
             Err(CopyError::Log(error)) if error.is_final() => Err(error),
             Err(CopyError::Log(_)) => {
-                self.waiting = Some(Waiting::Cut(leader, received));
+                self.wait_for_space(Waiting::Cut(leader, received));
                 Ok(())
             }
             Err(refused) => {
@@ -139,16 +128,22 @@ impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
             Ok(()) => Ok(()),
             Err(CopyError::Log(error)) if error.is_final() => Err(error),
             Err(CopyError::Log(_)) => {
-                self.waiting = Some(Waiting::Append(received));
+                self.wait_for_space(Waiting::Append(received));
                 Ok(())
             }
             Err(refused) => {
                 self.member
-                    .step(|member| member.cut(received.piece.previous));
+                    .step(|member| member.node.cut(received.piece.previous));
                 self.refuse(refused.to_string());
                 Ok(())
             }
         }
+    }
+
+    fn wait_for_space(&mut self, change: Waiting) {
+        self.waiting = Some(change);
+        self.member
+            .step(|member| _ = member.full_since.get_or_insert(member.now));
     }
 
     /// Returns whether a piece waits for disk space.
@@ -162,10 +157,14 @@ impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
     /// As for [`Self::copy`].
     pub fn retry(&mut self) -> Result<(), LogError> {
         match self.waiting.take() {
-            None => Ok(()),
-            Some(Waiting::Cut(leader, received)) => self.cut(leader, received),
-            Some(Waiting::Append(received)) => self.append(received),
+            None => {}
+            Some(Waiting::Cut(leader, received)) => self.cut(leader, received)?,
+            Some(Waiting::Append(received)) => self.append(received)?,
         }
+        if self.waiting.is_none() {
+            self.member.step(|member| member.full_since = None);
+        }
+        Ok(())
     }
 
     fn refuse(&mut self, reason: String) {
@@ -192,24 +191,24 @@ impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
 }
 
 impl Member {
+    /// Returns whether a copied record has waited for disk space for longer than a checkpoint needs to free some.
+    pub fn stays_full(&self) -> bool {
+        let full_for = |since| self.now.saturating_sub(since);
+        self.full_since.map(full_for) >= Some(self.newcomers.timeouts.full)
+    }
+
     /// Decides to copy the leader's log, because the volume of this node is full and the leader's log is not longer
-    /// than `own_bytes`. Returns whether the process has to start again for that. `full_for`: the time for which a piece waits for
-    /// space.
+    /// than `own_bytes`. Returns whether the process has to start again for that.
     ///
     /// This log can keep segments that the leader has deleted. To delete them, the node needs all records before the
     /// leader's checkpoint, but there is no space for them. The node then lacks committed records, which a majority
     /// without it has. So it may delete its own log.
-    pub fn copy_without_space(
-        &mut self,
-        leader: LeaderSpace,
-        own_bytes: u64,
-        full_for: Duration,
-    ) -> bool {
+    pub fn copy_without_space(&mut self, leader: LeaderSpace, own_bytes: u64) -> bool {
         let has_space = leader.log_bytes.is_some_and(|bytes| bytes <= own_bytes);
         self.known_commit = self.known_commit.max(leader.committed);
         // The log can end with records that have no space on the disk yet.
         let lacks_records = self.node.last_synced() < self.known_commit;
-        let must_copy = has_space && lacks_records && full_for >= self.newcomers.timeouts.full;
+        let must_copy = has_space && lacks_records && self.stays_full();
         if must_copy {
             self.begin_copy();
         }

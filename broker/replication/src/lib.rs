@@ -3,35 +3,38 @@
 //! All nodes of a cluster have the same log. One of them leads: it serves clients and appends records, and the others copy
 //! them. The broker and the simulation of clusters both run this code, and perform its tasks:
 //!
-//! 1. [`LogAtStart::find`] opens the log, and [`Member::start`] takes its terms and the member file.
+//! 1. [`Slots::read`] reads the member file, [`LogAtStart::find`] opens the log, and [`Member::start`] takes both.
 //! 2. Call [`Member::set_time`] before each other function. Timers are due at [`Member::next_tick`].
 //! 3. After each call, [`Member::next_output`] returns what to save and to send, [`Member::next_committed`] the records that
 //!    the shards may apply, and [`Member::view`] whether this node leads, follows or has to start again.
-//! 4. A log that is damaged at the start becomes a [`DamagedLog`], which other nodes repair.
+//! 4. A log that is damaged at the start becomes a [`DamagedLog`], which other nodes repair with their [`OfferedLog`].
 //! 5. While the node follows, [`FollowerLog`] copies the leader's records.
-//! 6. While it leads, the log reports each record to [`Member::written`] and [`Member::synced`], and a [`RecordSender`] for each
-//!    follower reads them.
-//!
-//! The file `newcomers.rs` decides how the members of the cluster change.
+//! 6. When it is elected, it writes its [`FirstRecord`], and serves clients after the commit.
+//! 7. While it leads, the log reports each record to [`Member::written`] and [`Member::synced`], and a [`RecordSender`] for each
+//!    follower reads them. [`Member::prepare_change`] adds and removes members.
 //!
 //! [`warren_consensus`] elects the leader and counts the commits. This crate exports its types.
 
+mod first_record;
 mod follower_log;
 mod log_at_start;
 mod lost_leader;
 mod member;
-mod newcomers;
+mod membership;
 mod record_sender;
 mod repair;
+mod slots;
 
-pub use follower_log::{FollowerLog, LeaderSpace, ReceivedPiece, SharedMember};
+pub use first_record::FirstRecord;
+pub use follower_log::{FollowerLog, LeaderSpace, ReceivedPiece};
 pub use log_at_start::LogAtStart;
 pub use lost_leader::LostLeader;
-pub use member::{Member, Progress, View};
-pub use newcomers::Timeouts;
+pub use member::{Member, Progress, SharedMember, View};
+pub use membership::{Change, Timeouts};
 pub use record_sender::{FromLeader, LinkError, RecordSender};
 pub use repair::{
-    DamagedLog, FoundRecords, NextStep, OtherLogs, Repaired, find_records, repair_segment,
-    with_last_record,
+    DamagedLog, FoundRecords, NextStep, OfferedLog, OtherLogs, Repaired, ask_members,
+    repair_segment,
 };
+pub use slots::{SlotWrite, Slots};
 pub use warren_consensus::*;

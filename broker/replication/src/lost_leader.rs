@@ -2,7 +2,7 @@
 
 use warren_consensus::NodeId;
 
-use crate::follower_log::SharedMember;
+use crate::member::SharedMember;
 
 /// The process that led the cluster when its connection to this node ended.
 #[derive(Debug, Clone, Copy)]

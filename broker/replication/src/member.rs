@@ -4,12 +4,43 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use warren_consensus::{
-    Accepted, Batch, Body, ChangeError, CommitAuditor, ConnectError, Event, LogTerms, MemberFile,
-    Members, Membership, Message, Node, NodeId, Output, RecordId, Replica, Start,
+    Body, ChangeError, CommitAuditor, ConnectError, Event, LogTerms, MemberFile, Members,
+    Membership, Message, Node, NodeId, Output, RecordId, Replica, Start,
 };
 use warren_storage::{AppendedRecord, LogEnd, Space};
 
-use crate::newcomers::{Newcomers, Timeouts};
+use crate::membership::{Newcomers, Timeouts};
+
+/// Time for a sync of the leader's log. Beyond it, another node should lead.
+const SYNC_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Time for the leader's log to get disk space. A checkpoint usually frees some earlier, and the volumes of the other nodes can
+/// be full, too.
+const SPACE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Gives the threads of a node access to its [`Member`].
+pub trait SharedMember {
+    /// Changes the member, and performs the tasks that follow. Do not wait for the disk meanwhile.
+    fn step<T>(&self, change: impl FnOnce(&mut Member) -> T) -> T;
+
+    /// Returns a part of the member.
+    fn read<T>(&self, read: impl FnOnce(&Member) -> T) -> T;
+
+    /// Returns the current members.
+    fn members(&self) -> Members {
+        self.read(|member| member.node.members().clone())
+    }
+
+    /// Returns the members with their last change.
+    fn membership(&self) -> Membership {
+        self.read(|member| member.node.membership().clone())
+    }
+
+    /// Returns the last record of this node's log.
+    fn last(&self) -> RecordId {
+        self.read(|member| member.node.log().end())
+    }
+}
 
 /// A node of a cluster. It decides who leads, when records are committed, and who is a member.
 #[derive(Debug)]
@@ -34,13 +65,15 @@ pub struct Member {
     /// True if a copied log still lacks records that this node once had.
     is_behind: bool,
     /// The members in the next record that changes them.
-    next_members: Option<Members>,
+    pub(crate) next_members: Option<Members>,
     /// Index of the last record that followers had when they last connected or copied all files.
     connected_after: BTreeMap<NodeId, u64>,
     /// Nodes that copy all files, and have not connected since.
     copying: BTreeSet<NodeId>,
     /// Highest index of a committed record that a leader has reported while the volume of this node was full.
     pub(crate) known_commit: u64,
+    /// Time since which a copied record waits for disk space.
+    pub(crate) full_since: Option<Duration>,
     progress: Progress,
 }
 
@@ -74,6 +107,15 @@ pub struct Progress {
     pub links: u64,
     /// True if the member file has all changes.
     pub is_saved: bool,
+    /// True if a copied record waits for disk space.
+    pub is_full: bool,
+}
+
+impl View {
+    /// Returns the leader whose records this node has to copy.
+    pub fn followed(&self) -> Option<NodeId> {
+        self.leader.filter(|_| !self.leads && !self.must_restart)
+    }
 }
 
 impl Progress {
@@ -106,6 +148,7 @@ impl Member {
             connected_after: BTreeMap::new(),
             copying: BTreeSet::new(),
             known_commit: 0,
+            full_since: None,
             progress: Progress::default(),
         }
     }
@@ -136,6 +179,7 @@ impl Member {
     pub fn progress(&self) -> Progress {
         Progress {
             is_saved: self.node.is_saved(),
+            is_full: self.full_since.is_some(),
             ..self.progress
         }
     }
@@ -198,6 +242,23 @@ impl Member {
     /// Reports that the member file is saved.
     pub fn saved(&mut self) {
         self.node.saved(self.now);
+    }
+
+    /// Performs all tasks of a node without others, which has no messages to send. `save` writes and syncs the member file.
+    ///
+    /// # Errors
+    /// Returns the error of `save`.
+    pub fn save_with<E>(
+        &mut self,
+        mut save: impl FnMut(&MemberFile) -> Result<(), E>,
+    ) -> Result<(), E> {
+        while let Some(output) = self.next_output() {
+            if let Output::Save(content) = output {
+                save(&content)?;
+                self.saved();
+            }
+        }
+        Ok(())
     }
 
     /// Returns the time of the next [`tick`](Self::tick).
@@ -330,18 +391,14 @@ impl Member {
         self.released
     }
 
-    /// Starts a link to a follower. See [`Node::connect`].
-    ///
-    /// # Errors
-    /// As for [`Node::connect`].
-    pub fn connect(
+    /// Starts a link to a follower. Returns its number, and the last common record. See [`Node::connect`].
+    pub(crate) fn connect(
         &mut self,
         from: NodeId,
-        link: u64,
         log: &LogTerms,
-    ) -> Result<RecordId, ConnectError> {
+    ) -> Result<(u64, RecordId), ConnectError> {
         self.progress.links += 1;
-        let last = self.node.connect(from, link, log)?;
+        let last = self.node.connect(from, self.progress.links, log)?;
         let mut replicas = self.node.replicas().iter();
         // The follower had acknowledged a record that its log does not contain any more.
         if replicas.any(|replica| replica.node == from && replica.has_lost_records()) {
@@ -349,7 +406,7 @@ impl Member {
         }
         self.connected_after.insert(from, last.index);
         self.copying.remove(&from);
-        Ok(last)
+        Ok((self.progress.links, last))
     }
 
     /// Returns the index of the last record of each follower. `oldest`: the last record before those that the log
@@ -408,11 +465,15 @@ impl Member {
         self.hand_over_if(|_, _| true)
     }
 
-    /// Hands the leadership to a voter that has synced all records of this node's log in less than half of `unsynced_for`,
-    /// the time for which this node waits for its own disk. `None`: there is none.
+    /// Hands the leadership over if the log has waited too long for a sync or for disk space, and returns the successor.
     ///
-    /// If all disks are slow, the leadership would otherwise move in circles.
-    pub fn hand_over_to_faster(&mut self, unsynced_for: Duration) -> Option<NodeId> {
+    /// The successor has synced all records in less than half of `unsynced_for`. If all disks are slow, the leadership would
+    /// otherwise move in circles.
+    pub fn leave_slow_disk(&mut self, unsynced_for: Duration, is_full: bool) -> Option<NodeId> {
+        let limit = if is_full { SPACE_TIMEOUT } else { SYNC_TIMEOUT };
+        if unsynced_for <= limit {
+            return None;
+        }
         let synced_before = self.now.saturating_sub(unsynced_for / 2);
         self.hand_over_if(|replica, last| {
             replica.synced == last && replica.synced_at <= synced_before
@@ -433,16 +494,6 @@ impl Member {
 
 /// The log of a follower.
 impl Member {
-    /// Decides about records from a leader. See [`Node::accept`].
-    pub fn accept(&mut self, from: NodeId, batch: &Batch) -> Accepted {
-        self.node.accept(from, batch)
-    }
-
-    /// Ends the log of this follower with `last`. See [`Node::cut`].
-    pub fn cut(&mut self, last: RecordId) {
-        self.node.cut(last);
-    }
-
     /// Reports that the log has synced all copied records up to `last`.
     pub fn copied(&mut self, last: RecordId) {
         self.node.synced(last.index);
@@ -505,33 +556,13 @@ impl Member {
         self.node.answers(self.now, node)
     }
 
-    /// Returns the members that have not answered a heartbeat for `duration`.
-    pub fn silent_members(&self, duration: Duration) -> Vec<NodeId> {
-        self.node.silent_members(self.now, duration)
-    }
-
     /// Returns the members that have answered a heartbeat of the last `duration`, or to which this node has not sent
     /// heartbeats for that long.
     pub fn answering_members(&self, duration: Duration) -> Vec<NodeId> {
-        let silent = self.silent_members(duration);
+        let silent = self.node.silent_members(self.now, duration);
         let mut members: Vec<NodeId> = self.node.members().all().collect();
         members.retain(|member| !silent.contains(member));
         members
-    }
-
-    /// Sets the members in the next record of kind [`Kind::Members`](warren_storage::Kind::Members).
-    ///
-    /// # Errors
-    /// The members cannot change in this way now.
-    pub fn prepare_members(&mut self, members: Members) -> Result<(), ChangeError> {
-        self.node.check_change(self.now, &members)?;
-        self.next_members = Some(members);
-        Ok(())
-    }
-
-    /// Forgets the [prepared](Self::prepare_members) members, because the log did not accept the record.
-    pub fn withdraw_members(&mut self) {
-        self.next_members = None;
     }
 
     /// Changes the members with `record`, which the log has just appended.
@@ -548,38 +579,47 @@ impl Member {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use crate::LeaderSpace;
 
-    fn follower() -> Member {
+    /// Returns node 1 of a cluster with these other voters and learners.
+    pub(crate) fn member(voters: &[u64], learners: &[u64]) -> Member {
         let mut file = MemberFile::new(NodeId(1));
-        file.membership.current.voters = [1, 2, 3].map(NodeId).to_vec();
+        file.found(1);
+        let members = &mut file.membership.current;
+        members.voters.extend(voters.iter().copied().map(NodeId));
+        members
+            .learners
+            .extend(learners.iter().copied().map(NodeId));
         let start = Start {
             now: Duration::ZERO,
             election_timeout: Duration::from_secs(1),
-            configured_nodes: 3,
+            configured_nodes: 1 + voters.len(),
             skipped_terms: 0,
         };
-        Member::start(file, LogTerms::default(), start, Timeouts::default())
+        let mut member = Member::start(file, LogTerms::default(), start, Timeouts::default());
+        let Ok(()) = member.save_with(|_| Ok::<_, std::convert::Infallible>(()));
+        member
     }
 
     /// Snapshots depend on this until the process of a resigned leader ends.
     #[test]
     fn node_that_does_not_lead_still_has_others() {
-        let member = follower();
+        let member = member(&[2, 3], &[]);
         assert!(!member.view().leads && member.has_others());
     }
 
     #[test]
     fn full_follower_copies_a_log_that_needs_no_more_space() {
-        let full_for = Timeouts::default().full;
         let leader = |log_bytes| LeaderSpace {
             committed: 7,
             log_bytes,
         };
         for (log_bytes, copies) in [(None, false), (Some(9), false), (Some(8), true)] {
-            let must_copy = follower().copy_without_space(leader(log_bytes), 8, full_for);
+            let mut member = member(&[2, 3], &[]);
+            (member.full_since, member.now) = (Some(Duration::ZERO), Timeouts::default().full);
+            let must_copy = member.copy_without_space(leader(log_bytes), 8);
             assert_eq!(must_copy, copies, "the leader has {log_bytes:?}");
         }
     }

@@ -4,12 +4,13 @@ use std::mem;
 
 use bytes::Bytes;
 
-use warren_consensus::RecordId;
+use warren_consensus::{ConnectError, LogTerms, NodeId, RecordId};
 use warren_storage::{
     Disk, LogError, LogPoint, LogReader, Piece, PieceReader, ReadError, is_bad_sector,
 };
 
-use crate::follower_log::{ReceivedPiece, SharedMember};
+use crate::follower_log::ReceivedPiece;
+use crate::member::SharedMember;
 use crate::repair::Repaired;
 
 /// A message of the leader on a link.
@@ -63,9 +64,18 @@ pub struct RecordSender<D: Disk, M> {
 }
 
 impl<D: Disk, M: SharedMember> RecordSender<D, M> {
-    /// Begins to read behind `last`, which [`Member::connect`](crate::Member::connect) has returned for `link`.
-    pub fn new(member: M, log: LogReader<D>, link: u64, last: RecordId) -> Self {
-        Self {
+    /// Starts a link to the follower `from`, whose log has the `terms`. It begins behind the last common record.
+    ///
+    /// # Errors
+    /// The follower cannot copy records from this node.
+    pub fn connect(
+        member: M,
+        log: LogReader<D>,
+        from: NodeId,
+        terms: &LogTerms,
+    ) -> Result<Self, ConnectError> {
+        let (link, last) = member.step(|member| member.connect(from, terms))?;
+        Ok(Self {
             checkpoints: member.read(|member| member.progress().checkpoints),
             member,
             log,
@@ -75,7 +85,7 @@ impl<D: Disk, M: SharedMember> RecordSender<D, M> {
             pieces: None,
             next: None,
             is_repaired: false,
-        }
+        })
     }
 
     /// Returns the next message, or `None` until there is [progress](crate::Member::progress). Waits for the disk.
@@ -210,13 +220,12 @@ fn empty_piece(last: RecordId) -> Piece {
 #[cfg(test)]
 mod tests {
     use std::cell::RefCell;
-    use std::time::Duration;
 
-    use warren_consensus::{ConnectError, LogTerms, MemberFile, NodeId, Output, Start};
     use warren_storage::{FaultyDisk, Log, Options, Record};
 
     use super::*;
-    use crate::{Member, Timeouts};
+    use crate::Member;
+    use crate::member::tests::member;
 
     impl SharedMember for &RefCell<Member> {
         fn step<T>(&self, change: impl FnOnce(&mut Member) -> T) -> T {
@@ -228,24 +237,13 @@ mod tests {
         }
     }
 
-    /// Returns the leader of a cluster with the learner 2.
-    fn leader() -> Member {
-        let mut file = MemberFile::new(NodeId(1));
-        file.membership.current.voters = vec![NodeId(1)];
-        file.membership.current.learners = vec![NodeId(2)];
-        let start = Start {
-            now: Duration::ZERO,
-            election_timeout: Duration::from_secs(1),
-            configured_nodes: 1,
-            skipped_terms: 0,
-        };
-        let mut member = Member::start(file, LogTerms::default(), start, Timeouts::default());
-        while let Some(output) = member.next_output() {
-            if matches!(output, Output::Save(_)) {
-                member.saved();
-            }
-        }
-        member
+    /// Starts a link to the learner 2.
+    fn connect<'a>(
+        leader: &'a RefCell<Member>,
+        log: &Log<FaultyDisk>,
+        terms: &LogTerms,
+    ) -> Result<RecordSender<FaultyDisk, &'a RefCell<Member>>, ConnectError> {
+        RecordSender::connect(leader, log.reader(), NodeId(2), terms)
     }
 
     fn log(epoch_seed: u64) -> Log<FaultyDisk> {
@@ -273,7 +271,7 @@ mod tests {
     fn follower_copies_the_files_if_no_node_has_its_next_records() {
         let mut log = log(1);
         log.begin_term(1);
-        let member = RefCell::new(leader());
+        let member = RefCell::new(member(&[], &[2]));
         while log.end().point.segment < 2 {
             let record = Record::new(Record::first_of_term().tag(), vec![vec![0; 500].into()]);
             log.append(&record.expect("it is short"))
@@ -283,24 +281,21 @@ mod tests {
         member.borrow_mut().written(log.last());
         let mut terms = LogTerms::default();
         terms.extend(RecordId { term: 1, index: 1 });
-        let connect = |link| member.borrow_mut().connect(NodeId(2), link, &terms);
-        let last = connect(1).expect("the member leads");
-        let sender = RecordSender::new(&member, log.reader(), 1, last);
+        let sender = connect(&member, &log, &terms).expect("it leads");
         let error = sender
             .repaired(0, Repaired::Partly)
             .expect_err("records are missing");
         assert!(matches!(error, LinkError::Deleted(_)), "{error}");
-        assert_eq!(connect(2), Err(ConnectError::NoCommonRecord));
+        let refused = connect(&member, &log, &terms).err();
+        assert_eq!(refused, Some(ConnectError::NoCommonRecord));
     }
 
     #[test]
     fn follower_gets_no_records_that_the_member_does_not_know() {
         let mut log = log(1);
         log.begin_term(1);
-        let mut member = leader();
-        let last = member.connect(NodeId(2), 1, &LogTerms::default());
-        let member = RefCell::new(member);
-        let mut sender = RecordSender::new(&member, log.reader(), 1, last.expect("it leads"));
+        let member = RefCell::new(member(&[], &[2]));
+        let mut sender = connect(&member, &log, &LogTerms::default()).expect("it leads");
         assert!(sender.next(1_000).expect("it begins").is_some());
         log.append(&Record::first_of_term()).expect("it has space");
         log.write().expect("the disk works");
@@ -312,13 +307,10 @@ mod tests {
     #[test]
     fn link_begins_before_the_leader_has_written_copied_records() {
         let mut log = log(2);
-        let mut member = leader();
-        let last = member.connect(NodeId(2), 1, &LogTerms::default());
-        let last = last.expect("the member leads");
-        let member = RefCell::new(member);
-        let mut sender = RecordSender::new(&member, log.reader(), 1, last);
+        let member = RefCell::new(member(&[], &[2]));
+        let mut sender = connect(&member, &log, &LogTerms::default()).expect("it leads");
         let first = sender.next(1_000).expect("it begins");
-        assert!(matches!(first, Some(FromLeader::Piece(piece)) if piece.piece.last == last));
+        assert!(matches!(first, Some(FromLeader::Piece(piece)) if piece.piece.last.index == 0));
         assert!(sender.next(1_000).expect("the log is empty").is_none());
         let copied = first_copied_piece();
         log.append_copy(copied.clone()).expect("it has space");

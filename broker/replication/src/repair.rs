@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use warren_consensus::{LogTerms, RecordId};
+use warren_consensus::{NodeId, RecordId};
 use warren_storage::{DamagedPart, Disk, Log, LogError, LogReader, OpenError, Options, Recovered};
+
+use crate::member::SharedMember;
 
 /// The logs of the other members.
 pub trait OtherLogs {
-    /// Returns the records of `part` from the first member that has them. May wait for the members.
+    /// Returns the records of `part` from the first member that has them. See [`ask_members`].
     fn records(&self, part: &DamagedPart) -> FoundRecords;
 }
 
@@ -31,22 +33,60 @@ pub enum FoundRecords {
     Unknown,
 }
 
-/// Searches this log for records that are damaged on another node. `leads`: whether that node leads the cluster.
-///
-/// A log that ends before the records may get them later, but not from a leader that lacks them itself.
-///
-/// # Errors
-/// The disk fails.
-pub fn find_records<D: Disk>(
-    reader: &LogReader<D>,
+/// Asks one member after the other for the records of `part`, until one has them. `ask` may wait for the answer.
+pub fn ask_members(
+    member: &impl SharedMember,
     part: &DamagedPart,
-    leads: bool,
-) -> Result<FoundRecords, LogError> {
-    if !leads && reader.is_before(part) {
-        return Ok(FoundRecords::Unknown);
+    mut ask: impl FnMut(NodeId, &DamagedPart) -> FoundRecords,
+) -> FoundRecords {
+    // A log that ended before this node led has no record behind the part, but it has the last damaged one.
+    let before = |next: RecordId| member.read(|it| it.node.log().at(next.index.saturating_sub(1)));
+    let last = part.last.or_else(|| part.next.and_then(before));
+    let own = member.read(|member| member.node.id());
+    let mut answer = FoundRecords::Nobody;
+    for node in member.members().all().filter(|node| *node != own) {
+        match ask(node, &DamagedPart { last, ..*part }) {
+            FoundRecords::Nobody => {}
+            FoundRecords::Unknown => answer = FoundRecords::Unknown,
+            found => return found,
+        }
     }
-    let records = reader.intact_records(part)?;
-    Ok(records.map_or(FoundRecords::Nobody, FoundRecords::Records))
+    answer
+}
+
+/// The log of a node, as other nodes see it that need records.
+#[derive(Clone)]
+pub enum OfferedLog<D: Disk> {
+    /// The node will open its log soon.
+    Closed,
+    /// The log is open or damaged. A damaged log remains readable until a copy replaces it, because the leader can need it.
+    Readable(LogReader<D>),
+    /// The node replaces its log by a copy of another one.
+    Replaced,
+}
+
+impl<D: Disk> OfferedLog<D> {
+    /// Notes that the node waits for a copy of the leader's log. Without a readable log, it has no records.
+    pub fn wait_for_copy(&mut self) {
+        if matches!(self, Self::Closed) {
+            *self = Self::Replaced;
+        }
+    }
+
+    /// Searches records that are damaged on another node. `leads`: whether that node leads the cluster. Waits for the disk.
+    ///
+    /// A log that ends before the records may get them later, but not from a leader that lacks them itself.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn records(&self, part: &DamagedPart, leads: bool) -> Result<FoundRecords, LogError> {
+        let records = match self {
+            Self::Readable(log) if leads || !log.is_before(part) => log.intact_records(part)?,
+            Self::Readable(_) | Self::Closed => return Ok(FoundRecords::Unknown),
+            Self::Replaced => None,
+        };
+        Ok(records.map_or(FoundRecords::Nobody, FoundRecords::Records))
+    }
 }
 
 /// State of records after their repair.
@@ -79,18 +119,6 @@ pub fn repair_segment<D: Disk>(
         repaired = repaired.max(answer);
     }
     Ok(repaired)
-}
-
-/// Adds the last damaged record to the description of a part. `log`: the terms of the damaged log.
-///
-/// A log that ended before this node led has no record behind the part, but it has the last damaged one.
-#[must_use]
-pub fn with_last_record(part: &DamagedPart, log: &LogTerms) -> DamagedPart {
-    let before = |next: RecordId| log.at(next.index.saturating_sub(1));
-    DamagedPart {
-        last: part.last.or_else(|| part.next.and_then(before)),
-        ..*part
-    }
 }
 
 /// A log that cannot be opened without loss, at the start of its node.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{info, warn};
-use warren_replication::Member;
+use warren_replication::{Member, SharedMember};
 use warren_storage::{FileDisk, ReadError, RecoveryFiles, Retention};
 
 use super::bucket::Bucket;

@@ -10,7 +10,7 @@ use serde_json::{Value as Json, json};
 use tokio::sync::{Notify, watch};
 use tokio::time::{MissedTickBehavior, interval};
 use tracing::{info, warn};
-use warren_replication::Member;
+use warren_replication::{Member, SharedMember};
 
 use super::manifest::{Manifest, Moment, cluster_name};
 use crate::clock::{rfc3339, wall_clock_ms};

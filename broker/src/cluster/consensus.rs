@@ -5,8 +5,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Notify, watch};
 use warren_replication::{
-    Event, LogTerms, Member, MemberFile, Members, Membership, NodeId, Output, Progress, RecordId,
-    SharedMember, Start, Timeouts, View,
+    Event, LogTerms, Member, MemberFile, Output, Progress, SharedMember, Start, Timeouts, View,
 };
 use warren_storage::LogEnd;
 
@@ -59,13 +58,6 @@ impl Consensus {
         self.step(|member| member.serve(end));
     }
 
-    /// Returns a part of the state.
-    pub(crate) fn read<T>(&self, read: impl FnOnce(&Member) -> T) -> T {
-        let mut member = self.0.member.lock();
-        member.set_time(now());
-        read(&member)
-    }
-
     /// Returns the lease, which permits this node to serve clients.
     pub(crate) fn lease(&self) -> Lease {
         self.0.lease.clone()
@@ -79,23 +71,6 @@ impl Consensus {
     /// Returns a receiver for new records and checkpoints.
     pub(super) fn progress(&self) -> watch::Receiver<Progress> {
         self.0.progress.subscribe()
-    }
-
-    pub(super) fn id(&self) -> NodeId {
-        self.read(|member| member.node().id())
-    }
-
-    pub(super) fn members(&self) -> Members {
-        self.read(|member| member.node().members().clone())
-    }
-
-    pub(super) fn membership(&self) -> Membership {
-        self.read(|member| member.node().membership().clone())
-    }
-
-    /// Returns the last record of this node's log.
-    pub(super) fn last(&self) -> RecordId {
-        self.read(|member| member.node().log().end())
     }
 
     /// Returns the next task for this node. See [`Member::next_output`].
@@ -122,13 +97,6 @@ impl Consensus {
         }
     }
 
-    /// Changes the member, and wakes the task that performs its outputs.
-    pub(crate) fn step<T>(&self, change: impl FnOnce(&mut Member) -> T) -> T {
-        let result = self.step_quietly(change);
-        self.0.changed.notify_one();
-        result
-    }
-
     /// Changes the member, sends committed records to their shards, and notifies all receivers.
     fn step_quietly<T>(&self, change: impl FnOnce(&mut Member) -> T) -> T {
         let mut member = self.0.member.lock();
@@ -152,12 +120,17 @@ impl Consensus {
 }
 
 impl SharedMember for Consensus {
+    /// Also wakes the task that performs the outputs.
     fn step<T>(&self, change: impl FnOnce(&mut Member) -> T) -> T {
-        Self::step(self, change)
+        let result = self.step_quietly(change);
+        self.0.changed.notify_one();
+        result
     }
 
     fn read<T>(&self, read: impl FnOnce(&Member) -> T) -> T {
-        Self::read(self, read)
+        let mut member = self.0.member.lock();
+        member.set_time(now());
+        read(&member)
     }
 }
 

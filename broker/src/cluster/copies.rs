@@ -8,17 +8,14 @@ use std::time::Duration;
 use anyhow::Context;
 use tokio::io::AsyncReadExt;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{sleep, timeout};
 use tokio_util::io::SyncIoBridge;
 use tracing::{debug, info, warn};
-use warren_replication::{Member, Membership, RecordId};
+use warren_replication::{Member, Membership, NodeId, OfferedLog, RecordId, SharedMember};
 use warren_storage::{FileDisk, Retention, receive_file, remove_log};
 
-use super::consensus::Consensus;
-use super::peers::{Dialer, Peers};
+use super::LocalNode;
 use super::tls::NodeStream;
-use super::unopened_log::UnopenedLog;
 use super::wire::{self, FileFrame, Purpose};
 use crate::blocking;
 use crate::observability::problems::ProblemKind;
@@ -90,123 +87,109 @@ impl<R: Read> Read for CountingReader<R> {
     }
 }
 
-/// Installs the last checkpoint of the node at `address`, when the log has the records up to `announced`. The log then
-/// deletes the same segments. `full_since`: the time since which the log waits for disk space.
-pub(super) async fn install_checkpoint(
-    dialer: &Dialer,
-    address: &str,
-    consensus: &Consensus,
-    retention: Retention<FileDisk>,
-    announced: RecordId,
-    mut full_since: watch::Receiver<Option<Instant>>,
-) -> anyhow::Result<()> {
-    let mut progress = consensus.progress();
-    progress
-        .wait_for(|progress| progress.can_install(announced))
-        .await?;
-    let (mut stream, _) = dialer.open(address, Purpose::Checkpoint).await?;
-    // The leader can have a newer checkpoint by now.
-    let last: RecordId = wire::receive(&mut stream).await?;
-    let len = stream.read_u64_le().await?;
-    let bytes = SyncIoBridge::new(stream);
-    let oldest = blocking::run(move || {
-        // The leader would end a connection that this node does not read, so the checkpoint arrives first. Without the
-        // records, the log refuses it.
-        let wait = async {
-            tokio::select! {
-                _ = progress.wait_for(|progress| progress.can_install(last)) => {}
+impl LocalNode {
+    /// Installs the last checkpoint of the leader, when the log has the records up to `announced`. The log then deletes the same
+    /// segments.
+    pub(super) async fn install_checkpoint(
+        &self,
+        leader: NodeId,
+        retention: Retention<FileDisk>,
+        announced: RecordId,
+    ) -> anyhow::Result<()> {
+        let mut progress = self.consensus.progress();
+        progress
+            .wait_for(|progress| progress.can_install(announced))
+            .await?;
+        let mut stream = self.open(leader, Purpose::Checkpoint).await?;
+        // The leader can have a newer checkpoint by now.
+        let last: RecordId = wire::receive(&mut stream).await?;
+        let len = stream.read_u64_le().await?;
+        let bytes = SyncIoBridge::new(stream);
+        let oldest = blocking::run(move || {
+            // The leader would end a connection that this node does not read, so the checkpoint arrives first. Without the
+            // records, the log refuses it.
+            let wait = async {
                 // The records may need the space of the checkpoint.
-                _ = full_since.wait_for(Option::is_some) => {}
-                () = sleep(RECORDS_TIMEOUT) => {}
-            }
-            // The checkpoint can delete the record of a change of the members, which the member file must have then.
-            let _ = progress.wait_for(|progress| progress.is_saved).await;
-        };
-        retention
-            .install_after(bytes, len, last, || Handle::current().block_on(wait))
-            .map(|_| retention.oldest())
-    })
-    .await??;
-    consensus.step(|member| member.trimmed(oldest));
-    Ok(())
-}
+                let records =
+                    progress.wait_for(|progress| progress.can_install(last) || progress.is_full);
+                let _ = timeout(RECORDS_TIMEOUT, records).await;
+                // The checkpoint can delete the record of a change of the members, which the member file must have then.
+                let _ = progress.wait_for(|progress| progress.is_saved).await;
+            };
+            retention
+                .install_after(bytes, len, last, || Handle::current().block_on(wait))
+                .map(|_| retention.oldest())
+        })
+        .await??;
+        self.consensus.step(|member| member.trimmed(oldest));
+        Ok(())
+    }
 
-/// Replaces the log in `folder` by a copy of the leader's log. Repeats this until it succeeds. Returns the members of
-/// the cluster.
-pub(super) async fn copy_log(
-    folder: &Path,
-    dialer: &Dialer,
-    peers: &Peers,
-    consensus: &Consensus,
-    unopened_log: &UnopenedLog,
-    progress: &CopyProgress,
-) -> Membership {
-    info!("copying the log of the leader");
-    let mut retry_after = RETRY_INTERVAL;
-    let mut has_failed = false;
-    loop {
-        let leader = consensus.view().borrow().leader;
-        if let Some(address) = leader.and_then(|leader| peers.address(leader)) {
-            // The leader may have reported another committed record.
-            while !consensus.step(Member::prepare_copy) {
-                sleep(SAVE_INTERVAL).await;
-            }
-            progress.begin();
-            match copy_files(folder, dialer, &address, unopened_log, progress).await {
-                Ok((membership, bytes)) => {
-                    info!(bytes, "the log is copied");
-                    dialer.problems.clear(ProblemKind::CopyFailed);
-                    return membership;
+    /// Replaces the log in `folder` by a copy of the leader's log. Repeats this until it succeeds. Returns the members of
+    /// the cluster.
+    pub(super) async fn copy_log(&self, folder: &Path) -> Membership {
+        let (consensus, problems) = (&self.consensus, &self.dialer.problems);
+        info!("copying the log of the leader");
+        let mut retry_after = RETRY_INTERVAL;
+        let mut has_failed = false;
+        loop {
+            let leader = consensus.view().borrow().leader;
+            if let Some(address) = leader.and_then(|leader| self.peers.address(leader)) {
+                // The leader may have reported another committed record.
+                while !consensus.step(Member::prepare_copy) {
+                    sleep(SAVE_INTERVAL).await;
                 }
-                Err(error) if has_failed => {
-                    let message = format!(
-                        "this node cannot copy the log of the leader, and tries again: {error:#}. Its volume must be as \
+                self.copy.begin();
+                match self.copy_files(folder, &address).await {
+                    Ok((membership, bytes)) => {
+                        info!(bytes, "the log is copied");
+                        problems.clear(ProblemKind::CopyFailed);
+                        return membership;
+                    }
+                    Err(error) if has_failed => {
+                        let message = format!(
+                            "this node cannot copy the log of the leader, and tries again: {error:#}. Its volume must be as \
                          large as the leader's"
-                    );
-                    dialer.problems.set(ProblemKind::CopyFailed, message);
+                        );
+                        problems.set(ProblemKind::CopyFailed, message);
+                    }
+                    Err(error) => {
+                        // The leader may just have changed.
+                        has_failed = true;
+                        warn!(%address, error = format!("{error:#}"), "cannot copy the log; trying again");
+                    }
                 }
-                Err(error) => {
-                    // The leader may just have changed.
-                    has_failed = true;
-                    warn!(%address, error = format!("{error:#}"), "cannot copy the log; trying again");
-                }
+            } else {
+                debug!("waiting for a leader to copy its log");
+                retry_after = RETRY_INTERVAL;
             }
-        } else {
-            debug!("waiting for a leader to copy its log");
-            retry_after = RETRY_INTERVAL;
+            sleep(retry_after).await;
+            // The volume may be too small, so that each attempt copies much in vain.
+            retry_after = (2 * retry_after).min(RETRY_INTERVAL_MAX);
         }
-        sleep(retry_after).await;
-        // The volume may be too small, so that each attempt copies much in vain.
-        retry_after = (2 * retry_after).min(RETRY_INTERVAL_MAX);
     }
-}
 
-/// Returns the members and the number of copied bytes.
-async fn copy_files(
-    folder: &Path,
-    dialer: &Dialer,
-    address: &str,
-    unopened_log: &UnopenedLog,
-    progress: &CopyProgress,
-) -> anyhow::Result<(Membership, u64)> {
-    let (mut stream, _) = dialer.open(address, Purpose::Files).await?;
-    // The leader has repaired its log by now.
-    let membership = wire::receive(&mut stream).await?;
-    unopened_log.begin_copy();
-    let folder = folder.to_owned();
-    let disk = blocking::run(move || -> anyhow::Result<_> {
-        let disk = FileDisk::open(folder)?;
-        remove_log(&disk)?;
-        Ok(disk)
-    });
-    let mut disk = disk.await??;
-    let mut bytes = 0;
-    while let Some(frame) = wire::receive::<Option<FileFrame>>(&mut stream).await? {
-        bytes += frame.used;
-        progress.set_total(frame.total);
-        (disk, stream) = copy_file(disk, stream, frame, progress.clone()).await?;
+    /// Returns the members and the number of copied bytes.
+    async fn copy_files(&self, folder: &Path, address: &str) -> anyhow::Result<(Membership, u64)> {
+        let (mut stream, _) = self.dialer.open(address, Purpose::Files).await?;
+        // The leader has repaired its log by now.
+        let membership = wire::receive(&mut stream).await?;
+        *self.offered_log.lock() = OfferedLog::Replaced;
+        let folder = folder.to_owned();
+        let disk = blocking::run(move || -> anyhow::Result<_> {
+            let disk = FileDisk::open(folder)?;
+            remove_log(&disk)?;
+            Ok(disk)
+        });
+        let mut disk = disk.await??;
+        let mut bytes = 0;
+        while let Some(frame) = wire::receive::<Option<FileFrame>>(&mut stream).await? {
+            bytes += frame.used;
+            self.copy.set_total(frame.total);
+            (disk, stream) = copy_file(disk, stream, frame, self.copy.clone()).await?;
+        }
+        Ok((membership, bytes))
     }
-    Ok((membership, bytes))
 }
 
 async fn copy_file(

@@ -8,12 +8,11 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::error;
-use warren_replication::{Member, Output};
+use warren_replication::{Member, Output, SharedMember};
 
-use super::consensus::Consensus;
+use super::LocalNode;
 use super::events::log_event;
 use super::member_file::StoredMemberFile;
-use super::peers::Peers;
 use crate::blocking;
 use crate::observability::logging;
 
@@ -24,8 +23,8 @@ const COPY_DELAY: Duration = Duration::from_secs(10);
 /// Saves the member file, sends messages and waits for timers. Never returns.
 ///
 /// Timers and most messages do not wait for the disk, because the leader's lease depends on them.
-pub(super) async fn drive(consensus: Consensus, file: StoredMemberFile, peers: Arc<Peers>) {
-    let file = Arc::new(file);
+pub(super) async fn drive(node: Arc<LocalNode>, file: StoredMemberFile) {
+    let (consensus, file) = (&node.consensus, Arc::new(file));
     let mut saving: Option<JoinHandle<anyhow::Result<()>>> = None;
     // The last process may have ended before it wrote the second copy.
     let mut _copying = copy_later(&file);
@@ -38,7 +37,7 @@ pub(super) async fn drive(consensus: Consensus, file: StoredMemberFile, peers: A
                 let file = Arc::clone(&file);
                 saving = Some(blocking::run(move || file.save(&content)));
             }
-            Some(Output::Send { to, message }) => peers.send(to, message),
+            Some(Output::Send { to, message }) => node.peers.send(to, message),
             // The events describe both.
             Some(Output::Lead | Output::Resign) => {}
             None => tokio::select! {

@@ -68,6 +68,6 @@ fn log_end(term: u64, reason: Resignation) {
     }
 }
 
-fn ids(nodes: &[NodeId]) -> Vec<u64> {
+pub(super) fn ids(nodes: &[NodeId]) -> Vec<u64> {
     nodes.iter().map(|node| node.0).collect()
 }

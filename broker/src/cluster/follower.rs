@@ -14,26 +14,24 @@ use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, error, info, warn};
 use warren_replication::{
-    FollowerLog, FromLeader, LeaderSpace, LogTerms, Member, NodeId, ReceivedPiece, RecordId, View,
+    FollowerLog, FromLeader, LeaderSpace, LogTerms, Member, NodeId, ReceivedPiece, RecordId,
+    SharedMember,
 };
 use warren_storage::{FileDisk, Log, LogError, Retention};
 
+use super::LocalNode;
 use super::consensus::Consensus;
-use super::copies::install_checkpoint;
-use super::peers::{Dialer, NeedsFiles, Peers};
+use super::peers::NeedsFiles;
 use super::tls::NodeStream;
 use super::wire::{self, LeaderStatus, Purpose};
 use crate::observability::logging;
-use crate::observability::problems::{ProblemKind, Problems};
+use crate::observability::problems::ProblemKind;
 
 /// Pieces that may wait for the log.
 const WAITING_PIECES: usize = 8;
 
 /// Interval at which the log tries to write when the volume is full.
 pub(super) const SPACE_RETRY: Duration = Duration::from_millis(100);
-
-/// Time for which the volume has to be full before this node reports it. Checkpoints usually free space earlier.
-const FULL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Interval at which a node with a full volume asks the leader for its state.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
@@ -78,21 +76,12 @@ pub(super) struct Follower {
 
 impl Follower {
     /// Starts to copy the records of every leader.
-    pub(super) fn start(
-        log: Log<FileDisk>,
-        consensus: Consensus,
-        dialer: Arc<Dialer>,
-        peers: Arc<Peers>,
-    ) -> anyhow::Result<Self> {
-        let (work, received) = mpsc::channel(WAITING_PIECES);
-        let retention = log.retention();
-        let refused = watch::Sender::new(None);
-        let (fullness, full_since) = watch::channel(None);
+    pub(super) fn start(log: Log<FileDisk>, node: Arc<LocalNode>) -> anyhow::Result<Self> {
+        let (link, received) = Link::new(Arc::clone(&node), log.retention());
         let copier = Copier {
-            log: FollowerLog::new(log, consensus.clone()),
-            refused: refused.clone(),
-            full_since: fullness,
-            problems: dialer.problems.clone(),
+            log: FollowerLog::new(log, node.consensus.clone()),
+            refused: link.refused.clone(),
+            node,
         };
         thread::Builder::new()
             .name("log-copy".to_owned())
@@ -102,16 +91,7 @@ impl Follower {
                     logging::abort();
                 }
             })?;
-        let link = Link {
-            work: work.clone(),
-            consensus,
-            retention,
-            refused,
-            full_since,
-            received: Arc::default(),
-            dialer,
-            peers,
-        };
+        let work = link.work.clone();
         tokio::spawn(link.run());
         Ok(Self { work })
     }
@@ -128,32 +108,41 @@ impl Follower {
 #[derive(Clone)]
 struct Link {
     work: mpsc::Sender<Work>,
-    consensus: Consensus,
+    node: Arc<LocalNode>,
     retention: Retention<FileDisk>,
     /// Reason why the log does not accept the records of this link.
     refused: watch::Sender<Option<String>>,
-    /// Time since which the log waits for disk space.
-    full_since: watch::Receiver<Option<Instant>>,
     /// Index of the last received record of this link.
     received: Arc<AtomicU64>,
-    dialer: Arc<Dialer>,
-    peers: Arc<Peers>,
 }
 
 impl Link {
+    /// Returns the link, and the work for the log.
+    fn new(node: Arc<LocalNode>, retention: Retention<FileDisk>) -> (Self, mpsc::Receiver<Work>) {
+        let (work, receiver) = mpsc::channel(WAITING_PIECES);
+        let link = Self {
+            work,
+            node,
+            retention,
+            refused: watch::Sender::default(),
+            received: Arc::default(),
+        };
+        (link, receiver)
+    }
+
     /// Copies from each leader, until this node leads.
     async fn run(self) {
-        let mut view = self.consensus.view();
+        let mut view = self.node.consensus.view();
         let mut failing_since = None;
         while !self.work.is_closed() {
             let current = *view.borrow_and_update();
-            if let Some(leader) = current.leader.filter(|_| !current.leads) {
+            if let Some(leader) = current.followed() {
                 let begin = Instant::now();
                 tokio::select! {
                     Err(error) = self.copy(leader, failing_since.is_some()) => {
                         if error.is::<NeedsFiles>() {
                             warn!("{error}");
-                            return self.consensus.step(Member::begin_copy);
+                            return self.node.consensus.step(Member::begin_copy);
                         }
                         debug!(node = leader.0, error = format!("{error:#}"), "cannot copy the leader's records");
                         sleep(self.report_failure(&error, begin, &mut failing_since)).await;
@@ -161,7 +150,7 @@ impl Link {
                     () = self.copy_without_space(leader) => {
                         return warn!("the volume is full, and the leader's log needs no more space; copying it");
                     }
-                    () = has_changed(&mut view, current) => failing_since = None,
+                    () = self.node.leader_changed(current) => failing_since = None,
                     never = self.end_failure() => never,
                     never = self.watch_disk() => never,
                 }
@@ -191,31 +180,33 @@ impl Link {
             "this node cannot copy new messages from the leader, so it does not protect them: {error:#}. If this does not \
              end by itself, let another node lead with `warren-broker cluster hand-over`"
         );
-        self.dialer.problems.set(ProblemKind::CopyFailed, message);
+        self.node
+            .dialer
+            .problems
+            .set(ProblemKind::CopyFailed, message);
         RETRY_INTERVAL_MAX
     }
 
     /// Ends the report of a failure when a copy works. Never returns.
     async fn end_failure(&self) -> ! {
         sleep(FAILURE_TIMEOUT).await;
-        self.dialer.problems.clear(ProblemKind::CopyFailed);
+        self.node.dialer.problems.clear(ProblemKind::CopyFailed);
         pending().await
     }
 
     /// Reports a disk that does not store the received records. Never returns.
     async fn watch_disk(&self) -> ! {
-        let progress = self.consensus.progress();
+        let progress = self.node.consensus.progress();
         loop {
             let before = progress.borrow().written;
             let received = self.received.load(Ordering::Relaxed);
             sleep(DISK_TIMEOUT).await;
             let is_stalled = received > before.index && progress.borrow().written == before;
-            if is_stalled && self.full_since.borrow().is_none() {
-                self.dialer
-                    .problems
-                    .set(ProblemKind::DiskStalled, DISK_STALLED);
+            let problems = &self.node.dialer.problems;
+            if is_stalled && !progress.borrow().is_full {
+                problems.set(ProblemKind::DiskStalled, DISK_STALLED);
             } else {
-                self.dialer.problems.clear(ProblemKind::DiskStalled);
+                problems.clear(ProblemKind::DiskStalled);
             }
         }
     }
@@ -223,21 +214,16 @@ impl Link {
     /// Waits until this node has to copy the leader's log, because its volume is full. See
     /// [`Member::copy_without_space`].
     async fn copy_without_space(&self, leader: NodeId) {
-        let mut full_since = self.full_since.clone();
-        // The channel ends with the thread of the log.
-        while full_since.wait_for(Option::is_some).await.is_ok() {
+        let mut progress = self.node.consensus.progress();
+        while progress.wait_for(|progress| progress.is_full).await.is_ok() {
             if let Some(status) = self.leader_status(leader).await {
                 let space = LeaderSpace {
                     committed: status.committed,
                     log_bytes: status.log_bytes,
                 };
                 let own_bytes = self.retention.segment_bytes();
-                let full_since = *full_since.borrow();
-                let full_for = full_since.map_or(Duration::ZERO, |since| since.elapsed());
-                let must_copy = self
-                    .consensus
-                    .step(|member| member.copy_without_space(space, own_bytes, full_for));
-                if must_copy {
+                let decide = |member: &mut Member| member.copy_without_space(space, own_bytes);
+                if self.node.consensus.step(decide) {
                     return;
                 }
             }
@@ -247,54 +233,51 @@ impl Link {
     }
 
     async fn leader_status(&self, leader: NodeId) -> Option<LeaderStatus> {
-        let address = self.peers.address(leader)?;
-        let (mut stream, _) = self.dialer.open(&address, Purpose::Status).await.ok()?;
+        let mut stream = self.node.open(leader, Purpose::Status).await.ok()?;
         wire::receive(&mut stream).await.ok()
     }
 
     async fn copy(&self, leader: NodeId, is_retry: bool) -> anyhow::Result<()> {
-        let address = self
-            .peers
-            .address(leader)
-            .context("the leader is not connected")?;
         let (sender, terms) = oneshot::channel();
         self.work.send(Work::Terms(sender)).await?;
         let terms = terms.await?;
         // The log has refused all remaining records of the last link by now.
         self.refused.send_replace(None);
         self.received.store(0, Ordering::Relaxed);
-        let mut stream = self.request_records(&address, &terms).await?;
+        let mut stream = self.request_records(leader, &terms).await?;
         if !is_retry {
-            info!(node = leader.0, %address, "copying the records of the leader");
+            info!(node = leader.0, "copying the records of the leader");
         }
-        self.receive(&mut stream, leader, &address).await
+        self.receive(&mut stream, leader).await
     }
 
     /// Requests the records behind the last common one. `terms`: the terms of this node's log.
-    async fn request_records(&self, address: &str, terms: &LogTerms) -> anyhow::Result<NodeStream> {
+    async fn request_records(
+        &self,
+        leader: NodeId,
+        terms: &LogTerms,
+    ) -> anyhow::Result<NodeStream> {
         let mut skipped = 0;
         while let Some(part) = terms.part(skipped, REQUESTED_TERMS) {
-            let purpose = if self.dialer.compresses_records() {
+            let purpose = if self.node.dialer.settings.borrow().compression {
                 Purpose::CompressedRecords(part)
             } else {
                 Purpose::Records(part)
             };
-            match self.dialer.open(address, purpose).await {
-                Ok((stream, _)) => return Ok(stream),
+            match self.node.open(leader, purpose).await {
                 // The common record may be in an earlier part.
                 Err(error) if error.is::<NeedsFiles>() => skipped += REQUESTED_TERMS,
-                Err(error) => return Err(error),
+                opened => return opened,
             }
         }
         Err(NeedsFiles.into())
     }
 
-    /// Receives records and checkpoints until the link ends. `address`: the leader's address for other connections.
+    /// Receives records and checkpoints until the link ends.
     async fn receive(
         &self,
         stream: &mut (impl AsyncRead + Unpin),
         leader: NodeId,
-        address: &Arc<str>,
     ) -> anyhow::Result<()> {
         let mut installation: Option<AbortOnDropHandle<()>> = None;
         let mut refused = self.refused.subscribe();
@@ -313,7 +296,7 @@ impl Link {
                 FromLeader::Checkpoint(last) => {
                     // The next checkpoint contains one that arrives during an installation.
                     if installation.as_ref().is_none_or(|task| task.is_finished()) {
-                        let install = self.clone().install(Arc::clone(address), last);
+                        let install = self.clone().install(leader, last);
                         installation = Some(AbortOnDropHandle::new(tokio::spawn(install)));
                     }
                 }
@@ -321,15 +304,8 @@ impl Link {
         }
     }
 
-    async fn install(self, address: Arc<str>, last: RecordId) {
-        let installed = install_checkpoint(
-            &self.dialer,
-            &address,
-            &self.consensus,
-            self.retention,
-            last,
-            self.full_since,
-        );
+    async fn install(self, leader: NodeId, last: RecordId) {
+        let installed = self.node.install_checkpoint(leader, self.retention, last);
         match installed.await {
             Ok(()) => debug!("installed a checkpoint of the leader"),
             Err(error) => warn!(
@@ -348,18 +324,11 @@ async fn refusal(refused: &mut watch::Receiver<Option<String>>) -> anyhow::Error
     }
 }
 
-/// Waits until there is another leader or term.
-pub(super) async fn has_changed(view: &mut watch::Receiver<View>, last: View) {
-    let changed = view.wait_for(|view| (view.leader, view.term) != (last.leader, last.term));
-    let _ = changed.await;
-}
-
 /// The thread that owns the log.
 struct Copier {
     log: FollowerLog<FileDisk, Consensus>,
     refused: watch::Sender<Option<String>>,
-    full_since: watch::Sender<Option<Instant>>,
-    problems: Problems,
+    node: Arc<LocalNode>,
 }
 
 impl Copier {
@@ -407,23 +376,16 @@ impl Copier {
         warn!("the volume is full: this node waits for disk space");
         // The leader may need the earlier records for the checkpoint that frees space.
         self.sync();
-        self.full_since.send_replace(Some(Instant::now()));
+        let problems = &self.node.dialer.problems;
         while self.log.waits_for_space() {
-            self.report_full_volume();
+            if self.node.consensus.read(Member::stays_full) {
+                problems.set(ProblemKind::VolumeFull, VOLUME_FULL);
+            }
             thread::sleep(SPACE_RETRY);
             let retried = self.log.retry();
             retried.unwrap_or_else(|error| end_process(&error));
         }
-        self.full_since.send_replace(None);
-        self.problems.clear(ProblemKind::VolumeFull);
-    }
-
-    /// Reports a volume that has been full for some time.
-    fn report_full_volume(&self) {
-        let since = *self.full_since.borrow();
-        if since.is_some_and(|since| since.elapsed() >= FULL_TIMEOUT) {
-            self.problems.set(ProblemKind::VolumeFull, VOLUME_FULL);
-        }
+        problems.clear(ProblemKind::VolumeFull);
     }
 }
 
@@ -440,35 +402,12 @@ mod tests {
     use tokio::io::{AsyncWriteExt, duplex};
     use warren_storage::{LogPoint, Piece};
 
-    use super::super::peers::Identity;
-    use super::super::stored_member::lead_new_cluster;
-
     use super::*;
-    use crate::config::ClusterConfig;
-    use crate::observability::metrics::Metrics;
 
     /// The link of a node with an empty log in `folder`, and the work for its log.
     fn link(folder: &Path) -> (Link, mpsc::Receiver<Work>) {
-        let (consensus, log) = lead_new_cluster(folder);
-        let identity = Identity {
-            node: NodeId(1),
-            cluster: 1,
-            generation: 1,
-        };
-        let (_, settings) = watch::channel(ClusterConfig::default());
-        let metrics = Metrics::new().expect("registered");
-        let (work, received) = mpsc::channel(WAITING_PIECES);
-        let link = Link {
-            work,
-            consensus,
-            retention: log.retention(),
-            refused: watch::Sender::default(),
-            full_since: watch::channel(None).1,
-            received: Arc::default(),
-            dialer: Arc::new(Dialer::new(&settings, identity, metrics.problems)),
-            peers: Arc::default(),
-        };
-        (link, received)
+        let (node, log) = LocalNode::alone(folder);
+        Link::new(node, log.retention())
     }
 
     #[tokio::test(start_paused = true)]
@@ -478,13 +417,18 @@ mod tests {
         let is_reported = async || {
             let watched = tokio::time::timeout(DISK_TIMEOUT * 3 / 2, link.watch_disk());
             let _ = watched.await;
-            let stalled = link.dialer.problems.message(&[ProblemKind::DiskStalled]);
+            let stalled = link
+                .node
+                .dialer
+                .problems
+                .message(&[ProblemKind::DiskStalled]);
             stalled.is_some()
         };
         assert!(!is_reported().await, "the leader sends nothing");
         link.received.store(7, Ordering::Relaxed);
         assert!(is_reported().await);
-        link.consensus
+        link.node
+            .consensus
             .step(|member| member.written(RecordId { term: 1, index: 7 }));
         assert!(!is_reported().await);
     }
@@ -521,9 +465,9 @@ mod tests {
             leader.write_all(rest).await?;
             anyhow::Ok(work.recv().await)
         };
-        let address = Arc::from("no address, so the installation fails");
+        // The leader is not connected, so the installation fails.
         let copied = tokio::select! {
-            ended = link.receive(&mut follower, NodeId(2), &address) => panic!("the link ended: {ended:?}"),
+            ended = link.receive(&mut follower, NodeId(2)) => panic!("the link ended: {ended:?}"),
             copied = transfer => copied.expect("sent"),
         };
         let Some(Work::Copy(NodeId(2), copied)) = copied else {

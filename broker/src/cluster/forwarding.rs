@@ -12,9 +12,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
+use warren_replication::SharedMember;
 
+use super::LocalNode;
 use super::consensus::Consensus;
-use super::leader_link::{LeaderConnection, LeaderLink};
+use super::leader_link::LeaderConnection;
 use super::peers::set_client_options;
 use super::wire::{ForwardedClient, Purpose};
 use crate::network::client::{Client, ClientSenders};
@@ -48,7 +50,7 @@ pub(super) async fn end_abandoned(consensus: Consensus, connections: Arc<Connect
 /// Forwards clients to the leader.
 #[derive(Clone)]
 pub(crate) struct Forwarder {
-    pub(super) link: watch::Receiver<Option<LeaderLink>>,
+    pub(super) node: watch::Receiver<Option<Arc<LocalNode>>>,
     /// The servers of this node's ports.
     pub(super) clients: ClientSenders,
     pub(super) metrics: Metrics,
@@ -76,12 +78,12 @@ impl Forwarder {
             local: client.local,
         });
         let connect = async {
-            let link = self.link.wait_for(Option::is_some).await?.clone();
-            let link = link.expect("the condition of `wait_for`");
-            let connection = link.open(&purpose).await;
-            anyhow::Ok((link, connection))
+            let node = self.node.wait_for(Option::is_some).await?.clone();
+            let node = node.expect("the condition of `wait_for`");
+            let connection = node.open_to_leader(&purpose).await;
+            anyhow::Ok((node, connection))
         };
-        let (link, connection) = timeout(LEADER_TIMEOUT, connect).await??;
+        let (node, connection) = timeout(LEADER_TIMEOUT, connect).await??;
         let Some(LeaderConnection { mut stream, view }) = connection else {
             // This node has become the leader.
             self.clients.send(service, client).await;
@@ -89,7 +91,7 @@ impl Forwarder {
         };
         set_client_options(stream.socket())?;
         let resigned = async {
-            link.changed(view).await;
+            node.leader_changed(view).await;
             sleep(RESIGNED_TIMEOUT).await;
         };
         tokio::select! {

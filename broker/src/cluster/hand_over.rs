@@ -4,37 +4,34 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
-use warren_replication::Member;
+use warren_replication::{Member, SharedMember};
 use warren_storage::LogHandle;
 
+use super::Cluster;
 use super::consensus::Consensus;
 
 /// Time for the next leader to take over when this node stops.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Time for a sync of the log. Beyond it, another node should lead.
-const SYNC_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// Time for the log to get disk space. A checkpoint usually frees some earlier, and the volumes of the other nodes can
-/// be full, too.
-const SPACE_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// Time between two checks of the disk.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Hands the leadership to the follower with the most records, and waits until it leads.
-pub(super) async fn hand_over(consensus: &Consensus) {
-    let Some(successor) = consensus.step(Member::hand_over) else {
-        return;
-    };
-    let mut view = consensus.view();
-    let leads = view.wait_for(|view| view.leader == Some(successor));
-    match timeout(TAKE_OVER_TIMEOUT, leads).await {
-        Ok(_) => info!(node = successor.0, "another node leads the cluster now"),
-        Err(_) => warn!(
-            node = successor.0,
-            "the next leader does not answer; the other nodes will elect one"
-        ),
+impl Cluster {
+    /// Lets the follower with the most records lead, and waits for it. Call this when the log accepts no more records.
+    pub(crate) async fn hand_over(&self) {
+        let consensus = &self.node.consensus;
+        let Some(successor) = consensus.step(Member::hand_over) else {
+            return;
+        };
+        let mut view = consensus.view();
+        let leads = view.wait_for(|view| view.leader == Some(successor));
+        match timeout(TAKE_OVER_TIMEOUT, leads).await {
+            Ok(_) => info!(node = successor.0, "another node leads the cluster now"),
+            Err(_) => warn!(
+                node = successor.0,
+                "the next leader does not answer; the other nodes will elect one"
+            ),
+        }
     }
 }
 
@@ -43,14 +40,10 @@ pub(super) async fn hand_over(consensus: &Consensus) {
 pub(super) async fn leave_slow_disk(consensus: Consensus, log: LogHandle) {
     loop {
         sleep(CHECK_INTERVAL).await;
-        let unsynced_for = log.unsynced_for();
-        let limit = if log.waits_for_space() {
-            SPACE_TIMEOUT
-        } else {
-            SYNC_TIMEOUT
-        };
-        if let Some(duration) = unsynced_for.filter(|duration| *duration > limit)
-            && let Some(successor) = consensus.step(|member| member.hand_over_to_faster(duration))
+        if let Some(duration) = log.unsynced_for()
+            && let is_full = log.waits_for_space()
+            && let Some(successor) =
+                consensus.step(|member| member.leave_slow_disk(duration, is_full))
         {
             warn!(
                 ?duration,

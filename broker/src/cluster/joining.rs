@@ -6,10 +6,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::info;
-use warren_replication::{Member, MemberFile};
+use warren_replication::{Member, MemberFile, SharedMember};
 
-use super::consensus::Consensus;
-use super::peers::{Dialer, Identity};
+use super::LocalNode;
+use super::peers::Dialer;
 use super::ports::ClusterPorts;
 use super::wire::{Purpose, Welcome};
 use crate::config::ClusterConfig;
@@ -30,16 +30,11 @@ pub(super) async fn join(
     ports: &ClusterPorts,
     mut content: MemberFile,
 ) -> MemberFile {
-    let identity = Identity {
-        node: content.node,
-        cluster: 0,
-        generation: 0,
-    };
-    let dialer = Dialer::new(settings, identity, ports.problems.clone());
+    let dialer = Dialer::new(settings, &content, ports.problems.clone());
     info!(node = content.node.0, "joining a cluster");
     let (begin, mut refusals) = (Instant::now(), String::new());
     loop {
-        if let Some(welcome) = ask_for_membership(settings, &dialer, &mut refusals).await {
+        if let Some(welcome) = ask_for_membership(&dialer, &mut refusals).await {
             dialer.problems.clear(ProblemKind::NoLeader);
             content.join(welcome.cluster, welcome.generation, welcome.membership);
             return content;
@@ -52,12 +47,8 @@ pub(super) async fn join(
 
 /// Asks one node after the other for membership, until the leader adds this node. Logs the refusals, unless they are
 /// those of the last call.
-async fn ask_for_membership(
-    settings: &watch::Receiver<ClusterConfig>,
-    dialer: &Dialer,
-    last_refusals: &mut String,
-) -> Option<Welcome> {
-    let nodes = settings.borrow().nodes.clone();
+async fn ask_for_membership(dialer: &Dialer, last_refusals: &mut String) -> Option<Welcome> {
+    let nodes = dialer.settings.borrow().nodes.clone();
     let mut refusals = Vec::new();
     for address in &nodes {
         match dialer.open(address, Purpose::Join(nodes.len())).await {
@@ -88,21 +79,17 @@ fn report_silence(problems: &Problems, duration: Duration, refusals: &str) {
 ///
 /// The cluster may have removed this node while it was stopped. A new leader may also lack the record that added it.
 /// The node's log is still useful, because the leader sends only the records behind the last common one.
-pub(super) async fn join_again(
-    settings: watch::Receiver<ClusterConfig>,
-    dialer: Arc<Dialer>,
-    consensus: Consensus,
-) {
-    let mut refusals = String::new();
+pub(super) async fn join_again(node: Arc<LocalNode>) {
+    let (dialer, mut refusals) = (&node.dialer, String::new());
     loop {
-        let silence = consensus.read(Member::silence);
+        let silence = node.consensus.read(Member::silence);
         let wait = LEADER_WAIT.saturating_sub(silence);
         if !wait.is_zero() {
             dialer.problems.clear(ProblemKind::NoLeader);
             sleep(wait).await;
             continue;
         }
-        let accepted = ask_for_membership(&settings, &dialer, &mut refusals).await;
+        let accepted = ask_for_membership(dialer, &mut refusals).await;
         if accepted.is_some() {
             info!("this node is a member of the cluster");
             refusals = "the leader accepts this node, but its heartbeats do not arrive".to_owned();

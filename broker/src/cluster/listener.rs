@@ -1,7 +1,6 @@
 //! Accepts the connections of other nodes.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -9,18 +8,15 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::block_in_place;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
-use warren_replication::{ConnectError, LogTerms, Member, NodeId};
+use warren_replication::{ConnectError, LogTerms, Member, NodeId, RecordSender, SharedMember};
 use warren_storage::{FileDisk, Retention};
 
-use super::consensus::Consensus;
-use super::membership::MembershipHandle;
-use super::peers::{Dialer, set_client_options, set_options};
-use super::sender;
+use super::peers::{set_client_options, set_options};
 use super::tls::NodeStream;
-use super::unopened_log::UnopenedLog;
 use super::wire::{
     self, Answer, ForwardedClient, Hello, LeaderStatus, MessageFrame, Purpose, VERSION, Welcome,
 };
+use super::{LocalNode, sender};
 use crate::network::client::{Client, ClientSenders, ClientSocket};
 use crate::network::local_user::check_client;
 use crate::network::node_handshakes::{NodeHandshake, NodeHandshakes};
@@ -29,35 +25,17 @@ use crate::node_log::repair::LogRepair;
 /// Time for a node to send its [`Hello`].
 const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Connections of other nodes to this one.
-pub(super) struct Incoming {
-    pub(super) dialer: Arc<Dialer>,
-    pub(super) consensus: Consensus,
-    /// The log. Not set while the node copies all files of another one.
-    pub(super) log: Arc<OnceLock<(LogRepair, Retention<FileDisk>)>>,
-    pub(super) unopened_log: Arc<UnopenedLog>,
-    pub(super) membership: MembershipHandle,
-    /// The servers of this node's ports.
-    pub(super) clients: ClientSenders,
-    /// See [`LeaderStatus::local_token`].
-    pub(super) local_token: Arc<OnceLock<String>>,
-    /// Random number of this process.
-    pub(super) process: u128,
-    /// Number of the last link to a follower. This process uses each number once.
-    pub(super) last_link: AtomicU64,
-}
-
-/// Accepts connections. Never returns.
-pub(super) async fn listen(listener: TcpListener, incoming: Arc<Incoming>) {
+/// Accepts connections. `clients`: the servers of this node's ports. Never returns.
+pub(super) async fn listen(listener: TcpListener, node: Arc<LocalNode>, clients: ClientSenders) {
     let handshakes = NodeHandshakes::default();
     loop {
         handshakes.wait_for_place().await;
         match listener.accept().await {
             Ok((stream, peer)) => {
-                let incoming = Arc::clone(&incoming);
+                let (node, clients) = (Arc::clone(&node), clients.clone());
                 let handshake = handshakes.add(peer.ip());
                 tokio::spawn(async move {
-                    if let Err(error) = incoming.serve(stream, handshake).await {
+                    if let Err(error) = node.serve(stream, handshake, &clients).await {
                         debug!(%peer, error = format!("{error:#}"), "the connection of a node has ended");
                     }
                 });
@@ -70,8 +48,13 @@ pub(super) async fn listen(listener: TcpListener, incoming: Arc<Incoming>) {
     }
 }
 
-impl Incoming {
-    async fn serve(&self, stream: TcpStream, mut handshake: NodeHandshake) -> anyhow::Result<()> {
+impl LocalNode {
+    async fn serve(
+        &self,
+        stream: TcpStream,
+        mut handshake: NodeHandshake,
+        clients: &ClientSenders,
+    ) -> anyhow::Result<()> {
         set_options(&stream)?;
         let (mut stream, hello) = tokio::select! {
             biased;
@@ -104,12 +87,9 @@ impl Incoming {
             }
             Purpose::IntactRecords(part) => {
                 let leads = self.consensus.view().borrow().leader == Some(from);
-                let records = match self.log.get() {
-                    Some((repair, _)) => sender::intact_records(repair.reader(), &part, leads)?,
-                    None => block_in_place(|| self.unopened_log.intact_records(&part))?,
-                };
+                let found = block_in_place(|| self.offered_log.lock().records(&part, leads))?;
                 self.welcome(&mut stream).await?;
-                sender::send_intact_records(stream, records).await
+                sender::send_intact_records(stream, found).await
             }
             Purpose::Status => {
                 self.welcome(&mut stream).await?;
@@ -122,13 +102,13 @@ impl Incoming {
                 };
                 Ok(wire::send(&mut stream, &status).await?)
             }
-            Purpose::Client(client) => self.serve_client(stream, from, client).await,
+            Purpose::Client(client) => self.serve_client(stream, from, client, clients).await,
             Purpose::Join(nodes) => {
                 if hello.cluster == 0 {
                     self.consensus
                         .step(|member| member.learn_members(from, None));
                 }
-                let answer = match self.membership.add(from, nodes).await {
+                let answer = match self.add_member(from, nodes).await {
                     Ok(()) => Answer::Welcome(self.description()),
                     Err(reason) => Answer::Refused(reason),
                 };
@@ -143,6 +123,7 @@ impl Incoming {
         mut stream: NodeStream,
         from: NodeId,
         client: ForwardedClient,
+        clients: &ClientSenders,
     ) -> anyhow::Result<()> {
         let ForwardedClient {
             service,
@@ -150,7 +131,7 @@ impl Incoming {
             local,
         } = client;
         // A follower repeats refused connections for some seconds, and by then another node may lead.
-        if !self.consensus.view().borrow().leads || !self.clients.has_server(service) {
+        if !self.consensus.view().borrow().leads || !clients.has_server(service) {
             let reason = format!("this node serves no clients of {service:?} now");
             return Ok(wire::send(&mut stream, &Answer::Refused(reason)).await?);
         }
@@ -162,7 +143,7 @@ impl Incoming {
             local,
             via: Some(from),
         };
-        self.clients.send(service, client).await;
+        clients.send(service, client).await;
         Ok(())
     }
 
@@ -173,27 +154,17 @@ impl Incoming {
         log: &LogTerms,
         compresses: bool,
     ) -> anyhow::Result<()> {
-        let number = self.last_link.fetch_add(1, Relaxed) + 1;
-        let (repair, _) = self.log()?;
-        let answer = match self
-            .consensus
-            .step(|member| member.connect(from, number, log))
-        {
-            Ok(last) => {
-                self.welcome(&mut stream).await?;
-                return sender::send_records(
-                    stream,
-                    &self.consensus,
-                    repair,
-                    number,
-                    last,
-                    compresses,
-                )
-                .await;
-            }
-            Err(ConnectError::NoCommonRecord) => Answer::NeedsFiles,
-            Err(error) => Answer::Refused(error.to_string()),
-        };
+        let (consensus, (repair, _)) = (&self.consensus, self.log()?);
+        let answer =
+            match RecordSender::connect(consensus.clone(), repair.reader().clone(), from, log) {
+                Ok(records) => {
+                    self.welcome(&mut stream).await?;
+                    return sender::send_records(stream, consensus, repair, records, compresses)
+                        .await;
+                }
+                Err(ConnectError::NoCommonRecord) => Answer::NeedsFiles,
+                Err(error) => Answer::Refused(error.to_string()),
+            };
         Ok(wire::send(&mut stream, &answer).await?)
     }
 
@@ -250,7 +221,7 @@ impl Incoming {
         loop {
             let MessageFrame { message, problems } = wire::receive(&mut stream).await?;
             if let Some(problems) = problems {
-                self.membership.set_problems(from, problems);
+                self.peers.problems.lock().insert(from, problems);
             }
             self.consensus.step(|member| member.receive(from, message));
         }

@@ -2,12 +2,12 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
+use std::iter;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use warren_replication::{MemberFile, NodeId, SLOT_LEN};
-use warren_storage::repair_flipped_bit;
+use warren_replication::{MemberFile, NodeId, SlotWrite, Slots};
 
 use crate::random::random;
 use crate::sync::Mutex;
@@ -16,8 +16,8 @@ use crate::sync::Mutex;
 pub(super) struct StoredMemberFile {
     path: PathBuf,
     file: File,
-    /// The slot with the newest content.
-    newest: Mutex<usize>,
+    /// Locked during a write.
+    slots: Mutex<Slots>,
 }
 
 impl StoredMemberFile {
@@ -25,47 +25,19 @@ impl StoredMemberFile {
     /// it creates a cluster, too.
     pub(super) fn open(data_dir: &Path, founds: bool) -> anyhow::Result<(Self, MemberFile)> {
         let path = data_dir.join("members");
-        let content = match fs::read(&path) {
-            Ok(mut bytes) => {
-                // The older copy may not have the last vote.
-                bytes.chunks_mut(SLOT_LEN).for_each(repair_slot);
-                MemberFile::decode(&bytes)
-                    .with_context(|| format!("cannot read {}", path.display()))?
+        let cannot = |action| format!("cannot {action} {}", path.display());
+        let bytes = match fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                return Self::replace(data_dir, founds.then(random));
             }
-            Err(error) if error.kind() == ErrorKind::NotFound => create(&path, founds.then(random))
-                .with_context(|| format!("cannot create the file {}", path.display()))?,
-            Err(error) => {
-                return Err(error).with_context(|| format!("cannot read {}", path.display()));
-            }
+            read => read.with_context(|| cannot("read"))?,
         };
-        let file = File::options()
-            .read(true)
-            .write(true)
-            .open(&path)
-            .with_context(|| format!("cannot open {} for writing", path.display()))?;
-        // The last process may have ended between a write and its sync. The next write goes to the other slot, and a power cut
-        // could then damage both.
-        file.sync_data()
-            .with_context(|| format!("cannot sync {}", path.display()))?;
-        let stored = Self {
-            path,
-            file,
-            newest: Mutex::new(0),
-        };
-        *stored.newest.lock() = stored.find_newest(&content)?;
-        Ok((stored, content))
-    }
-
-    /// Returns the slot with this content. Writes it to a damaged slot if it was repaired.
-    fn find_newest(&self, content: &MemberFile) -> anyhow::Result<usize> {
-        let content = content.encode();
-        let slots = [self.read_slot(0)?, self.read_slot(1)?];
-        if let Some(newest) = slots.iter().position(|slot| *slot == content) {
-            return Ok(newest);
-        }
-        let damaged = usize::from(MemberFile::decode(&slots[0]).is_ok());
-        self.write_slot(damaged, &content)?;
-        Ok(damaged)
+        let (slots, content) = Slots::read(&bytes).with_context(|| cannot("read"))?;
+        let file = File::options().write(true).open(&path);
+        let file = file.with_context(|| cannot("write"))?;
+        file.sync_data().with_context(|| cannot("sync"))?;
+        let slots = Mutex::new(slots);
+        Ok((Self { path, file, slots }, content))
     }
 
     /// Replaces the file by that of a new node. `cluster`: the cluster whose only member it is.
@@ -74,55 +46,33 @@ impl StoredMemberFile {
         cluster: Option<u128>,
     ) -> anyhow::Result<(Self, MemberFile)> {
         let path = data_dir.join("members");
-        create(&path, cluster).with_context(|| format!("cannot replace {}", path.display()))?;
+        create(&path, cluster)
+            .with_context(|| format!("cannot create the file {}", path.display()))?;
         Self::open(data_dir, false)
     }
 
-    /// Writes and syncs the older slot, so that one of them is always complete. Call
-    /// [`write_second_copy`](Self::write_second_copy) later.
+    /// Writes and syncs the content. Call [`write_second_copy`](Self::write_second_copy) later.
     pub(super) fn save(&self, content: &MemberFile) -> anyhow::Result<()> {
-        let mut newest = self.newest.lock();
-        self.write_slot(1 - *newest, &content.encode())?;
-        *newest = 1 - *newest;
-        Ok(())
+        let mut slots = self.slots.lock();
+        self.write(&slots.save(content))
     }
 
-    /// Copies the newest content to the other slot, unless it is there. Damage to one slot then loses no vote.
+    /// See [`Slots::second_copy`].
     pub(super) fn write_second_copy(&self) -> anyhow::Result<()> {
-        let newest = self.newest.lock();
-        let content = self.read_slot(*newest)?;
-        let is_damaged = MemberFile::decode(&content).is_err();
-        if is_damaged || self.read_slot(1 - *newest)? == content {
-            return Ok(());
-        }
-        self.write_slot(1 - *newest, &content)
+        let mut slots = self.slots.lock();
+        iter::from_fn(|| slots.second_copy()).try_for_each(|write| self.write(&write))
     }
 
-    fn read_slot(&self, slot: usize) -> anyhow::Result<Vec<u8>> {
-        let mut content = vec![0; SLOT_LEN];
+    fn write(&self, write: &SlotWrite) -> anyhow::Result<()> {
         self.file
-            .read_exact_at(&mut content, (slot * SLOT_LEN) as u64)
-            .with_context(|| format!("cannot read {}", self.path.display()))?;
-        Ok(content)
-    }
-
-    fn write_slot(&self, slot: usize, content: &[u8]) -> anyhow::Result<()> {
-        self.file
-            .write_all_at(content, (slot * SLOT_LEN) as u64)
+            .write_all_at(&write.bytes, write.offset)
             .and_then(|()| self.file.sync_data())
             .with_context(|| format!("cannot write {}", self.path.display()))
     }
 }
 
-/// Repairs a flipped bit.
-fn repair_slot(slot: &mut [u8]) {
-    if let Some((body, crc)) = slot.split_last_chunk_mut::<4>() {
-        repair_flipped_bit(body, u32::from_le_bytes(*crc));
-    }
-}
-
 /// Creates the file of a new node. `cluster`: the cluster whose only voter it is.
-fn create(path: &Path, cluster: Option<u128>) -> io::Result<MemberFile> {
+fn create(path: &Path, cluster: Option<u128>) -> io::Result<()> {
     let mut content = MemberFile::new(NodeId((random() as u64).max(1)));
     if let Some(cluster) = cluster {
         content.found(cluster);
@@ -134,7 +84,7 @@ fn create(path: &Path, cluster: Option<u128>) -> io::Result<MemberFile> {
     if let Some(folder) = path.parent() {
         File::open(folder)?.sync_all()?;
     }
-    Ok(content)
+    Ok(())
 }
 
 #[cfg(test)]
@@ -151,62 +101,19 @@ mod tests {
         stored.save(&content).expect("written");
         let (_, found) = StoredMemberFile::open(folder.path(), true).expect("read");
         assert_eq!(found, content);
-    }
-
-    #[test]
-    fn one_damaged_copy_loses_no_vote() {
-        let folder = tempfile::tempdir().expect("created");
-        let (stored, mut content) = StoredMemberFile::open(folder.path(), true).expect("created");
-        for term in 1..4 {
-            content.term = term;
-            content.revision += 1;
-            stored.save(&content).expect("written");
-        }
-        let (stored, found) = StoredMemberFile::open(folder.path(), true).expect("read");
-        assert_eq!(found, content);
         stored.write_second_copy().expect("written");
-        for damaged in 0..2 {
-            stored.write_slot(damaged, &[1; SLOT_LEN]).expect("written");
-            let (stored, found) = StoredMemberFile::open(folder.path(), true).expect("read");
-            assert_eq!(found, content);
-            stored.write_second_copy().expect("written");
-        }
-    }
-
-    #[test]
-    fn flipped_bit_in_the_newest_copy_loses_no_vote() {
-        let folder = tempfile::tempdir().expect("created");
-        let (stored, mut content) = StoredMemberFile::open(folder.path(), true).expect("created");
-        content.term = 7;
-        content.revision += 1;
-        stored.save(&content).expect("written");
-        let newest = *stored.newest.lock();
-        let mut slot = content.encode();
-        slot[30] ^= 1;
-        stored.write_slot(newest, &slot).expect("written");
-        for _ in 0..2 {
-            let (_, found) = StoredMemberFile::open(folder.path(), true).expect("repaired");
-            assert_eq!(found, content);
-        }
-    }
-
-    #[test]
-    fn flipped_bits_in_both_copies_lose_no_vote() {
-        let folder = tempfile::tempdir().expect("created");
-        let (_, content) = StoredMemberFile::open(folder.path(), true).expect("created");
-        let path = folder.path().join("members");
-        let mut bytes = fs::read(&path).expect("read");
-        bytes[30] ^= 1;
-        bytes[SLOT_LEN + 100] ^= 64;
-        fs::write(&path, &bytes).expect("written");
-        let (_, found) = StoredMemberFile::open(folder.path(), true).expect("repaired");
-        assert_eq!(found, content);
+        let bytes = fs::read(folder.path().join("members")).expect("read");
+        assert_eq!(bytes, content.encode().repeat(2));
     }
 
     #[test]
     fn damaged_file_is_an_error() {
         let folder = tempfile::tempdir().expect("created");
-        fs::write(folder.path().join("members"), [0; 2 * SLOT_LEN]).expect("written");
+        fs::write(
+            folder.path().join("members"),
+            [0; 2 * warren_replication::SLOT_LEN],
+        )
+        .expect("written");
         let error = StoredMemberFile::open(folder.path(), true)
             .err()
             .expect("damaged");

@@ -9,6 +9,7 @@
 //! - [`member_file`] and [`stored_member`]: the node's vote and the members, in the data folder.
 //! - [`joining`]: makes a new node a member.
 //! - [`take_over`]: copies the leader's log until this node leads.
+//! - [`local_node`]: the state that the tasks of these modules share.
 //! - [`consensus`]: the state that log, shards and connections share. It passes committed records to
 //!   the shards.
 //! - [`lease`]: ends the service of a leader that another node may have replaced.
@@ -16,8 +17,7 @@
 //! - [`wire`] and [`tls`]: the protocol between nodes.
 //! - [`peers`] and [`listener`]: connections to and from other nodes.
 //! - [`sender`] and [`follower`]: copy the leader's records.
-//! - [`other_logs`]: asks other nodes for damaged records.
-//! - [`unopened_log`]: repairs a log that is damaged at the start.
+//! - [`other_logs`]: asks other nodes for damaged records, also at the start.
 //! - [`copies`]: copies checkpoints and, for new nodes, all files of the log.
 //! - [`membership`]: adds and removes nodes.
 //! - [`hand_over`]: lets another node lead.
@@ -37,6 +37,7 @@ mod joining;
 mod leader_link;
 mod lease;
 mod listener;
+mod local_node;
 mod member_file;
 mod membership;
 mod other_logs;
@@ -48,11 +49,11 @@ mod status;
 mod stored_member;
 mod take_over;
 mod tls;
-mod unopened_log;
 mod wire;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
+use warren_replication::SharedMember;
 use warren_storage::LogHandle;
 
 use self::consensus::Consensus;
@@ -60,10 +61,8 @@ use crate::network::connections::Connections;
 
 pub(crate) use self::copies::CopiedBytes;
 pub(crate) use self::forwarding::Forwarder;
-pub(crate) use self::leader_link::LeaderLink;
 pub(crate) use self::lease::Lease;
-
-pub(crate) use self::membership::MembershipHandle;
+pub(crate) use self::local_node::LocalNode;
 pub(crate) use self::other_logs::PeerLogs;
 pub(crate) use self::ports::ClusterPorts;
 pub(crate) use self::recover::found_with_log;
@@ -77,41 +76,29 @@ pub(crate) use self::tls::NodeStream;
 pub(crate) struct ClusterHandle {
     pub(crate) consensus: Consensus,
     /// `None`: the node has no section `[cluster]`.
-    pub(crate) membership: Option<MembershipHandle>,
+    pub(crate) node: Option<Arc<LocalNode>>,
 }
 
 /// The cluster that this node leads.
 pub(crate) struct Cluster {
-    pub(crate) consensus: Consensus,
-    pub(crate) membership: MembershipHandle,
-    /// See [`share_local_token`](Self::share_local_token).
-    local_token: Arc<OnceLock<String>>,
+    pub(crate) node: Arc<LocalNode>,
 }
 
 impl Cluster {
     /// Adds nodes from now on, and lets another node lead if the disk of this one does not respond.
     /// `log`: the log of this node. `connections`: those of clients, some of which other nodes forward.
     pub(crate) fn serve(&self, log: LogHandle, connections: Arc<Connections>) {
-        tokio::spawn(forwarding::end_abandoned(
-            self.consensus.clone(),
-            connections,
-        ));
-        tokio::spawn(hand_over::leave_slow_disk(
-            self.consensus.clone(),
-            log.clone(),
-        ));
-        self.membership.accept(log);
-    }
-
-    /// Gives commands on the hosts of all followers access to this node.
-    pub(crate) fn share_local_token(&self, token: String) {
-        // The token does not change while the process runs.
-        let _ = self.local_token.set(token);
+        let consensus = &self.node.consensus;
+        tokio::spawn(forwarding::end_abandoned(consensus.clone(), connections));
+        tokio::spawn(hand_over::leave_slow_disk(consensus.clone(), log.clone()));
+        // A process serves clients once.
+        let _ = self.node.writer.set(log);
+        tokio::spawn(Arc::clone(&self.node).promote_learners());
     }
 
     /// Waits until this node does not lead any more. The process then has to start again.
     pub(crate) async fn resigned(&self) {
-        let mut view = self.consensus.view();
+        let mut view = self.node.consensus.view();
         let _ = view.wait_for(|view| view.must_restart).await;
     }
 
@@ -129,27 +116,16 @@ impl Cluster {
         }
     }
 
-    /// Waits until an administrator wants another node to lead.
-    pub(crate) async fn hand_over_requested(&self) {
-        self.membership.hand_over_requested().await;
-    }
-
     /// Waits until this node is the only member.
     pub(crate) async fn is_alone(&self) {
-        let mut view = self.consensus.view();
+        let mut view = self.node.consensus.view();
         loop {
             let can_change = view.borrow_and_update().can_change_members;
-            let members = self.consensus.members().all().count();
+            let members = self.node.consensus.members().all().count();
             if (can_change && members == 1) || view.changed().await.is_err() {
                 return;
             }
         }
-    }
-
-    /// Lets the follower with the most records lead, and waits for it. Call this when the log accepts no more
-    /// records.
-    pub(crate) async fn hand_over(&self) {
-        hand_over::hand_over(&self.consensus).await;
     }
 }
 
@@ -162,30 +138,19 @@ pub struct MustRestart;
 mod tests {
     use std::future::{pending, ready};
 
-    use tokio::sync::watch;
-    use warren_replication::{Member, Output};
-
-    use super::stored_member::lead_new_cluster;
     use super::*;
-    use crate::config::ClusterConfig;
 
     #[tokio::test]
     async fn work_of_a_leader_ends_with_its_leadership() {
         let folder = tempfile::tempdir().expect("created");
-        let (consensus, _log) = lead_new_cluster(folder.path());
-        let (_, settings) = watch::channel(ClusterConfig::default());
-        let cluster = Cluster {
-            membership: MembershipHandle::start(consensus.clone(), Arc::default(), settings),
-            local_token: Arc::default(),
-            consensus,
-        };
+        let (node, _log) = LocalNode::alone(folder.path());
+        let cluster = Cluster { node };
         assert!(cluster.while_leading(ready(())).await.is_ok());
-        cluster.consensus.step(Member::begin_copy);
-        while let Some(output) = cluster.consensus.next_output() {
-            if matches!(output, Output::Save(_)) {
-                cluster.consensus.step(Member::saved);
-            }
-        }
+        let saved = cluster.node.consensus.step(|member| {
+            member.begin_copy();
+            member.save_with(|_| anyhow::Ok(()))
+        });
+        saved.expect("it cannot fail");
         assert!(cluster.while_leading(pending::<()>()).await.is_err());
     }
 }

@@ -13,14 +13,14 @@ use tokio::task::block_in_place;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, info};
-use warren_replication::{LostLeader, Message, NodeId};
+use warren_replication::{LostLeader, MemberFile, Message, NodeId, SharedMember};
 
-use super::consensus::Consensus;
+use super::LocalNode;
 use super::tls::{NodeStream, NodeTls};
 use super::wire::{self, Answer, Hello, MessageFrame, Purpose, VERSION, Welcome};
 use crate::config::ClusterConfig;
 use crate::network::local_user::check_server;
-use crate::observability::problems::Problems;
+use crate::observability::problems::{Problem, Problems};
 use crate::sync::Mutex;
 
 /// Time to open a connection to another node.
@@ -67,28 +67,27 @@ pub(super) struct Dialer {
     pub(super) identity: Identity,
     /// The problems of this node, which the other nodes receive.
     pub(super) problems: Problems,
-    settings: watch::Receiver<ClusterConfig>,
+    pub(super) settings: watch::Receiver<ClusterConfig>,
     client_turns: Semaphore,
 }
 
 impl Dialer {
     pub(super) fn new(
         settings: &watch::Receiver<ClusterConfig>,
-        identity: Identity,
+        file: &MemberFile,
         problems: Problems,
     ) -> Self {
         Self {
             tls: NodeTls::new(settings.borrow().clone()),
-            identity,
+            identity: Identity {
+                node: file.node,
+                cluster: file.cluster,
+                generation: file.generation,
+            },
             problems,
             settings: settings.clone(),
             client_turns: Semaphore::new(CLIENTS_AT_ONCE),
         }
-    }
-
-    /// Returns whether this node requests compressed records.
-    pub(super) fn compresses_records(&self) -> bool {
-        self.settings.borrow().compression
     }
 
     /// Opens a connection to the node at `address`.
@@ -166,7 +165,11 @@ fn set_keepalive(stream: &TcpStream, interval: Duration) -> anyhow::Result<()> {
 
 /// The nodes that have been connected since this process started, and this node.
 #[derive(Default)]
-pub(crate) struct Peers(Mutex<BTreeMap<NodeId, Peer>>);
+pub(super) struct Peers {
+    nodes: Mutex<BTreeMap<NodeId, Peer>>,
+    /// The last problems that each node has reported.
+    pub(super) problems: Mutex<BTreeMap<NodeId, Vec<Problem>>>,
+}
 
 struct Peer {
     address: Arc<str>,
@@ -178,14 +181,14 @@ struct Peer {
 impl Peers {
     /// Sends a message. It gets lost if the node is not connected.
     pub(super) fn send(&self, to: NodeId, message: Message) {
-        if let Some(Some(messages)) = self.0.lock().get(&to).map(|peer| &peer.messages) {
+        if let Some(Some(messages)) = self.nodes.lock().get(&to).map(|peer| &peer.messages) {
             let _ = messages.try_send(message);
         }
     }
 
     /// Returns the address of a connected node.
     pub(super) fn address(&self, node: NodeId) -> Option<Arc<str>> {
-        self.0
+        self.nodes
             .lock()
             .get(&node)
             .filter(|peer| peer.is_connected())
@@ -194,13 +197,13 @@ impl Peers {
 
     /// Returns the last address of a node, even if it is not connected any more.
     pub(super) fn last_address(&self, node: NodeId) -> Option<Arc<str>> {
-        let peers = self.0.lock();
+        let peers = self.nodes.lock();
         peers.get(&node).map(|peer| Arc::clone(&peer.address))
     }
 
     /// Returns the release of a node that has been connected, if the node reports it.
     pub(super) fn release(&self, node: NodeId) -> Option<Arc<str>> {
-        self.0.lock().get(&node)?.release.clone()
+        self.nodes.lock().get(&node)?.release.clone()
     }
 
     fn add(&self, welcome: &Welcome, address: &Arc<str>, messages: Option<mpsc::Sender<Message>>) {
@@ -209,11 +212,11 @@ impl Peers {
             release: welcome.release.as_deref().map(Arc::from),
             messages,
         };
-        self.0.lock().insert(welcome.node, peer);
+        self.nodes.lock().insert(welcome.node, peer);
     }
 
     fn disconnected(&self, node: NodeId) {
-        if let Some(peer) = self.0.lock().get_mut(&node) {
+        if let Some(peer) = self.nodes.lock().get_mut(&node) {
             peer.messages = None;
         }
     }
@@ -228,105 +231,101 @@ impl Peer {
     }
 }
 
-/// Keeps a connection for messages to each node in `cluster.nodes`. Never returns.
-pub(super) async fn keep_all_connected(
-    mut settings: watch::Receiver<ClusterConfig>,
-    dialer: Arc<Dialer>,
-    peers: Arc<Peers>,
-    consensus: Consensus,
-) {
-    let mut connections = BTreeMap::new();
-    loop {
-        let nodes = settings.borrow_and_update().nodes.clone();
-        consensus.step(|member| member.configure(nodes.len()));
-        connections.retain(|address, _| nodes.contains(address));
-        for address in nodes {
-            connections.entry(address).or_insert_with_key(|address| {
-                let connected = keep_connected(
-                    Arc::from(&**address),
-                    Arc::clone(&dialer),
-                    Arc::clone(&peers),
-                    consensus.clone(),
-                );
-                AbortOnDropHandle::new(tokio::spawn(connected))
-            });
-        }
-        if settings.changed().await.is_err() {
-            // The task that reads the configuration file has ended.
-            pending::<()>().await;
+impl LocalNode {
+    /// Opens a connection to another node.
+    pub(super) async fn open(&self, node: NodeId, purpose: Purpose) -> anyhow::Result<NodeStream> {
+        let address = self.peers.address(node);
+        let address = address.with_context(|| format!("node {} is not connected", node.0))?;
+        Ok(self.dialer.open(&address, purpose).await?.0)
+    }
+
+    /// Keeps a connection for messages to each node in `cluster.nodes`. Never returns.
+    pub(super) async fn keep_all_connected(self: Arc<Self>) {
+        let mut settings = self.dialer.settings.clone();
+        let mut connections = BTreeMap::new();
+        loop {
+            let nodes = settings.borrow_and_update().nodes.clone();
+            self.consensus.step(|member| member.configure(nodes.len()));
+            connections.retain(|address, _| nodes.contains(address));
+            for address in nodes {
+                connections.entry(address).or_insert_with_key(|address| {
+                    let connected = Arc::clone(&self).keep_connected(Arc::from(&**address));
+                    AbortOnDropHandle::new(tokio::spawn(connected))
+                });
+            }
+            if settings.changed().await.is_err() {
+                // The task that reads the configuration file has ended.
+                pending::<()>().await;
+            }
         }
     }
-}
 
-/// Keeps a connection for messages to the node at `address`.
-async fn keep_connected(
-    address: Arc<str>,
-    dialer: Arc<Dialer>,
-    peers: Arc<Peers>,
-    consensus: Consensus,
-) {
-    let mut lost_leader: Option<LostLeader> = None;
-    loop {
-        let opened = dialer.open(&address, Purpose::Messages).await;
-        let found = opened.as_ref().ok();
-        let found = found.map(|(_, welcome)| (welcome.node, welcome.process));
-        lost_leader = lost_leader.and_then(|leader| leader.check(found, &consensus));
-        match opened {
-            Ok((_, welcome)) if welcome.node == dialer.identity.node => {
-                peers.add(&welcome, &address, None);
-                // The name of another node can have the address of this one for a moment.
-                sleep(OWN_ADDRESS_INTERVAL).await;
+    /// Keeps a connection for messages to the node at `address`.
+    async fn keep_connected(self: Arc<Self>, address: Arc<str>) {
+        let Self {
+            dialer,
+            peers,
+            consensus,
+            ..
+        } = &*self;
+        let mut lost_leader: Option<LostLeader> = None;
+        loop {
+            let opened = dialer.open(&address, Purpose::Messages).await;
+            let found = opened.as_ref().ok();
+            let found = found.map(|(_, welcome)| (welcome.node, welcome.process));
+            lost_leader = lost_leader.and_then(|leader| leader.check(found, consensus));
+            match opened {
+                Ok((_, welcome)) if welcome.node == dialer.identity.node => {
+                    peers.add(&welcome, &address, None);
+                    // The name of another node can have the address of this one for a moment.
+                    sleep(OWN_ADDRESS_INTERVAL).await;
+                }
+                Ok((stream, welcome)) => {
+                    let node = welcome.node;
+                    info!(node = node.0, %address, "connected to a node");
+                    consensus.step(|member| member.learn_members(node, Some(&welcome.membership)));
+                    self.send_messages(stream, &welcome, &address).await;
+                    peers.disconnected(node);
+                    info!(node = node.0, %address, "disconnected from a node");
+                    lost_leader = LostLeader::new(node, welcome.process, consensus);
+                    // The next attempt shows at once whether the process has ended.
+                    continue;
+                }
+                Err(error) => {
+                    debug!(%address, error = format!("{error:#}"), "cannot connect to a node")
+                }
             }
-            Ok((stream, welcome)) => {
-                let node = welcome.node;
-                info!(node = node.0, %address, "connected to a node");
-                consensus.step(|member| member.learn_members(node, Some(&welcome.membership)));
-                send_messages(stream, &welcome, &address, &peers, &dialer.problems).await;
-                peers.disconnected(node);
-                info!(node = node.0, %address, "disconnected from a node");
-                lost_leader = LostLeader::new(node, welcome.process, &consensus);
-                // The next attempt shows at once whether the process has ended.
-                continue;
-            }
-            Err(error) => {
-                debug!(%address, error = format!("{error:#}"), "cannot connect to a node")
-            }
+            sleep(RETRY_INTERVAL).await;
         }
-        sleep(RETRY_INTERVAL).await;
     }
-}
 
-/// Sends messages until the connection ends, and the problems of this node when they have changed.
-async fn send_messages(
-    mut stream: NodeStream,
-    welcome: &Welcome,
-    address: &Arc<str>,
-    peers: &Peers,
-    problems: &Problems,
-) {
-    let (messages, mut waiting) = mpsc::channel(WAITING_MESSAGES);
-    peers.add(welcome, address, Some(messages));
-    let mut changes = problems.subscribe();
-    changes.mark_changed();
-    loop {
-        tokio::select! {
-            message = waiting.recv() => {
-                let Some(message) = message else {
-                    return;
-                };
-                let has_changed = changes.has_changed().is_ok_and(|changed| changed);
-                if has_changed {
-                    // The next frame contains later changes.
-                    changes.mark_unchanged();
+    /// Sends messages until the connection ends, and the problems of this node when they have changed.
+    async fn send_messages(&self, mut stream: NodeStream, welcome: &Welcome, address: &Arc<str>) {
+        let problems = &self.dialer.problems;
+        let (messages, mut waiting) = mpsc::channel(WAITING_MESSAGES);
+        self.peers.add(welcome, address, Some(messages));
+        let mut changes = problems.subscribe();
+        changes.mark_changed();
+        loop {
+            tokio::select! {
+                message = waiting.recv() => {
+                    let Some(message) = message else {
+                        return;
+                    };
+                    let has_changed = changes.has_changed().is_ok_and(|changed| changed);
+                    if has_changed {
+                        // The next frame contains later changes.
+                        changes.mark_unchanged();
+                    }
+                    let problems = has_changed.then(|| problems.list());
+                    let frame = MessageFrame { message, problems };
+                    if wire::send(&mut stream, &frame).await.is_err() {
+                        return;
+                    }
                 }
-                let problems = has_changed.then(|| problems.list());
-                let frame = MessageFrame { message, problems };
-                if wire::send(&mut stream, &frame).await.is_err() {
-                    return;
-                }
+                // The other node never sends a message here, so a result means that the connection has ended.
+                _ = wire::receive::<Message>(&mut stream) => return,
             }
-            // The other node never sends a message here, so a result means that the connection has ended.
-            _ = wire::receive::<Message>(&mut stream) => return,
         }
     }
 }

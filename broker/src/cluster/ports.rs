@@ -8,8 +8,8 @@ use std::time::Instant;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 
+use super::LocalNode;
 use super::forwarding::Forwarder;
-use super::leader_link::LeaderLink;
 use crate::limits::LISTEN_BACKLOG;
 use crate::network::client::ClientSenders;
 use crate::network::ports::{bind_socket, cannot_listen};
@@ -26,7 +26,8 @@ pub(crate) struct ClusterPorts {
     socket: Mutex<Option<TcpSocket>>,
     /// The servers of this node's ports.
     pub(super) clients: ClientSenders,
-    pub(super) link: watch::Sender<Option<LeaderLink>>,
+    /// `None`: this node is not a member yet.
+    pub(crate) node: watch::Sender<Option<Arc<LocalNode>>>,
     /// Reasons why no node has added this one to the cluster yet.
     pub(crate) refusals: Arc<Mutex<String>>,
     pub(super) problems: Problems,
@@ -50,7 +51,7 @@ impl ClusterPorts {
         Ok(Self {
             socket: Mutex::new(Some(socket)),
             clients,
-            link: watch::Sender::new(None),
+            node: watch::Sender::new(None),
             refusals: Arc::default(),
             problems,
             probe: Arc::default(),
@@ -73,15 +74,10 @@ impl ClusterPorts {
         let _ = self.probe.set(probe);
     }
 
-    /// Returns a receiver for the connection to the leader. `None`: this node is not a member yet.
-    pub(crate) fn link(&self) -> watch::Receiver<Option<LeaderLink>> {
-        self.link.subscribe()
-    }
-
     /// Returns the forwarder for this node's clients.
     pub(crate) fn forwarder(&self, metrics: &Metrics) -> Forwarder {
         Forwarder {
-            link: self.link(),
+            node: self.node.subscribe(),
             clients: self.clients.clone(),
             metrics: metrics.clone(),
         }

@@ -3,14 +3,11 @@
 use std::io::Read;
 
 use anyhow::{bail, ensure};
-use bytes::Bytes;
 use tokio::io::AsyncWriteExt;
 use tokio::task::block_in_place;
-use warren_replication::{
-    FoundRecords, LinkError, Member, RecordId, RecordSender, Repaired, find_records,
-};
+use warren_replication::{FoundRecords, LinkError, Member, RecordSender, Repaired, SharedMember};
 use warren_storage::segment::file_name;
-use warren_storage::{DamagedPart, FileDisk, LogReader, Retention};
+use warren_storage::{FileDisk, Retention};
 
 use super::consensus::Consensus;
 use super::tls::NodeStream;
@@ -20,17 +17,15 @@ use crate::node_log::repair::LogRepair;
 /// Maximum bytes of records that are read at once. A longer record is read alone.
 const PIECE_BYTES: u32 = 1 << 20;
 
-/// Sends all records after `last` until the connection ends. `compresses`: whether to compress them.
+/// Sends all `records` until the connection ends. `compresses`: whether to compress them.
 pub(super) async fn send_records(
     mut stream: NodeStream,
     consensus: &Consensus,
     log: &LogRepair,
-    link: u64,
-    last: RecordId,
+    mut records: RecordSender<FileDisk, Consensus>,
     compresses: bool,
 ) -> anyhow::Result<()> {
     let mut changes = consensus.progress();
-    let mut records = RecordSender::new(consensus.clone(), log.reader().clone(), link, last);
     loop {
         changes.mark_unchanged();
         let next = match records.next_now(PIECE_BYTES) {
@@ -105,31 +100,18 @@ pub(super) async fn send_files(
     Ok(wire::send(&mut stream, &None::<FileFrame>).await?)
 }
 
-/// Returns the records of `part`, or `None` if this log does not have them. `leads`: see [`find_records`].
-///
-/// # Errors
-/// The disk fails, or the log may get the records later. The other node then asks again.
-pub(super) fn intact_records(
-    reader: &LogReader<FileDisk>,
-    part: &DamagedPart,
-    leads: bool,
-) -> anyhow::Result<Option<Bytes>> {
-    match block_in_place(|| find_records(reader, part, leads))? {
-        FoundRecords::Records(records) => Ok(Some(records)),
-        FoundRecords::Nobody => Ok(None),
-        FoundRecords::Unknown => bail!("this log does not contain {part} yet"),
-    }
-}
-
-/// Answers a request for records that are damaged on the other node. `records`: `None` if this one does not have them.
+/// Answers a request for records that are damaged on the other node. Without an answer, that node asks again.
 pub(super) async fn send_intact_records(
     mut stream: NodeStream,
-    records: Option<Bytes>,
+    found: FoundRecords,
 ) -> anyhow::Result<()> {
+    let records = match found {
+        FoundRecords::Records(records) => Some(records),
+        FoundRecords::Nobody => None,
+        FoundRecords::Unknown => bail!("this log does not contain the records yet"),
+    };
     wire::send(&mut stream, &records.is_some()).await?;
-    if let Some(records) = records {
-        stream.write_all(&records).await?;
-    }
+    stream.write_all(&records.unwrap_or_default()).await?;
     Ok(stream.flush().await?)
 }
 

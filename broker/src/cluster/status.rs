@@ -7,13 +7,12 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use tracing::debug;
-use warren_replication::{Member, Members, NodeId, View};
+use warren_replication::{Member, Members, NodeId, SharedMember, View};
 
-use super::ClusterHandle;
 use super::consensus::Consensus;
-use super::leader_link::{LeaderConnection, LeaderLink};
-use super::membership::MembershipHandle;
+use super::leader_link::LeaderConnection;
 use super::wire::{self, LeaderStatus, Purpose};
+use super::{ClusterHandle, LocalNode};
 use crate::observability::problems::Problem;
 
 /// Time between two questions to the leader.
@@ -100,7 +99,7 @@ impl MemberReport {
 
 impl ClusterReport {
     /// Returns the state that this node knows without asking another one.
-    fn of(consensus: &Consensus) -> Self {
+    pub(crate) fn of(consensus: &Consensus) -> Self {
         let view = *consensus.view().borrow();
         Self {
             term: view.term,
@@ -123,8 +122,9 @@ impl ClusterHandle {
 
     /// Describes all members. Empty without a section `[cluster]`.
     pub(crate) fn members(&self) -> Vec<MemberReport> {
-        let membership = self.membership.as_ref();
-        membership.map_or_else(Vec::new, MembershipHandle::report)
+        self.node
+            .as_deref()
+            .map_or_else(Vec::new, LocalNode::members)
     }
 
     /// Describes all members except this node.
@@ -135,10 +135,10 @@ impl ClusterHandle {
     }
 }
 
-impl MembershipHandle {
+impl LocalNode {
     /// Describes all members. This node leads. A removed member is absent when its removal is committed.
-    pub(crate) fn report(&self) -> Vec<MemberReport> {
-        let (own, members) = (self.consensus.id(), self.consensus.members());
+    pub(crate) fn members(&self) -> Vec<MemberReport> {
+        let (own, members) = (self.dialer.identity.node, self.consensus.members());
         let last = self.consensus.last().index;
         let describe = |node, role, lag| MemberReport {
             node,
@@ -153,6 +153,7 @@ impl MembershipHandle {
         let replicas = self
             .consensus
             .read(|member| member.node().replicas().to_vec());
+        let mut problems = self.peers.problems.lock().clone();
         let others = replicas.into_iter().map(|replica| {
             let role = if members.voters.contains(&replica.node) {
                 MemberRole::Follower
@@ -162,7 +163,7 @@ impl MembershipHandle {
             MemberReport {
                 answers: self.consensus.read(|member| member.answers(replica.node)),
                 has_lost_records: replica.has_lost_records(),
-                problems: self.problems(replica.node),
+                problems: problems.remove(&replica.node).unwrap_or_default(),
                 ..describe(replica.node, role, last.saturating_sub(replica.synced))
             }
         });
@@ -181,13 +182,11 @@ impl MembershipHandle {
         removed.retain(|node| members.all().all(|member| member != *node));
         removed
     }
-}
 
-impl LeaderLink {
     /// Returns the state of the cluster, after asking the leader for its last record. Waits until there is a leader.
     pub(crate) async fn report(&self) -> ClusterReport {
         let leader_last = self.ask().await.map(|(status, _)| status.last);
-        let report = self.own_report();
+        let report = ClusterReport::of(&self.consensus);
         ClusterReport {
             lag: Some(leader_last.map_or(0, |last| last.saturating_sub(report.last_record))),
             ..report
@@ -206,13 +205,8 @@ impl LeaderLink {
         })
     }
 
-    /// Returns the state that this node knows without asking another one.
-    pub(crate) fn own_report(&self) -> ClusterReport {
-        ClusterReport::of(&self.consensus)
-    }
-
     /// Waits for a leader that serves clients, and returns its token for local commands. `None`: this node leads.
-    pub(crate) async fn local_token(&self) -> Option<(String, View)> {
+    pub(crate) async fn leader_token(&self) -> Option<(String, View)> {
         loop {
             let (status, view) = self.ask().await?;
             if let Some(token) = status.local_token {
@@ -225,9 +219,8 @@ impl LeaderLink {
     /// Asks the leader for its state. `None`: this node leads.
     async fn ask(&self) -> Option<(LeaderStatus, View)> {
         loop {
-            let LeaderConnection {
-                mut stream, view, ..
-            } = self.open(&Purpose::Status).await?;
+            let LeaderConnection { mut stream, view } =
+                self.open_to_leader(&Purpose::Status).await?;
             match wire::receive(&mut stream).await {
                 Ok(status) => return Some((status, view)),
                 Err(error) => debug!(%error, "the leader does not report its state"),

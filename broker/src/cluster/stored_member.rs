@@ -4,7 +4,7 @@ use std::path::Path;
 
 use tokio::sync::watch;
 use tracing::error;
-use warren_replication::{Member, MemberFile, MemberFileError, Output};
+use warren_replication::{MemberFile, MemberFileError, SharedMember};
 use warren_storage::{FileDisk, Log, owner_of_log};
 
 use super::consensus::Consensus;
@@ -67,12 +67,7 @@ impl StoredMember {
     pub(crate) fn lead_alone(mut self, log: &mut Log<FileDisk>) -> anyhow::Result<Consensus> {
         self.content.membership.current.limit = 0;
         let consensus = Consensus::new(self.content, log.terms().clone(), 0);
-        while let Some(output) = consensus.next_output() {
-            if let Output::Save(content) = output {
-                self.stored.save(&content)?;
-                consensus.step(Member::saved);
-            }
-        }
+        consensus.step(|member| member.save_with(|content| self.stored.save(content)))?;
         self.stored.write_second_copy()?;
         let view = *consensus.view().borrow();
         anyhow::ensure!(
@@ -111,20 +106,6 @@ fn replace_damaged_file(
     StoredMemberFile::replace(data_dir, cluster)
 }
 
-/// Returns the consensus of a node without others, and its empty log in `folder`.
-#[cfg(test)]
-pub(super) fn lead_new_cluster(folder: &Path) -> (Consensus, Log<FileDisk>) {
-    let disk = FileDisk::open(folder.join("log")).expect("created");
-    let member = StoredMember::open(folder, true, false).expect("created");
-    let options = warren_storage::Options {
-        cluster_id: member.cluster_id(),
-        ..Default::default()
-    };
-    let mut log = Log::open(disk, options, |_| {}).expect("an empty log");
-    let consensus = member.lead_alone(&mut log).expect("there are no others");
-    (consensus, log)
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs;
@@ -134,7 +115,7 @@ mod tests {
     #[test]
     fn damaged_member_file_is_replaced() {
         let folder = tempfile::tempdir().expect("created");
-        let (consensus, log) = lead_new_cluster(folder.path());
+        let (node, log) = crate::cluster::LocalNode::alone(folder.path());
         drop(log);
         let cluster = StoredMember::open(folder.path(), true, false)
             .expect("read")
@@ -142,7 +123,7 @@ mod tests {
         for has_others in [false, true] {
             fs::write(folder.path().join("members"), [7; 100]).expect("written");
             let member = StoredMember::open(folder.path(), true, has_others).expect("replaced");
-            assert_ne!(member.content.node, consensus.id());
+            assert_ne!(member.content.node, node.dialer.identity.node);
             let expected = if has_others { 0 } else { cluster };
             assert_eq!(member.cluster_id(), expected);
         }

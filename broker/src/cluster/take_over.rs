@@ -1,42 +1,33 @@
 //! Copies the leader's log until this node leads.
 
-use std::path::Path;
-use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use anyhow::{bail, ensure};
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
-use warren_replication::{LogAtStart, LogTerms, MemberFile, Membership, NodeId, RecordId, View};
-use warren_storage::{FileDisk, Log, OpenError, Record, Retention, last_readable_record};
+use warren_replication::{
+    FirstRecord, LogAtStart, LogTerms, Membership, OfferedLog, RecordId, SharedMember,
+};
+use warren_storage::{FileDisk, Log, OpenError, last_readable_record};
 
 use super::consensus::Consensus;
-use super::copies::CopyProgress;
 use super::follower::{Follower, SPACE_RETRY};
 use super::joining::join_again;
-use super::leader_link::LeaderLink;
-use super::listener::{self, Incoming};
-use super::member_file::StoredMemberFile;
-use super::membership::MembershipHandle;
-use super::other_logs::PeerLogs;
-use super::peers::{self, Dialer, Identity, Peers};
-use super::ports::ClusterPorts;
-use super::stored_member::StoredMember;
-use super::unopened_log::UnopenedLog;
-use super::{Cluster, MustRestart, copies, driver};
+use super::peers::{Dialer, Identity};
+use super::{
+    Cluster, ClusterPorts, LocalNode, MustRestart, PeerLogs, StoredMember, driver, listener,
+};
 use crate::blocking;
 use crate::config::{ClusterConfig, Config};
-use crate::network::client::ClientSenders;
 use crate::network::ports::cannot_listen;
 use crate::node_log::log::{self, LastMembers, OpenedLog};
 use crate::node_log::log_check::LogCheck;
 use crate::node_log::repair::LogRepair;
-use crate::observability::problems::Problems;
-use crate::random::random;
 
 /// Time for the disk to write the first record of a leader. Beyond it, another node should lead.
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -51,250 +42,123 @@ impl Cluster {
         config: &Config,
         settings: watch::Receiver<ClusterConfig>,
         ports: ClusterPorts,
-        member: StoredMember,
+        mut member: StoredMember,
     ) -> anyhow::Result<(Self, OpenedLog)> {
-        let StoredMember {
-            stored,
-            mut content,
-        } = member;
-        let (cluster_id, node) = (content.cluster, content.node);
+        let dialer = Dialer::new(&settings, &member.content, ports.problems.clone());
         let found = LogAtStart::find(
-            &mut content,
-            |membership| open_log(config, cluster_id, node, membership),
+            &mut member.content,
+            |membership| open_log(config, dialer.identity, membership),
             |error| end_of_damaged_log(config, error),
         )?;
         let terms = found.opened().map(|opened| opened.log.terms().clone());
-        let terms = terms.unwrap_or_default();
-        let running = Running::start(settings, &ports, stored, content, terms)?;
+        let node = LocalNode::start(dialer, &ports, member, terms.unwrap_or_default())?;
         let opened = match found {
             LogAtStart::Opened(opened) => opened,
-            LogAtStart::Damaged(last) => {
-                running.restore_log(config, cluster_id, Some(last)).await?
-            }
-            LogAtStart::Unusable => running.restore_log(config, cluster_id, None).await?,
+            LogAtStart::Damaged(last) => node.restore_log(config, Some(last)).await?,
+            LogAtStart::Unusable => node.restore_log(config, None).await?,
         };
         ports.set_log(&opened);
-        running
-            .take_over(opened, config.log.check_bytes_per_second)
-            .await
+        let opened = node.take_over(config, opened).await?;
+        Ok((Self { node }, opened))
     }
 }
 
-/// The tasks of a node that does not lead yet.
-struct Running {
-    consensus: Consensus,
-    dialer: Arc<Dialer>,
-    peers: Arc<Peers>,
-    copy: CopyProgress,
-    membership: MembershipHandle,
-    /// The log for other nodes.
-    log: Arc<OnceLock<(LogRepair, Retention<FileDisk>)>>,
-    unopened_log: Arc<UnopenedLog>,
-    /// See [`Cluster::share_local_token`].
-    local_token: Arc<OnceLock<String>>,
-}
-
-impl Running {
+impl LocalNode {
     /// Connects to the other nodes. `log`: the terms of this node's log.
     fn start(
-        settings: watch::Receiver<ClusterConfig>,
+        dialer: Dialer,
         ports: &ClusterPorts,
-        stored: StoredMemberFile,
-        content: MemberFile,
+        member: StoredMember,
         log: LogTerms,
-    ) -> anyhow::Result<Self> {
-        let identity = Identity {
-            node: content.node,
-            cluster: content.cluster,
-            generation: content.generation,
-        };
-        let listener = ports
-            .listen()
-            .map_err(|error| cannot_listen(settings.borrow().listen, error))?;
-        let nodes = settings.borrow().nodes.len();
-        let consensus = Consensus::new(content, log, nodes);
-        let running = Self::new(&settings, identity, consensus, ports.problems.clone());
-        ports.link.send_replace(Some(LeaderLink {
-            consensus: running.consensus.clone(),
-            dialer: Arc::clone(&running.dialer),
-            peers: Arc::clone(&running.peers),
-            copy: running.copy.clone(),
-        }));
-        let incoming = running.incoming(ports.clients.clone());
-        tokio::spawn(listener::listen(listener, Arc::new(incoming)));
-        tokio::spawn(peers::keep_all_connected(
-            settings.clone(),
-            Arc::clone(&running.dialer),
-            Arc::clone(&running.peers),
-            running.consensus.clone(),
-        ));
-        tokio::spawn(join_again(
-            settings,
-            Arc::clone(&running.dialer),
-            running.consensus.clone(),
-        ));
-        let peers = Arc::clone(&running.peers);
-        tokio::spawn(driver::drive(running.consensus.clone(), stored, peers));
+    ) -> anyhow::Result<Arc<Self>> {
+        let (settings, identity) = (dialer.settings.borrow().clone(), dialer.identity);
+        let listener = ports.listen();
+        let listener = listener.map_err(|error| cannot_listen(settings.listen, error))?;
+        let consensus = Consensus::new(member.content, log, settings.nodes.len());
+        let node = Arc::new(Self::new(consensus, dialer));
+        ports.node.send_replace(Some(Arc::clone(&node)));
+        let clients = ports.clients.clone();
+        tokio::spawn(listener::listen(listener, Arc::clone(&node), clients));
+        tokio::spawn(Arc::clone(&node).keep_all_connected());
+        tokio::spawn(join_again(Arc::clone(&node)));
+        tokio::spawn(driver::drive(Arc::clone(&node), member.stored));
         info!(
             node = identity.node.0,
             cluster = format!("{:032x}", identity.cluster),
             "this node is a member of a cluster"
         );
-        Ok(running)
-    }
-
-    fn new(
-        settings: &watch::Receiver<ClusterConfig>,
-        identity: Identity,
-        consensus: Consensus,
-        problems: Problems,
-    ) -> Self {
-        let peers: Arc<Peers> = Arc::default();
-        Self {
-            dialer: Arc::new(Dialer::new(settings, identity, problems)),
-            copy: CopyProgress::default(),
-            membership: MembershipHandle::start(
-                consensus.clone(),
-                Arc::clone(&peers),
-                settings.clone(),
-            ),
-            peers,
-            log: Arc::default(),
-            unopened_log: Arc::default(),
-            local_token: Arc::default(),
-            consensus,
-        }
-    }
-
-    fn incoming(&self, clients: ClientSenders) -> Incoming {
-        Incoming {
-            dialer: Arc::clone(&self.dialer),
-            consensus: self.consensus.clone(),
-            log: Arc::clone(&self.log),
-            unopened_log: Arc::clone(&self.unopened_log),
-            membership: self.membership.clone(),
-            clients,
-            local_token: Arc::clone(&self.local_token),
-            process: random(),
-            last_link: AtomicU64::new(0),
-        }
+        Ok(node)
     }
 
     /// Opens this node's log after a repair, or a copy of the leader's log. `damaged_end`: the last record of a damaged log, or
     /// `None` if only a copy helps.
     async fn restore_log(
-        &self,
+        self: &Arc<Self>,
         config: &Config,
-        cluster_id: u128,
         damaged_end: Option<RecordId>,
     ) -> anyhow::Result<OpenedLog> {
-        let node = self.consensus.id();
-        let mut membership = self.consensus.membership();
         if let Some(last) = damaged_end
-            && self
-                .unopened_log
-                .repair(config, cluster_id, last, self.other_logs())
-                .await?
+            && self.repair_log(config, last).await?
             // The checkpoint can be damaged, too.
-            && let Ok(opened) = open_log(config, cluster_id, node, &mut membership)
+            && let Ok(opened) = self.finish_copy(config, self.consensus.membership())
         {
-            self.finish_copy(&opened, membership);
             return Ok(opened);
         }
-        self.unopened_log.wait_for_copy();
-        membership = self.copy_log(&config.data_dir.join("log")).await;
-        let opened = open_log(config, cluster_id, node, &mut membership)?;
-        self.finish_copy(&opened, membership);
+        self.offered_log.lock().wait_for_copy();
+        let membership = self.copy_log(&config.data_dir.join("log")).await;
+        let opened = self.finish_copy(config, membership)?;
         self.copy.end();
         Ok(opened)
     }
 
-    /// Lets this node follow with its repaired or copied log.
-    fn finish_copy(&self, opened: &OpenedLog, membership: Membership) {
+    /// Opens the repaired or copied log, and lets this node follow with it.
+    fn finish_copy(
+        &self,
+        config: &Config,
+        mut membership: Membership,
+    ) -> anyhow::Result<OpenedLog> {
+        let opened = open_log(config, self.dialer.identity, &mut membership)?;
         let terms = opened.log.terms().clone();
         self.consensus
             .step(|member| member.finish_copy(terms, membership));
+        Ok(opened)
     }
 
-    fn other_logs(&self) -> PeerLogs {
-        PeerLogs {
-            consensus: self.consensus.clone(),
-            dialer: Arc::clone(&self.dialer),
-            peers: Arc::clone(&self.peers),
-        }
-    }
-
-    /// Copies the log of the leader, and returns its members.
-    async fn copy_log(&self, folder: &Path) -> Membership {
-        copies::copy_log(
-            folder,
-            &self.dialer,
-            &self.peers,
-            &self.consensus,
-            &self.unopened_log,
-            &self.copy,
-        )
-        .await
-    }
-
-    /// Copies records until this node leads, and commits the first record of its term. `checked_bytes`: see
-    /// [`LogConfig::check_bytes_per_second`](crate::config::LogConfig::check_bytes_per_second).
+    /// Copies records until this node leads, and commits the first record of its term.
     async fn take_over(
-        self,
-        opened: OpenedLog,
-        checked_bytes: u64,
-    ) -> anyhow::Result<(Cluster, OpenedLog)> {
-        let OpenedLog {
-            log, last, bounds, ..
-        } = opened;
-        let repair = LogRepair::new(log.reader(), Some(self.other_logs()));
+        self: &Arc<Self>,
+        config: &Config,
+        mut opened: OpenedLog,
+    ) -> anyhow::Result<OpenedLog> {
+        let (reader, retention) = (opened.log.reader(), opened.log.retention());
+        *self.offered_log.lock() = OfferedLog::Readable(reader.clone());
+        opened.repair = LogRepair::new(reader, Some(PeerLogs(Arc::clone(self))));
+        let _ = self.log.set((opened.repair.clone(), retention.clone()));
         let check = LogCheck {
-            repair: repair.clone(),
-            retention: log.retention(),
-            bytes_per_second: checked_bytes,
+            repair: opened.repair.clone(),
+            retention,
+            bytes_per_second: config.log.check_bytes_per_second,
         };
         // The leader removes damaged messages that no node has.
         let _check = AbortOnDropHandle::new(tokio::spawn(check.run(|_| ())));
-        let problems = self.dialer.problems.clone();
-        let _ = self.log.set((repair.clone(), log.retention()));
-        let follower = Follower::start(log, self.consensus.clone(), self.dialer, self.peers)?;
+        let follower = Follower::start(opened.log, Arc::clone(self))?;
         let mut view = self.consensus.view();
-        let View { leads, term, .. } = *view
-            .wait_for(|view| view.leads || view.must_restart)
-            .await?;
-        if !leads {
-            // The log may wait for disk space, so it cannot end now.
-            return Err(MustRestart.into());
-        }
+        let elected = view.wait_for(|view| view.leads || view.must_restart);
+        // Otherwise the log may wait for disk space, so it cannot end now.
+        ensure!(elected.await?.leads, MustRestart);
         let begun = async {
-            let log = follower.end().await?;
-            begin_term(log, term, self.consensus.clone()).await
+            let (log, consensus) = (follower.end().await?, self.consensus.clone());
+            blocking::run(move || append_first_record(log, &consensus)).await?
         };
-        let log = tokio::select! {
+        opened.log = tokio::select! {
             log = begun => log?,
-            () = should_resign(&self.consensus) => return Err(MustRestart.into()),
+            () = should_resign(&self.consensus) => bail!(MustRestart),
         };
-        let has_committed = view
-            .wait_for(|view| view.has_committed || view.must_restart)
-            .await?
-            .has_committed;
-        if !has_committed {
-            return Err(MustRestart.into());
-        }
-        log.retention().use_spare_segment(false);
-        problems.clear_of_follower();
-        let cluster = Cluster {
-            consensus: self.consensus,
-            membership: self.membership,
-            local_token: self.local_token,
-        };
-        let opened = OpenedLog {
-            log,
-            last,
-            bounds,
-            repair,
-        };
-        Ok((cluster, opened))
+        let committed = view.wait_for(|view| view.has_committed || view.must_restart);
+        ensure!(committed.await?.has_committed, MustRestart);
+        opened.log.retention().use_spare_segment(false);
+        self.dialer.problems.clear_of_follower();
+        Ok(opened)
     }
 }
 
@@ -328,17 +192,16 @@ fn end_of_damaged_log(config: &Config, error: anyhow::Error) -> anyhow::Result<O
     Ok(last_readable_record(&disk)?)
 }
 
-/// Opens the log of `node` without a replay, and updates the members with the last change in it.
+/// Opens the log of this node without a replay, and updates the members with the last change in it.
 fn open_log(
     config: &Config,
-    cluster_id: u128,
-    node: NodeId,
+    own: Identity,
     membership: &mut Membership,
 ) -> anyhow::Result<OpenedLog> {
     let mut found = LastMembers::default();
     // Learners may still copy this log, and none of them can lead.
-    let is_only_copy = membership.current.voters == [node];
-    let opened = block_in_place(|| log::open(config, cluster_id, is_only_copy, &mut found))?;
+    let is_only_copy = membership.current.voters == [own.node];
+    let opened = block_in_place(|| log::open(config, own.cluster, is_only_copy, &mut found))?;
     for (changed_by, members) in found.0 {
         membership.apply(members, changed_by);
     }
@@ -346,39 +209,23 @@ fn open_log(
 }
 
 /// Appends the first record of this node's term.
-pub(super) async fn begin_term(
-    log: Log<FileDisk>,
-    term: u64,
-    consensus: Consensus,
-) -> anyhow::Result<Log<FileDisk>> {
-    blocking::run(move || append_first_record(log, term, &consensus)).await?
-}
-
-fn append_first_record(
+pub(super) fn append_first_record(
     mut log: Log<FileDisk>,
-    term: u64,
     consensus: &Consensus,
 ) -> anyhow::Result<Log<FileDisk>> {
-    let view = *consensus.view().borrow();
-    // While the log waited for disk space, the leadership may have ended.
-    if view.must_restart || !view.leads || view.term != term {
-        return Err(MustRestart.into());
-    }
-    log.begin_term(term);
+    let mut first = FirstRecord::begin(&mut log, consensus).ok_or(MustRestart)?;
     let mut is_full = false;
-    while let Err(error) = log.append(&Record::first_of_term()) {
-        if error.is_final() {
-            return Err(error.into());
-        }
-        if !is_full {
-            warn!(%error, "the volume is full: this node waits for disk space before it serves clients");
+    while first != FirstRecord::Synced {
+        match first.advance(&mut log, consensus) {
+            Ok(()) => continue,
+            Err(error) if error.is_final() => return Err(error.into()),
+            Err(_) if is_full => {}
+            Err(error) => {
+                warn!(%error, "the volume is full: this node waits for disk space before it serves clients");
+            }
         }
         is_full = true;
         thread::sleep(SPACE_RETRY);
     }
-    log.write()?;
-    consensus.step(|member| member.written(log.last()));
-    log.sync()?;
-    consensus.step(|member| member.synced(&[], log.end()));
     Ok(log)
 }

@@ -301,7 +301,11 @@ fn decompress(block: &[u8], len: u32) -> io::Result<Bytes> {
     Ok(bytes.into())
 }
 
-async fn receive_bytes(stream: &mut (impl AsyncRead + Unpin), len: u32) -> io::Result<Bytes> {
+/// Receives exactly `len` bytes.
+pub(super) async fn receive_bytes(
+    stream: &mut (impl AsyncRead + Unpin),
+    len: u32,
+) -> io::Result<Bytes> {
     let mut bytes = BytesMut::with_capacity(len as usize);
     let mut limited = stream.take(u64::from(len));
     while limited.read_buf(&mut bytes).await? > 0 {}

@@ -9,7 +9,7 @@ use super::request::ApiRequest;
 use super::response::{ApiError, ApiResponse, ApiResult};
 use super::route::Handler::{Async, Sync};
 use super::route::{Access, ResponseSize, Route, delete, get, put};
-use crate::cluster::{MemberReport, MemberRole, MembershipHandle};
+use crate::cluster::{LocalNode, MemberReport, MemberRole};
 use crate::observability::problems::Problem;
 
 pub(super) const ROUTES: &[Route] = &[
@@ -77,14 +77,14 @@ fn describe(member: &MemberReport, problems: &[Problem]) -> Json {
 }
 
 async fn remove(request: ApiRequest) -> ApiResult {
-    let membership = membership(&request)?;
+    let leader = leader(&request)?;
     let text = request.parameter("node");
     let node = text.parse().map(NodeId).map_err(|_| {
         ApiError::bad_request(format!(
             "{text} is no number of a node; see GET /api/warren/members"
         ))
     })?;
-    match membership.remove(node).await {
+    match leader.remove_member(node).await {
         Ok(()) => Ok(ApiResponse::Done),
         Err(reason) => Err(ApiError::bad_request(reason)),
     }
@@ -96,17 +96,17 @@ async fn limit(request: ApiRequest) -> ApiResult {
     struct Limit {
         value: u64,
     }
-    let membership = membership(&request)?;
+    let leader = leader(&request)?;
     let Limit { value } = request.json()?;
-    match membership.limit(value).await {
+    match leader.limit_members(value).await {
         Ok(()) => Ok(ApiResponse::Done),
         Err(reason) => Err(ApiError::bad_request(reason)),
     }
 }
 
 fn hand_over(request: &ApiRequest) -> ApiResult {
-    let membership = membership(request)?;
-    let members = membership.report();
+    let leader = leader(request)?;
+    let members = leader.members();
     if !members.iter().any(can_lead) {
         let reason = "no other node can lead the cluster now".to_owned();
         return Err(ApiError::new(
@@ -115,7 +115,7 @@ fn hand_over(request: &ApiRequest) -> ApiResult {
             reason,
         ));
     }
-    membership.request_hand_over();
+    leader.hand_over_request.notify_one();
     Ok(ApiResponse::Done)
 }
 
@@ -123,7 +123,7 @@ fn can_lead(member: &MemberReport) -> bool {
     member.role == MemberRole::Follower && member.answers
 }
 
-fn membership(request: &ApiRequest) -> Result<&MembershipHandle, ApiError> {
-    let membership = request.shared.cluster.membership.as_ref();
-    membership.ok_or_else(|| ApiError::bad_request("this node belongs to no cluster".to_owned()))
+fn leader(request: &ApiRequest) -> Result<&LocalNode, ApiError> {
+    let node = request.shared.cluster.node.as_deref();
+    node.ok_or_else(|| ApiError::bad_request("this node belongs to no cluster".to_owned()))
 }

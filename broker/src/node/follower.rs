@@ -12,7 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::startup::{Recovered, log_ports};
 use crate::authentication::LocalAccess;
-use crate::cluster::{Cluster, ClusterPorts, LeaderLink, StoredMember};
+use crate::cluster::{Cluster, ClusterPorts, LocalNode, StoredMember};
 use crate::config::{ClusterConfig, Config};
 use crate::network::http::server::HttpServer;
 use crate::network::ports::{Ports, PortsTls, Service};
@@ -62,7 +62,7 @@ impl Follower<'_> {
         )?;
         let pages = FollowerPages {
             metrics: self.metrics.clone(),
-            link: nodes.link(),
+            node: nodes.node.subscribe(),
             refusals: Arc::clone(&nodes.refusals),
             probe: Arc::clone(&nodes.probe),
             goal: Mutex::default(),
@@ -75,7 +75,7 @@ impl Follower<'_> {
             "the ports are open; this node forwards clients to the leader of the cluster",
         );
         let local_access = keep_local_access(
-            nodes.link(),
+            nodes.node.subscribe(),
             ports.addresses(Service::Management),
             &self.config.data_dir,
         );
@@ -90,7 +90,7 @@ impl Follower<'_> {
         Ok(Recovered {
             state,
             opened,
-            consensus: cluster.consensus.clone(),
+            consensus: cluster.node.consensus.clone(),
             follower: Some(FormerFollower {
                 cluster,
                 metrics_servers,
@@ -102,20 +102,20 @@ impl Follower<'_> {
 
 /// Gives commands on this host access to the management API of each leader.
 async fn keep_local_access(
-    mut link: watch::Receiver<Option<LeaderLink>>,
+    mut node: watch::Receiver<Option<Arc<LocalNode>>>,
     addresses: Vec<SocketAddr>,
     data_dir: &Path,
 ) -> ! {
     // The token of an earlier process is worthless.
     LocalAccess::remove(data_dir);
-    let link = match link.wait_for(Option::is_some).await {
-        Ok(link) => link.clone(),
+    let node = match node.wait_for(Option::is_some).await {
+        Ok(node) => node.clone(),
         Err(_) => None,
     };
-    if let (Some(link), Some(address)) = (link, addresses.first()) {
-        while let Some((token, view)) = link.local_token().await {
+    if let (Some(node), Some(address)) = (node, addresses.first()) {
+        while let Some((token, view)) = node.leader_token().await {
             LocalAccess::new(*address, token).offer(data_dir);
-            link.changed(view).await;
+            node.leader_changed(view).await;
         }
     }
     pending().await

@@ -98,7 +98,7 @@ impl Node {
 
     async fn hand_over_requested(&self) {
         match &self.cluster {
-            Some(cluster) => cluster.hand_over_requested().await,
+            Some(cluster) => cluster.node.hand_over_request.notified().await,
             None => pending().await,
         }
     }

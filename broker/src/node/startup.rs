@@ -140,7 +140,7 @@ impl Startup {
             listening: self.ports.listening(),
             cluster: ClusterHandle {
                 consensus,
-                membership: cluster.map(|cluster| cluster.membership.clone()),
+                node: cluster.map(|cluster| Arc::clone(&cluster.node)),
             },
         };
         let (shared, writer) = start_tasks(&self.config, state, opened, resources)?;
@@ -190,7 +190,8 @@ impl Startup {
         if let Some(address) = self.ports.addresses(Service::Management).first() {
             let access = shared.authentication.local_access(address.port());
             if let Some(cluster) = cluster {
-                cluster.share_local_token(access.token.clone());
+                // The token does not change while the process runs.
+                let _ = cluster.node.local_token.set(access.token.clone());
             }
             access.offer(&self.config.data_dir);
         }

@@ -21,8 +21,7 @@ use tracing::{debug, error, warn};
 use warren_core::ShardId;
 use warren_core::command::encode_compaction;
 use warren_core::queue::{LiveRecord, Shard, Snapshot};
-use warren_replication::Member;
-use warren_replication::RecordId;
+use warren_replication::{Member, RecordId, SharedMember};
 use warren_storage::{CheckpointPlan, FileDisk, LogEnd, LogError, Reclaimed, Retention};
 
 use crate::backup::Backup;

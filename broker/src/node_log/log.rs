@@ -15,7 +15,7 @@ use warren_core::limits::{ENTRY_BYTES, MESSAGE_BYTES_MAX};
 use warren_core::queue::{Delivery, PeekRange, QueueFilter, QueueSample, QueueStatistics};
 use warren_core::topology::ChangeError;
 use warren_core::{ConnectionId, Location, QueueId, ShardId};
-use warren_replication::{Members, RecordId};
+use warren_replication::{Members, RecordId, SharedMember};
 use warren_storage::{
     AppendedRecord, Batch, Completion, Disk, FileDisk, Kind, Log, LogEnd, LogError, LogWriter,
     MAX_PAYLOAD_LEN, Options, Position, Record, Recovered, Retention, Tag,

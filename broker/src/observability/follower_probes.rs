@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::http::{TEXT, page_response};
-use crate::cluster::{ClusterReport, CopiedBytes, FollowerState, LeaderLink};
+use crate::cluster::{ClusterReport, CopiedBytes, FollowerState, LocalNode};
 use crate::limits::READY_TIMEOUT;
 use crate::network::http::server;
 use crate::observability::metrics::Metrics;
@@ -39,7 +39,7 @@ const NEXT_STEP: &str = "It is ready when it has all messages and a vote";
 pub(crate) struct FollowerPages {
     pub(crate) metrics: Metrics,
     /// `None`: this node is not a member of the cluster yet.
-    pub(crate) link: watch::Receiver<Option<LeaderLink>>,
+    pub(crate) node: watch::Receiver<Option<Arc<LocalNode>>>,
     /// Reasons why no node has added this one to the cluster yet.
     pub(crate) refusals: Arc<Mutex<String>>,
     /// Set when the log is open.
@@ -95,13 +95,13 @@ async fn metrics(
 impl FollowerPages {
     /// Returns the reason why this node is not ready.
     async fn objection(&self) -> Option<String> {
-        let Some(link) = self.link.borrow().clone() else {
+        let Some(node) = self.node.borrow().clone() else {
             let refusals = self.refusals.lock().clone();
             return Some(format!(
                 "joining: no leader has added this node to the cluster yet. {NEXT_STEP}. {refusals}"
             ));
         };
-        if let Some(CopiedBytes { copied, total }) = link.copy.get() {
+        if let Some(CopiedBytes { copied, total }) = node.copy.get() {
             let total = total.map_or_else(String::new, |total| format!(" of {}", total / MEGABYTE));
             let copied = copied / MEGABYTE;
             return Some(format!(
@@ -109,7 +109,7 @@ impl FollowerPages {
             ));
         }
         let problems = &self.metrics.problems;
-        match timeout(READY_TIMEOUT, link.follower_state()).await {
+        match timeout(READY_TIMEOUT, node.follower_state()).await {
             Ok(Some(state)) => problems
                 .message(&[
                     ProblemKind::DiskStalled,
@@ -161,10 +161,10 @@ impl FollowerPages {
     }
 
     async fn cluster(&self) -> ClusterReport {
-        let Some(link) = self.link.borrow().clone() else {
+        let Some(node) = self.node.borrow().clone() else {
             return ClusterReport::default();
         };
-        let report = timeout(READY_TIMEOUT, link.report()).await;
-        report.unwrap_or_else(|_| link.own_report())
+        let report = timeout(READY_TIMEOUT, node.report()).await;
+        report.unwrap_or_else(|_| ClusterReport::of(&node.consensus))
     }
 }

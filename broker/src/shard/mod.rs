@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tracing::{debug, error, info};
 use warren_core::ShardId;
 use warren_core::queue::{Shard, ShardInput, ShardOutput};
-use warren_replication::Member;
+use warren_replication::{Member, SharedMember};
 use warren_storage::{AppendError, AppendedRecord, Kind, LogHandle, Position, Record, Tag};
 
 use crate::clock::Clock;

@@ -1,13 +1,11 @@
 //! The thread of a follower that copies records to its log.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use warren_replication::{FollowerLog, LogTerms, NodeId, ReceivedPiece, SharedMember};
 use warren_storage::{FaultyDisk, Log};
 
 use super::Mistake;
-use crate::clock;
 use crate::consensus::Consensus;
 
 /// Pieces that may wait for the log.
@@ -17,8 +15,6 @@ pub(super) struct Copier {
     pub(super) log: FollowerLog<FaultyDisk, Consensus>,
     consensus: Consensus,
     pieces: VecDeque<(NodeId, ReceivedPiece)>,
-    /// Time since which a piece waits for disk space.
-    pub(super) full_since: Option<Duration>,
     /// True if records or a link wait for a sync.
     wants_sync: bool,
 }
@@ -29,7 +25,6 @@ impl Copier {
             log: FollowerLog::new(log, consensus.clone()),
             consensus,
             pieces: VecDeque::new(),
-            full_since: None,
             wants_sync: true,
         }
     }
@@ -76,8 +71,6 @@ impl Copier {
             self.wants_sync = true;
             self.log.copy(leader, received).expect("the disk works");
         }
-        let is_full = self.log.waits_for_space();
-        self.full_since = is_full.then(|| self.full_since.unwrap_or_else(clock::now));
         // The next call syncs. Until then, other threads can read the written records.
         self.log.log_mut().write().expect("the disk works");
         false

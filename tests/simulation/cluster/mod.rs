@@ -7,7 +7,8 @@
 //! - [`follower`], [`links`]: copies of the log;
 //! - [`membership`]: nodes that join and leave;
 //! - [`network`]: connections that delay, lose and break;
-//! - [`world`]: the machines. `world/faults.rs` has their faults, and `world/invariants.rs` the checks after each step.
+//! - [`world`]: the machines. `world/faults.rs` has their faults. `world/invariants.rs` and `world/probes.rs` have the checks
+//!   after each step.
 
 mod follower;
 mod links;

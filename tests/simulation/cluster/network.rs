@@ -38,13 +38,11 @@ pub(super) enum Frame {
     FromLeader(FromLeader),
     /// The last checkpoint, and the last record that its snapshots can contain.
     Checkpoint(RecordId, Vec<u8>),
-    Members(Membership),
-    File {
-        name: String,
-        len: u64,
-        used: Vec<u8>,
-    },
-    EndOfFiles,
+    BeginOfFiles,
+    /// The name of a file, its length and its used part.
+    File(String, u64, Vec<u8>),
+    /// The members at the begin of the files.
+    EndOfFiles(Membership),
 }
 
 struct Connection {

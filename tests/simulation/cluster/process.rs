@@ -5,21 +5,20 @@ mod copies;
 mod member_file;
 mod repair;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::time::Duration;
 
 use warren_replication::{
-    Ballot, Body, DamagedLog, Event, LogAtStart, LogTerms, LostLeader, Member, MemberFile, Members,
-    Membership, Message, NodeId, Output, RecordId, Resignation, SharedMember, View,
+    Ballot, Body, Change, DamagedLog, Event, FirstRecord, LogAtStart, LogTerms, LostLeader, Member,
+    MemberFile, Members, Membership, Message, NodeId, OfferedLog, Output, RecordId, Resignation,
+    SharedMember, Slots, View,
 };
 use warren_storage::{
-    FaultyDisk, Kind, Log, LogError, LogReader, OpenError, Options, Random, Record, Recovered,
-    last_readable_record,
+    FaultyDisk, Kind, Log, LogError, OpenError, Options, Random, Recovered, last_readable_record,
 };
 
-use self::member_file::{Saving, newest_slot};
+use self::member_file::{Saving, write_or_sync};
 use super::Mistake;
 use super::follower::Copier;
 use super::links::{Link, Sender};
@@ -29,8 +28,8 @@ use crate::consensus::Consensus;
 use crate::leader::Leader;
 use crate::seeds::Coverage;
 
-pub(super) use self::member_file::{create_member_file, read_member_file};
-pub(super) use self::repair::NodeLog;
+pub(super) use self::member_file::{MEMBER_FILE, read_member_file};
+pub(super) use self::repair::ReachableLogs;
 
 /// Time between two attempts to connect to a node.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(200);
@@ -45,6 +44,7 @@ pub(super) enum Presence {
         process: u64,
         node: NodeId,
         membership: Membership,
+        log: OfferedLog<FaultyDisk>,
     },
 }
 
@@ -56,8 +56,6 @@ pub(super) struct Environment<'a> {
     pub(super) machines: &'a [Presence],
     /// Time on the clock of the process.
     pub(super) now: Duration,
-    /// By number of the machine.
-    pub(super) logs: &'a [(NodeId, NodeLog)],
     /// Maximum duration of an operation of the log, in milliseconds.
     pub(super) log_delay: usize,
     /// The same for the member file.
@@ -78,38 +76,14 @@ struct Peer {
 enum Stage {
     /// Asks other nodes for damaged records.
     Repairs(DamagedLog<FaultyDisk>),
-    /// Copies all files of the leader.
-    Copies {
-        connection: Option<u64>,
-        membership: Option<Membership>,
-    },
+    /// Copies all files of the leader on this connection. Without one, the process opens it when it knows the leader.
+    Copies(Option<u64>),
     Follows(Box<Copier>),
     /// Writes the first record of its term, and waits for the commit.
-    Begins {
-        log: Box<Log<FaultyDisk>>,
-        first: FirstRecord,
-    },
+    Begins(Box<Log<FaultyDisk>>, FirstRecord),
     Leads(Box<Leader>),
     /// Waits for the end of the process.
     Ends,
-}
-
-impl Stage {
-    /// Begins to copy files. Without a connection, the process opens one when it knows the leader.
-    fn copies_from(connection: Option<u64>) -> Self {
-        Self::Copies {
-            connection,
-            membership: None,
-        }
-    }
-}
-
-/// The first record of a term.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum FirstRecord {
-    Missing,
-    Written,
-    Synced,
 }
 
 pub(super) struct Process {
@@ -120,14 +94,12 @@ pub(super) struct Process {
     /// The synced records of the log.
     pub(super) durable: LogTerms,
     options: Options,
-    saving: Option<Saving>,
+    slots: Slots,
+    saving: VecDeque<Saving>,
     /// The synced content of the member file.
     pub(super) saved: MemberFile,
-    /// The slot of the member file with the newest content.
-    newest_slot: u64,
     peers: Vec<Peer>,
     pub(super) senders: Vec<(u64, Sender)>,
-    pub(super) links: u64,
     /// The process of each node that last began to copy records from this one.
     pub(super) linked: BTreeMap<NodeId, Option<u64>>,
     pub(super) link: Option<Link>,
@@ -135,8 +107,7 @@ pub(super) struct Process {
     /// The connection that asks the leader for its state.
     pub(super) status_request: Option<u64>,
     stage: Stage,
-    /// The damaged log until a copy of the leader's replaces it.
-    damaged_log: Option<LogReader<FaultyDisk>>,
+    offered_log: OfferedLog<FaultyDisk>,
     /// The last committed record that a leader has reported. `None`: the node has not heard a leader, and may have been
     /// removed.
     pub(super) known_commit: Option<RecordId>,
@@ -146,8 +117,6 @@ pub(super) struct Process {
     pub(super) successor: Option<(NodeId, RecordId)>,
     /// Terms with the leaders that this process has followed.
     followed: BTreeSet<(u64, NodeId)>,
-    /// The term in which the process has begun to lead.
-    leads_since: Option<u64>,
     /// Time at which the current operation of the log ends.
     log_busy_until: Duration,
     /// True if all needed records of the log are intact.
@@ -160,20 +129,15 @@ pub(super) fn open_log(
     options: Options,
     membership: &mut Membership,
 ) -> Result<Log<FaultyDisk>, OpenError> {
-    let mut found: Vec<(RecordId, Members)> = Vec::new();
-    let log = Log::open(disk.clone(), options, |recovered| {
+    Log::open(disk.clone(), options, |recovered| {
         if let Recovered::Record {
             tag, id, payload, ..
         } = recovered
             && tag.kind == Kind::Members
         {
-            found.push((id, Members::decode(&payload).expect("it contains members")));
+            membership.apply(Members::decode(&payload).expect("it contains members"), id);
         }
-    });
-    for (changed_by, members) in found {
-        membership.apply(members, changed_by);
-    }
-    log
+    })
 }
 
 impl Process {
@@ -185,9 +149,9 @@ impl Process {
         machines: usize,
         now: Duration,
     ) -> Option<Self> {
-        let mut content = read_member_file(disk);
-        let saved = content.clone();
-        let node = content.node;
+        let (slots, saved) = read_member_file(disk);
+        write_or_sync(disk, None);
+        let mut content = saved.clone();
         let log_options = Options {
             accepts_loss: Mistake::IgnoreDamage.is_planted(),
             ..options.clone()
@@ -207,63 +171,57 @@ impl Process {
             found => found.expect("the disk works"),
         };
         let terms = found.opened().map(|log| log.terms().clone());
-        let terms = terms.unwrap_or_default();
         clock::set(now);
-        let consensus = Consensus::new(content, terms.clone(), machines);
-        let stage = match found {
-            LogAtStart::Opened(log) => {
-                let copier = Copier::new(log, consensus.clone());
-                Stage::Follows(Box::new(copier))
-            }
-            LogAtStart::Damaged(last) => {
-                let damaged = DamagedLog::open(disk.clone(), options.clone(), last);
-                let damaged = damaged.expect("the disk works");
-                damaged.map_or_else(|| Stage::copies_from(None), Stage::Repairs)
-            }
-            LogAtStart::Unusable => Stage::copies_from(None),
-        };
-        Some(Self {
+        let mut process = Self {
             endpoint,
-            node,
-            consensus,
+            node: saved.node,
+            consensus: Consensus::new(content, terms.unwrap_or_default(), machines),
             disk: disk.clone(),
-            durable: terms,
-            options,
-            saving: None,
+            durable: LogTerms::default(),
+            options: options.clone(),
+            slots,
+            saving: VecDeque::new(),
             saved,
-            newest_slot: newest_slot(disk),
             peers: (0..machines).map(|_| Peer::default()).collect(),
             senders: Vec::new(),
-            links: 0,
             linked: BTreeMap::new(),
             link: None,
             link_retry_at: Duration::ZERO,
             status_request: None,
-            stage,
-            damaged_log: None,
+            stage: Stage::Copies(None),
+            offered_log: OfferedLog::Closed,
             known_commit: None,
             has_voted: false,
             successor: None,
             followed: BTreeSet::new(),
-            leads_since: None,
             log_busy_until: Duration::ZERO,
             is_intact: false,
-        })
+        };
+        if let LogAtStart::Opened(log) = found {
+            process.follow_with(log);
+        } else if let LogAtStart::Damaged(last) = found
+            && let Some(damaged) = DamagedLog::open(disk.clone(), options, last).expect("it reads")
+        {
+            process.offered_log = OfferedLog::Readable(damaged.reader());
+            process.stage = Stage::Repairs(damaged);
+        }
+        Some(process)
+    }
+
+    fn follow_with(&mut self, log: Log<FaultyDisk>) {
+        self.durable = log.terms().clone();
+        self.offered_log = OfferedLog::Readable(log.reader());
+        self.stage = Stage::Follows(Box::new(Copier::new(log, self.consensus.clone())));
     }
 
     /// Describes the process to nodes that connect to it.
     pub(super) fn presence(&self) -> Presence {
-        let read = |member: &Member| member.node().membership().clone();
         Presence::Runs {
             process: self.endpoint.process,
             node: self.node,
-            membership: self.consensus.read(read),
+            membership: self.consensus.membership(),
+            log: self.offered_log.clone(),
         }
-    }
-
-    /// Returns the number of machines.
-    pub(super) fn machines(&self) -> usize {
-        self.peers.len()
     }
 
     pub(super) fn view(&self) -> View {
@@ -273,9 +231,9 @@ impl Process {
     /// Returns the log, unless the node copies the files of another one.
     pub(super) fn log(&self) -> Option<&Log<FaultyDisk>> {
         match &self.stage {
-            Stage::Copies { .. } | Stage::Repairs(_) | Stage::Ends => None,
+            Stage::Copies(_) | Stage::Repairs(_) | Stage::Ends => None,
             Stage::Follows(copier) => Some(copier.log.log()),
-            Stage::Begins { log, .. } => Some(log),
+            Stage::Begins(log, _) => Some(log),
             Stage::Leads(leader) => Some(leader.log()),
         }
     }
@@ -313,19 +271,13 @@ impl Process {
     pub(super) fn step(&mut self, env: &mut Environment<'_>) {
         clock::set(env.now);
         self.receive(env);
-        if self
-            .consensus
-            .read(Member::next_tick)
-            .is_some_and(|at| at <= env.now)
-        {
-            self.consensus
-                .step(|member| member.tick(clock::election_timeout()));
-            let next = self.consensus.read(Member::next_tick);
-            assert!(
-                next.is_none_or(|at| at > env.now),
-                "{:?} has done nothing at the time of its timer",
-                self.node
-            );
+        let is_due = |member: &Member| member.next_tick().is_some_and(|at| at <= env.now);
+        if self.consensus.read(is_due) {
+            self.consensus.step(|it| it.tick(clock::election_timeout()));
+            assert!(!self.consensus.read(is_due), "a timer has no effect");
+        }
+        if self.saving.is_empty() && env.random.once_in(200) {
+            self.begin_save(None, env);
         }
         self.handle_outputs(env);
         self.connect(env);
@@ -336,8 +288,8 @@ impl Process {
             self.repair(env);
         }
         self.advance();
-        if self.view().has_committed && env.random.once_in(8) {
-            self.promote_learner();
+        if env.random.once_in(8) {
+            self.change_members(&Change::Promote);
         }
         if self.log_busy_until <= env.now {
             self.work();
@@ -349,16 +301,16 @@ impl Process {
     /// Handles messages, and the requests of new connections.
     fn receive(&mut self, env: &mut Environment<'_>) {
         for (from, message) in env.network.receive_late(self.endpoint.machine) {
-            self.receive_message(from, message);
+            self.consensus.step(|member| member.receive(from, message));
         }
         for connection in env.network.to(self.endpoint) {
             while let Some(frame) = env.network.receive(connection, self.endpoint) {
                 match frame {
                     Frame::Message(from, message) => {
-                        let heartbeat = message.body.clone();
-                        self.receive_message(from, message);
-                        if let Body::Heartbeat { committed, .. } = heartbeat
-                            && self.view().leader == Some(from)
+                        let Message { term, body } = message.clone();
+                        self.consensus.step(|member| member.receive(from, message));
+                        if let Body::Heartbeat { committed, .. } = body
+                            && (self.view().term, self.view().leader) == (term, Some(from))
                         {
                             self.known_commit = self.known_commit.max(Some(committed));
                         }
@@ -367,10 +319,6 @@ impl Process {
                 }
             }
         }
-    }
-
-    fn receive_message(&mut self, from: NodeId, message: Message) {
-        self.consensus.step(|member| member.receive(from, message));
     }
 
     /// See `broker/src/cluster/driver.rs`.
@@ -382,10 +330,7 @@ impl Process {
                 Event::SteppedDown {
                     reason: Resignation::HandedOver(node),
                     ..
-                } => {
-                    let end = self.consensus.read(|member| member.node().log().end());
-                    self.successor = Some((node, end));
-                }
+                } => self.successor = Some((node, self.consensus.last())),
                 _ => {}
             }
         }
@@ -393,13 +338,7 @@ impl Process {
         loop {
             match self.consensus.step(Member::next_output) {
                 Some(Output::Save(content)) => {
-                    let delay = env.random.below(env.member_file_delay + 1) as u64;
-                    self.saving = Some(Saving {
-                        content,
-                        slot: 1 - self.newest_slot,
-                        is_written: false,
-                        ends_at: env.now + Duration::from_millis(delay),
-                    });
+                    self.begin_save(Some(content), env);
                     if Mistake::VoteBeforeSync.is_planted() {
                         self.consensus.step(Member::saved);
                     }
@@ -414,8 +353,7 @@ impl Process {
 
     fn send(&self, to: NodeId, message: Message, network: &mut Network) {
         self.check_promise(to, &message);
-        let connected = self.peers.iter().filter_map(|peer| peer.connected);
-        if let Some((connection, ..)) = connected.into_iter().find(|(.., node)| *node == to) {
+        if let Some((connection, _)) = self.peer(to) {
             let frame = Frame::Message(self.node, message);
             network.send(connection, self.endpoint, frame);
         }
@@ -455,7 +393,7 @@ impl Process {
 
     /// Checks that the member knows the end of the log. During a hand-over, the log of the leader can be longer.
     pub(super) fn check_log(&self) {
-        let end = self.consensus.read(|member| member.node().log().end());
+        let end = self.consensus.last();
         let is_equal = match &self.stage {
             Stage::Follows(copier) if !copier.log.waits_for_space() => {
                 copier.log.log().last() == end
@@ -466,15 +404,20 @@ impl Process {
         assert!(is_equal, "{:?} has another log", self.node);
     }
 
-    /// Returns the endpoint of a connected node.
-    pub(super) fn address(&self, node: NodeId) -> Option<Endpoint> {
-        let connected = |peer: &Peer| {
-            peer.connected
-                .is_some_and(|(.., connected)| connected == node)
-        };
-        let machine = self.peers.iter().position(connected)?;
-        let (_, process, _) = self.peers[machine].connected?;
-        Some(Endpoint { machine, process })
+    /// Returns the connection for messages to a node, and its other end.
+    pub(super) fn peer(&self, node: NodeId) -> Option<(u64, Endpoint)> {
+        self.peers.iter().enumerate().find_map(|(machine, peer)| {
+            let (connection, process, connected) = peer.connected?;
+            (connected == node).then_some((connection, Endpoint { machine, process }))
+        })
+    }
+
+    /// Sends a request to the leader on a new connection, and returns this one. `None`: the leader is not connected.
+    pub(super) fn ask_leader(&self, request: Frame, env: &mut Environment<'_>) -> Option<u64> {
+        let (_, leader) = self.peer(self.view().leader?)?;
+        let connection = env.network.open(self.endpoint, leader);
+        env.network.send(connection, self.endpoint, request);
+        Some(connection)
     }
 
     /// Keeps a connection to every other node. See `broker/src/cluster/peers.rs`.
@@ -502,6 +445,7 @@ impl Process {
                     process,
                     node,
                     membership,
+                    ..
                 } => {
                     self.consensus
                         .step(|member| member.learn_members(*node, Some(membership)));
@@ -521,15 +465,14 @@ impl Process {
     /// Enters the next stage when the consensus permits it. See `broker/src/cluster/mod.rs`.
     fn advance(&mut self) {
         let view = self.view();
-        if self.leads_since.is_none() && view.leads {
-            self.leads_since = Some(view.term);
-        }
         self.stage = match mem::replace(&mut self.stage, Stage::Ends) {
-            Stage::Follows(copier) if self.leads_since.is_some() && copier.has_ended() => {
-                self.begin_term(copier.log.into_log())
+            Stage::Follows(copier) if view.leads && copier.has_ended() => {
+                let mut log = Box::new(copier.log.into_log());
+                let first = FirstRecord::begin(&mut log, &self.consensus);
+                first.map_or(Stage::Ends, |first| Stage::Begins(log, first))
             }
             // The broker repairs a damaged message when it reads it.
-            Stage::Begins { log, .. } if view.has_committed && self.is_intact => {
+            Stage::Begins(log, _) if view.has_committed && self.is_intact => {
                 log.retention().use_spare_segment(false);
                 let leader = Leader::start(*log, self.consensus.clone());
                 Stage::Leads(Box::new(leader))
@@ -538,27 +481,15 @@ impl Process {
         };
     }
 
-    fn begin_term(&mut self, mut log: Log<FaultyDisk>) -> Stage {
-        let view = self.view();
-        let is_current = |term: &u64| view.leads && !view.must_restart && view.term == *term;
-        let Some(term) = self.leads_since.filter(is_current) else {
-            return Stage::Ends;
-        };
-        log.begin_term(term);
-        Stage::Begins {
-            log: Box::new(log),
-            first: FirstRecord::Missing,
-        }
-    }
-
     /// Performs the next operation of the log.
     fn work(&mut self) {
         let has_synced = match &mut self.stage {
-            Stage::Copies { .. } | Stage::Repairs(_) | Stage::Ends => return,
+            Stage::Copies(_) | Stage::Repairs(_) | Stage::Ends => return,
             Stage::Follows(copier) => copier.work(),
             Stage::Leads(leader) => leader.work(),
-            Stage::Begins { log, first } => {
-                *first = first.advance(log, &self.consensus);
+            Stage::Begins(log, first) => {
+                let advanced = first.advance(log, &self.consensus);
+                assert!(!advanced.is_err_and(|it| it.is_final()), "the disk works");
                 *first == FirstRecord::Synced
             }
         };
@@ -572,30 +503,4 @@ impl Process {
             self.durable.cut(common);
         }
     }
-}
-
-impl FirstRecord {
-    /// Writes the record, or syncs it.
-    fn advance(self, log: &mut Log<FaultyDisk>, consensus: &Consensus) -> Self {
-        match self {
-            Self::Missing if log.append(&Record::first_of_term()).is_ok() => {
-                log.write().expect("the disk works");
-                consensus.step(|member| member.written(log.last()));
-                Self::Written
-            }
-            Self::Written => {
-                log.sync().expect("the disk works");
-                consensus.step(|member| member.synced(&[], log.end()));
-                Self::Synced
-            }
-            Self::Missing | Self::Synced => self,
-        }
-    }
-}
-
-/// Reads everything.
-pub(super) fn read_all(mut file: impl Read) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    file.read_to_end(&mut bytes).expect("the disk works");
-    bytes
 }

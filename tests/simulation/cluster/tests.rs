@@ -64,7 +64,7 @@ fn planted_mistakes_are_found() {
         (Mistake::AcknowledgeBeforeSync, 0),
         (Mistake::VoteBeforeSync, 61),
         (Mistake::ReplayFromSyncedEnd, 72),
-        (Mistake::IgnoreDamage, 848),
+        (Mistake::IgnoreDamage, 970),
     ] {
         PLANTED.set(Some(mistake));
         let fails = |seed: &u64| catch_unwind(AssertUnwindSafe(|| run(*seed))).is_err();

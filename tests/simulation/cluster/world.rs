@@ -3,25 +3,24 @@
 mod faults;
 mod invariants;
 mod old_copies;
+mod probes;
 
 use std::collections::BTreeMap;
 use std::mem;
 use std::time::Duration;
 
 use warren_replication::{
-    LogTerms, Member, MemberFile, Members, Membership, NodeId, RecordId, SharedMember, UNKNOWN_END,
+    Change, LogTerms, Member, MemberFile, Members, Membership, NodeId, RecordId, SharedMember,
+    UNKNOWN_END,
 };
 use warren_storage::{Disk, FaultyDisk, Options, Random};
 
 use self::faults::{CALM, Fault, HARSH, Planned, choose_faults};
-use super::membership::Change;
 use super::network::{Endpoint, Network};
-use super::process::{
-    Environment, NodeLog, Presence, Process, create_member_file, open_log, read_member_file,
-};
+use super::process::{Environment, MEMBER_FILE, Presence, Process, open_log, read_member_file};
 use crate::clients::Clients;
 use crate::clock;
-use crate::consensus::TIMEOUTS;
+use crate::consensus::{Consensus, TIMEOUTS};
 use crate::seeds::Coverage;
 use crate::shards::{self, SHARDS};
 
@@ -56,11 +55,15 @@ struct Machine {
     process: Option<Process>,
     /// The id of the node, which changes with a new disk.
     node: NodeId,
+    /// The reason why the machine has no process yet. A new node with an empty disk asks for membership, or an administrator
+    /// removes the node. It then starts again with its old disk.
     change: Option<Change>,
     has_power: bool,
     start_at: Duration,
     /// The synced records of the log.
     durable: LogTerms,
+    /// The last committed record that the disk has had.
+    had_committed: RecordId,
     /// The last synced record before the node began to replace its log.
     replaced_end: Option<RecordId>,
     /// Difference of the clock to the simulated time.
@@ -115,7 +118,7 @@ pub(super) struct World {
     splits_votes: bool,
     /// True if the clients are idle.
     is_quiet: bool,
-    /// Number of started processes.
+    /// Number of started processes and opened logs.
     processes: u64,
     replaced_disks: u64,
     /// Nodes that were on lost disks, with the times of their loss.
@@ -131,6 +134,12 @@ impl Machine {
     fn reset_space(&self) {
         self.disk.set_capacity(self.volume);
     }
+
+    /// Replaces the disk by one that lacks acknowledged records.
+    fn replace_disk(&mut self, disk: FaultyDisk) {
+        (self.disk, self.copy, self.lost_records) = (disk, None, true);
+        (self.durable, self.had_committed, self.replaced_end) = Default::default();
+    }
 }
 
 impl World {
@@ -145,15 +154,16 @@ impl World {
             let mut content = MemberFile::new(*node);
             content.found(CLUSTER);
             content.membership.current.voters = nodes[..founders].to_vec();
-            create_member_file(&disk, &content);
+            disk.set_contents(MEMBER_FILE, &content.encode().repeat(2));
             Machine {
                 disk,
                 process: None,
                 node: *node,
-                change: (node.0 > founders as u64).then_some(Change::Joins(*node)),
+                change: (node.0 > founders as u64).then_some(Change::Add(*node, machines)),
                 has_power: true,
                 start_at: Duration::ZERO,
                 durable: LogTerms::default(),
+                had_committed: RecordId::default(),
                 replaced_end: None,
                 clock_offset: Duration::from_secs(2 + random.below(100) as u64),
                 clock_speed: 990 + random.below(21) as u32,
@@ -240,6 +250,11 @@ impl World {
         }
         self.serve();
         self.check_newest_leader();
+        let probed = self.random.below(4 * self.machines.len());
+        if probed < self.machines.len() {
+            self.probe_votes(probed);
+            self.probe_lease(probed);
+        }
     }
 
     fn start_process(&mut self, number: usize) {
@@ -247,10 +262,9 @@ impl World {
         if machine.process.is_some() || machine.start_at > self.network.now {
             return;
         }
-        if machine.change.is_some() && !self.change_members(number) {
+        if !self.change_members(number) {
             return;
         }
-        self.processes += 1;
         let options = self.options();
         let endpoint = Endpoint {
             machine: number,
@@ -283,32 +297,32 @@ impl World {
 
     /// Lets the leader add or remove the node of a machine. Returns whether the process can start.
     fn change_members(&mut self, number: usize) -> bool {
-        self.ask_for_membership(number);
-        let leader = self.reachable_leader(number);
-        let (Some(leader), Some(change)) = (leader, self.machines[number].change) else {
-            return false;
+        let Some(change) = self.machines[number].change.clone() else {
+            return true;
         };
-        let now = self.local_time(leader);
-        let Some(leader) = &mut self.machines[leader].process else {
-            return false;
-        };
-        let is_done = match change {
-            Change::Leaves(node) => {
-                let term = leader.consensus.read(|member| member.node().term());
-                self.removals.push((node, term));
-                leader.remove_member(node, now)
+        for other in 0..self.machines.len() {
+            // An only voter may need to know the new node before it leads.
+            if let (Change::Add(node, _), Some(process)) = (&change, self.process(other))
+                && self.network.reaches(number, other)
+            {
+                process.consensus.step(|it| it.learn_members(*node, None));
             }
-            Change::Joins(node) => match leader.add_member(node, now) {
-                // The answer can get lost.
-                Some(membership) if !self.random.once_in(3) => {
-                    let mut content = MemberFile::new(node);
-                    content.join(CLUSTER, 0, membership);
-                    create_member_file(&self.machines[number].disk, &content);
-                    true
-                }
-                _ => false,
-            },
+        }
+        let Some((leader, is_done)) = self.request(number, &change) else {
+            return false;
         };
+        match change {
+            Change::Remove(node, _) => self.removals.push((node, leader.view().term)),
+            // The answer can get lost.
+            Change::Add(..) if is_done && self.random.once_in(3) => return false,
+            Change::Add(node, _) if is_done => {
+                let mut content = MemberFile::new(node);
+                content.join(CLUSTER, 0, leader.membership());
+                let disk = &self.machines[number].disk;
+                disk.set_contents(MEMBER_FILE, &content.encode().repeat(2));
+            }
+            _ => {}
+        }
         if is_done {
             self.machines[number].change = None;
             self.coverage.add("changed members", 1);
@@ -316,21 +330,23 @@ impl World {
         is_done
     }
 
-    /// Tells the other nodes about a new one. An only voter may need that before it leads.
-    fn ask_for_membership(&self, number: usize) {
-        let Some(Change::Joins(node)) = self.machines[number].change else {
-            return;
-        };
-        for (other, machine) in self.machines.iter().enumerate() {
-            if let Some(process) = &machine.process
-                && self.network.reaches(number, other)
-            {
-                clock::set(self.local_time(other));
-                process
-                    .consensus
-                    .step(|member| member.learn_members(node, None));
-            }
-        }
+    /// Sends a change to the leader, if the machine `number` reaches it. Returns the leader, and whether the change is complete.
+    fn request(&mut self, number: usize, change: &Change) -> Option<(Consensus, bool)> {
+        let leader = self.reachable_leader(number)?;
+        clock::set(self.local_time(leader));
+        let leader = self.machines[leader].process.as_mut()?;
+        Some((leader.consensus.clone(), leader.change_members(change)))
+    }
+
+    /// Returns the process of a machine, and sets its clock.
+    fn process(&self, number: usize) -> Option<&Process> {
+        clock::set(self.local_time(number));
+        self.machines[number].process.as_ref()
+    }
+
+    /// Returns the process that serves clients, and sets its clock.
+    fn leader(&mut self) -> Option<&Process> {
+        self.serving().and_then(|leader| self.process(leader))
     }
 
     /// Returns the machine that serves clients, if `number` reaches it.
@@ -341,24 +357,20 @@ impl World {
 
     /// Adds a node again that is no member any more. See `broker/src/cluster/joining.rs`.
     fn join_again(&mut self, number: usize) {
-        clock::set(self.local_time(number));
-        let Some(process) = &self.machines[number].process else {
+        let Some(process) = self.process(number) else {
             return;
         };
         let is_silent = process.consensus.read(Member::silence) >= JOIN_AGAIN_AFTER;
         let is_new = process.known_commit.is_none();
-        if (is_silent || is_new && self.random.once_in(20))
-            && let Some(leader) = self.reachable_leader(number)
-        {
-            let (node, now) = (self.machines[number].node, self.local_time(leader));
-            if let Some(leader) = &mut self.machines[leader].process {
-                leader.add_member(node, now);
-            }
+        let change = Change::Add(process.node, self.machines.len());
+        if is_silent || is_new && self.random.once_in(20) {
+            self.request(number, &change);
         }
     }
 
     /// Returns the settings for the next log.
-    fn options(&self) -> Options {
+    fn options(&mut self) -> Options {
+        self.processes += 1;
         Options {
             cluster_id: CLUSTER,
             segment_len: SEGMENT_LEN,
@@ -383,11 +395,6 @@ impl World {
             None => Presence::Off,
         };
         let machines: Vec<Presence> = self.machines.iter().map(presence).collect();
-        let log = |machine: &Machine| match &machine.process {
-            Some(process) => (machine.node, process.readable_log()),
-            None => (machine.node, NodeLog::Closed),
-        };
-        let logs: Vec<(NodeId, NodeLog)> = self.machines.iter().map(log).collect();
         let machine = &mut self.machines[number];
         let is_paused = machine.paused_until > self.network.now;
         let Some(process) = machine.process.as_mut().filter(|_| !is_paused) else {
@@ -399,7 +406,6 @@ impl World {
             random: &mut self.random,
             machines: &machines,
             now,
-            logs: &logs,
             log_delay: machine.log_delay,
             member_file_delay: machine.member_file_delay,
             coverage: &mut self.coverage,
@@ -463,8 +469,7 @@ impl World {
 
     /// Returns a machine whose node is a learner, and whose loss the cluster tolerates.
     fn learner(&mut self) -> Option<usize> {
-        let leader = self.serving()?;
-        let members = self.machines[leader].process.as_ref()?.members();
+        let members = self.leader()?.consensus.members();
         let mut machines = self.machines.iter();
         let learner = machines.position(|machine| members.learners.contains(&machine.node));
         // The leader may just let it vote. Two voters need each other, and two lost voters need an administrator.
@@ -472,16 +477,12 @@ impl World {
         learner.filter(|_| members.voters.len() > 1 && !has_lost_one)
     }
 
+    /// Returns whether the nodes of all machines are the voters, and the last change is committed.
     fn has_all_voters(&mut self) -> bool {
-        let nodes = self.nodes();
-        let leader = self
-            .serving()
-            .and_then(|leader| self.machines[leader].process.as_ref());
-        leader.is_some_and(|leader| leader.has_only_voters(&nodes))
-    }
-
-    fn nodes(&self) -> Vec<NodeId> {
-        self.machines.iter().map(|machine| machine.node).collect()
+        let leader = self.leader().filter(|it| it.view().can_change_members);
+        let members = leader.map(|it| it.consensus.members()).unwrap_or_default();
+        let mut nodes = self.machines.iter().map(|machine| machine.node);
+        members.all().count() == nodes.len() && nodes.all(|node| members.voters.contains(&node))
     }
 
     /// Returns the machine that serves clients.
@@ -604,7 +605,6 @@ impl World {
         let mut states = Vec::new();
         for number in 0..self.machines.len() {
             let left = self.machines[number].disk.restart();
-            self.processes += 1;
             states.push(shards::state(&left, self.options()).after_new_term());
         }
         let are_equal = states.iter().all(|state| *state == states[0]);
@@ -613,7 +613,6 @@ impl World {
 
     /// Cuts the power of a copy of a machine's disk. It must open with all synced records.
     fn check_power_cut(&mut self, number: usize) {
-        self.processes += 1;
         let options = self.options();
         let machine = &self.machines[number];
         let is_complete = !machine.is_damaged

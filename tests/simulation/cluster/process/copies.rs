@@ -1,87 +1,55 @@
 //! Replaces the log of a node by a copy of the leader's. See `broker/src/cluster/copies.rs`.
 
-use warren_replication::{LogTerms, Member, Membership, SharedMember};
+use warren_replication::{LogTerms, Member, Membership, OfferedLog, SharedMember};
 use warren_storage::{LogError, OpenError, receive_file, remove_log};
 
-use super::{Copier, Environment, Process, Stage, open_log};
+use super::{Environment, Process, Stage, open_log};
 use crate::cluster::network::Frame;
 
 impl Process {
     /// Copies all files of the leader's log.
     pub(super) fn copy_files(&mut self, env: &mut Environment<'_>) {
-        let Stage::Copies { connection, .. } = self.stage else {
+        let Stage::Copies(connection) = self.stage else {
             return;
         };
+        self.offered_log.wait_for_copy();
         if !self.consensus.step(Member::prepare_copy) {
             return;
         }
-        let Some(connection) = connection.filter(|connection| env.network.is_open(*connection))
-        else {
-            let leader = self.view().leader.and_then(|leader| self.address(leader));
-            let connection = leader.map(|leader| env.network.open(self.endpoint, leader));
-            if let Some(connection) = connection {
-                let request = Frame::RequestFiles(self.node);
-                env.network.send(connection, self.endpoint, request);
-            }
-            self.stage = Stage::copies_from(connection);
+        let Some(connection) = connection.filter(|it| env.network.is_open(*it)) else {
+            self.stage = Stage::Copies(self.ask_leader(Frame::RequestFiles(self.node), env));
             return;
         };
-        if let Some(frame) = env.network.receive(connection, self.endpoint) {
-            if matches!(frame, Frame::EndOfFiles) {
-                env.coverage.add("copied logs", 1);
-            }
-            self.receive_file(connection, frame);
-        }
-    }
-
-    fn receive_file(&mut self, number: u64, frame: Frame) {
-        let Stage::Copies { membership, .. } = &mut self.stage else {
-            return;
-        };
-        match frame {
-            Frame::Members(members) => {
-                assert!(
-                    self.saved.stored_end.is_some(),
-                    "{:?} deletes its log before its end is saved",
-                    self.node
-                );
-                self.damaged_log = None;
+        match env.network.receive(connection, self.endpoint) {
+            None => {}
+            Some(Frame::BeginOfFiles) => {
+                let is_saved = self.saved.stored_end.is_some();
+                assert!(is_saved, "a log is deleted before its end is saved");
+                (self.offered_log, self.durable) = (OfferedLog::Replaced, LogTerms::default());
                 remove_log(&self.disk).expect("the disk works");
-                self.durable = LogTerms::default();
-                *membership = Some(members);
             }
-            Frame::File { name, len, used } => {
-                let copied = receive_file(&self.disk, &name, len, used.len() as u64, &used[..]);
-                if copied.is_err() {
-                    // The volume is full. The node copies all files again.
-                    self.stage = Stage::copies_from(None);
-                }
-            }
-            Frame::EndOfFiles => {
-                let membership = membership.take().expect("the members come first");
+            Some(Frame::File(name, len, used))
+                if receive_file(&self.disk, &name, len, used.len() as u64, &used[..]).is_ok() => {}
+            Some(Frame::EndOfFiles(membership)) => {
+                env.coverage.add("copied logs", 1);
                 self.follow_with_own_log(membership);
             }
-            // The leader still repairs its own log.
-            Frame::Refused => self.stage = Stage::copies_from(None),
-            other => panic!("connection {number} for files has {other:?}"),
+            // The volume is full, or the leader still repairs its own log. The node copies all files again.
+            Some(_) => self.stage = Stage::Copies(None),
         }
     }
 
     /// Opens the copied or repaired log. If this fails, copies all files again.
     pub(super) fn follow_with_own_log(&mut self, mut membership: Membership) {
-        self.stage = match open_log(&self.disk, self.options.clone(), &mut membership) {
+        (self.stage, self.offered_log) = (Stage::Copies(None), OfferedLog::Closed);
+        match open_log(&self.disk, self.options.clone(), &mut membership) {
             Ok(log) => {
-                self.durable = log.terms().clone();
-                let terms = log.terms().clone();
                 self.consensus
-                    .step(|member| member.finish_copy(terms, membership));
-                let copier = Copier::new(log, self.consensus.clone());
-                Stage::Follows(Box::new(copier))
+                    .step(|member| member.finish_copy(log.terms().clone(), membership));
+                self.follow_with(log);
             }
-            Err(OpenError::Corrupt { .. } | OpenError::Disk(LogError::NoSpace { .. })) => {
-                Stage::copies_from(None)
-            }
+            Err(OpenError::Corrupt { .. } | OpenError::Disk(LogError::NoSpace { .. })) => {}
             Err(error) => panic!("a log cannot be opened: {error}"),
-        };
+        }
     }
 }

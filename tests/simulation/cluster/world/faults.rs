@@ -1,5 +1,6 @@
 //! Faults of machines, disks and the network.
 
+use warren_replication::SLOT_LEN;
 use warren_storage::last_readable_record;
 
 use super::*;
@@ -26,6 +27,8 @@ pub(super) enum Fault {
     FullVolume,
     FreedVolume,
     DamagedLog,
+    /// One slot is damaged, after the other one has got the same content.
+    DamagedMemberFile,
     LostDisk,
     CopiedVolume,
     RestoredVolume,
@@ -48,7 +51,7 @@ pub(super) enum Planned {
 }
 
 /// All faults with their frequencies.
-const FAULTS: [(Fault, usize); 23] = [
+const FAULTS: [(Fault, usize); 24] = [
     (Fault::NoPower, 13),
     (Fault::KilledProcess, 6),
     (Fault::PausedProcess, 6),
@@ -64,6 +67,7 @@ const FAULTS: [(Fault, usize); 23] = [
     (Fault::FullVolume, 4),
     (Fault::FreedVolume, 8),
     (Fault::DamagedLog, 10),
+    (Fault::DamagedMemberFile, 3),
     (Fault::LostDisk, 6),
     (Fault::CopiedVolume, 10),
     (Fault::RestoredVolume, 10),
@@ -156,6 +160,16 @@ impl World {
             Fault::FullVolume => self.limit_space(number),
             Fault::FreedVolume => machine.reset_space(),
             Fault::DamagedLog => self.damage_logs(number),
+            Fault::DamagedMemberFile => {
+                let mut bytes = machine.disk.contents(MEMBER_FILE).unwrap_or_default();
+                if machine.process.is_none()
+                    && bytes.get(..SLOT_LEN) == bytes.get(SLOT_LEN..)
+                    && !bytes.is_empty()
+                {
+                    bytes[self.random.pick(&[0, SLOT_LEN])..][..99].fill(1);
+                    machine.disk.set_contents(MEMBER_FILE, &bytes);
+                }
+            }
             Fault::LostDisk => self.lose_disk(number),
             Fault::CopiedVolume => self.copy_volume(number),
             Fault::RestoredVolume => self.restore_volume(number),
@@ -163,13 +177,12 @@ impl World {
             Fault::SplitVote => self.split_votes(number),
             Fault::SilentFollower => self.silence_follower(number),
             Fault::HandOver => {
-                clock::set(self.local_time(number));
                 // A process that stops waits for its successor, and one with a slow disk does not.
                 let stops = self.random.once_in(2);
                 if stops {
                     self.plan(2_000, Planned::Restart(number));
                 }
-                if let Some(process) = &self.machines[number].process {
+                if let Some(process) = self.process(number) {
                     process.hand_over(stops);
                 }
             }
@@ -185,18 +198,14 @@ impl World {
         if learner.is_none() && !self.can_lose_member() {
             return;
         }
-        let number = learner.unwrap_or(number);
+        let (number, count) = (learner.unwrap_or(number), self.machines.len());
         self.end_process(number, true);
         let machine = &mut self.machines[number];
-        machine.disk = FaultyDisk::new(self.random.pick(&[512, 4096]));
-        machine.copy = None;
-        machine.durable = LogTerms::default();
-        machine.replaced_end = None;
-        machine.lost_records = true;
+        machine.replace_disk(FaultyDisk::new(self.random.pick(&[512, 4096])));
         self.replaced_disks += 1;
         self.lost_nodes.insert(machine.node, self.network.now);
         machine.node = NodeId(1_000 + self.replaced_disks);
-        machine.change = Some(Change::Joins(machine.node));
+        machine.change = Some(Change::Add(machine.node, count));
     }
 
     /// Stops a process, and removes its node from the cluster. Another node may need long to save the members.
@@ -206,20 +215,17 @@ impl World {
             let other = self.random.below(self.machines.len());
             self.machines[other].member_file_delay = self.random.pick(&[USUAL_DISK_DELAY, 6_000]);
             self.end_process(number, false);
-            self.machines[number].change = Some(Change::Leaves(self.machines[number].node));
+            let machine = &mut self.machines[number];
+            machine.change = Some(Change::Remove(machine.node, Vec::new()));
         }
     }
 
     /// Asks the leader for members whose majority could lack committed records.
     fn request_wrong_members(&mut self) {
-        let Some(leader) = self.serving() else {
+        let Some(process) = self.leader() else {
             return;
         };
-        clock::set(self.local_time(leader));
-        let Some(process) = &self.machines[leader].process else {
-            return;
-        };
-        let members = process.members();
+        let members = process.consensus.members();
         let mut without_leader = members.clone();
         without_leader.voters.retain(|node| *node != process.node);
         let mut with_two_others = members.clone();
@@ -239,26 +245,21 @@ impl World {
 
     /// Checks that no administrator can remove a node if too few others have run during the last seconds.
     fn check_removal(&mut self, number: usize) {
-        let Some(leader) = self.serving().filter(|leader| *leader != number) else {
-            return;
-        };
-        clock::set(self.local_time(leader));
-        let Some(process) = &self.machines[leader].process else {
-            return;
-        };
-        let mut members = process.members();
         let removed = self.machines[number].node;
-        members.voters.retain(|voter| *voter != removed);
+        let Some(leader) = self.leader().filter(|leader| leader.node != removed) else {
+            return;
+        };
+        let permitted = leader.consensus.read(|it| it.members_without(removed, &[]));
+        let Ok(Some(members)) = permitted else {
+            return;
+        };
         let is_dead = |machine: &&Machine| {
             let was_running = machine.ended_at + Duration::from_secs(2) > self.network.now;
             machine.process.is_none() && !was_running && members.voters.contains(&machine.node)
         };
         let dead = self.machines.iter().filter(is_dead).count();
-        let is_permitted = process
-            .consensus
-            .read(|member| member.check_majority(&members).is_ok());
         assert!(
-            !is_permitted || 2 * dead < members.voters.len(),
+            2 * dead < members.voters.len(),
             "the cluster can remove {removed:?}, but {dead} of {members:?} do not run"
         );
     }
@@ -266,7 +267,7 @@ impl World {
     /// Returns whether all nodes vote and none copies all files. Otherwise, a majority could lose its records.
     pub(super) fn can_lose_member(&mut self) -> bool {
         let are_complete = self.machines.iter().all(|machine| {
-            machine.change.is_none() && read_member_file(&machine.disk).stored_end.is_none()
+            machine.change.is_none() && read_member_file(&machine.disk).1.stored_end.is_none()
         });
         are_complete && self.is_intact() && self.has_all_voters()
     }

@@ -52,9 +52,8 @@ impl World {
             // Late votes can elect the leader of an old term, which commits no record.
             return;
         }
-        let has_committed = |member: &Member| has(member.node().log(), self.committed);
         assert!(
-            leader.consensus.read(has_committed),
+            leader.consensus.node(|it| has(it.log(), self.committed)),
             "the leader of term {term} lacks record {}",
             self.committed
         );
@@ -82,6 +81,8 @@ impl World {
                 || (committed.term == leader.term && previous.index <= committed.index),
             "the members change before record {previous} is committed"
         );
+        let is_own = committed.index == 0 || committed.term == leader.term;
+        assert!(is_own, "a leader commits {committed} before its own record");
         if changed_by.index <= committed.index {
             self.members_changed_by = changed_by.max(self.members_changed_by);
         }
@@ -150,8 +151,7 @@ impl World {
         if (view.term, view.leader) != (*term, Some(*node)) {
             return None;
         }
-        process.consensus.read(|member| {
-            let node = member.node();
+        process.consensus.node(|node| {
             let record = |index| node.log().at(index).unwrap_or_default();
             let replicas = node.replicas().iter();
             let replicas = replicas.map(|replica| (replica.node, record(replica.synced)));
@@ -186,9 +186,11 @@ impl World {
         machine.durable.clone_from(&process.durable);
         // A node may replace its log by a copy of another one.
         machine.lost_records |= process.log().is_none();
-        let is_complete = process.is_intact && has(&machine.durable, self.committed);
-        machine.is_damaged &= !is_complete;
-        let stored_end = process.consensus.read(|member| member.node().stored_end());
+        if has(&machine.durable, self.committed) {
+            machine.had_committed = self.committed;
+            machine.is_damaged &= !process.is_intact;
+        }
+        let stored_end = process.consensus.node(|node| node.stored_end());
         assert!(
             !view.must_restart || process.saved.stored_end == stored_end,
             "machine {number} restarts and forgets that it has to copy a log"
@@ -200,8 +202,7 @@ impl World {
             machine.remembered = None;
         }
 
-        let mut copier = process.copier().into_iter();
-        if copier.any(|copier| copier.log.waits_for_space()) {
+        if process.consensus.read(Member::progress).is_full {
             // The disk may still have records that the leader lacks.
             machine.replaced_end = machine.replaced_end.or(stored_end);
         }
@@ -222,12 +223,8 @@ impl World {
             return;
         };
         let has_log = process.log().is_some();
-        let (membership, has_change) = process.consensus.read(|member| {
-            let node = member.node();
-            let membership = node.membership().clone();
-            let has_change = has(node.log(), membership.changed_by);
-            (membership, has_change)
-        });
+        let membership = process.consensus.membership();
+        let has_change = (process.consensus).node(|it| has(it.log(), membership.changed_by));
         let (changed_by, log) = (self.members_changed_by, &process.durable);
         let knows_change = membership.changed_by >= changed_by || !has(log, changed_by);
         let has_saved_change = process.saved.membership.changed_by >= changed_by

@@ -11,7 +11,7 @@ impl World {
         let machine = &mut self.machines[number];
         if machine.change.is_none() && machine.copy.is_none() {
             let copy = machine.disk.crash(&mut |_| 0);
-            machine.copy = (read_member_file(&copy).term > 0).then_some(copy);
+            machine.copy = (read_member_file(&copy).1.term > 0).then_some(copy);
         }
     }
 
@@ -47,10 +47,7 @@ impl World {
         };
         self.end_process(number, true);
         let machine = &mut self.machines[number];
-        machine.disk = copy;
-        machine.durable = LogTerms::default();
-        machine.replaced_end = None;
-        machine.lost_records = true;
+        machine.replace_disk(copy);
         machine.is_damaged = true;
         self.has_old_copies = true;
         self.coverage.add("restored", 1);
@@ -93,6 +90,6 @@ impl Machine {
     /// so it may forget the record.
     pub(super) fn must_remember(&self) -> bool {
         self.remembered.is_some()
-            && read_member_file(&self.disk).membership.current.voters != [self.node]
+            && read_member_file(&self.disk).1.membership.current.voters != [self.node]
     }
 }

@@ -1,11 +1,14 @@
 //! Decides how the members of the cluster change next.
 //!
-//! The leader changes one member at a time, and each change is a record in the log.
+//! The leader changes one member at a time, and each change is a record in the log. A new node has an empty data folder, and
+//! asks the others for membership. The leader adds it as a learner, which copies the log and does not count for majorities.
+//! When the learner has nearly all records, it becomes a voter.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use warren_consensus::{Members, NodeId};
+use warren_consensus::{ChangeError, Members, NodeId};
+use warren_storage::{Kind, Record, Tag};
 
 use crate::member::Member;
 
@@ -59,18 +62,66 @@ struct WaitingNode {
     last: Duration,
 }
 
+/// A request to change the members.
+#[derive(Debug, Clone)]
+pub enum Change {
+    /// Add a node, which can take several steps. The number is that of the configured nodes, which counts unless the cluster has
+    /// a limit. If the cluster already has all of them, the new one runs in the place of a member whose volume is lost.
+    Add(NodeId, usize),
+    /// Remove a node. The list has the nodes that report that they cannot store new messages.
+    Remove(NodeId, Vec<NodeId>),
+    /// Set the maximum number of members. 0: the number of configured nodes.
+    Limit(u64),
+    /// Let a learner vote that has nearly all records.
+    Promote,
+}
+
 impl Member {
-    /// Returns the next members on the way to a cluster with `node`, or `None` if it is a member. `nodes_max`: the
-    /// number of configured nodes, which counts unless the cluster has a limit. If the cluster already has all of them, the
-    /// new one runs in the place of a member whose volume is lost.
+    /// Prepares the next step of a change, and returns its record for the log. `None`: the change needs no further step.
+    ///
+    /// Report the appended record to [`change_members`](Self::change_members), or call [`withdraw_change`](Self::withdraw_change).
     ///
     /// # Errors
-    /// The cluster has no place for the node yet. The error is the reason.
-    pub fn members_with(
-        &mut self,
-        node: NodeId,
-        nodes_max: usize,
-    ) -> Result<Option<Members>, String> {
+    /// The change is impossible now. The error is the reason.
+    pub fn prepare_change(&mut self, change: &Change) -> Result<Option<Record>, String> {
+        if !self.view().can_change_members {
+            return Err(ChangeError::Pending.to_string());
+        }
+        let current = self.node.members().clone();
+        let members = match change {
+            Change::Add(node, nodes_max) => self.members_with(*node, *nodes_max)?,
+            Change::Remove(node, stuck) => self.members_without(*node, stuck)?,
+            &Change::Limit(limit) => {
+                (limit != current.limit).then_some(Members { limit, ..current })
+            }
+            Change::Promote => self.members_with_voter(),
+        };
+        members
+            .map(|members| self.prepare_members(members))
+            .transpose()
+    }
+
+    /// As [`prepare_change`](Self::prepare_change), for given members.
+    ///
+    /// # Errors
+    /// The members cannot change in this way now.
+    pub fn prepare_members(&mut self, members: Members) -> Result<Record, String> {
+        let checked = self.node.check_change(self.now, &members);
+        checked.map_err(|error| error.to_string())?;
+        let kind = Kind::Members;
+        let record = Record::new(Tag { kind, shard: 0 }, vec![members.encode().into()]);
+        let record = record.map_err(|error| error.to_string())?;
+        self.next_members = Some(members);
+        Ok(record)
+    }
+
+    /// Forgets the prepared change, because the log did not accept its record.
+    pub fn withdraw_change(&mut self) {
+        self.next_members = None;
+    }
+
+    /// Returns the next members on the way to a cluster with `node`, or `None` if it is a member.
+    fn members_with(&mut self, node: NodeId, nodes_max: usize) -> Result<Option<Members>, String> {
         let mut members = self.node.members().clone();
         if members.all().any(|member| member == node) {
             return Ok(None);
@@ -91,34 +142,43 @@ impl Member {
         Ok(Some(members))
     }
 
-    /// Returns the members without `node`, or `None` if it is no member.
-    pub fn members_without(&self, node: NodeId) -> Option<Members> {
-        let mut members = self.node.members().clone();
-        let count = members.all().count();
-        remove(&mut members, node);
-        (members.all().count() < count).then_some(members)
-    }
-
-    /// Checks that a cluster with these members would have a majority now.
+    /// Returns the members without `node`, or `None` if it is no member. A majority of the others has to store new messages.
     ///
     /// # Errors
-    /// Too many of its voters do not answer. The error describes that.
-    pub fn check_majority(&self, members: &Members) -> Result<(), String> {
-        let voters = &members.voters;
-        let own = self.node.id();
-        let answers = |node: &&NodeId| **node == own || self.answers(**node);
-        let count = voters.iter().filter(answers).count();
-        if 2 * count > voters.len() {
-            return Ok(());
+    /// Too many of the remaining voters do not answer, or are `stuck`.
+    pub fn members_without(
+        &self,
+        node: NodeId,
+        stuck: &[NodeId],
+    ) -> Result<Option<Members>, String> {
+        let mut members = self.node.members().clone();
+        if members.all().all(|member| member != node) {
+            return Ok(None);
         }
-        let voters = voters.len();
-        Err(format!(
-            "only {count} of the {voters} remaining voters answer, so the cluster would stop; start the others or remove them first"
-        ))
+        remove(&mut members, node);
+        let answers = |node: &&NodeId| **node == self.node.id() || self.answers(**node);
+        let voters = members.voters.len();
+        let count = members.voters.iter().filter(answers).count();
+        if 2 * count <= voters {
+            return Err(format!(
+                "only {count} of the {voters} remaining voters answer, so the cluster would stop; start the others or remove them first"
+            ));
+        }
+        let stuck = stuck
+            .iter()
+            .filter(|node| members.voters.contains(node))
+            .count();
+        if 2 * stuck >= voters {
+            return Err(format!(
+                "{stuck} of the {voters} remaining voters cannot store new messages, so the cluster would stop; `warren-broker \
+                 cluster members` shows their problems"
+            ));
+        }
+        Ok(Some(members))
     }
 
-    /// Returns a learner that has nearly all records and may vote, and the members in which it votes.
-    pub fn next_voter(&mut self) -> Option<(NodeId, Members)> {
+    /// Returns the members with a further voter, if a learner has nearly all records and may vote.
+    fn members_with_voter(&mut self) -> Option<Members> {
         let mut members = self.node.members().clone();
         let ready = self.ready_learners(&members.learners);
         let Some(node) = ready.first().copied() else {
@@ -135,7 +195,7 @@ impl Member {
         }
         remove(&mut members, node);
         members.voters.push(node);
-        Some((node, members))
+        Some(members)
     }
 
     /// Returns the learners that have nearly all records.
@@ -171,13 +231,16 @@ impl Member {
             voters, learners, ..
         } = self.node.members();
         // A learner that was added after the first request may never have answered.
-        let mut silent_learners = self.silent_members(replace_learner).into_iter();
+        let mut silent_learners = self
+            .node
+            .silent_members(self.now, replace_learner)
+            .into_iter();
         if let Some(learner) = silent_learners.find(|member| learners.contains(member))
             && waited >= replace_learner
         {
             return Ok(learner);
         }
-        let mut silent = self.silent_members(waited);
+        let mut silent = self.node.silent_members(self.now, waited);
         silent.retain(|member| voters.contains(member));
         match silent[..] {
             [_] if !learners.is_empty() => Err("another new node copies the log first".to_owned()),

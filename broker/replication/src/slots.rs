@@ -1,0 +1,108 @@
+//! The two slots of the member file. A write always replaces the older one, so that a power cut leaves a complete slot.
+
+use warren_consensus::{MemberFile, MemberFileError, SLOT_LEN};
+use warren_storage::repair_flipped_bit;
+
+/// The content of the member file on the disk. [`MemberFile`] describes its format.
+#[derive(Debug)]
+pub struct Slots {
+    slots: [Vec<u8>; 2],
+    /// The number of the slot with the newest content.
+    newest: usize,
+}
+
+/// Bytes for the member file. Write and sync them before the next ones.
+#[derive(Debug)]
+pub struct SlotWrite {
+    /// Offset in the file.
+    pub offset: u64,
+    /// The content of a slot.
+    pub bytes: Vec<u8>,
+}
+
+impl Slots {
+    /// Reads the bytes of a member file, and repairs a flipped bit in each slot.
+    ///
+    /// Sync the file before the next write, because the last process may have ended between a write and its sync.
+    ///
+    /// # Errors
+    /// No slot is valid.
+    pub fn read(file: &[u8]) -> Result<(Self, MemberFile), MemberFileError> {
+        let mut found = file.chunks(SLOT_LEN).map(<[u8]>::to_vec);
+        let slots = [(); 2].map(|()| found.next().unwrap_or_default());
+        // The older slot may not have the last vote.
+        let repaired = slots.each_ref().map(|slot| repaired(slot));
+        let content = MemberFile::decode(&repaired.concat())?;
+        let newest = usize::from(MemberFile::decode(&repaired[0]).as_ref() != Ok(&content));
+        Ok((Self { slots, newest }, content))
+    }
+
+    /// Returns the write that saves `content`. Call [`second_copy`](Self::second_copy) later.
+    pub fn save(&mut self, content: &MemberFile) -> SlotWrite {
+        self.replace_older(content.encode())
+    }
+
+    /// Returns the next write after which both slots have the newest content. Damage to one of them then loses no vote.
+    pub fn second_copy(&mut self) -> Option<SlotWrite> {
+        let content = repaired(&self.slots[self.newest]);
+        let differs = self.slots.iter().any(|slot| *slot != content);
+        differs.then(|| self.replace_older(content))
+    }
+
+    fn replace_older(&mut self, bytes: Vec<u8>) -> SlotWrite {
+        self.newest = 1 - self.newest;
+        self.slots[self.newest].clone_from(&bytes);
+        let offset = (self.newest * SLOT_LEN) as u64;
+        SlotWrite { offset, bytes }
+    }
+}
+
+fn repaired(slot: &[u8]) -> Vec<u8> {
+    let mut slot = slot.to_vec();
+    if let Some((body, crc)) = slot.split_last_chunk_mut::<4>() {
+        repair_flipped_bit(body, u32::from_le_bytes(*crc));
+    }
+    slot
+}
+
+#[cfg(test)]
+mod tests {
+    use warren_consensus::NodeId;
+
+    use super::*;
+
+    fn apply(write: &SlotWrite, file: &mut [u8]) {
+        file[write.offset as usize..][..SLOT_LEN].copy_from_slice(&write.bytes);
+    }
+
+    /// Checks that the file has `content`, and that both slots have it after the second copy.
+    fn check(mut file: Vec<u8>, content: &MemberFile) -> Vec<u8> {
+        let (mut slots, found) = Slots::read(&file).expect("a slot is complete");
+        assert_eq!(found, *content);
+        while let Some(write) = slots.second_copy() {
+            apply(&write, &mut file);
+        }
+        assert_eq!(file, content.encode().repeat(2));
+        file
+    }
+
+    #[test]
+    fn damage_loses_no_vote() {
+        let mut content = MemberFile::new(NodeId(1));
+        let mut file = content.encode().repeat(2);
+        let (mut slots, _) = Slots::read(&file).expect("it is new");
+        for term in 1..4 {
+            (content.term, content.revision) = (term, term);
+            apply(&slots.save(&content), &mut file);
+            let mut flipped = file.clone();
+            flipped[30] ^= 1;
+            flipped[SLOT_LEN + 100] ^= 64;
+            check(flipped, &content);
+            for damaged in [0, SLOT_LEN] {
+                let mut copied = check(file.clone(), &content);
+                copied[damaged..][..SLOT_LEN].fill(1);
+                check(copied, &content);
+            }
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! The state that all tasks of a cluster's node share.
+
+use std::sync::OnceLock;
+
+use tokio::sync::Notify;
+use warren_replication::OfferedLog;
+use warren_storage::{FileDisk, LogHandle, Retention};
+
+use super::consensus::Consensus;
+use super::copies::CopyProgress;
+use super::peers::{Dialer, Peers};
+use crate::node_log::repair::LogRepair;
+use crate::random::random;
+use crate::sync::Mutex;
+
+/// This node as a member of a cluster with a section `[cluster]`.
+pub(crate) struct LocalNode {
+    pub(crate) consensus: Consensus,
+    pub(super) dialer: Dialer,
+    pub(super) peers: Peers,
+    /// Random number of this process.
+    pub(super) process: u128,
+    /// Progress of a copy of the whole log.
+    pub(crate) copy: CopyProgress,
+    /// The records for nodes with a damaged log. Nobody reads them while the log is opened again.
+    pub(super) offered_log: Mutex<OfferedLog<FileDisk>>,
+    /// The open log. Not set while the node repairs it or copies another one.
+    pub(super) log: OnceLock<(LogRepair, Retention<FileDisk>)>,
+    /// Appends records. Set when the node serves clients.
+    pub(super) writer: OnceLock<LogHandle>,
+    /// Locked during a change of the members.
+    pub(super) changes: tokio::sync::Mutex<()>,
+    /// Notified when an administrator wants another node to lead.
+    pub(crate) hand_over_request: Notify,
+    /// The token of [`LocalAccess`](crate::authentication::LocalAccess), for commands on the hosts of followers. Set when the node
+    /// serves clients.
+    pub(crate) local_token: OnceLock<String>,
+}
+
+impl LocalNode {
+    pub(super) fn new(consensus: Consensus, dialer: Dialer) -> Self {
+        Self {
+            consensus,
+            dialer,
+            peers: Peers::default(),
+            process: random(),
+            copy: CopyProgress::default(),
+            offered_log: Mutex::new(OfferedLog::Closed),
+            log: OnceLock::new(),
+            writer: OnceLock::new(),
+            changes: tokio::sync::Mutex::default(),
+            hand_over_request: Notify::new(),
+            local_token: OnceLock::new(),
+        }
+    }
+
+    /// Returns the leader of a cluster without other nodes, and its empty log in `folder`.
+    #[cfg(test)]
+    pub(super) fn alone(
+        folder: &std::path::Path,
+    ) -> (std::sync::Arc<Self>, warren_storage::Log<FileDisk>) {
+        let disk = FileDisk::open(folder.join("log")).expect("created");
+        let member = super::StoredMember::open(folder, true, false).expect("created");
+        let options = warren_storage::Options {
+            cluster_id: member.cluster_id(),
+            ..Default::default()
+        };
+        let mut log = warren_storage::Log::open(disk, options, |_| {}).expect("an empty log");
+        let (_, settings) = tokio::sync::watch::channel(Default::default());
+        let metrics = crate::observability::metrics::Metrics::new().expect("registered");
+        let dialer = Dialer::new(&settings, &member.content, metrics.problems);
+        let consensus = member.lead_alone(&mut log).expect("there are no others");
+        (Self::new(consensus, dialer).into(), log)
+    }
+}
