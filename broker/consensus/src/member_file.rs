@@ -28,7 +28,7 @@ use std::{iter, mem};
 use serde::{Deserialize, Serialize};
 
 use crate::auditor::NodeId;
-use crate::log_terms::RecordId;
+use crate::log_terms::{LogTerms, RecordId};
 
 /// Length of a slot of the member file, in bytes.
 pub const SLOT_LEN: usize = 4096;
@@ -118,9 +118,29 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// Applies a change in a log, unless this contains it. A log can be on disk before the member file. Apply the changes of
-    /// a log in their order, because a cut can remove the last one.
-    pub fn apply(&mut self, members: Members, changed_by: RecordId) {
+    /// Updates the members with the last `changes` in a log, oldest first. A log can be on disk before the member file.
+    ///
+    /// The log may also have replaced the last change that the member file knows.
+    pub fn update(
+        &mut self,
+        log: &LogTerms,
+        changes: impl IntoIterator<Item = (RecordId, Members)>,
+    ) {
+        if !self.is_in(log) {
+            *self = self.without_last_change();
+        }
+        for (changed_by, members) in changes {
+            self.apply(members, changed_by);
+        }
+    }
+
+    /// Returns whether a log contains the last change. Records before its oldest known one are committed.
+    pub(crate) fn is_in(&self, log: &LogTerms) -> bool {
+        self.changed_by.index <= log.oldest().index || log.contains(self.changed_by)
+    }
+
+    /// Applies a change, unless this contains it.
+    pub(crate) fn apply(&mut self, members: Members, changed_by: RecordId) {
         if changed_by.index > self.changed_by.index {
             self.previous = mem::replace(&mut self.current, members);
             self.previous_changed_by = mem::replace(&mut self.changed_by, changed_by);

@@ -414,9 +414,7 @@ impl Node {
         if self.file.stored_end.is_some() && self.log.end().index == 0 {
             return true;
         }
-        let changed_by = self.file.membership.changed_by;
-        // Records before the oldest known one are committed.
-        changed_by.index <= self.log.oldest().index || self.log.contains(changed_by)
+        self.file.membership.is_in(&self.log)
     }
 
     fn is_only_voter(&self) -> bool {

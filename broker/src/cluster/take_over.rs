@@ -10,9 +10,7 @@ use tokio::task::block_in_place;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
-use warren_replication::{
-    FirstRecord, LogAtStart, LogTerms, Membership, OfferedLog, RecordId, SharedMember,
-};
+use warren_replication::{FirstRecord, LogAtStart, LogTerms, Membership, RecordId, SharedMember};
 use warren_storage::{FileDisk, Log, OpenError, last_readable_record};
 
 use super::consensus::Consensus;
@@ -131,7 +129,6 @@ impl LocalNode {
         mut opened: OpenedLog,
     ) -> anyhow::Result<OpenedLog> {
         let (reader, retention) = (opened.log.reader(), opened.log.retention());
-        *self.offered_log.lock() = OfferedLog::Readable(reader.clone());
         opened.repair = LogRepair::new(reader, Some(PeerLogs(Arc::clone(self))));
         let _ = self.log.set((opened.repair.clone(), retention.clone()));
         let check = LogCheck {
@@ -144,7 +141,7 @@ impl LocalNode {
         let follower = Follower::start(opened.log, Arc::clone(self))?;
         let mut view = self.consensus.view();
         let elected = view.wait_for(|view| view.leads || view.must_restart);
-        // Otherwise the log may wait for disk space, so it cannot end now.
+        // Return before `follower.end()`, which can wait for disk space.
         ensure!(elected.await?.leads, MustRestart);
         let begun = async {
             let (log, consensus) = (follower.end().await?, self.consensus.clone());
@@ -202,9 +199,7 @@ fn open_log(
     // Learners may still copy this log, and none of them can lead.
     let is_only_copy = membership.current.voters == [own.node];
     let opened = block_in_place(|| log::open(config, own.cluster, is_only_copy, &mut found))?;
-    for (changed_by, members) in found.0 {
-        membership.apply(members, changed_by);
-    }
+    membership.update(opened.log.terms(), found.0);
     Ok(opened)
 }
 

@@ -129,15 +129,18 @@ pub(super) fn open_log(
     options: Options,
     membership: &mut Membership,
 ) -> Result<Log<FaultyDisk>, OpenError> {
-    Log::open(disk.clone(), options, |recovered| {
+    let mut changes = Vec::new();
+    let log = Log::open(disk.clone(), options, |recovered| {
         if let Recovered::Record {
             tag, id, payload, ..
         } = recovered
             && tag.kind == Kind::Members
         {
-            membership.apply(Members::decode(&payload).expect("it contains members"), id);
+            changes.push((id, Members::decode(&payload).expect("it contains members")));
         }
-    })
+    })?;
+    membership.update(log.terms(), changes);
+    Ok(log)
 }
 
 impl Process {

@@ -98,3 +98,23 @@ fn members_are_the_payload_of_a_record() {
     };
     assert_eq!(Members::decode(&unlimited.encode()), Some(unlimited));
 }
+
+#[test]
+fn change_in_the_log_replaces_a_removed_one_in_the_member_file() {
+    let members = |limit| Members {
+        limit,
+        ..Members::default()
+    };
+    let mut log = LogTerms::default();
+    log.extend(RecordId { term: 1, index: 5 });
+    log.extend(RecordId { term: 2, index: 9 });
+    for index in 6..=9 {
+        let mut membership = Membership::default();
+        membership.apply(members(1), RecordId { term: 1, index: 7 });
+        membership.update(&log, [(RecordId { term: 2, index }, members(2))]);
+        assert_eq!(
+            (membership.previous, membership.current),
+            (members(0), members(2))
+        );
+    }
+}
