@@ -109,7 +109,7 @@ impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
             Ok(()) => self.copy(leader, received),
             Err(CopyError::Log(error)) if error.is_final() => Err(error),
             Err(CopyError::Log(_)) => {
-                self.wait_for_space(Waiting::Cut(leader, received));
+                self.waiting = Some(Waiting::Cut(leader, received));
                 Ok(())
             }
             Err(refused) => {
@@ -128,7 +128,7 @@ impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
             Ok(()) => Ok(()),
             Err(CopyError::Log(error)) if error.is_final() => Err(error),
             Err(CopyError::Log(_)) => {
-                self.wait_for_space(Waiting::Append(received));
+                self.waiting = Some(Waiting::Append(received));
                 Ok(())
             }
             Err(refused) => {
@@ -140,18 +140,13 @@ impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
         }
     }
 
-    fn wait_for_space(&mut self, change: Waiting) {
-        self.waiting = Some(change);
-        self.member
-            .step(|member| _ = member.full_since.get_or_insert(member.now));
-    }
-
     /// Returns whether a piece waits for disk space.
     pub fn waits_for_space(&self) -> bool {
         self.waiting.is_some()
     }
 
-    /// Repeats the change that waits for disk space.
+    /// Repeats the change that waits for disk space, and reports the full volume to the member. [Sync](Self::sync) first, because
+    /// the checkpoint that frees space may need the earlier records.
     ///
     /// # Errors
     /// As for [`Self::copy`].
@@ -161,9 +156,10 @@ impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
             Some(Waiting::Cut(leader, received)) => self.cut(leader, received)?,
             Some(Waiting::Append(received)) => self.append(received)?,
         }
-        if self.waiting.is_none() {
-            self.member.step(|member| member.full_since = None);
-        }
+        self.member.step(|member| {
+            let since = member.full_since.unwrap_or(member.now);
+            member.full_since = self.waiting.is_some().then_some(since);
+        });
         Ok(())
     }
 

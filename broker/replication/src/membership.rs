@@ -65,10 +65,10 @@ struct WaitingNode {
 /// A request to change the members.
 #[derive(Debug, Clone)]
 pub enum Change {
-    /// Add a node, which can take several steps. The number is that of the configured nodes, which counts unless the cluster has
-    /// a limit. If the cluster already has all of them, the new one runs in the place of a member whose volume is lost.
+    /// Add this node, with this number of configured nodes. A limit of the cluster replaces the number. In a complete cluster,
+    /// the first step removes a member whose volume is lost.
     Add(NodeId, usize),
-    /// Remove a node. The list has the nodes that report that they cannot store new messages.
+    /// Remove this node. The nodes in the list report that they cannot store new messages.
     Remove(NodeId, Vec<NodeId>),
     /// Set the maximum number of members. 0: the number of configured nodes.
     Limit(u64),

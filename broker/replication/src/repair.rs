@@ -54,7 +54,7 @@ pub fn ask_members(
     answer
 }
 
-/// The log of a node, as other nodes see it that need records.
+/// The log from which other nodes request intact records.
 #[derive(Clone)]
 pub enum OfferedLog<D: Disk> {
     /// The node will open its log soon.

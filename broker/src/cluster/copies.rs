@@ -100,7 +100,12 @@ impl LocalNode {
         progress
             .wait_for(|progress| progress.can_install(announced))
             .await?;
-        let mut stream = self.open(leader, Purpose::Checkpoint).await?;
+        // The connection for messages may just be interrupted.
+        let address = self
+            .peers
+            .last_address(leader)
+            .context("the leader is unknown")?;
+        let (mut stream, _) = self.dialer.open(&address, Purpose::Checkpoint).await?;
         // The leader can have a newer checkpoint by now.
         let last: RecordId = wire::receive(&mut stream).await?;
         let len = stream.read_u64_le().await?;

@@ -8,7 +8,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::block_in_place;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
-use warren_replication::{ConnectError, LogTerms, Member, NodeId, RecordSender, SharedMember};
+use warren_replication::{
+    ConnectError, LogTerms, Member, NodeId, OfferedLog, RecordSender, SharedMember,
+};
 use warren_storage::{FileDisk, Retention};
 
 use super::peers::{set_client_options, set_options};
@@ -50,7 +52,7 @@ pub(super) async fn listen(listener: TcpListener, node: Arc<LocalNode>, clients:
 
 impl LocalNode {
     async fn serve(
-        &self,
+        self: &Arc<Self>,
         stream: TcpStream,
         mut handshake: NodeHandshake,
         clients: &ClientSenders,
@@ -87,7 +89,12 @@ impl LocalNode {
             }
             Purpose::IntactRecords(part) => {
                 let leads = self.consensus.view().borrow().leader == Some(from);
-                let found = block_in_place(|| self.offered_log.lock().records(&part, leads))?;
+                let found = block_in_place(|| match self.log.get() {
+                    Some((log, _)) => {
+                        OfferedLog::Readable(log.reader().clone()).records(&part, leads)
+                    }
+                    None => self.offered_log.lock().records(&part, leads),
+                })?;
                 self.welcome(&mut stream).await?;
                 sender::send_intact_records(stream, found).await
             }

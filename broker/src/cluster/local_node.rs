@@ -1,6 +1,6 @@
 //! The state that all tasks of a cluster's node share.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use tokio::sync::Notify;
 use warren_replication::OfferedLog;
@@ -22,14 +22,14 @@ pub(crate) struct LocalNode {
     pub(super) process: u128,
     /// Progress of a copy of the whole log.
     pub(crate) copy: CopyProgress,
-    /// The records for nodes with a damaged log. Nobody reads them while the log is opened again.
+    /// The records for nodes with a damaged log. Used until [`log`](Self::log) is set.
     pub(super) offered_log: Mutex<OfferedLog<FileDisk>>,
     /// The open log. Not set while the node repairs it or copies another one.
     pub(super) log: OnceLock<(LogRepair, Retention<FileDisk>)>,
     /// Appends records. Set when the node serves clients.
     pub(super) writer: OnceLock<LogHandle>,
     /// Locked during a change of the members.
-    pub(super) changes: tokio::sync::Mutex<()>,
+    pub(super) changes: Arc<tokio::sync::Mutex<()>>,
     /// Notified when an administrator wants another node to lead.
     pub(crate) hand_over_request: Notify,
     /// The token of [`LocalAccess`](crate::authentication::LocalAccess), for commands on the hosts of followers. Set when the node
@@ -48,7 +48,7 @@ impl LocalNode {
             offered_log: Mutex::new(OfferedLog::Closed),
             log: OnceLock::new(),
             writer: OnceLock::new(),
-            changes: tokio::sync::Mutex::default(),
+            changes: Arc::default(),
             hand_over_request: Notify::new(),
             local_token: OnceLock::new(),
         }
@@ -56,9 +56,7 @@ impl LocalNode {
 
     /// Returns the leader of a cluster without other nodes, and its empty log in `folder`.
     #[cfg(test)]
-    pub(super) fn alone(
-        folder: &std::path::Path,
-    ) -> (std::sync::Arc<Self>, warren_storage::Log<FileDisk>) {
+    pub(super) fn alone(folder: &std::path::Path) -> (Arc<Self>, warren_storage::Log<FileDisk>) {
         let disk = FileDisk::open(folder.join("log")).expect("created");
         let member = super::StoredMember::open(folder, true, false).expect("created");
         let options = warren_storage::Options {

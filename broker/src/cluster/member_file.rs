@@ -16,8 +16,8 @@ use crate::sync::Mutex;
 pub(super) struct StoredMemberFile {
     path: PathBuf,
     file: File,
-    /// Locked during a write.
-    slots: Mutex<Slots>,
+    /// Locked during a write. `None`: a write has failed, so the next one could replace the only complete slot.
+    slots: Mutex<Option<Slots>>,
 }
 
 impl StoredMemberFile {
@@ -36,7 +36,7 @@ impl StoredMemberFile {
         let file = File::options().write(true).open(&path);
         let file = file.with_context(|| cannot("write"))?;
         file.sync_data().with_context(|| cannot("sync"))?;
-        let slots = Mutex::new(slots);
+        let slots = Mutex::new(Some(slots));
         Ok((Self { path, file, slots }, content))
     }
 
@@ -53,14 +53,22 @@ impl StoredMemberFile {
 
     /// Writes and syncs the content. Call [`write_second_copy`](Self::write_second_copy) later.
     pub(super) fn save(&self, content: &MemberFile) -> anyhow::Result<()> {
-        let mut slots = self.slots.lock();
-        self.write(&slots.save(content))
+        self.change(|slots| self.write(&slots.save(content)))
     }
 
     /// See [`Slots::second_copy`].
     pub(super) fn write_second_copy(&self) -> anyhow::Result<()> {
-        let mut slots = self.slots.lock();
-        iter::from_fn(|| slots.second_copy()).try_for_each(|write| self.write(&write))
+        self.change(|slots| {
+            iter::from_fn(|| slots.second_copy()).try_for_each(|it| self.write(&it))
+        })
+    }
+
+    fn change(&self, write: impl FnOnce(&mut Slots) -> anyhow::Result<()>) -> anyhow::Result<()> {
+        let mut locked = self.slots.lock();
+        let mut slots = locked.take().context("an earlier write has failed")?;
+        write(&mut slots)?;
+        *locked = Some(slots);
+        Ok(())
     }
 
     fn write(&self, write: &SlotWrite) -> anyhow::Result<()> {

@@ -16,19 +16,22 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Time after which a request to change the members fails. The requester can repeat it.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The error of each request is the reason why the members cannot change now.
+/// Requests fail with the reason for their rejection.
 impl LocalNode {
     /// Adds a node as a learner. `nodes`: the number of nodes in its configuration.
-    pub(super) async fn add_member(&self, node: NodeId, nodes: usize) -> Result<(), String> {
+    pub(super) async fn add_member(
+        self: &Arc<Self>,
+        node: NodeId,
+        nodes: usize,
+    ) -> Result<(), String> {
         // A cluster that grows starts the new node before this one has read its own configuration again. The new node
         // must not take the place of a member that restarts at this moment.
         let nodes_max = self.dialer.settings.borrow().nodes.len().max(nodes);
-        while self.request(Change::Add(node, nodes_max)).await? {}
-        Ok(())
+        self.request(Change::Add(node, nodes_max)).await.map(drop)
     }
 
     /// Removes a node.
-    pub(crate) async fn remove_member(&self, node: NodeId) -> Result<(), String> {
+    pub(crate) async fn remove_member(self: &Arc<Self>, node: NodeId) -> Result<(), String> {
         let mut stuck = self.peers.problems.lock().clone();
         stuck.retain(|_, problems| problems.iter().any(|problem| problem.lacks_messages));
         let change = Change::Remove(node, stuck.into_keys().collect());
@@ -37,57 +40,64 @@ impl LocalNode {
     }
 
     /// Sets the maximum number of members, which replaces the number of configured nodes. 0: no limit.
-    pub(crate) async fn limit_members(&self, limit: u64) -> Result<(), String> {
+    pub(crate) async fn limit_members(self: &Arc<Self>, limit: u64) -> Result<(), String> {
         self.request(Change::Limit(limit)).await.map(drop)
     }
 
     /// Makes learners voters when they have nearly all records.
     pub(super) async fn promote_learners(self: Arc<Self>) {
         while !self.consensus.view().borrow().must_restart {
-            match self.change(Change::Promote).await {
-                Ok(true) => continue,
-                Err(reason) if self.consensus.view().borrow().leads => {
-                    warn!(reason, "a learner cannot vote yet");
-                }
-                Ok(false) | Err(_) => {}
+            let turn = self.changes.lock().await;
+            if let Err(reason) = self.change(&Change::Promote).await
+                && self.consensus.view().borrow().leads
+            {
+                warn!(reason, "a learner cannot vote yet");
             }
+            drop(turn);
             sleep(CHECK_INTERVAL).await;
         }
     }
 
-    async fn request(&self, change: Change) -> Result<bool, String> {
-        // The changes before this one can wait for a majority.
-        let changed = timeout(CHANGE_TIMEOUT, self.change(change)).await;
-        changed.map_err(|_| "the members cannot change now; repeat the request")?
+    /// Performs a change after the earlier ones, which can wait for a majority. Returns false if it was not necessary.
+    async fn request(self: &Arc<Self>, change: Change) -> Result<bool, String> {
+        let node = Arc::clone(self);
+        let changed = timeout(CHANGE_TIMEOUT, async {
+            let turn = Arc::clone(&node.changes).lock_owned().await;
+            // A change continues after the timeout. Another node could otherwise get the place of a replaced member.
+            tokio::spawn(async move { (node.change(&change).await, turn).0 }).await
+        });
+        match changed.await {
+            Ok(Ok(result)) => result,
+            _ => Err("the members cannot change now; repeat the request".to_owned()),
+        }
     }
 
-    /// Appends the next record of a change, and waits until it is committed. Returns false if the change needs none.
-    async fn change(&self, change: Change) -> Result<bool, String> {
-        let log = self
-            .writer
-            .get()
-            .filter(|_| self.consensus.view().borrow().leads);
+    /// Appends the records of a change, and waits until they are committed. Returns false if it needs none.
+    async fn change(&self, change: &Change) -> Result<bool, String> {
+        let leads = self.consensus.view().borrow().leads;
+        let log = self.writer.get().filter(|_| leads);
         let log = log.ok_or("this node does not lead the cluster; ask another one")?;
-        let _turn = self.changes.lock().await;
         self.wait_for_last_change().await?;
-        let prepared = self.consensus.step(|member| member.prepare_change(&change));
-        let Some(record) = prepared? else {
-            return Ok(false);
-        };
-        if log.try_append(record).is_err() {
-            self.consensus.step(Member::withdraw_change);
-            return Err("the log accepts no records now; repeat the request".to_owned());
+        let mut has_changed = false;
+        while let Some(record) = self
+            .consensus
+            .step(|member| member.prepare_change(change))?
+        {
+            if log.try_append(record).is_err() {
+                self.consensus.step(Member::withdraw_change);
+                return Err("the log accepts no records now; repeat the request".to_owned());
+            }
+            self.wait_for_last_change().await?;
+            let members = self.consensus.members();
+            let [voters, learners] = [members.voters, members.learners].map(|nodes| ids(&nodes));
+            info!(
+                ?voters,
+                ?learners,
+                "the members of the cluster have changed"
+            );
+            has_changed = true;
         }
-        info!(?change, "changing the members of the cluster");
-        self.wait_for_last_change().await?;
-        let members = self.consensus.members();
-        let [voters, learners] = [members.voters, members.learners].map(|nodes| ids(&nodes));
-        info!(
-            ?voters,
-            ?learners,
-            "the members of the cluster have changed"
-        );
-        Ok(true)
+        Ok(has_changed)
     }
 
     /// Waits until the last change of the members is committed.

@@ -1,5 +1,7 @@
 //! The nodes of the cluster. The leader answers these requests.
 
+use std::sync::Arc;
+
 use axum::http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
@@ -123,7 +125,7 @@ fn can_lead(member: &MemberReport) -> bool {
     member.role == MemberRole::Follower && member.answers
 }
 
-fn leader(request: &ApiRequest) -> Result<&LocalNode, ApiError> {
-    let node = request.shared.cluster.node.as_deref();
+fn leader(request: &ApiRequest) -> Result<&Arc<LocalNode>, ApiError> {
+    let node = request.shared.cluster.node.as_ref();
     node.ok_or_else(|| ApiError::bad_request("this node belongs to no cluster".to_owned()))
 }

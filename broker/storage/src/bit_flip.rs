@@ -22,6 +22,9 @@ const PAIR_PARTS: u32 = 16;
 /// much, the caller has to confirm the result.
 pub fn repair(bytes: &mut [u8], crc: u32) -> Option<usize> {
     let difference = crc32c::crc32c(bytes) ^ crc;
+    if difference == 0 {
+        return None;
+    }
     let (bit, _) = effects(bytes.len()).find(|(_, effect)| *effect == difference)?;
     flip(bytes, &[bit]);
     Some(bit / 8)
@@ -36,10 +39,12 @@ pub(crate) fn repair_pair(
     crc: u32,
     is_valid: impl Fn(&[u8]) -> bool,
 ) -> Option<[usize; 2]> {
-    if bytes.len() > PAIR_LEN_MAX || is_valid(bytes) {
+    let difference = crc32c::crc32c(bytes) ^ crc;
+    // Each bit changes an odd number of bits of the checksum.
+    if bytes.len() > PAIR_LEN_MAX || difference.count_ones() % 2 == 1 || is_valid(bytes) {
         return None;
     }
-    let mut pairs = pairs(bytes.len(), crc32c::crc32c(bytes) ^ crc);
+    let mut pairs = pairs(bytes.len(), difference);
     pairs.retain(|pair| {
         flip(bytes, pair);
         let is_valid = is_valid(bytes);

@@ -7,11 +7,12 @@
 //!   records, and [`LogReader::replace`] writes them over the damaged ones.
 //! - Without another node, [recovery](crate::recovery) can skip the damaged records.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::IoSlice;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -73,6 +74,8 @@ impl fmt::Display for DamagedPart {
 pub(crate) struct BitRepairs {
     is_valid: CheckPayload,
     count: AtomicU64,
+    /// The expected and the actual checksum of each payload without a repair. A second search would take up to half a second.
+    failed: Mutex<BTreeSet<(u32, u32)>>,
 }
 
 impl BitRepairs {
@@ -80,6 +83,7 @@ impl BitRepairs {
         Self {
             is_valid,
             count: AtomicU64::new(0),
+            failed: Mutex::default(),
         }
     }
 
@@ -142,10 +146,17 @@ impl BitRepairs {
     /// Repairs one or two flipped bits of a payload, and returns the indexes of their bytes.
     fn repair(&self, header: &RecordHeader, payload: &mut [u8]) -> Option<Vec<usize>> {
         let is_valid = |payload: &[u8]| (self.is_valid)(header.tag, payload);
-        match bit_flip::repair(payload, header.crc_payload) {
-            Some(index) => is_valid(payload).then(|| vec![index]),
-            None => bit_flip::repair_pair(payload, header.crc_payload, is_valid).map(Vec::from),
+        let checksums = (header.crc_payload, crc32c::crc32c(payload));
+        if let Some(index) = bit_flip::repair(payload, header.crc_payload) {
+            return is_valid(payload).then(|| vec![index]);
         }
+        let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        if !failed.insert(checksums) {
+            return None;
+        }
+        let pair = bit_flip::repair_pair(payload, header.crc_payload, is_valid)?;
+        failed.remove(&checksums);
+        Some(pair.into())
     }
 
     /// Returns the header at `offset`, as [`SegmentReader::header`] does, and repairs a flipped bit on

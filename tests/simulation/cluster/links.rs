@@ -113,6 +113,11 @@ impl Process {
                     records.repaired(segment, repaired.expect("the disk works"))?;
                     Ok(None)
                 }
+                Ok(Some(FromLeader::Piece(received)))
+                    if received.piece.last > self.consensus.last() =>
+                {
+                    panic!("{:?} sends records that it does not count", self.node)
+                }
                 next => Ok(next?.map(Frame::FromLeader)),
             },
             Sender::Files(files, membership) => Ok(match files.pop_front() {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use warren_replication::{Change, SharedMember};
 
 use super::process::Process;
+use crate::clock;
 
 impl Process {
     /// Begins the next step of a change. Returns whether the change is complete and committed.
@@ -26,11 +27,13 @@ impl Process {
             true => member.hand_over(),
             false => member.leave_slow_disk(Duration::from_secs(1), false),
         });
+        // After a second without a sync, the successor has to be twice as fast.
+        let synced_before = clock::now() - Duration::from_millis(if stops { 0 } else { 500 });
         let most = others.iter().map(|replica| replica.synced).max();
-        others.retain(|replica| Some(replica.synced) == most);
+        others.retain(|replica| Some(replica.synced) == most && replica.synced_at <= synced_before);
         assert!(
             successor.is_none_or(|node| others.iter().any(|replica| replica.node == node)),
-            "{successor:?} takes over, but {others:?} have more records"
+            "{successor:?} takes over, but only {others:?} are ready"
         );
     }
 }

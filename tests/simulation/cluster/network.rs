@@ -5,7 +5,7 @@ use std::mem;
 use std::time::Duration;
 
 use warren_replication::{
-    FromLeader, LeaderSpace, LogTerms, Membership, Message, NodeId, RecordId,
+    Body, FromLeader, LeaderSpace, LogTerms, Membership, Message, NodeId, RecordId,
 };
 use warren_storage::Random;
 
@@ -122,6 +122,18 @@ impl Network {
             let byte = self.random.below(records.len());
             records[byte] ^= 1 << self.random.below(8);
             received.piece.records = records.into();
+        }
+        // A node drops messages if too many wait. The loss of an acknowledgement matters most, because it can be the last one.
+        if let Frame::Message(
+            _,
+            Message {
+                body: Body::Acknowledge { .. },
+                ..
+            },
+        ) = &frame
+            && self.random.once_in(8)
+        {
+            return;
         }
         let delay = Duration::from_millis(self.random.below(self.delay_max + 1) as u64);
         let arrival = self.now + delay;

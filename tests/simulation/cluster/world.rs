@@ -10,8 +10,8 @@ use std::mem;
 use std::time::Duration;
 
 use warren_replication::{
-    Change, LogTerms, Member, MemberFile, Members, Membership, NodeId, RecordId, SharedMember,
-    UNKNOWN_END,
+    Change, LogTerms, Member, MemberFile, Members, Membership, Node, NodeId, RecordId,
+    SharedMember, UNKNOWN_END,
 };
 use warren_storage::{Disk, FaultyDisk, Options, Random};
 
@@ -400,7 +400,8 @@ impl World {
         let Some(process) = machine.process.as_mut().filter(|_| !is_paused) else {
             return;
         };
-        let installed = self.coverage.of("installed");
+        let (installed, known_commit) = (self.coverage.of("installed"), process.known_commit);
+        let had_stored_end = process.consensus.node(Node::stored_end).is_some();
         process.step(&mut Environment {
             network: &mut self.network,
             random: &mut self.random,
@@ -411,6 +412,11 @@ impl World {
             coverage: &mut self.coverage,
         });
         let has_voted = mem::take(&mut process.has_voted);
+        let stored_end = process.consensus.node(Node::stored_end);
+        assert!(
+            had_stored_end || stored_end.is_none() || stored_end >= known_commit,
+            "machine {number} forgets {known_commit:?} with its log"
+        );
         self.check_process(number);
         if installed < self.coverage.of("installed") {
             self.check_power_cut(number);
@@ -425,14 +431,20 @@ impl World {
             return;
         };
         let (copies_files, must_restart) = (process.log().is_none(), process.view().must_restart);
+        let changed_by = process.consensus.membership().changed_by;
+        let is_saved = process.saved.membership.changed_by == changed_by;
+        let changes_members = !is_saved || !has(&process.durable, changed_by);
         // A process on a slow disk ends later.
         let pause = if machine.log_delay > 100 { 200 } else { 8 };
 
         if has_voted && self.has_faults && self.random.once_in(self.fault_interval / 2) {
             // The node must not vote again in this term.
             self.restart_process(number);
-        } else if copies_files && self.has_faults && self.random.once_in(2 * self.fault_interval) {
-            // It must not vote with a part of the copied log.
+        } else if (copies_files || changes_members)
+            && self.has_faults
+            && self.random.once_in(2 * self.fault_interval)
+        {
+            // It must not vote with a part of the copied log, or with the wrong members.
             self.end_process(number, true);
         } else if must_restart && self.random.once_in(pause) {
             self.end_process(number, false);

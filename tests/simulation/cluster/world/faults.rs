@@ -78,13 +78,13 @@ const FAULTS: [(Fault, usize); 24] = [
     (Fault::IdleClients, 6),
 ];
 
-/// Returns the faults of a simulation, each as often as its frequency. Half of the simulations have only some of them, which then
+/// Returns the faults of a simulation, each as often as its frequency. Most simulations have only some of them, which then
 /// meet more often.
 pub(super) fn choose_faults(random: &mut Random) -> Vec<Fault> {
-    let has_all = random.once_in(2);
+    let share = random.pick(&[1, 2, 5]);
     let mut faults = Vec::new();
     for (fault, frequency) in FAULTS {
-        if has_all || fault == Fault::HealedNetwork || random.once_in(2) {
+        if fault == Fault::HealedNetwork || random.once_in(share) {
             faults.extend(vec![fault; frequency]);
         }
     }
@@ -172,7 +172,11 @@ impl World {
             }
             Fault::LostDisk => self.lose_disk(number),
             Fault::CopiedVolume => self.copy_volume(number),
-            Fault::RestoredVolume => self.restore_volume(number),
+            Fault::RestoredVolume => {
+                self.copy_volume(number);
+                let delay = self.random.pick(&[0, 500, 3_000]);
+                self.plan(delay, Planned::Restore(number));
+            }
             Fault::RemovedNode => self.remove_member(number),
             Fault::SplitVote => self.split_votes(number),
             Fault::SilentFollower => self.silence_follower(number),

@@ -187,10 +187,13 @@ impl World {
         // A node may replace its log by a copy of another one.
         machine.lost_records |= process.log().is_none();
         if has(&machine.durable, self.committed) {
-            machine.had_committed = self.committed;
+            // The node acknowledges a copied log when it has saved the end of the copy.
+            if process.saved.stored_end.is_none() {
+                machine.had_committed = self.committed;
+            }
             machine.is_damaged &= !process.is_intact;
         }
-        let stored_end = process.consensus.node(|node| node.stored_end());
+        let stored_end = process.consensus.node(Node::stored_end);
         assert!(
             !view.must_restart || process.saved.stored_end == stored_end,
             "machine {number} restarts and forgets that it has to copy a log"
@@ -202,7 +205,7 @@ impl World {
             machine.remembered = None;
         }
 
-        if process.consensus.read(Member::progress).is_full {
+        if process.copier().is_some_and(|it| it.log.waits_for_space()) {
             // The disk may still have records that the leader lacks.
             machine.replaced_end = machine.replaced_end.or(stored_end);
         }
@@ -231,7 +234,9 @@ impl World {
             || log.oldest().index < changed_by.index;
         assert!(
             !has_log || process.saved.stored_end.is_some() || knows_change && has_saved_change,
-            "machine {number} forgets the members in record {changed_by}"
+            "machine {number} forgets the members in record {changed_by}: {:?}{}",
+            process.saved,
+            self.describe()
         );
         // The change before the last one is committed, so the log may get its record later.
         let is_committed = membership.changed_by == membership.previous_changed_by;

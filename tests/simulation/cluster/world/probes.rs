@@ -2,7 +2,7 @@
 //!
 //! A wrong vote rarely meets the other faults that turn it into a lost message. These checks find it without them.
 
-use warren_replication::{Ballot, Body, Message, Node, Output};
+use warren_replication::{Ballot, Body, Message, Output};
 
 use super::*;
 
@@ -36,7 +36,8 @@ impl World {
             let votes = votes(process, term + 1, Ballot::HandOver, end);
             assert!(
                 !votes,
-                "machine {number} knows {required} and votes for {end}"
+                "machine {number} knows {required} and votes for {end}: {}",
+                self.describe()
             );
         }
         let node = after(process, term, Body::TakeOver);
