@@ -227,6 +227,11 @@ impl Process {
             let own_bytes = copier.log.log().retention().segment_bytes();
             let decide = |member: &mut Member| member.copy_without_space(status, own_bytes);
             let must_copy = self.consensus.step(decide);
+            let is_needed = self.durable.contains(env.committed);
+            assert!(
+                !(must_copy && is_needed),
+                "a node deletes the last committed record"
+            );
             assert!(
                 !must_copy || status.log_bytes.is_some_and(|bytes| bytes <= own_bytes),
                 "the volume has no space for the leader's log"

@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use warren_replication::{
     Ballot, Body, Change, DamagedLog, Event, FirstRecord, LogAtStart, LogTerms, LostLeader, Member,
-    MemberFile, Members, Membership, Message, NodeId, OfferedLog, Output, RecordId, Resignation,
-    SharedMember, Slots, View,
+    MemberFile, Members, Membership, Message, Node, NodeId, OfferedLog, Output, RecordId,
+    Resignation, SharedMember, Slots, View,
 };
+use warren_storage::faulty::interleaved;
 use warren_storage::{
     FaultyDisk, Kind, Log, LogError, OpenError, Options, Random, Recovered, last_readable_record,
 };
@@ -60,6 +61,8 @@ pub(super) struct Environment<'a> {
     pub(super) log_delay: usize,
     /// The same for the member file.
     pub(super) member_file_delay: usize,
+    /// The last committed record.
+    pub(super) committed: RecordId,
     pub(super) coverage: &'a mut Coverage,
 }
 
@@ -295,7 +298,13 @@ impl Process {
             self.change_members(&Change::Promote);
         }
         if self.log_busy_until <= env.now {
-            self.work();
+            // The power can fail before each change of the disk.
+            let (member, synced) = (
+                self.consensus.clone(),
+                self.consensus.node(Node::last_synced),
+            );
+            let check = move || assert!(member.node(Node::last_synced) <= synced, "not synced yet");
+            interleaved(check, || self.work());
             let delay = env.random.below(env.log_delay + 1) as u64;
             self.log_busy_until = env.now + Duration::from_millis(delay);
         }
@@ -362,7 +371,7 @@ impl Process {
         }
     }
 
-    /// Checks that a vote or an acknowledgement is on the disk before the node sends it.
+    /// Checks that a vote or an acknowledgement is on the disk before the node sends it, and that a lease ends before a hand-over.
     fn check_promise(&self, to: NodeId, message: &Message) {
         let saved = &self.saved;
         match message.body {
@@ -378,6 +387,10 @@ impl Process {
                     self.node
                 );
             }
+            Body::TakeOver => assert!(
+                !self.has_lease(clock::now()),
+                "a lease outlasts a hand-over"
+            ),
             Body::Acknowledge { index, .. } => {
                 let end = self.durable.end();
                 // A restarted node also reads its term from the log.

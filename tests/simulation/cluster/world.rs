@@ -409,6 +409,7 @@ impl World {
             now,
             log_delay: machine.log_delay,
             member_file_delay: machine.member_file_delay,
+            committed: self.committed,
             coverage: &mut self.coverage,
         });
         let has_voted = mem::take(&mut process.has_voted);

@@ -188,7 +188,10 @@ impl World {
         machine.lost_records |= process.log().is_none();
         if has(&machine.durable, self.committed) {
             // The node acknowledges a copied log when it has saved the end of the copy.
-            if process.saved.stored_end.is_none() {
+            if process
+                .consensus
+                .node(|it| it.is_saved() && it.stored_end().is_none())
+            {
                 machine.had_committed = self.committed;
             }
             machine.is_damaged &= !process.is_intact;

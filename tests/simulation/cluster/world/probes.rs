@@ -32,21 +32,27 @@ impl World {
             term,
             index: index + 9,
         });
+        let node = process.consensus.node(Node::clone);
+        // A leader that has lost its majority can send a shorter log.
+        let mut copied = node.clone();
+        copied.begin_installation(LogTerms::default(), node.membership().clone());
+        copied.finish_installation();
+        let is_known = node.stored_end() != Some(UNKNOWN_END);
         for end in shorter.into_iter().chain(older) {
-            let votes = votes(process, term + 1, Ballot::HandOver, end);
+            let votes = |node| votes(node, term + 1, Ballot::HandOver, end);
             assert!(
-                !votes,
+                !(votes(&node) || is_known && votes(&copied)),
                 "machine {number} knows {required} and votes for {end}: {}",
                 self.describe()
             );
         }
-        let node = after(process, term, Body::TakeOver);
+        let asked = after(&node, term, Body::TakeOver);
         assert!(
-            node.term() == term || process.log().is_some() && node.log().end() >= required,
+            asked.term() == term || process.log().is_some() && node.log().end() >= required,
             "machine {number} wants to lead without {required} or without a log"
         );
         let has_voted = process.saved.term == term && process.saved.vote.is_some();
-        let votes_twice = has_voted && votes(process, term, Ballot::HandOver, COMPLETE);
+        let votes_twice = has_voted && votes(&node, term, Ballot::HandOver, COMPLETE);
         assert!(!votes_twice, "machine {number} votes twice in term {term}");
     }
 
@@ -57,14 +63,17 @@ impl World {
             return;
         };
         let (voters, term) = (process.consensus.members().voters, process.view().term);
-        let is_deposed = votes(process, term, Ballot::PreVote, COMPLETE);
+        let is_deposed = process
+            .consensus
+            .node(|it| votes(it, term, Ballot::PreVote, COMPLETE));
         assert!(!is_deposed, "a leader grants a pre-vote");
         for (ballot, later) in [(Ballot::PreVote, 0), (Ballot::Election, 1)] {
             let others = (0..self.machines.len()).filter(|number| *number != leader);
             let granting = others
                 .filter_map(|number| self.process(number))
                 .filter(|it| {
-                    voters.contains(&it.node) && votes(it, it.view().term + later, ballot, COMPLETE)
+                    let votes = |node: &Node| votes(node, node.term() + later, ballot, COMPLETE);
+                    voters.contains(&it.node) && it.consensus.node(votes)
                 });
             let is_elected = granting.count() > voters.len() / 2;
             assert!(!is_elected, "a majority grants {ballot:?} during a lease");
@@ -73,15 +82,15 @@ impl World {
 }
 
 /// Returns a copy of the node after a message of the candidate.
-fn after(process: &Process, term: u64, body: Body) -> Node {
-    let mut node = process.consensus.node(Node::clone);
+fn after(node: &Node, term: u64, body: Body) -> Node {
+    let mut node = node.clone();
     node.receive(clock::now(), CANDIDATE, Message { term, body });
     node
 }
 
 /// Returns whether the node would vote for a candidate whose log has this end.
-fn votes(process: &Process, term: u64, ballot: Ballot, end: RecordId) -> bool {
-    let mut node = after(process, term, Body::RequestVote { ballot, end });
+fn votes(node: &Node, term: u64, ballot: Ballot, end: RecordId) -> bool {
+    let mut node = after(node, term, Body::RequestVote { ballot, end });
     loop {
         match node.next_output() {
             Some(Output::Send {
