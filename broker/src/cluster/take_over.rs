@@ -10,7 +10,9 @@ use tokio::task::block_in_place;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
-use warren_replication::{FirstRecord, LogAtStart, LogTerms, Membership, RecordId, SharedMember};
+use warren_replication::{
+    FirstRecord, LogAtStart, LogTerms, Membership, OfferedLog, RecordId, SharedMember,
+};
 use warren_storage::{FileDisk, Log, OpenError, last_readable_record};
 
 use super::consensus::Consensus;
@@ -53,7 +55,12 @@ impl Cluster {
         let opened = match found {
             LogAtStart::Opened(opened) => opened,
             LogAtStart::Damaged(last) => node.restore_log(config, Some(last)).await?,
-            LogAtStart::Unusable => node.restore_log(config, None).await?,
+            LogAtStart::Unusable(opened) => {
+                let reader = opened.map(|opened| opened.log.reader());
+                *node.offered_log.lock() =
+                    reader.map_or(OfferedLog::Replaced, OfferedLog::Readable);
+                node.restore_log(config, None).await?
+            }
         };
         ports.set_log(&opened);
         let opened = node.take_over(config, opened).await?;
@@ -97,10 +104,12 @@ impl LocalNode {
     ) -> anyhow::Result<OpenedLog> {
         if let Some(last) = damaged_end
             && self.repair_log(config, last).await?
-            // The checkpoint can be damaged, too.
-            && let Ok(opened) = self.finish_copy(config, self.consensus.membership())
         {
-            return Ok(opened);
+            match self.finish_copy(config, self.consensus.membership()) {
+                // The checkpoint can be damaged, too.
+                Err(error) if is_damage(&error) => {}
+                opened => return opened,
+            }
         }
         self.offered_log.lock().wait_for_copy();
         let membership = self.copy_log(&config.data_dir.join("log")).await;
@@ -173,12 +182,16 @@ async fn should_resign(consensus: &Consensus) {
     let _ = view.wait_for(|view| view.must_restart).await;
 }
 
+fn is_damage(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(OpenError::Corrupt { .. }))
+}
+
 /// Returns the last readable record of a log that cannot be opened.
 ///
 /// # Errors
 /// The `error` is another one than damage, or the disk fails.
 fn end_of_damaged_log(config: &Config, error: anyhow::Error) -> anyhow::Result<Option<RecordId>> {
-    if !matches!(error.downcast_ref(), Some(OpenError::Corrupt { .. })) {
+    if !is_damage(&error) {
         return Err(error);
     }
     warn!(

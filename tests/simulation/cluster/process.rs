@@ -85,7 +85,7 @@ enum Stage {
     /// Writes the first record of its term, and waits for the commit.
     Begins(Box<Log<FaultyDisk>>, FirstRecord),
     Leads(Box<Leader>),
-    /// Waits for the end of the process.
+    /// Waits for the end of the process, which has lost its leadership or cannot open its log.
     Ends,
 }
 
@@ -205,6 +205,8 @@ impl Process {
         };
         if let LogAtStart::Opened(log) = found {
             process.follow_with(log);
+        } else if let LogAtStart::Unusable(Some(log)) = found {
+            process.offered_log = OfferedLog::Readable(log.reader());
         } else if let LogAtStart::Damaged(last) = found
             && let Some(damaged) = DamagedLog::open(disk.clone(), options, last).expect("it reads")
         {
@@ -228,6 +230,10 @@ impl Process {
             membership: self.consensus.membership(),
             log: self.offered_log.clone(),
         }
+    }
+
+    pub(super) fn ends(&self) -> bool {
+        matches!(self.stage, Stage::Ends) || self.view().must_restart
     }
 
     pub(super) fn view(&self) -> View {

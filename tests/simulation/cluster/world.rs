@@ -431,7 +431,7 @@ impl World {
         let Some(process) = &machine.process else {
             return;
         };
-        let (copies_files, must_restart) = (process.log().is_none(), process.view().must_restart);
+        let (copies_files, must_restart) = (process.log().is_none(), process.ends());
         let changed_by = process.consensus.membership().changed_by;
         let is_saved = process.saved.membership.changed_by == changed_by;
         let changes_members = !is_saved || !has(&process.durable, changed_by);
@@ -457,8 +457,7 @@ impl World {
     fn end_process(&mut self, number: usize, has_no_power: bool) {
         let random = &mut self.random;
         let machine = &mut self.machines[number];
-        let ends_itself = |process: &Process| process.view().must_restart;
-        if machine.must_remember() && !machine.process.as_ref().is_some_and(ends_itself) {
+        if machine.must_remember() && !machine.process.as_ref().is_some_and(Process::ends) {
             return;
         }
         if let Some(process) = machine.process.take() {

@@ -39,7 +39,7 @@ impl Process {
         }
     }
 
-    /// Opens the copied or repaired log. If this fails, copies all files again.
+    /// Opens the copied or repaired log. If it is damaged, copies all files again.
     pub(super) fn follow_with_own_log(&mut self, mut membership: Membership) {
         (self.stage, self.offered_log) = (Stage::Copies(None), OfferedLog::Closed);
         match open_log(&self.disk, self.options.clone(), &mut membership) {
@@ -48,7 +48,8 @@ impl Process {
                     .step(|member| member.finish_copy(log.terms().clone(), membership));
                 self.follow_with(log);
             }
-            Err(OpenError::Corrupt { .. } | OpenError::Disk(LogError::NoSpace { .. })) => {}
+            Err(OpenError::Corrupt { .. }) => {}
+            Err(OpenError::Disk(LogError::NoSpace { .. })) => self.stage = Stage::Ends,
             Err(error) => panic!("a log cannot be opened: {error}"),
         }
     }
