@@ -244,40 +244,47 @@ fn confirm_times(connection: &mut Connection) -> Result<Vec<Duration>> {
         connection.publish(to_queue(QUEUE), true, &[0; 1024])?;
         expect_confirm(connection).map(|()| begin.elapsed())
     };
-    (0..1_000).map(measure).collect()
+    (0..4_000).map(measure).collect()
+}
+
+fn percentile(times: &mut [Duration], percent: usize) -> Duration {
+    *times.select_nth_unstable(times.len() * percent / 100).1
 }
 
 #[test]
 #[ignore = "a measurement; set WARREN_BROKER to an optimised program"]
 fn measure_confirms_beside_the_flood_of_a_neighbour() -> Result<()> {
-    for (limit, value) in [
-        (RATE, 1 << 20),
-        (RATE, 20 << 20),
-        (STORED, 100 << 20),
-        ("max-queues", 10),
+    for (limit, value, rounds) in [
+        (RATE, 1 << 20, 11),
+        (RATE, 20 << 20, 11),
+        (STORED, 100 << 20, 11),
+        ("max-queues", 10, 1),
     ] {
         let folder = DataFolder::new()?;
         let broker = broker_with(&folder, limit, value)?;
         let mut neighbour = connect(&broker, "/")?;
         let (mut alone, mut beside) = (Vec::new(), Vec::new());
         // Both take turns, so that noise of the machine affects them alike.
-        for _ in 0..5 {
-            alone.extend(confirm_times(&mut neighbour)?);
+        for _ in 0..rounds {
+            alone.push(confirm_times(&mut neighbour)?);
             let ends = AtomicBool::new(false);
             thread::scope(|scope| {
                 let flood = scope.spawn(|| flood(&broker, &ends));
                 thread::sleep(Duration::from_secs(1));
                 let times = confirm_times(&mut neighbour);
                 ends.store(true, Ordering::Relaxed);
-                beside.extend(times?);
+                beside.push(times?);
                 flood.join().expect("no panic")
             })?;
             // The broker reads the rest of the flood.
             thread::sleep(Duration::from_secs(5));
         }
-        let [alone, beside] = [alone, beside].map(|mut times| {
-            times.sort_unstable();
-            [50, 99].map(|percent| times[times.len() * percent / 100])
+        let [alone, beside] = [alone, beside].map(|mut rounds| {
+            // The median round. A stall of the machine in another one would decide the percentile of all times.
+            [50, 99].map(|percent| {
+                let of_rounds = rounds.iter_mut().map(|times| percentile(times, percent));
+                percentile(&mut of_rounds.collect::<Vec<_>>(), 50)
+            })
         });
         let stored = broker.api("/api/queues/team/orders")?["message_bytes"].as_u64();
         let stored = stored.context("the queue has a size")? >> 20;

@@ -14,6 +14,7 @@ use crate::limits::QUEUES_DELETED_AT_ONCE;
 
 mod access_control;
 mod administration;
+mod administration_format;
 mod binding;
 mod cost;
 mod declare_exchange;
