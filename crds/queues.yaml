@@ -120,8 +120,9 @@ spec:
                     type: integer
                   drainWithin:
                     description: |-
-                      Time within which waiting messages must be consumed, for example 30s. Cannot be combined with
-                      `depthPerReplica`.
+                      Time within which waiting messages must be consumed, for example 30s. The operator measures
+                      the arrival rate and the throughput of a pod, and computes the number of pods from them.
+                      Cannot be combined with `depthPerReplica`.
                     maxLength: 32
                     nullable: true
                     type: string

@@ -17,14 +17,6 @@ use crate::scaling::desired_replicas::{Goal, ScalingRule};
 /// A workload that consumes a queue, scaled by the load of the queue.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(
-    validation = Rule::new("has(self.depthPerReplica) != has(self.drainWithin)").message(
-        "consumers: set either depthPerReplica or drainWithin"
-    ),
-    validation = Rule::new("!has(self.minReplicas) || self.minReplicas <= self.maxReplicas").message(
-        "consumers: minReplicas must not be greater than maxReplicas"
-    )
-)]
 pub struct Consumer {
     /// Name of the entry. It must be unique in the MessageQueue.
     #[schemars(length(min = 1, max = 63))]
@@ -45,6 +37,23 @@ pub struct Consumer {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<Target>,
 
+    /// Bounds and goal for the number of pods.
+    #[serde(flatten)]
+    pub scaling: Scaling,
+}
+
+/// Bounds and goal for the number of pods that consume a queue.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
+#[serde(rename_all = "camelCase")]
+#[x_kube(
+    validation = Rule::new("has(self.depthPerReplica) != has(self.drainWithin)").message(
+        "consumers: set either depthPerReplica or drainWithin"
+    ),
+    validation = Rule::new("!has(self.minReplicas) || self.minReplicas <= self.maxReplicas").message(
+        "consumers: minReplicas must not be greater than maxReplicas"
+    )
+)]
+pub struct Scaling {
     /// Minimum number of pods. With 0, no pod runs while the queue is empty. Default: 0.
     #[serde(default)]
     #[schemars(range(min = 0, max = 10_000))]
@@ -186,19 +195,20 @@ impl Consumer {
     /// The rule for the number of pods. Invalid values, which earlier definitions accepted, are
     /// replaced by valid ones.
     pub fn rule(&self) -> ScalingRule {
-        let goal = match (&self.drain_within, self.depth_per_replica) {
+        let scaling = &self.scaling;
+        let goal = match (&scaling.drain_within, scaling.depth_per_replica) {
             (Some(within), _) => Goal::DrainWithin(milliseconds(within)),
             (None, depth) => {
                 Goal::DepthPerReplica(depth.and_then(|it| u64::try_from(it).ok()).unwrap_or(1))
             }
         };
-        let min_replicas = u32::try_from(self.min_replicas).unwrap_or(0);
-        let max_replicas = u32::try_from(self.max_replicas).unwrap_or(0);
+        let min_replicas = u32::try_from(scaling.min_replicas).unwrap_or(0);
+        let max_replicas = u32::try_from(scaling.max_replicas).unwrap_or(0);
         ScalingRule {
             min_replicas,
             max_replicas: max_replicas.max(min_replicas),
             goal,
-            cooldown_ms: milliseconds(&self.cooldown),
+            cooldown_ms: milliseconds(&scaling.cooldown),
         }
     }
 }
@@ -212,7 +222,7 @@ fn default_vhost() -> String {
     "/".into()
 }
 
-pub(super) fn default_cooldown() -> String {
+fn default_cooldown() -> String {
     "60s".into()
 }
 

@@ -22,7 +22,7 @@ mod vhost_limits;
 pub use auth::{Auth, Permission, Rights, SecretKey, ServiceAccount, TopicPermission, User};
 pub use backup::{Backup, BackupStatus, Restore, RestoreStatus, StandbyOf};
 pub use config::BrokerConfig;
-pub use consumers::{Consumer, ConsumerStatus, Target};
+pub use consumers::{Consumer, ConsumerStatus, Scaling, Target};
 pub use issuer::{ConfigMapKey, Issuer, RightsFrom, SignatureAlgorithm};
 pub use management::ManagementRoute;
 pub use message_queue::{

@@ -14,7 +14,7 @@ use kube::{CustomResource, KubeSchema, ResourceExt};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
-use super::consumers::Target;
+use super::consumers::{Scaling, Target};
 use super::message_queue::DeletionPolicy;
 use super::topology::Arguments;
 
@@ -263,49 +263,13 @@ pub struct DeadLetters {
 /// A workload that consumes the queue.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(
-    validation = Rule::new("has(self.depthPerReplica) != has(self.drainWithin)").message(
-        "consumers: set either depthPerReplica or drainWithin"
-    ),
-    validation = Rule::new("!has(self.minReplicas) || self.minReplicas <= self.maxReplicas").message(
-        "consumers: minReplicas must not be greater than maxReplicas"
-    )
-)]
 pub struct QueueConsumers {
     /// Object that the operator scales, in this namespace. It must have a scale subresource.
     pub target: Target,
 
-    /// Minimum number of pods. With 0, no pod runs while the queue is empty. Default: 0.
-    #[serde(default)]
-    #[schemars(range(min = 0, max = 10_000))]
-    pub min_replicas: i32,
-
-    /// Maximum number of pods.
-    #[schemars(range(min = 1, max = 10_000))]
-    pub max_replicas: i32,
-
-    /// Number of messages for each pod, including unacknowledged messages. Cannot be combined with
-    /// `drainWithin`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(range(min = 1, max = 1_000_000_000))]
-    pub depth_per_replica: Option<i64>,
-
-    /// Time within which waiting messages must be consumed, for example 30s. Cannot be combined with
-    /// `depthPerReplica`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 32))]
-    #[x_kube(validation = Rule::new("self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1s') && duration(self) <= duration('24h')").message(
-        "consumers: drainWithin must be a time from 1s to 24h, for example 30s"
-    ))]
-    pub drain_within: Option<String>,
-
-    /// Time that the queue must be idle before the last pods are removed. Default: 60s.
-    #[serde(default = "super::consumers::default_cooldown")]
-    #[schemars(length(max = 32))]
-    #[x_kube(validation = Rule::new("self.matches('^([0-9]+(h|m|s))+$') && duration(self) <= duration('24h')").message(
-        "consumers: cooldown must be a time of at most 24h, for example 60s"
-    ))]
-    pub cooldown: String,
+    /// Bounds and goal for the number of pods.
+    #[serde(flatten)]
+    pub scaling: Scaling,
 }
 
 /// State of the object. It contains no numbers of messages, because each change would cost a write.

@@ -524,11 +524,7 @@ fn consumer(vhost: &str, queue: &NamespaceQueue) -> Option<Consumer> {
         vhost: vhost.to_owned(),
         queue: queue.queue_name(),
         target: Some(consumers.target),
-        min_replicas: consumers.min_replicas,
-        max_replicas: consumers.max_replicas,
-        depth_per_replica: consumers.depth_per_replica,
-        drain_within: consumers.drain_within,
-        cooldown: consumers.cooldown,
+        scaling: consumers.scaling,
     })
 }
 
