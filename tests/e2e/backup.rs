@@ -1,7 +1,5 @@
 //! A MessageQueue with a backup in a real S3 server, a restore to an earlier moment, and a planned swap with a standby.
 
-use std::net::UdpSocket;
-
 use anyhow::{Result, ensure};
 use serde_json::{Map, Value, json};
 use warren_tests::harness::S3Proxy;
@@ -78,10 +76,7 @@ pub(crate) fn check(cluster: &Cluster) -> Result<()> {
 
 /// Lets pods reach the store, and creates the Secret with its credentials.
 fn offer_store(cluster: &Cluster, server: &SeaweedFs) -> Result<S3Proxy> {
-    // The kernel selects this machine's address in the network of the nodes without sending a packet.
-    let socket = UdpSocket::bind("0.0.0.0:0")?;
-    socket.connect((cluster.node_address()?, 1))?;
-    let proxy = S3Proxy::start(server, socket.local_addr()?.ip())?;
+    let proxy = S3Proxy::start(server, cluster.host_address()?)?;
     let entries = proxy.credentials();
     let entries = entries.map(|(name, value)| (name.to_owned(), value.into()));
     let secret = json!({

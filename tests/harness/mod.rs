@@ -1,8 +1,9 @@
 //! Parts for tests of a real broker process: the process ([`Broker`]), several processes with one log
-//! ([`Cluster`]), an AMQP client ([`Connection`]), a checker of delivery guarantees ([`History`]), and an identity provider
-//! ([`Provider`]).
+//! ([`Cluster`]), an AMQP client ([`Connection`]), a checker of delivery guarantees ([`History`]), an identity provider
+//! ([`Provider`]), and Chromium ([`Browser`]).
 
 mod broker;
+mod browser;
 mod cluster;
 mod history;
 mod memory_group;
@@ -11,6 +12,7 @@ mod provider;
 mod s3;
 
 pub use broker::{Broker, DataFolder, HTTP_OK, Settings, SlowDisk, request_as};
+pub use browser::{Browser, Screen};
 pub use cluster::Cluster;
 pub use history::{History, Verdict};
 pub use memory_group::MemoryGroup;

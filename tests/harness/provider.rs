@@ -1,7 +1,7 @@
 //! An OAuth 2.0 identity provider: an HTTPS server that publishes its keys and signs tokens.
 
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -69,12 +69,18 @@ impl Provider {
     /// # Errors
     /// The provider cannot listen or write its files.
     pub fn start(keys: &[&Key]) -> Result<Self> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("listen")?;
+        Self::start_at(Ipv4Addr::LOCALHOST.into(), keys)
+    }
+
+    /// [`Self::start`] at another address of this machine.
+    ///
+    /// # Errors
+    /// As for [`Self::start`].
+    pub fn start_at(host: IpAddr, keys: &[&Key]) -> Result<Self> {
+        let listener = TcpListener::bind((host, 0)).context("listen")?;
         let address = listener.local_addr()?;
         let mut params = CertificateParams::default();
-        params
-            .subject_alt_names
-            .push(SanType::IpAddress(Ipv4Addr::LOCALHOST.into()));
+        params.subject_alt_names.push(SanType::IpAddress(host));
         let pair = KeyPair::generate()?;
         let certificate = params.self_signed(&pair)?;
         let folder = TempDir::new()?;

@@ -1,6 +1,5 @@
 //! The management page in a real browser, on a real broker.
 
-mod browser;
 mod limits;
 
 use std::thread;
@@ -11,10 +10,9 @@ use base64::prelude::BASE64_STANDARD;
 use serde_json::Value;
 use warren_amqp::{ToServer, basic};
 use warren_tests::harness::{
-    AUDIENCE, Broker, Connection, DataFolder, HANG, Key, Provider, to_queue, wait_until,
+    AUDIENCE, Broker, Browser, Connection, DataFolder, HANG, Key, Provider, Screen, to_queue,
+    wait_until,
 };
-
-use browser::{Browser, Screen};
 
 const DESKTOP: Screen = Screen {
     width: 1_280,

@@ -7,6 +7,7 @@
 pub mod client;
 pub mod cluster;
 pub mod command;
+pub mod conda;
 pub mod connection;
 pub mod earlier_release;
 pub mod image;

@@ -288,7 +288,19 @@ impl Programs {
 /// # Errors
 /// Go is missing, or the module cannot be fetched.
 pub fn cert_manager_definitions() -> Result<PathBuf> {
-    let module = CERT_MANAGER.principal;
+    Ok(module_folder(CERT_MANAGER.principal)?.join("deploy/crds"))
+}
+
+/// Returns the folder in Go's module cache with the standard CRDs of the Gateway API.
+///
+/// # Errors
+/// Go is missing, or the module cannot be fetched.
+pub fn gateway_api_definitions() -> Result<PathBuf> {
+    Ok(module_folder("sigs.k8s.io/gateway-api")?.join("config/crd/standard"))
+}
+
+/// Fetches a module in the version that cert-manager uses, and returns its folder.
+fn module_folder(module: &str) -> Result<PathBuf> {
     let mut go = Command::new("go");
     go.args(["mod", "download", "-json", module])
         .current_dir(CERT_MANAGER.folder());
@@ -297,7 +309,7 @@ pub fn cert_manager_definitions() -> Result<PathBuf> {
     let folder = told["Dir"]
         .as_str()
         .with_context(|| format!("go reports no folder for {module}"))?;
-    Ok(Path::new(folder).join("deploy/crds"))
+    Ok(PathBuf::from(folder))
 }
 
 impl Module {

@@ -3,16 +3,16 @@
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::command::{find_installed, is_installed, output_of, tail};
+use crate::command::tail;
+use crate::conda::CondaPackage;
 use crate::process::{HANG, retry};
-use crate::programs::{Lock, cache_folder};
 use crate::reserved_port::ReservedPort;
 
 /// The bucket that the server has at its start.
@@ -24,10 +24,11 @@ pub const ACCESS_KEY: &str = "warren";
 /// The secret key of this user.
 pub const SECRET_KEY: &str = "secret-of-the-tests";
 
-const VERSION: &str = "4.18";
-
-/// The programs that can install SeaweedFS.
-const INSTALLERS: [&str; 3] = ["micromamba", "mamba", "conda"];
+const PACKAGE: CondaPackage = CondaPackage {
+    name: "seaweedfs",
+    version: "4.18",
+    program: "weed",
+};
 
 /// The servers in the process. Each has a port for HTTP and one for gRPC.
 const SERVERS: [&str; 4] = ["master", "volume", "filer", "s3"];
@@ -47,7 +48,7 @@ pub struct SeaweedFs {
 impl SeaweedFs {
     /// Returns whether this machine has the program or can install it. Otherwise prints a warning.
     pub fn is_available() -> bool {
-        let is_available = INSTALLERS.into_iter().any(is_installed) || program().is_ok();
+        let is_available = PACKAGE.is_available();
         if !is_available {
             eprintln!(
                 "WARNING: backups in S3 were not tested; install micromamba, or put SeaweedFS's `weed` on the PATH"
@@ -64,7 +65,7 @@ impl SeaweedFs {
         let folder = TempDir::with_prefix("warren-s3-")?;
         let certificate = write_credentials(folder.path())?;
         let https = ReservedPort::new()?;
-        let mut command = Command::new(program()?);
+        let mut command = Command::new(PACKAGE.install()?);
         command.current_dir(folder.path()).args(ARGUMENTS);
         command.arg(format!("-s3.port.https={}", https.address.port()));
         let mut ports = Vec::new();
@@ -165,28 +166,4 @@ impl Drop for SeaweedFs {
             eprintln!("{}", tail(&self.folder.path().join("log")));
         }
     }
-}
-
-/// Returns the program from the cache, where micromamba, mamba or conda installs it. Without them, returns an installed one.
-fn program() -> Result<PathBuf> {
-    let folder = cache_folder()?.join(format!("seaweedfs-{VERSION}"));
-    let lock = cache_folder()?.join("seaweedfs.lock");
-    let _lock = Lock::of(&lock, "another run installs SeaweedFS")?;
-    let (program, complete) = (folder.join("bin/weed"), folder.join("complete"));
-    if complete.exists() {
-        return Ok(program);
-    }
-    let Some(installer) = INSTALLERS.into_iter().find(|name| is_installed(name)) else {
-        return find_installed("weed").context(
-            "the tests of backups need SeaweedFS: install micromamba, which then installs it, or put `weed` on the PATH",
-        );
-    };
-    eprintln!("installing SeaweedFS");
-    fs::remove_dir_all(&folder).ok();
-    let mut create = Command::new(installer);
-    create.args(["create", "--yes", "--quiet", "--channel", "conda-forge"]);
-    create.arg("--prefix").arg(&folder);
-    output_of(create.arg(format!("seaweedfs={VERSION}")))?;
-    File::create(complete)?;
-    Ok(program)
 }

@@ -22,7 +22,7 @@ mod network;
 mod node;
 mod pki;
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -214,6 +214,17 @@ impl Cluster {
             Running::Kind(cluster) => cluster.node_address(),
             Running::Local(cluster) => Ok(cluster.node_address()),
         }
+    }
+
+    /// Address of this machine that pods can reach.
+    ///
+    /// # Errors
+    /// This machine has no route to the nodes.
+    pub fn host_address(&self) -> Result<IpAddr> {
+        // The kernel selects the address without sending a packet.
+        let socket = UdpSocket::bind("0.0.0.0:0")?;
+        socket.connect((self.node_address()?, 1))?;
+        Ok(socket.local_addr()?.ip())
     }
 
     /// Loads an image archive of [`crate::image`] or `docker save` into every node.

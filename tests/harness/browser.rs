@@ -16,7 +16,7 @@ const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 
 /// A browser with one tab. Dropping the value ends it.
 #[derive(Debug)]
-pub(crate) struct Browser {
+pub struct Browser {
     driver: Child,
     port: ReservedPort,
     session: String,
@@ -24,15 +24,18 @@ pub(crate) struct Browser {
 
 /// The size of the window in pixels, and the colour scheme that the user prefers.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Screen {
-    pub(crate) width: u32,
-    pub(crate) height: u32,
-    pub(crate) is_dark: bool,
+pub struct Screen {
+    /// Width in pixels.
+    pub width: u32,
+    /// Height in pixels.
+    pub height: u32,
+    /// True for the dark colour scheme.
+    pub is_dark: bool,
 }
 
 impl Browser {
     /// Starts a browser. Installs it if it is missing.
-    pub(crate) fn start() -> Result<Self> {
+    pub fn start() -> Result<Self> {
         install_missing(&[
             ("chromium", "chromium"),
             ("chromedriver", "chromium-driver"),
@@ -67,7 +70,7 @@ impl Browser {
     ///
     /// Chromium cancels requests when a network interface of the machine changes, which other tests cause. The page is then
     /// incomplete, so this opens it again.
-    pub(crate) fn open(&self, url: &str) -> Result<Vec<String>> {
+    pub fn open(&self, url: &str) -> Result<Vec<String>> {
         loop {
             self.command("/url", &json!({"url": url}))?;
             let problems = self.problems()?;
@@ -79,20 +82,20 @@ impl Browser {
     }
 
     /// Clicks on a button or link with this text.
-    pub(crate) fn click(&self, text: &str) -> Result<()> {
+    pub fn click(&self, text: &str) -> Result<()> {
         let path = format!("//*[self::a or self::button][normalize-space()='{text}']");
         self.click_at(&path)
     }
 
     /// Clicks on the element at an XPath.
-    pub(crate) fn click_at(&self, path: &str) -> Result<()> {
+    pub fn click_at(&self, path: &str) -> Result<()> {
         let element = self.find(path)?;
         self.command(&format!("/element/{element}/click"), &json!({}))
             .map(drop)
     }
 
     /// Types into the field with this label.
-    pub(crate) fn type_into(&self, label: &str, text: &str) -> Result<()> {
+    pub fn type_into(&self, label: &str, text: &str) -> Result<()> {
         let path = format!(
             "//label[starts-with(., '{label}')]/*[self::input or self::textarea] | //*[@aria-label='{label}']"
         );
@@ -102,18 +105,18 @@ impl Browser {
     }
 
     /// Waits until the page contains this text.
-    pub(crate) fn wait_for(&self, text: &str) -> Result<()> {
+    pub fn wait_for(&self, text: &str) -> Result<()> {
         self.find(&format!("//body//*[contains(normalize-space(), '{text}')]"))
             .map(drop)
     }
 
     /// Runs the body of a JavaScript function and returns its result.
-    pub(crate) fn run(&self, script: &str) -> Result<Value> {
+    pub fn run(&self, script: &str) -> Result<Value> {
         self.command("/execute/sync", &json!({"script": script, "args": []}))
     }
 
     /// Changes the window and the preferred colour scheme.
-    pub(crate) fn show_on(&self, screen: Screen) -> Result<()> {
+    pub fn show_on(&self, screen: Screen) -> Result<()> {
         let scheme = if screen.is_dark { "dark" } else { "light" };
         self.devtools(
             "Emulation.setDeviceMetricsOverride",
@@ -127,7 +130,7 @@ impl Browser {
     }
 
     /// Delays each answer by `milliseconds`, and limits the rate in both directions; -1 is unlimited.
-    pub(crate) fn limit_network(&self, milliseconds: u32, bytes_per_second: i32) -> Result<()> {
+    pub fn limit_network(&self, milliseconds: u32, bytes_per_second: i32) -> Result<()> {
         self.devtools("Network.enable", &json!({}))?;
         self.devtools(
             "Network.emulateNetworkConditions",
@@ -142,7 +145,7 @@ impl Browser {
 
     /// Returns errors and warnings in the console since the last call, such as violations of the
     /// Content-Security-Policy.
-    pub(crate) fn problems(&self) -> Result<Vec<String>> {
+    pub fn problems(&self) -> Result<Vec<String>> {
         let log = self.command("/se/log", &json!({"type": "browser"}))?;
         let entries = log.as_array().context("a log is a list")?;
         let messages = entries.iter().filter_map(|entry| entry["message"].as_str());
@@ -150,7 +153,7 @@ impl Browser {
     }
 
     /// Returns a picture of the window in Base64 of PNG.
-    pub(crate) fn screenshot(&self) -> Result<String> {
+    pub fn screenshot(&self) -> Result<String> {
         let path = format!("/session/{}/screenshot", self.session);
         let picture = self.request("GET", &path, &Value::Null)?;
         picture.as_str().map(str::to_owned).context("no picture")

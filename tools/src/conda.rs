@@ -1,0 +1,64 @@
+//! Programs from conda-forge that Debian does not have.
+
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context, Result};
+
+use crate::command::{find_installed, is_installed, output_of};
+use crate::programs::{Lock, cache_folder};
+
+/// The programs that can install a package.
+const INSTALLERS: [&str; 3] = ["micromamba", "mamba", "conda"];
+
+/// A package of conda-forge.
+#[derive(Debug, Clone, Copy)]
+pub struct CondaPackage {
+    /// Name of the package.
+    pub name: &'static str,
+    /// Version of the package.
+    pub version: &'static str,
+    /// Name of the program in it.
+    pub program: &'static str,
+}
+
+impl CondaPackage {
+    /// Returns whether this machine has the program or can install it.
+    pub fn is_available(&self) -> bool {
+        INSTALLERS.into_iter().any(is_installed) || self.install().is_ok()
+    }
+
+    /// Returns the program from the cache, where micromamba, mamba or conda installs it. Without them, returns an
+    /// installed one.
+    ///
+    /// # Errors
+    /// The machine has neither the program nor an installer, or the installation fails.
+    pub fn install(&self) -> Result<PathBuf> {
+        let Self {
+            name,
+            version,
+            program,
+        } = self;
+        let folder = cache_folder()?.join(format!("{name}-{version}"));
+        let lock = cache_folder()?.join(format!("{name}.lock"));
+        let _lock = Lock::of(&lock, &format!("another run installs {name}"))?;
+        let (path, complete) = (folder.join("bin").join(program), folder.join("complete"));
+        if complete.exists() {
+            return Ok(path);
+        }
+        let Some(installer) = INSTALLERS.into_iter().find(|it| is_installed(it)) else {
+            return find_installed(program).with_context(|| {
+                format!("this test needs {name}: install micromamba, which then installs it, or put `{program}` on the PATH")
+            });
+        };
+        eprintln!("installing {name}");
+        fs::remove_dir_all(&folder).ok();
+        let mut create = Command::new(installer);
+        create.args(["create", "--yes", "--quiet", "--channel", "conda-forge"]);
+        create.arg("--prefix").arg(&folder);
+        output_of(create.arg(format!("{name}={version}")))?;
+        File::create(complete)?;
+        Ok(path)
+    }
+}
