@@ -27,6 +27,7 @@ mod rejected_publishes;
 mod shovels;
 mod sidecar;
 mod slow_consumer;
+mod teams;
 mod tls;
 mod tls_reload;
 mod tls_versions;

@@ -82,6 +82,8 @@ fn full_virtual_host_blocks_only_its_own_publishers() -> Result<()> {
     ensure!(broker.metric("warren_vhost_blocked{vhost=\"team\"}")? > 0.0);
     ensure!(broker.metric("warren_vhost_stored_bytes{vhost=\"team\"}")? >= 1e6);
     ensure!(publish(&mut connect(&broker, "/")?)?.is_none());
+    ensure!(broker.api("/api/vhosts/team")?["publishers_blocked"] == true);
+    ensure!(broker.api("/api/vhosts/%2F")?["publishers_blocked"] == false);
 
     let message = json!({"properties": {}, "routing_key": QUEUE, "payload": "", "payload_encoding": "string"});
     let path = "/api/exchanges/team/amq.default/publish";

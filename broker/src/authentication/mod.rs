@@ -5,6 +5,7 @@ mod issuer;
 mod jwt;
 mod local_access;
 mod login_audit;
+mod metrics_token;
 mod passwords;
 mod revocation;
 mod secret_files;
@@ -29,6 +30,7 @@ use warren_core::{ConnectionId, Secret};
 
 pub use hashing::password_hash;
 pub use local_access::LocalAccess;
+pub(crate) use metrics_token::{MetricsAccess, MetricsToken};
 pub(crate) use passwords::{GUEST, check_default_user_files, check_secret_file};
 pub(crate) use revocation::RevocableToken;
 

@@ -29,6 +29,7 @@ impl Config {
             tls,
             default_user,
             authentication,
+            metrics,
             telemetry,
             ..
         } = self;
@@ -41,6 +42,9 @@ impl Config {
         if let Some(user) = default_user {
             secret("default_user.name_file", &user.name_file, invalid);
             secret("default_user.password_file", &user.password_file, invalid);
+        }
+        if let Some(path) = &metrics.token_file {
+            secret("metrics.token_file", path, invalid);
         }
         if let Some(kubernetes) = &authentication.kubernetes {
             authorities(

@@ -20,6 +20,7 @@ mod log;
 mod logging;
 mod management;
 mod memory;
+mod metrics;
 mod origin;
 pub mod rabbitmq;
 mod reload;
@@ -52,6 +53,7 @@ pub use log::LogConfig;
 pub use logging::{LogFormat, LoggingConfig};
 pub use management::ManagementConfig;
 pub use memory::{MemoryConfig, MemoryWatermark};
+pub use metrics::MetricsConfig;
 pub use origin::Origin;
 pub(crate) use reload::{ConfigWatcher, ReloadedSettings};
 pub use shutdown::ShutdownConfig;
@@ -83,6 +85,8 @@ pub struct Config {
     pub log: LogConfig,
     /// Settings of the management API.
     pub management: ManagementConfig,
+    /// Access to the metrics.
+    pub metrics: MetricsConfig,
     /// Log lines on standard error.
     pub logging: LoggingConfig,
     /// Memory limit for publishers.
@@ -121,6 +125,7 @@ impl Default for Config {
             tls: None,
             log: LogConfig::default(),
             management: ManagementConfig::default(),
+            metrics: MetricsConfig::default(),
             logging: LoggingConfig::default(),
             memory: MemoryConfig::default(),
             shutdown: ShutdownConfig::default(),
@@ -157,6 +162,7 @@ impl Config {
             tls,
             log,
             management: _,
+            metrics: _,
             logging,
             memory: _,
             shutdown,

@@ -148,11 +148,16 @@ fn show_cluster_name(request: &ApiRequest) -> ApiResult {
     ))
 }
 
-/// Returns the global parameters.
+/// Start of the global parameters in which the operator of Kubernetes lists the objects of all teams.
+const OPERATOR_PREFIX: &str = "warren_";
+
+/// Returns the global parameters that the caller may see.
 pub(super) fn global_parameters(request: &ApiRequest) -> Vec<Json> {
+    let sees_all = request.caller.is_administrator() || !request.topology.has_predeclared_vhost();
     request
         .topology
         .global_parameters()
+        .filter(|(name, _)| sees_all || !name.starts_with(OPERATOR_PREFIX))
         .map(|(name, value)| {
             let value: Json = serde_json::from_str(value).unwrap_or_default();
             json!({"name": &**name, "value": value})

@@ -93,7 +93,7 @@ async fn with_totals(request: &ApiRequest, vhosts: Vec<&Vhost>) -> Vec<Json> {
     if request.query.flag("disable_stats") {
         return vhosts
             .into_iter()
-            .map(|vhost| Json::Object(to_json(vhost)))
+            .map(|vhost| Json::Object(to_json(request, vhost)))
             .collect();
     }
     let mut by_vhost: HashMap<_, Vec<_>> = HashMap::new();
@@ -108,7 +108,7 @@ async fn with_totals(request: &ApiRequest, vhosts: Vec<&Vhost>) -> Vec<Json> {
     }
     let (exchanges, rates) = (statistics.exchanges(), statistics.rates());
     let shown = vhosts.into_iter().map(|vhost| {
-        let mut out = to_json(vhost);
+        let mut out = to_json(request, vhost);
         let own = exchanges
             .iter()
             .filter(|((of, _), _)| of == vhost.name())
@@ -128,8 +128,9 @@ async fn with_totals(request: &ApiRequest, vhosts: Vec<&Vhost>) -> Vec<Json> {
     shown.collect()
 }
 
-fn to_json(vhost: &Vhost) -> Fields {
+fn to_json(request: &ApiRequest, vhost: &Vhost) -> Fields {
     let record = vhost.record();
+    let quota = request.shared.quotas.get(vhost.name());
     let kind = record.default_queue_type.as_deref().unwrap_or("classic");
     let object = json!({
         "name": &*record.name,
@@ -141,6 +142,7 @@ fn to_json(vhost: &Vhost) -> Fields {
         "tracing": false,
         "cluster_state": {node::name(): "running"},
         "topology_memory": vhost.memory_bytes(),
+        "publishers_blocked": quota.is_some_and(|quota| quota.alarm().is_some()),
     });
     object.as_object().cloned().unwrap_or_default()
 }

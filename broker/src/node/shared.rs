@@ -10,7 +10,7 @@ use tokio_util::task::TaskTracker;
 use warren_core::limits::MessageLimits;
 use warren_core::topology::Topology;
 
-use crate::authentication::Authenticator;
+use crate::authentication::{Authenticator, MetricsToken};
 use crate::backup::Backup;
 use crate::clock::Clock;
 use crate::cluster::ClusterHandle;
@@ -43,6 +43,7 @@ pub(crate) struct Shared {
     pub(crate) connections: Arc<Connections>,
     pub(crate) authentication: Authenticator,
     pub(crate) metrics: Metrics,
+    pub(crate) metrics_token: MetricsToken,
     pub(crate) damage: DamageReport,
     pub(crate) statistics: Arc<Statistics>,
     /// Maximum sizes of a message.

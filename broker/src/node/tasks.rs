@@ -17,7 +17,7 @@ use warren_core::topology::Topology;
 use warren_replication::RecordId;
 use warren_storage::LogWriter;
 
-use crate::authentication::Authenticator;
+use crate::authentication::{Authenticator, MetricsToken};
 use crate::backup::{Backup, parameters, start_archiver};
 use crate::clock::Clock;
 use crate::cluster::ClusterHandle;
@@ -223,6 +223,7 @@ fn share(
         input_memory: InputMemory::default(),
         publish_volumes: PublishVolumes::new(),
         quotas: Arc::default(),
+        metrics_token: MetricsToken::new(&config.metrics),
         routing_budget: RoutingBudget::new(),
         traces: traces.map(|traces| Traces::start(traces, metrics.traces.clone())),
         metrics,

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use axum::body::{Body, Bytes};
-use axum::extract::{RawQuery, State};
+use axum::extract::{FromRequestParts, RawQuery, State};
+use axum::http::header::WWW_AUTHENTICATE;
+use axum::http::request::Parts;
 use axum::http::{Request, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -11,6 +13,7 @@ use axum::{Extension, Router, http};
 use tower::ServiceExt;
 use tracing::error;
 
+use crate::authentication::{LoginError, MetricsAccess};
 use crate::network::http::{query_pairs, server};
 use crate::node::Shared;
 use crate::observability::metrics::pages;
@@ -58,18 +61,44 @@ pub(crate) fn router(shared: Arc<Shared>) -> Router {
         .route("/metrics", get(metrics))
         .route("/metrics/per-object", get(metrics_per_object))
         .route("/metrics/detailed", get(metrics_detailed))
-        .layer(Extension(CachedPage::default()))
+        .layer(Extension(CachedPages::default()))
         .with_state(shared);
     // No handler reads a request body.
     server::limit_bodies(router, 0)
 }
 
+/// The page `/metrics` for each [`MetricsAccess`].
+#[derive(Clone, Default)]
+struct CachedPages {
+    totals: CachedPage,
+    all: CachedPage,
+}
+
+impl FromRequestParts<Arc<Shared>> for MetricsAccess {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, shared: &Arc<Shared>) -> Result<Self, Response> {
+        match shared.metrics_token.access(&parts.headers).await {
+            Ok(access) => Ok(access),
+            Err(LoginError::Secret { .. }) => Err(unavailable(
+                "the broker cannot read the file of metrics.token_file\n",
+            )),
+            Err(_) => Err(unauthorized()),
+        }
+    }
+}
+
 /// Responds with the totals.
 async fn metrics(
     State(shared): State<Arc<Shared>>,
-    Extension(sums): Extension<CachedPage>,
+    Extension(cached): Extension<CachedPages>,
+    access: MetricsAccess,
 ) -> Response {
-    page_response(sums.page(pages::aggregated(&shared)).await)
+    let cached = match access {
+        MetricsAccess::Totals => cached.totals,
+        MetricsAccess::All => cached.all,
+    };
+    page_response(cached.page(pages::aggregated(&shared, access)).await)
 }
 
 /// Responds with a page of metrics.
@@ -84,22 +113,26 @@ pub(crate) fn page_response(page: Result<Bytes, prometheus::Error>) -> Response 
 }
 
 /// Responds with a sample for each object.
-async fn metrics_per_object(State(shared): State<Arc<Shared>>) -> Response {
-    objects(shared, Selection::all())
+async fn metrics_per_object(State(shared): State<Arc<Shared>>, access: MetricsAccess) -> Response {
+    objects(shared, access, Selection::all())
 }
 
 /// Responds with a sample for each selected object.
 async fn metrics_detailed(
     State(shared): State<Arc<Shared>>,
     RawQuery(query): RawQuery,
+    access: MetricsAccess,
 ) -> Response {
     match Selection::from_query(query_pairs(query.as_deref().unwrap_or_default())) {
-        Ok(selection) => objects(shared, selection),
+        Ok(selection) => objects(shared, access, selection),
         Err(error) => (StatusCode::BAD_REQUEST, format!("queue: {error}\n")).into_response(),
     }
 }
 
-fn objects(shared: Arc<Shared>, selection: Selection) -> Response {
+fn objects(shared: Arc<Shared>, access: MetricsAccess, selection: Selection) -> Response {
+    if access != MetricsAccess::All {
+        return unauthorized();
+    }
     let Ok(permit) = Arc::clone(&shared.metrics.scrapes).try_acquire_owned() else {
         return unavailable("too many metrics requests at once; try again later\n");
     };
@@ -108,6 +141,12 @@ fn objects(shared: Arc<Shared>, selection: Selection) -> Response {
         return unavailable("too little memory for the metrics of all objects; try again later\n");
     };
     (TEXT, pages::objects(shared, selection, (permit, memory))).into_response()
+}
+
+fn unauthorized() -> Response {
+    let reason = "the bearer token is missing or wrong; send the one in metrics.token_file\n";
+    let challenge = [(WWW_AUTHENTICATE, "Bearer")];
+    (StatusCode::UNAUTHORIZED, challenge, reason).into_response()
 }
 
 fn unavailable(reason: &'static str) -> Response {

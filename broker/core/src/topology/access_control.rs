@@ -186,8 +186,13 @@ impl Topology {
         vhost: &str,
         open: OpenConnections,
     ) -> Result<&Vhost, Exception> {
-        let found = self.require_vhost(vhost)?;
-        self.check(identity, Verb::Open, Resource::Vhost, vhost, "")?;
+        let permitted = self.check(identity, Verb::Open, Resource::Vhost, vhost, "");
+        let found = match self.require_vhost(vhost) {
+            Ok(found) => permitted.map(|()| found)?,
+            // RabbitMQ's reply would let a team guess the names of the others.
+            Err(missing) if self.has_predeclared_vhost() => return permitted.and(Err(missing)),
+            Err(missing) => return Err(missing),
+        };
         let user = identity.name();
         let vhost_limits = found.record().limits;
         let max_connections = vhost_limits

@@ -2,6 +2,8 @@
 //!
 //! Most programs declare their queues when they start. In a virtual host with the tag `predeclared`, a user without the
 //! permission to declare may repeat the declaration of an existing object. It has no effect, and the object keeps its arguments.
+//!
+//! Such virtual hosts belong to teams that share the broker, so the broker also hides their names from other users.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -15,14 +17,20 @@ use super::vhost::Vhost;
 /// Tag of a virtual host.
 const PREDECLARED_TAG: &str = "predeclared";
 
+fn is_predeclared(vhost: &Vhost) -> bool {
+    let mut tags = vhost.record().tags.iter();
+    tags.any(|tag| &**tag == PREDECLARED_TAG)
+}
+
 impl Topology {
+    /// Returns whether a virtual host has the tag `predeclared`.
+    pub fn has_predeclared_vhost(&self) -> bool {
+        self.vhosts().any(is_predeclared)
+    }
+
     /// Returns the answer to a request that repeats a declaration, or `None` if the usual rules apply.
     pub(super) fn repeated_declaration(&self, request: &Request) -> Option<Prepared> {
-        let vhost = self.vhost(&request.vhost)?;
-        let mut tags = vhost.record().tags.iter();
-        if !tags.any(|tag| &**tag == PREDECLARED_TAG) {
-            return None;
-        }
+        let vhost = self.vhost(&request.vhost).filter(|it| is_predeclared(it))?;
         match &request.action {
             Action::DeclareQueue(queue) if !queue.exclusive => {
                 self.repeated_queue(vhost, request, &queue.name)

@@ -21,6 +21,7 @@ use super::selection::Selection;
 use super::streamed_page::{self, ChunkSender, ReaderGone};
 use super::text::{Family, TextWriter};
 use super::vhosts;
+use crate::authentication::MetricsAccess;
 use crate::cluster::ClusterReport;
 use crate::limits::SCRAPE_PIECE_BYTES;
 use crate::node::{RABBITMQ_VERSION, Shared, name};
@@ -95,7 +96,10 @@ const STRATEGIES: [(DeadLettering, &str); 3] = [
 ///
 /// # Errors
 /// A metric cannot be written as text, which is a bug.
-pub(crate) async fn aggregated(shared: &Shared) -> Result<String, prometheus::Error> {
+pub(crate) async fn aggregated(
+    shared: &Shared,
+    access: MetricsAccess,
+) -> Result<String, prometheus::Error> {
     let view = view(shared).await;
     let summary = statistics::sum(&view.shards);
     let mut text = TextWriter::new(PREFIX);
@@ -121,7 +125,9 @@ pub(crate) async fn aggregated(shared: &Shared) -> Result<String, prometheus::Er
     node::message_sizes(&view, &mut text);
     write_raft(&mut text, &view.shards, false);
     cluster::write(&mut text, &shared.cluster.report());
-    vhosts::write(&mut text, &shared.quotas);
+    if access == MetricsAccess::All {
+        vhosts::write(&mut text, &shared.quotas);
+    }
     text.append(
         &shared
             .metrics

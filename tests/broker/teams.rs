@@ -1,0 +1,217 @@
+//! A broker that teams share reveals no names of one team to another.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+use warren_tests::harness::{Broker, Connection, DataFolder, HTTP_OK, request_as};
+
+use crate::identity::http_request;
+
+/// A part of all names of the other team, and the name of its virtual host.
+const HIDDEN: &str = "hidden";
+
+/// A virtual host that does not exist.
+const ABSENT: &str = "absent";
+
+/// The name of the own team's virtual host, user and password.
+const OWN: &str = "own";
+
+const NAMED_PAGES: [&str; 3] = [
+    "/metrics/per-object",
+    "/metrics/detailed?family=queue_metrics",
+    "/metrics/detailed?family=vhost_status",
+];
+
+/// A broker with two teams. The other team has a connection and objects of each kind.
+struct World {
+    broker: Broker,
+    token_file: PathBuf,
+    _connection: Connection,
+    _folder: DataFolder,
+}
+
+impl World {
+    fn start() -> Result<Self> {
+        let folder = DataFolder::new()?;
+        let token_file = folder.path().join("metrics-token");
+        std::fs::write(&token_file, "first\n")?;
+        let config = format!("[metrics]\ntoken_file = '{}'\n", token_file.display());
+        let broker = Broker::start_with_config(&folder, &config)?;
+        let all = json!({"configure": ".*", "write": ".*", "read": ".*"});
+        for team in [OWN, HIDDEN] {
+            broker.put(
+                &format!("/api/vhosts/{team}"),
+                &json!({"tags": ["predeclared"]}),
+            )?;
+            let user = json!({"password": team, "tags": "policymaker"});
+            broker.put(&format!("/api/users/{team}"), &user)?;
+            broker.put(&format!("/api/permissions/{team}/{team}"), &all)?;
+        }
+        let policy = json!({"pattern": "", "definition": {"max-length": 1}});
+        for (path, body) in [
+            ("queues/hidden/hidden-queue", json!({"durable": true})),
+            ("exchanges/hidden/hidden-exchange", json!({"type": "topic"})),
+            ("policies/hidden/hidden-policy", policy.clone()),
+            ("operator-policies/hidden/hidden-policy", policy),
+            (
+                "vhost-limits/hidden/max-stored-bytes",
+                json!({"value": 1_000}),
+            ),
+            (
+                "global-parameters/warren_namespace_hidden",
+                json!({"value": ["hidden-queue"]}),
+            ),
+        ] {
+            broker.put(&format!("/api/{path}"), &body)?;
+        }
+        Ok(Self {
+            _connection: Connection::open_as(broker.address, HIDDEN, HIDDEN, HIDDEN)?,
+            broker,
+            token_file,
+            _folder: folder,
+        })
+    }
+
+    fn scrape(&self, path: &str, authorization: &str) -> Result<String> {
+        http_request(
+            self.broker.metrics,
+            &format!("GET {path}"),
+            authorization,
+            "",
+        )
+    }
+
+    /// Sends a request of the own team. Returns the status and the body.
+    fn request(&self, method: &str, path: &str, body: &Value) -> Result<String> {
+        let body = ["PUT", "POST"].contains(&method).then_some(body);
+        let (status, answer) = request_as("own:own", self.broker.management, method, path, body)?;
+        Ok(format!("{status} {answer}"))
+    }
+
+    /// The methods and paths of the management API.
+    fn routes(&self) -> Result<Vec<(String, String)>> {
+        let document = self.broker.api("/api/openapi.json")?;
+        let mut routes = Vec::new();
+        for (path, methods) in document["paths"].as_object().context("paths")? {
+            let methods = methods.as_object().context("methods")?.keys();
+            routes.extend(methods.map(|method| (method.to_uppercase(), path.clone())));
+        }
+        ensure!(routes.len() > 100, "{routes:?}");
+        Ok(routes)
+    }
+}
+
+/// Replaces the parameters of a path by the names of this team.
+fn with_names(path: &str, team: &str) -> String {
+    let segments = path.split('/').map(|segment| match segment {
+        "{vhost}" | "{user}" => team.to_owned(),
+        "{component}" => "vhost-limits".to_owned(),
+        "{name}" if path.contains("global-parameters") => format!("warren_namespace_{team}"),
+        _ if segment.starts_with('{') => format!("{team}-queue"),
+        _ => segment.to_owned(),
+    });
+    segments.collect::<Vec<_>>().join("/")
+}
+
+#[test]
+fn metrics_have_names_only_with_the_token() -> Result<()> {
+    let world = World::start()?;
+    for path in NAMED_PAGES.into_iter().chain(["/metrics"]) {
+        let page = world.scrape(path, "Bearer first")?;
+        ensure!(page.contains("vhost=\"hidden\""), "{path}: {page}");
+        for wrong in ["Bearer firs", "Bearer ", "Basic first", "first"] {
+            let page = world.scrape(path, wrong)?;
+            ensure!(
+                page.starts_with("HTTP/1.1 401"),
+                "{path} with {wrong}: {page}"
+            );
+        }
+    }
+    // The page with the token is still in the cache.
+    for path in ["/metrics", "/startupz", "/readyz", "/livez"] {
+        let (status, page) = world.broker.http(path)?;
+        ensure!(
+            status == HTTP_OK && !page.contains(HIDDEN),
+            "{path}: {page}"
+        );
+    }
+    ensure!(world.broker.metric("rabbitmq_queues")? > 0.0);
+    for path in NAMED_PAGES {
+        let (status, page) = world.broker.http(path)?;
+        ensure!(
+            status.contains("401") && page.contains("metrics.token_file"),
+            "{page}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn metrics_token_changes_with_its_file() -> Result<()> {
+    let world = World::start()?;
+    let status = |token: &str| -> Result<String> {
+        let page = world.scrape(NAMED_PAGES[0], &format!("Bearer {token}"))?;
+        Ok(page.split(' ').nth(1).unwrap_or_default().to_owned())
+    };
+    std::fs::write(&world.token_file, "second")?;
+    ensure!(status("first")? == "401" && status("second")? == "200");
+    std::fs::write(&world.token_file, "")?;
+    ensure!(status("")? == "401");
+    std::fs::remove_file(&world.token_file)?;
+    ensure!(status("second")? == "503");
+    Ok(())
+}
+
+#[test]
+fn connection_open_does_not_reveal_whether_a_virtual_host_exists() -> Result<()> {
+    let world = World::start()?;
+    let refusal = |user: &str, vhost: &str| -> Result<String> {
+        let opened = Connection::open_as(world.broker.address, user, user, vhost);
+        let error = opened.err().context("it was allowed")?;
+        Ok(format!("{error:#}").replace(vhost, "NAME"))
+    };
+    assert_eq!(refusal(OWN, HIDDEN)?, refusal(OWN, ABSENT)?);
+    for team in [OWN, HIDDEN] {
+        world
+            .broker
+            .put(&format!("/api/vhosts/{team}"), &json!({"tags": []}))?;
+    }
+    let without_teams = refusal(OWN, ABSENT)?;
+    ensure!(
+        without_teams.contains("vhost NAME not found"),
+        "{without_teams}"
+    );
+    Ok(())
+}
+
+#[test]
+fn no_route_of_the_management_api_reveals_names_of_another_team() -> Result<()> {
+    let world = World::start()?;
+    for (method, path) in world.routes()? {
+        let request = |team| world.request(&method, &with_names(&path, team), &json!({}));
+        if method == "GET" {
+            let own = request(OWN)?;
+            ensure!(!own.contains(HIDDEN), "GET {path}: {own}");
+        }
+        if path.contains('{') {
+            let (hidden, absent) = (request(HIDDEN)?, request(ABSENT)?);
+            assert_eq!(hidden.replace(HIDDEN, ABSENT), absent, "{method} {path}");
+        }
+    }
+    let queues = |vhost| {
+        world.request(
+            "GET",
+            &format!("/api/warren/queues?vhost={vhost}"),
+            &Value::Null,
+        )
+    };
+    assert_eq!(queues(HIDDEN)?, queues(ABSENT)?);
+    let shovel = |vhost| {
+        let value = json!({"src-uri": format!("amqp:///{vhost}"), "src-queue": "q", "dest-uri": "amqp:///own", "dest-queue": "q"});
+        let path = format!("/api/parameters/shovel/own/{vhost}");
+        world.request("PUT", &path, &json!({"value": value}))
+    };
+    assert_eq!(shovel(HIDDEN)?.replace(HIDDEN, ABSENT), shovel(ABSENT)?);
+    Ok(())
+}
