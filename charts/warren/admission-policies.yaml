@@ -274,7 +274,8 @@ disruption-budgets:
     - expression: "object.spec.?selector.?matchLabels[?'app.kubernetes.io/name'].orValue('') == 'warren-broker'"
       message: the Warren operator may create only PodDisruptionBudgets for brokers
 
-# Prometheus sends the files and Secrets that an endpoint names to the scraped address.
+# Prometheus sends the files and Secrets that an endpoint names to the scraped address. The only one allowed is the token
+# for the metrics of the same MessageQueue.
 service-monitors:
   resources:
     - {apiGroups: [monitoring.coreos.com], resources: [servicemonitors]}
@@ -282,8 +283,11 @@ service-monitors:
   validations:
     - expression: |-
         object.spec.endpoints.all(endpoint, !has(endpoint.bearerTokenFile) && !has(endpoint.bearerTokenSecret) &&
-          !has(endpoint.authorization) && !has(endpoint.basicAuth) && !has(endpoint.oauth2) && !has(endpoint.tlsConfig))
-      message: the Warren operator may create only ServiceMonitors without credentials
+          !has(endpoint.basicAuth) && !has(endpoint.oauth2) && !has(endpoint.tlsConfig) &&
+          (!has(endpoint.authorization) ||
+            endpoint.authorization.?credentials.?name.orValue('') == object.metadata.name + '-default-user' &&
+            endpoint.authorization.?credentials.?key.orValue('') == 'metrics-token'))
+      message: the Warren operator may create only ServiceMonitors without credentials, except the broker's token for metrics
 
 # Routes to the web pages of brokers, for one host name. Filters could copy or redirect requests.
 http-routes:

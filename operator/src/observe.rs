@@ -380,7 +380,11 @@ fn renew_default_user(
         overlap: queue.spec.auth.password_overlap(),
         now: local.now,
     };
-    default_user::renew(stored, &request).map_err(|_| ObserveError::Randomness)
+    let mut user = default_user::renew(stored, &request);
+    if queue.spec.has_metrics_token() {
+        user = user.and_then(DefaultUser::with_metrics_token);
+    }
+    user.map_err(|_| ObserveError::Randomness)
 }
 
 /// The operator's certificates from their Secrets, renewed if that is due.

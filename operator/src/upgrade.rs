@@ -103,6 +103,7 @@ fn settings_hash(plan: &Plan) -> String {
         auth: _,
         topology: _,
         management: _,
+        // See `has_metrics_token`.
         allowed_namespaces: _,
         namespace_limits: _,
         migrate_from: _,
@@ -152,6 +153,10 @@ fn settings_hash(plan: &Plan) -> String {
         setting("plainPort", &plan.has_plain_port().then_some(true)),
         setting("user", &plan.default_user.credentials.username),
         setting("audience", &plan.audience()),
+        setting(
+            "metricsToken",
+            &plan.spec.has_metrics_token().then_some(true),
+        ),
         setting("backup", &restart_settings(&plan.spec)),
     ];
     fingerprint(settings.iter().flatten().map(String::as_str))

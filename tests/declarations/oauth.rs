@@ -36,6 +36,7 @@ fn mount(folder: &DataFolder, auth: Value, issuer_config_maps: ConfigMaps) -> Re
             next: None,
             previous: None,
             rotated_for: None,
+            metrics_token: None,
         },
         broker_names: Vec::new(),
         tls: ObservedTls::Disabled,

@@ -272,6 +272,11 @@ impl MessageQueue {
 }
 
 impl MessageQueueSpec {
+    /// Whether metrics with names need a token. Teams must not read the names of each other.
+    pub fn has_metrics_token(&self) -> bool {
+        self.allowed_namespaces.is_some()
+    }
+
     /// The route to the web page, if there is one.
     pub fn management_route(&self) -> Option<&ManagementRoute> {
         self.management.as_ref()?.route.as_ref()

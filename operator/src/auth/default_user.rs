@@ -28,6 +28,18 @@ pub struct DefaultUser {
     pub previous: Option<PreviousPassword>,
     /// Value of the annotation that asked for the last rotation.
     pub rotated_for: Option<String>,
+    /// Token for Prometheus. It exists once the MessageQueue has had `spec.allowedNamespaces`.
+    pub metrics_token: Option<MetricsToken>,
+}
+
+/// The bearer token for metrics with names of queues. It is never logged.
+#[derive(Clone, PartialEq, Eq)]
+pub struct MetricsToken(pub String);
+
+impl fmt::Debug for MetricsToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("MetricsToken")
+    }
 }
 
 /// A password that only the brokers know. It is never logged.
@@ -85,6 +97,7 @@ pub fn renew(
             next: None,
             previous: None,
             rotated_for,
+            metrics_token: None,
         });
     };
     let overlap = i64::try_from(request.overlap.as_secs()).unwrap_or(i64::MAX);
@@ -109,6 +122,17 @@ pub fn renew(
 }
 
 impl DefaultUser {
+    /// Generates the token for Prometheus, unless it exists.
+    ///
+    /// # Errors
+    /// The operating system gives no random bytes.
+    pub fn with_metrics_token(mut self) -> Result<Self, Unspecified> {
+        if self.metrics_token.is_none() {
+            self.metrics_token = Some(MetricsToken(generate_password()?));
+        }
+        Ok(self)
+    }
+
     fn is_rotating(&self) -> bool {
         self.next.is_some() || self.previous.is_some()
     }

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use super::backup::{backup_section, restore_section};
 use super::owned::{OwnedResource, Stage};
-use super::secret::CA_ENTRY;
+use super::secret::{CA_ENTRY, METRICS_TOKEN_ENTRY};
 use super::{
     AMQP_PORT, AMQPS_PORT, MANAGEMENT_PORT, MANAGEMENT_TLS_PORT, MAX_REPLICAS, METRICS_PORT,
     NODES_PORT, metadata, paths,
@@ -161,11 +161,20 @@ password_file = "{user}/password"
 next_password_file = "{user}/next-password"
 previous_password_file = "{user}/previous-password"
 previous_password_until_file = "{user}/previous-password-until"
-{sections}{backup}"#,
+{metrics}{sections}{backup}"#,
+        metrics = metrics_section(plan, &user),
         backup = backup_section(&plan.spec),
         top = settings.top,
         sections = settings.sections,
     )
+}
+
+/// The section `[metrics]`, whose token is in `folder`. It is empty unless namespaces share the broker.
+fn metrics_section(plan: &Plan, folder: &str) -> String {
+    if !plan.spec.has_metrics_token() {
+        return String::new();
+    }
+    format!("\n[metrics]\ntoken_file = \"{folder}/{METRICS_TOKEN_ENTRY}\"\n")
 }
 
 /// The section `[cluster]` with these additional settings. It is empty without other brokers.

@@ -22,7 +22,7 @@ use kube::ResourceExt;
 use super::owned::{OwnedResource, Stage};
 use super::{Objects, metadata};
 use crate::auth::credentials::Credentials;
-use crate::auth::default_user::{DefaultUser, NextPassword, PreviousPassword};
+use crate::auth::default_user::{DefaultUser, MetricsToken, NextPassword, PreviousPassword};
 use crate::broker_api::encoded;
 use crate::names::QueueRef;
 use crate::tls::{Certificates, PemPair, StoredCertificates, TrustBundle};
@@ -36,6 +36,9 @@ pub const KEY_ENTRY: &str = "tls.key";
 
 /// Entry with the CA certificates that clients must trust, in PEM.
 pub const CA_ENTRY: &str = "ca.crt";
+
+/// Entry of the default user's Secret with the bearer token for metrics.
+pub(super) const METRICS_TOKEN_ENTRY: &str = "metrics-token";
 
 /// Entry with the keys of the CA for connections between brokers, in PEM. Pods do not mount it.
 const CA_KEY_ENTRY: &str = "ca.key";
@@ -66,7 +69,8 @@ pub(super) const BROKER_ENTRIES: [&str; 5] = [
 ///
 /// Its entries follow the Service Binding specification 1.1 ("Well-known Secret Entries"). The
 /// other entries belong to password rotation: the broker reads them, except `password-rotated-for`,
-/// the last value of the annotation that asks for a rotation.
+/// the last value of the annotation that asks for a rotation. A broker that namespaces share also has
+/// the entry `metrics-token`.
 pub struct DefaultUserSecret;
 
 impl OwnedResource for DefaultUserSecret {
@@ -104,6 +108,9 @@ impl OwnedResource for DefaultUserSecret {
         }
         if let Some(rotated_for) = &user.rotated_for {
             entries.insert("password-rotated-for", rotated_for.clone());
+        }
+        if let Some(MetricsToken(token)) = &user.metrics_token {
+            entries.insert(METRICS_TOKEN_ENTRY, token.clone());
         }
         if let Some(trust_bundle) = plan.tls.trust_bundle() {
             entries.insert(CA_ENTRY, trust_bundle);
@@ -166,6 +173,7 @@ pub fn read_default_user(secret: &Secret) -> Option<DefaultUser> {
         next: text(secret, "next-password").map(NextPassword),
         previous,
         rotated_for: entry(secret, "password-rotated-for"),
+        metrics_token: text(secret, METRICS_TOKEN_ENTRY).map(MetricsToken),
     })
 }
 

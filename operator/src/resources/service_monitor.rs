@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::metadata;
 use super::owned::{OwnedResource, Stage};
+use super::secret::{DefaultUserSecret, METRICS_TOKEN_ENTRY};
+use crate::api::SecretKey;
 use crate::names::{NAME_LABEL, QueueRef};
 use crate::validate::Plan;
 
@@ -61,6 +63,12 @@ fn endpoint(plan: &Plan, path: &str) -> Endpoint {
         port: "metrics".into(),
         path: path.into(),
         interval: plan.spec.monitoring.interval.clone(),
+        authorization: plan.spec.has_metrics_token().then(|| Authorization {
+            credentials: SecretKey {
+                name: DefaultUserSecret::name(&plan.queue),
+                key: METRICS_TOKEN_ENTRY.into(),
+            },
+        }),
         ..Endpoint::default()
     }
 }
@@ -130,6 +138,15 @@ pub struct Endpoint {
     pub params: BTreeMap<String, Vec<String>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub relabelings: Vec<Relabeling>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub authorization: Option<Authorization>,
+}
+
+/// The bearer token that Prometheus sends.
+#[derive(Serialize, Deserialize, Clone, Debug, PartialEq)]
+pub struct Authorization {
+    /// Entry of a Secret with the token.
+    pub credentials: SecretKey,
 }
 
 /// A label that Prometheus sets to a fixed text.

@@ -25,7 +25,8 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use super::config_map::{BrokerConfigMap, UserFile, node_file, restart_configuration, user_files};
 use super::owned::OwnedResource;
 use super::secret::{
-    BROKER_ENTRIES, CA_ENTRY, CERTIFICATE_ENTRY, DefaultUserSecret, KEY_ENTRY, NodesTlsSecret,
+    BROKER_ENTRIES, CA_ENTRY, CERTIFICATE_ENTRY, DefaultUserSecret, KEY_ENTRY, METRICS_TOKEN_ENTRY,
+    NodesTlsSecret,
 };
 use super::service::NodesService;
 use super::service_account::BrokerServiceAccount;
@@ -359,9 +360,11 @@ fn config_volume(plan: &Plan) -> Volume {
         }),
         ..VolumeProjection::default()
     };
-    let default_user = BROKER_ENTRIES
-        .map(|entry| secret_file(entry, &format!("{}/{entry}", paths::DEFAULT_USER_FOLDER)));
-    let default_user = secret_projection(DefaultUserSecret::name(&plan.queue), default_user.into());
+    let metrics_token = plan.spec.has_metrics_token().then_some(METRICS_TOKEN_ENTRY);
+    let entries = BROKER_ENTRIES.into_iter().chain(metrics_token);
+    let files =
+        entries.map(|entry| secret_file(entry, &format!("{}/{entry}", paths::DEFAULT_USER_FOLDER)));
+    let default_user = secret_projection(DefaultUserSecret::name(&plan.queue), files.collect());
     let mut sources = vec![config, default_user];
     for UserFile { path, source, .. } in user_files(&plan.spec.config) {
         let projection = ConfigMapProjection {

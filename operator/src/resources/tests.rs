@@ -1,9 +1,11 @@
 //! Objects of two sample MessageQueues, compared with `tests/objects/`, and rules for all objects.
 
+mod monitoring;
+mod network;
+
 use k8s_openapi::ByteString;
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
 use k8s_openapi::api::core::v1::{PodSpec, Secret};
-use k8s_openapi::api::networking::v1::NetworkPolicyIngressRule;
 use kube::ResourceExt;
 use kube::core::ApiResource;
 use proptest::prelude::*;
@@ -13,9 +15,9 @@ use serde_json::json;
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::api::{Auth, Issuer, MessageQueue, MessageQueueSpec, Monitoring, Tls, TlsMode};
+use crate::api::{Auth, Issuer, MessageQueue, MessageQueueSpec, Tls, TlsMode};
 use crate::auth::credentials::Credentials;
-use crate::auth::default_user::{DefaultUser, PreviousPassword};
+use crate::auth::default_user::{DefaultUser, MetricsToken, PreviousPassword};
 use crate::auth::issuer_ca::ConfigMaps;
 use crate::auth::issuer_ca::tests::config_map;
 use crate::config::Settings;
@@ -45,7 +47,13 @@ fn plan_of(manifest: &str) -> Plan {
     let mut queue: MessageQueue = serde_saphyr::from_str(manifest).unwrap();
     queue.metadata.namespace = Some("default".into());
     queue.metadata.uid = Some("0b7e4b4e-2f7c-4b8f-9a53-2d1c7f3e6a10".into());
-    let default_user = default_user("default_user_x", "open/sesame");
+    let default_user = DefaultUser {
+        metrics_token: queue
+            .spec
+            .has_metrics_token()
+            .then(|| MetricsToken("let me count".into())),
+        ..default_user("default_user_x", "open/sesame")
+    };
     let tls = match (queue.spec.tls.mode, &queue.spec.tls.secret_name) {
         (TlsMode::Managed, _) => ObservedTls::Managed(Box::new(certificates())),
         (TlsMode::CertManager, _) => ObservedTls::Secret {
@@ -100,6 +108,7 @@ fn default_user(username: &str, password: &str) -> DefaultUser {
             until: 3_600,
         }),
         rotated_for: Some("monday".into()),
+        metrics_token: None,
     }
 }
 
@@ -601,139 +610,6 @@ fn a_spread_constraint_without_selector_applies_to_the_broker_pods() {
         .match_labels
         .unwrap();
     assert_eq!(selector[QUEUE_LABEL], "orders");
-}
-
-/// Names of the ports that the NetworkPolicy allows, or `None` without a NetworkPolicy.
-fn allowed_ports(plan: &Plan) -> Option<Vec<String>> {
-    let policy = Objects::build(plan).network_policy?;
-    let rules = policy.spec.unwrap().ingress.unwrap();
-    for rule in &rules {
-        assert!(
-            !rule.from.as_ref().unwrap().is_empty(),
-            "a rule without peers allows all of them"
-        );
-    }
-    Some(rules.iter().map(port_of).collect())
-}
-
-fn port_of(rule: &NetworkPolicyIngressRule) -> String {
-    yaml(&rule.ports.as_ref().unwrap()[0].port)
-        .trim()
-        .to_owned()
-}
-
-#[test]
-fn only_a_network_policy_restricts_connections_and_an_empty_list_allows_no_peer() {
-    let with = |network_policy: &str| {
-        let spec = format!("{{networkPolicy: {network_policy}}}");
-        plan_of(&format!(
-            "{{apiVersion: warrenmq.dev/v1alpha1, kind: MessageQueue, metadata: {{name: hello}}, spec: {spec}}}"
-        ))
-    };
-    let outside = Plan {
-        operator_namespace: None,
-        ..with("{clients: [], metrics: []}")
-    };
-    let cases: [(_, Option<&[&str]>); 4] = [
-        (plan(MessageQueueSpec::default()), None),
-        (with("{}"), Some(&["amqps", "management-tls", "metrics"])),
-        (
-            with("{clients: [], metrics: []}"),
-            Some(&["management-tls"]),
-        ),
-        (outside, Some(&[])),
-    ];
-    for (plan, expected) in cases {
-        let expected = expected.map(|ports| ports.iter().map(ToString::to_string).collect());
-        assert_eq!(allowed_ports(&plan), expected);
-    }
-}
-
-#[test]
-fn monitoring_follows_the_specification_if_the_cluster_has_its_apis() {
-    let usual = Monitoring::default();
-    let without_queues = Monitoring {
-        queues: false,
-        ..usual.clone()
-    };
-    let without_alerts = Monitoring {
-        alerts: false,
-        ..usual.clone()
-    };
-    let disabled = Monitoring {
-        enabled: false,
-        ..usual.clone()
-    };
-    let (all, none) = (InstalledApis::all(), InstalledApis::default());
-    // Endpoints of the ServiceMonitor, and whether there are alerts.
-    for (monitoring, apis, expected) in [
-        (&usual, &all, (Some(2), true)),
-        (&usual, &none, (None, false)),
-        (&without_queues, &all, (Some(1), true)),
-        (&without_alerts, &all, (Some(2), false)),
-        (&disabled, &all, (None, false)),
-    ] {
-        let objects = Objects::build(&Plan {
-            apis: apis.clone(),
-            ..plan(MessageQueueSpec {
-                monitoring: monitoring.clone(),
-                ..MessageQueueSpec::default()
-            })
-        });
-        let endpoints = objects
-            .service_monitor
-            .map(|monitor| monitor.spec.endpoints.len());
-        assert_eq!((endpoints, objects.prometheus_rule.is_some()), expected);
-    }
-}
-
-#[test]
-fn route_exists_only_if_the_gateway_can_verify_the_broker() {
-    let complete = plan_of(include_str!(
-        "../../../deploy/samples/messagequeue-all-fields.yaml"
-    ));
-    let only_routes = Plan {
-        apis: [ApiResource::erase::<route::HTTPRoute>(&())]
-            .iter()
-            .collect(),
-        ..complete.clone()
-    };
-    for (plan, has_route) in [(complete, true), (only_routes, false)] {
-        assert_eq!(Objects::build(&plan).management_route.is_some(), has_route);
-        assert_eq!(route::missing_api(&plan).is_none(), has_route);
-    }
-}
-
-#[test]
-fn missing_permission_for_routes_names_the_value_of_the_chart() {
-    let rbac = r#"httproutes.gateway.networking.k8s.io "a" is forbidden: User "b" cannot patch resource "httproutes""#;
-    let problem = route::failure(rbac.into());
-    assert_eq!(problem.reason, "RouteForbidden");
-    assert!(problem.message.contains("rbac.routes"));
-    let policy =
-        r#"httproutes.gateway.networking.k8s.io "a" is forbidden: ValidatingAdmissionPolicy"#;
-    assert_eq!(route::failure(policy.into()).reason, "RouteFailed");
-}
-
-#[test]
-fn labels_for_monitoring_do_not_replace_those_of_the_operator() {
-    let labels = [
-        ("release".to_owned(), "p".to_owned()),
-        (QUEUE_LABEL.to_owned(), "x".to_owned()),
-    ];
-    let spec = MessageQueueSpec {
-        monitoring: Monitoring {
-            labels: labels.into(),
-            ..Monitoring::default()
-        },
-        ..Default::default()
-    };
-    let monitor = Objects::build(&plan(spec)).service_monitor.unwrap();
-    let labels = monitor.labels();
-    assert_eq!(
-        (labels["release"].as_str(), labels[QUEUE_LABEL].as_str()),
-        ("p", "hello")
-    );
 }
 
 #[test]

@@ -274,9 +274,9 @@ impl ConsumerScaler {
             self.record_scale_up();
         }
         info!(object = %self.consumer.queue, target, from, to, ?reason, "scaled the target");
-        self.context
-            .metrics
-            .record_scale(&self.consumer, *from, *to);
+        if let Some(metrics) = &self.context.metrics {
+            metrics.record_scale(&self.consumer, *from, *to);
+        }
         let mut output = self.output.lock();
         if output.changes.len() < CHANGES_MAX {
             output.changes.push(change);
@@ -328,7 +328,9 @@ impl ConsumerScaler {
             // The receiver is gone when the operator ends.
             let _ = self.context.changed.send(self.consumer.queue.object_ref());
         }
-        self.context.metrics.record(&self.consumer, report);
+        if let Some(metrics) = &self.context.metrics {
+            metrics.record(&self.consumer, report);
+        }
     }
 
     /// Returns whether figures should have arrived. Shortly after the start, missing figures are no

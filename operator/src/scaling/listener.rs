@@ -151,9 +151,9 @@ impl Listener {
                 .changes
                 .retain(|change| find(&spec.consumers, &change.consumer).is_some());
         }
-        self.context
-            .metrics
-            .retain(&self.queue, |name| find(&spec.consumers, name).is_some());
+        if let Some(metrics) = &self.context.metrics {
+            metrics.retain(&self.queue, |name| find(&spec.consumers, name).is_some());
+        }
         let broker = BrokerApi::new(&spec.endpoint).ok();
         for consumer in &spec.consumers {
             let input = ScalerInput {
@@ -267,7 +267,9 @@ impl Listener {
 
 impl Drop for Listener {
     fn drop(&mut self) {
-        self.context.metrics.retain(&self.queue, |_| false);
+        if let Some(metrics) = &self.context.metrics {
+            metrics.retain(&self.queue, |_| false);
+        }
     }
 }
 

@@ -65,7 +65,8 @@ pub(super) struct ScalingContext {
     /// Requests for reconciles, which update the status.
     pub(super) changed: UnboundedSender<ObjectRef<QueueMeta>>,
     pub(super) claims: Claims,
-    pub(super) metrics: ConsumerMetrics,
+    /// `None`: the consumers have no metrics.
+    pub(super) metrics: Option<ConsumerMetrics>,
     /// True if the tasks report their consumers to the broker.
     pub(super) reports_to_broker: bool,
 }
@@ -118,7 +119,7 @@ impl ScalingTasks {
                 client,
                 changed,
                 claims: Claims::default(),
-                metrics,
+                metrics: Some(metrics),
                 reports_to_broker: true,
             },
             tasks: Mutex::default(),
@@ -136,6 +137,12 @@ impl ScalingTasks {
     /// that of its MessageQueue.
     pub fn without_reports(mut self) -> Self {
         self.context.reports_to_broker = false;
+        self
+    }
+
+    /// Makes the tasks record no metrics. All pods of the cluster can read the names in them.
+    pub fn without_metrics(mut self) -> Self {
+        self.context.metrics = None;
         self
     }
 

@@ -13,6 +13,7 @@ const RECONCILING: &str = "Reconciling";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reason {
     Declared,
+    PublishersBlocked,
     MessageQueueMissing,
     BrokerUnavailable,
     ExchangeMissing,
@@ -34,7 +35,7 @@ impl Reason {
     /// fail at Stalled, so a missing object is Reconciling.
     fn condition(self) -> Option<&'static str> {
         match self {
-            Self::Declared => None,
+            Self::Declared | Self::PublishersBlocked => None,
             Self::MessageQueueMissing
             | Self::BrokerUnavailable
             | Self::ExchangeMissing
@@ -74,6 +75,16 @@ impl Verdict {
         )
     }
 
+    /// The verdict for a Queue while its namespace has reached `limit`. The Queue stays ready, because GitOps tools
+    /// must be able to deploy the consumers that end this state.
+    pub(super) fn publishers_blocked(limit: &str) -> Self {
+        let message = format!(
+            "the messages of this namespace have reached its limit of {limit}, so its publishers wait: consume or purge messages, or \
+             ask for more namespaceLimits.storedBytes"
+        );
+        Self::accepted(Reason::PublishersBlocked, message)
+    }
+
     pub(super) fn accepted(reason: Reason, message: String) -> Self {
         Self {
             reason,
@@ -91,7 +102,7 @@ impl Verdict {
     }
 
     pub(super) fn is_ready(&self) -> bool {
-        self.reason == Reason::Declared
+        matches!(self.reason, Reason::Declared | Reason::PublishersBlocked)
     }
 }
 

@@ -1,11 +1,13 @@
 //! The worker of one team: keeps its objects in the broker, and writes their statuses.
 //!
 //! It synchronizes at once when a specification changes, and otherwise at least once a minute. That
-//! check costs one call to the broker while the broker's topology is unchanged.
+//! check costs one call to the broker while the broker's topology is unchanged, and one more with a limit
+//! of stored bytes.
 
 use std::collections::HashMap;
 use std::fmt::Debug;
 use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::NamespaceResourceScope;
@@ -103,7 +105,8 @@ impl Worker {
         Self {
             scaling: ScalingTasks::new(options.client.clone(), changed, metrics)
                 .with_claims(options.claims.clone())
-                .without_reports(),
+                .without_reports()
+                .without_metrics(),
             retained,
             scaled,
             options,
@@ -190,15 +193,28 @@ impl Worker {
         self.retained.forget(retained, input);
         self.scale(broker, plan.consumers.clone());
         let mut verdicts = plan.verdicts(&report);
-        for access in &input.accesses {
-            let verdict = verdicts.get_mut(&access.uid().unwrap_or_default());
-            if let (Some(verdict), Some(problem)) =
-                (verdict.filter(|it| it.is_ready()), &ca_problem)
-            {
-                *verdict = Verdict::accepted(Reason::CaNotCopied, problem.clone());
-            }
+        if let Some(problem) = ca_problem {
+            let verdict = Verdict::accepted(Reason::CaNotCopied, problem);
+            replace_ready(&mut verdicts, &input.accesses, &verdict);
+        }
+        if let Some(verdict) = self.check_stored_bytes(broker).await? {
+            replace_ready(&mut verdicts, &input.queues, &verdict);
         }
         Ok(Outcome::Applied(verdicts))
+    }
+
+    /// Returns the verdict for Queues if the limit of stored bytes blocks the team's publishers.
+    async fn check_stored_bytes(
+        &mut self,
+        broker: &SharedBroker,
+    ) -> Result<Option<Verdict>, BrokerError> {
+        let Some(limit) = &broker.settings.limits.stored_bytes else {
+            return Ok(None);
+        };
+        let api = broker.api()?;
+        let sync = NamespaceSync::new(&api, &self.team.namespace, &mut self.cache);
+        let is_blocked = sync.are_publishers_blocked().await?;
+        Ok(is_blocked.then(|| Verdict::publishers_blocked(&limit.0)))
     }
 
     /// Handles a MessageQueue that is missing, paused, or not reconciled yet.
@@ -332,7 +348,7 @@ impl Worker {
         }
     }
 
-    /// The namespace of the targets, and the MessageQueue in their metrics.
+    /// The namespace of the targets, and the MessageQueue in log lines.
     fn scaling_key(&self) -> QueueRef {
         QueueRef::new(&self.team.namespace, &self.team.queue.qualified_name())
     }
@@ -448,6 +464,20 @@ impl Worker {
             input.add_consumers(&mut status, state);
         }
         status
+    }
+}
+
+/// Gives `verdict` to those `objects` that have no problem of their own.
+fn replace_ready(
+    verdicts: &mut HashMap<String, Verdict>,
+    objects: &[Arc<impl Resource>],
+    verdict: &Verdict,
+) {
+    for object in objects {
+        let own = verdicts.get_mut(&object.uid().unwrap_or_default());
+        if let Some(own) = own.filter(|own| own.is_ready()) {
+            own.clone_from(verdict);
+        }
     }
 }
 

@@ -27,6 +27,7 @@ fn observed(spec: MessageQueueSpec, objects: Objects) -> Observed {
             next: None,
             previous: None,
             rotated_for: None,
+            metrics_token: None,
         },
         broker_names: Vec::new(),
         tls: ObservedTls::Disabled,

@@ -44,6 +44,7 @@ kind: Secret
 data:
   ca.crt: Y2VydGlmaWNhdGUgb2YgYXV0aG9yaXRpZXMK
   host: b3JkZXJzLmRlZmF1bHQuc3Zj
+  metrics-token: bGV0IG1lIGNvdW50
   next-password: ""
   password: b3Blbi9zZXNhbWU=
   password-rotated-for: bW9uZGF5
@@ -135,6 +136,9 @@ data:
     next_password_file = "/etc/warren/default-user/next-password"
     previous_password_file = "/etc/warren/default-user/previous-password"
     previous_password_until_file = "/etc/warren/default-user/previous-password-until"
+
+    [metrics]
+    token_file = "/etc/warren/default-user/metrics-token"
 
     [accept]
     per_second = 500
@@ -450,7 +454,7 @@ metadata:
   annotations:
     warrenmq.dev/operator: warren/warren
     warrenmq.dev/release: "0.1.0"
-    warrenmq.dev/request: 2948e9a39ca6225e
+    warrenmq.dev/request: 84d9716466f76d57
   labels:
     app.kubernetes.io/component: broker
     app.kubernetes.io/managed-by: warren-operator
@@ -479,7 +483,7 @@ spec:
     metadata:
       annotations:
         example.com/backup: "true"
-        warrenmq.dev/config-hash: 5f0fd0ba79bd8986
+        warrenmq.dev/config-hash: a9fef2077aa7fd69
       labels:
         app.kubernetes.io/component: broker
         app.kubernetes.io/managed-by: warren-operator
@@ -638,6 +642,9 @@ spec:
               - key: previous-password-until
                 mode: 288
                 path: default-user/previous-password-until
+              - key: metrics-token
+                mode: 288
+                path: default-user/metrics-token
               name: orders-default-user
           - configMap:
               items:
@@ -754,6 +761,10 @@ spec:
   - port: metrics
     path: /metrics
     interval: 15s
+    authorization:
+      credentials:
+        name: orders-default-user
+        key: metrics-token
   - port: metrics
     path: /metrics/detailed
     interval: 15s
@@ -767,6 +778,10 @@ spec:
     - action: replace
       targetLabel: page
       replacement: detailed
+    authorization:
+      credentials:
+        name: orders-default-user
+        key: metrics-token
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule

@@ -1012,10 +1012,13 @@ spec:
         resources: ["servicemonitors"]
         operations: ["CREATE","UPDATE"]
   validations:
-    - message: "the Warren operator may create only ServiceMonitors without credentials"
+    - message: "the Warren operator may create only ServiceMonitors without credentials, except the broker's token for metrics"
       expression: |-
         object.spec.endpoints.all(endpoint, !has(endpoint.bearerTokenFile) && !has(endpoint.bearerTokenSecret) &&
-          !has(endpoint.authorization) && !has(endpoint.basicAuth) && !has(endpoint.oauth2) && !has(endpoint.tlsConfig))
+          !has(endpoint.basicAuth) && !has(endpoint.oauth2) && !has(endpoint.tlsConfig) &&
+          (!has(endpoint.authorization) ||
+            endpoint.authorization.?credentials.?name.orValue('') == object.metadata.name + '-default-user' &&
+            endpoint.authorization.?credentials.?key.orValue('') == 'metrics-token'))
 ---
 # Source: warren/templates/admission.yaml
 apiVersion: admissionregistration.k8s.io/v1

@@ -393,6 +393,14 @@ fn forbidden_objects() -> Vec<(Value, Changes, &'static str)> {
             "/spec/endpoints/0/authorization",
             json!({"credentials": {"name": "orders", "key": "token"}}),
         ),
+        endpoint(
+            "/spec/endpoints/0/authorization",
+            json!({"credentials": {"name": "orders-default-user", "key": "password"}}),
+        ),
+        endpoint(
+            "/spec/endpoints/0/authorization",
+            json!({"credentials": {"name": "other-default-user", "key": "metrics-token"}}),
+        ),
         request("/spec/secretName", json!("ingress-tls")),
         request("/spec/isCA", json!(true)),
         request("/spec/usages", json!(["client auth"])),

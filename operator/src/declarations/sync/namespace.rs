@@ -111,6 +111,15 @@ impl<'a> NamespaceSync<'a> {
         })
     }
 
+    /// Returns whether a limit of the virtual host blocks its publishers.
+    ///
+    /// # Errors
+    /// The broker does not respond.
+    pub async fn are_publishers_blocked(&self) -> Result<bool, BrokerError> {
+        let vhost = self.read_vhost().await?.unwrap_or_default();
+        Ok(vhost["publishers_blocked"] == true)
+    }
+
     /// Makes the broker match `desired`. The virtual host must be absent or belong to `uid`.
     ///
     /// # Errors
@@ -340,8 +349,10 @@ impl<'a> NamespaceSync<'a> {
 
     async fn read_vhost(&self) -> Result<Option<Value>, BrokerError> {
         let path = BrokerObject::Vhost(self.namespace.to_owned()).path();
-        self.read(&format!("{path}?disable_stats=true&columns=tags"))
-            .await
+        self.read(&format!(
+            "{path}?disable_stats=true&columns=tags,publishers_blocked"
+        ))
+        .await
     }
 
     async fn read(&self, path: &str) -> Result<Option<Value>, BrokerError> {
