@@ -159,6 +159,13 @@ fn teams_share_a_broker() -> Result<()> {
     with_cluster(|cluster, _| teams::check(cluster))
 }
 
+/// Needs Chromium, and a cluster whose pods this machine can reach, which rules out kind.
+#[test]
+#[ignore = "installs Traefik and the Gateway API"]
+fn web_page_behind_a_gateway() -> Result<()> {
+    with_cluster(|cluster, _| teams::check_web_page(cluster))
+}
+
 /// Takes five minutes.
 #[test]
 #[ignore = "takes long, and needs an idle machine"]

@@ -6,6 +6,7 @@ VICTIM has opened its exchange `orders` to the namespace OWN, and BYSTANDER has 
 """
 
 import http.client
+import socket
 import ssl
 import sys
 
@@ -80,3 +81,33 @@ for path in ["vhosts", f"queues/{victim}", "users"]:
     api = http.client.HTTPSConnection("shared-0.shared-nodes.platform.svc", 15671, context=tls, timeout=180)
     api.request("GET", f"/api/{path}", headers={"Authorization": f"Bearer {token}"})
     print(api.getresponse().status, "list", path.split("/")[0])
+
+
+def refusal(vhost):
+    try:
+        connect(vhost)
+    except pika.exceptions.ProbableAccessDeniedError as error:
+        return str(error).replace(vhost, "NAME")
+
+
+print("same" if refusal(bystander) == refusal("absent") else "different", "replies for another and a missing virtual host")
+
+
+def scrape(path, headers={}):
+    """Returns the highest status of all brokers, and their responses. Only the leader has queues."""
+    status, text = 0, ""
+    for *_, address in socket.getaddrinfo("shared-nodes.platform.svc", 15692, socket.AF_INET, socket.SOCK_STREAM):
+        port = http.client.HTTPConnection(*address, timeout=180)
+        port.request("GET", path, headers=headers)
+        response = port.getresponse()
+        status, text = max(status, response.status), text + response.read().decode()
+    return status, text
+
+
+print(scrape("/metrics/per-object")[0], "read the metrics of all objects")
+print(scrape("/metrics/detailed?family=queue_metrics")[0], "read the metrics of queues")
+print(scrape("/metrics/detailed?family=vhost_status")[0], "read the metrics of virtual hosts")
+print(scrape("/metrics", {"Authorization": f"Bearer {token}"})[0], "read metrics with the pod's token")
+public = "".join(scrape(path)[1] for path in ["/metrics", "/startupz", "/readyz", "/livez"])
+assert "rabbitmq_queues " in public, public
+print(sum(public.count(name) for name in [victim, bystander, "invoices", "serviceaccount"]), "names in totals and probes")

@@ -3,8 +3,9 @@
 use anyhow::{Result, ensure};
 use serde_json::json;
 use warren_tools::client::{Account, Client, Program};
+use warren_tools::installation;
 
-use super::{PLATFORM, Team, object};
+use super::{PLATFORM, Team, object, operators};
 use crate::check_rejected;
 
 /// Reply codes and attempts of `intruder.py`. The two with 200 are permitted.
@@ -35,7 +36,13 @@ const REPLIES: &str = "\
 200 publish to the opened exchange
 401 list vhosts
 401 list queues
-401 list users";
+401 list users
+same replies for another and a missing virtual host
+401 read the metrics of all objects
+401 read the metrics of queues
+401 read the metrics of virtual hosts
+401 read metrics with the pod's token
+0 names in totals and probes";
 
 /// `victim` has one message, and has opened one exchange to `intruder`.
 pub(super) fn check(intruder: Team<'_>, victim: Team<'_>, bystander: Team<'_>) -> Result<()> {
@@ -45,6 +52,53 @@ pub(super) fn check(intruder: Team<'_>, victim: Team<'_>, bystander: Team<'_>) -
     // The second message came through the opened exchange.
     victim.wait_for_queues(&["invoices 2", "invoices.dead-letters 0"])?;
     eprintln!("{attempts} attempts to reach another team have failed");
+    token_of_the_secret_reads_all_metrics(victim)
+}
+
+fn token_of_the_secret_reads_all_metrics(team: Team<'_>) -> Result<()> {
+    let entry = r#"go-template={{index .data "metrics-token" | base64decode}}"#;
+    let secret = [
+        "-n",
+        PLATFORM,
+        "get",
+        "secret/shared-default-user",
+        "-o",
+        entry,
+    ];
+    let token = team.cluster.kubectl(&secret)?;
+    let account = Account {
+        name: "default",
+        audience: "shared.platform.svc",
+        authorities: "shared.platform-ca",
+    };
+    let program = Program {
+        name: "scraper",
+        source: include_str!("scraper.py"),
+        arguments: &[&token],
+    };
+    let metrics = Client::in_pod_of(team.cluster, team.name, account, program)?.finish()?;
+    for expected in [
+        r#"warren_vhost_blocked{vhost="sales"} 0"#,
+        r#"rabbitmq_detailed_queue_messages{vhost="sales",queue="invoices"} 2"#,
+    ] {
+        ensure!(metrics.iter().any(|it| it == expected), "{metrics:#?}");
+    }
+    Ok(())
+}
+
+/// All pods can read the metrics of the operator. It scales a consumer of `victim`.
+pub(super) fn operator_reports_no_names(victim: Team<'_>) -> Result<()> {
+    for pod in operators(victim.cluster)?.split_whitespace() {
+        let path = format!(
+            "/api/v1/namespaces/{}/pods/{pod}:8080/proxy/metrics",
+            installation::NAMESPACE
+        );
+        let metrics = victim.cluster.kubectl(&["get", "--raw", &path])?;
+        ensure!(
+            metrics.contains("warren_operator_leader") && !metrics.contains(victim.name),
+            "{metrics}"
+        );
+    }
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 
 mod isolation;
 mod scale;
+mod web_page;
 
 use std::io::Write;
 use std::process::Command;
@@ -12,7 +13,7 @@ use serde_json::{Value, json};
 use warren_tools::client::{Program, Sidecar, sidecar_template};
 use warren_tools::cluster::Cluster;
 use warren_tools::command::output_of;
-use warren_tools::installation::{CLUSTER_HANG, TIMEOUT, state_of, wait_until_ready};
+use warren_tools::installation::{self, CLUSTER_HANG, TIMEOUT, state_of, wait_until_ready};
 use warren_tools::process::retry;
 use warren_tools::programs::Programs;
 use warren_tools::release::workspace;
@@ -20,6 +21,7 @@ use warren_tools::release::workspace;
 use crate::orders::replicas;
 use crate::step;
 pub(crate) use scale::measure;
+pub(crate) use web_page::check_web_page;
 
 /// Namespace of the MessageQueue `shared`.
 const PLATFORM: &str = "platform";
@@ -46,6 +48,9 @@ pub(crate) fn check(cluster: &Cluster) -> Result<()> {
         isolation::check(rival, sales, stock)
     })?;
     step("limits change", || limits_reach_the_broker(stock))?;
+    step("a namespace is full", || {
+        queues_report_blocked_publishers(sales, stock)
+    })?;
     step("Queues change", || changes_are_applied_or_reported(stock))?;
     step("a Queue scales its consumers", || {
         consumers_are_scaled(sales)
@@ -66,6 +71,12 @@ pub(crate) fn check(cluster: &Cluster) -> Result<()> {
         "rival",
     ];
     cluster.kubectl(&delete).map(drop)
+}
+
+/// Names of the operator's pods, separated by spaces.
+fn operators(cluster: &Cluster) -> Result<String> {
+    let names = "jsonpath={.items[*].metadata.name}";
+    cluster.kubectl(&["-n", installation::NAMESPACE, "get", "pods", "-o", names])
 }
 
 fn apply_broker(cluster: &Cluster, limits: &Value) -> Result<()> {
@@ -128,6 +139,10 @@ fn check_health(object: &str, expected: &str) -> Result<()> {
 /// Runs a program of the broker's image as its administrator.
 fn in_broker(cluster: &Cluster, command: &[&str]) -> Result<String> {
     cluster.kubectl(&[&["-n", PLATFORM, "exec", "shared-0", "--"], command].concat())
+}
+
+fn rabbitmqadmin(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
+    in_broker(cluster, &[&["rabbitmqadmin"], arguments].concat())
 }
 
 /// Waits until the output of `rabbitmqctl` has exactly these rows among those that begin with `prefix`.
@@ -216,6 +231,10 @@ impl Team<'_> {
         retry(CLUSTER_HANG, attempt).with_context(|| state_of(self.cluster, PLATFORM, "mq/shared"))
     }
 
+    fn check_health(self, object: &str, expected: &str) -> Result<()> {
+        check_health(&self.kubectl(&["get", object, "-o", "json"])?, expected)
+    }
+
     /// Waits until the virtual host has exactly these queues, each with its number of messages.
     fn wait_for_queues(self, expected: &[&str]) -> Result<()> {
         let command = ["list_queues", "-p", self.name, "name", "messages"];
@@ -229,8 +248,6 @@ impl Team<'_> {
 }
 
 fn refused_queue_recovers(team: Team<'_>) -> Result<()> {
-    let has_health =
-        |object, health| check_health(&team.kubectl(&["get", object, "-o", "json"])?, health);
     team.set_allowed(false)?;
     // The answer to the creation has no status of the operator yet.
     check_health(
@@ -240,18 +257,18 @@ fn refused_queue_recovers(team: Team<'_>) -> Result<()> {
     let access = json!({"serviceAccount": "default", "consume": ["parts"]});
     team.apply(&object("QueueAccess", "parts", access))?;
     team.wait_for("queue/parts", "MessageQueueMissing")?;
-    has_health("queue/parts", "InProgress Progressing")?;
+    team.check_health("queue/parts", "InProgress Progressing")?;
     let limits = json!({"queues": 3, "connections": 20, "storedBytes": "8Gi", "publishedBytesPerSecond": 20_000_000});
     apply_broker(team.cluster, &limits)?;
     let broker = ["-n", PLATFORM, "get", "mq/shared", "-o", "json"];
     check_health(&team.cluster.kubectl(&broker)?, "Current Healthy")?;
     let message = team.wait_for("queue/parts", "NotAllowed")?;
     ensure!(message.contains("must match messaging=yes"), "{message}");
-    has_health("queue/parts", "Failed Degraded")?;
+    team.check_health("queue/parts", "Failed Degraded")?;
     team.set_allowed(true)?;
     for object in ["queue/parts", "queueaccess/parts"] {
         team.wait_for(object, "Declared")?;
-        has_health(object, "Current Healthy")?;
+        team.check_health(object, "Current Healthy")?;
     }
     let table = team.kubectl(&["get", "queues"])?;
     let words: Vec<&str> = table.split_whitespace().collect();
@@ -312,33 +329,36 @@ fn first_message_needs_two_objects_and_a_label(team: Team<'_>) -> Result<()> {
 }
 
 fn limits_reach_the_broker(team: Team<'_>) -> Result<()> {
-    let wait_for_limits = |vhost: &str, expected: Value| {
-        retry(CLUSTER_HANG, || {
-            let list = [
-                "rabbitmqadmin",
-                "-V",
-                vhost,
-                "--format",
-                "raw_json",
-                "list",
-                "vhost_limits",
-            ];
-            let limits: Value = serde_json::from_str(&in_broker(team.cluster, &list)?)?;
-            ensure!(
-                limits == json!([{"vhost": vhost, "value": expected}]),
-                "{limits}"
-            );
-            Ok(())
-        })
-    };
-    wait_for_limits("own", json!({"max-queues": 1}))?;
+    let cluster = team.cluster;
+    wait_for_limits(cluster, "own", &json!({"max-queues": 1}))?;
     let all = json!({"max-queues": 3, "max-connections": 20, "max-stored-bytes": 8_u64 << 30, "max-published-bytes-per-second": 20_000_000});
-    wait_for_limits(team.name, all)?;
-    apply_broker(team.cluster, &json!({"queues": 3, "storedBytes": "1.5Mi"}))?;
-    wait_for_limits(
-        team.name,
-        json!({"max-queues": 3, "max-stored-bytes": 3 << 19}),
-    )
+    wait_for_limits(cluster, team.name, &all)?;
+    apply_broker(cluster, &json!({"queues": 3, "storedBytes": "1.5Mi"}))?;
+    let fewer = json!({"max-queues": 3, "max-stored-bytes": 3 << 19});
+    wait_for_limits(cluster, team.name, &fewer)
+}
+
+fn wait_for_limits(cluster: &Cluster, vhost: &str, expected: &Value) -> Result<()> {
+    let list = ["-V", vhost, "--format", "raw_json", "list", "vhost_limits"];
+    retry(CLUSTER_HANG, || {
+        let limits: Value = serde_json::from_str(&rabbitmqadmin(cluster, &list)?)?;
+        ensure!(
+            limits == json!([{"vhost": vhost, "value": expected}]),
+            "{limits}"
+        );
+        Ok(())
+    })
+}
+
+/// Only `full` has messages.
+fn queues_report_blocked_publishers(full: Team<'_>, empty: Team<'_>) -> Result<()> {
+    apply_broker(full.cluster, &json!({"queues": 3, "storedBytes": 1}))?;
+    let message = full.wait_for("queue/invoices", "PublishersBlocked")?;
+    ensure!(message.contains("namespaceLimits.storedBytes"), "{message}");
+    full.check_health("queue/invoices", "Current Healthy")?;
+    empty.wait_for("queue/parts", "Declared")?;
+    apply_broker(full.cluster, &json!({"queues": 3}))?;
+    full.wait_for("queue/invoices", "Declared").map(drop)
 }
 
 fn changes_are_applied_or_reported(team: Team<'_>) -> Result<()> {
@@ -404,8 +424,8 @@ fn consumers_are_scaled(team: Team<'_>) -> Result<()> {
         TIMEOUT,
     ])?;
     let reported = "--for=jsonpath={.status.consumers.currentReplicas}=1";
-    team.kubectl(&["wait", reported, "queue/invoices", TIMEOUT])
-        .map(drop)
+    team.kubectl(&["wait", reported, "queue/invoices", TIMEOUT])?;
+    isolation::operator_reports_no_names(team)
 }
 
 fn deletion_keeps_messages(retaining: Team<'_>, deleting: Team<'_>) -> Result<()> {
@@ -420,14 +440,13 @@ fn deletion_keeps_messages(retaining: Team<'_>, deleting: Team<'_>) -> Result<()
     deleting.patch("queue/second", &json!({"deletionPolicy": "Delete"}))?;
     deleting.wait_for("queue/second", "Declared")?;
     let publish = [
-        "rabbitmqadmin",
         "-V",
         deleting.name,
         "publish",
         "routing_key=parts",
         "payload=part",
     ];
-    in_broker(deleting.cluster, &publish)?;
+    rabbitmqadmin(deleting.cluster, &publish)?;
     deleting.wait_for_queues(&["parts 1"])?;
     deleting.kubectl(&["delete", "queue/second", "queueaccess/parts"])?;
     wait_for_rows(deleting.cluster, &["list_vhosts"], deleting.name, &[])?;
@@ -454,10 +473,7 @@ fn new_namespace_inherits_no_messages(team: Team<'_>) -> Result<()> {
     team.wait_for_queues(&["invoices 2", "invoices.dead-letters 0"])?;
     let tag = message.rsplit(' ').next().unwrap_or_default();
     let (name, tags) = (format!("name={}", team.name), format!("tags={tag}"));
-    in_broker(
-        team.cluster,
-        &["rabbitmqadmin", "declare", "vhost", &name, &tags],
-    )?;
+    rabbitmqadmin(team.cluster, &["declare", "vhost", &name, &tags])?;
     // Without a change, the operator would find the tag at its next check.
     team.patch("queue/invoices", &json!({"policy": {"max-length": 10}}))?;
     team.wait_for("queueaccess/invoices", "Declared")?;

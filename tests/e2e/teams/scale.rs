@@ -8,7 +8,7 @@ use warren_tools::cluster::{Cluster, Container};
 use warren_tools::installation::{self, CLUSTER_HANG, TIMEOUT};
 use warren_tools::process::retry;
 
-use super::{apply_broker, namespace, object, wait_for_rows};
+use super::{apply_broker, namespace, object, operators, wait_for_rows};
 
 const NAMESPACES: usize = 50;
 const QUEUES: usize = 20;
@@ -170,9 +170,4 @@ fn operator_memory(cluster: &Cluster) -> Result<u64> {
         most = most.max(Container::of(cluster, installation::NAMESPACE, pod)?.memory()?);
     }
     Ok(most)
-}
-
-fn operators(cluster: &Cluster) -> Result<String> {
-    let names = "jsonpath={.items[*].metadata.name}";
-    cluster.kubectl(&["-n", installation::NAMESPACE, "get", "pods", "-o", names])
 }
