@@ -272,7 +272,7 @@ impl MessageQueue {
 }
 
 impl MessageQueueSpec {
-    /// Whether metrics with names need a token. Teams must not read the names of each other.
+    /// Returns whether metrics with names need a token. Teams must not read the names of each other.
     pub fn has_metrics_token(&self) -> bool {
         self.allowed_namespaces.is_some()
     }
