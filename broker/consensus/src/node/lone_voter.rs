@@ -51,9 +51,9 @@ impl Node {
         self.now = self.now.max(now);
         let id = self.id();
         let own = self.file.membership.changed_by;
-        // If a later leader has written another record in the place of a change, the change was not committed.
+        // If a later leader has written a record at or before the index of a change, the change was not committed.
         let is_replaced = |change: RecordId| {
-            let record = self.log.at(change.index);
+            let record = self.log.at(change.index.min(self.log.end().index));
             record.is_some_and(|record| record.term > change.term)
         };
         let known = known.filter(|known| !is_replaced(known.changed_by));

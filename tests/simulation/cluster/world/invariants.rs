@@ -304,10 +304,11 @@ impl World {
             let end = machine
                 .replaced_end
                 .unwrap_or_else(|| machine.durable.end());
-            let has_records = end.index > 0 || machine.change.is_some();
+            let knows_members = end >= membership.previous_changed_by || machine.lost_records;
+            let has_records = end.index > 0 && knows_members || machine.change.is_some();
             assert!(
                 has_records || !is_new,
-                "{:?} votes without a log",
+                "{:?} votes without a log or without the last members",
                 machine.node
             );
             if current.learners.contains(&machine.node) {

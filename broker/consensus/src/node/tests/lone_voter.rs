@@ -105,12 +105,12 @@ fn lone_voter_leads_if_its_lost_record_was_not_committed() {
 
 #[test]
 fn lone_voter_ignores_members_of_a_record_that_a_later_leader_has_replaced() {
-    for (changed_by, leader) in [(id(1, 5), Some(NodeId(1))), (id(2, 6), None)] {
+    for (changed_by, leads) in [(id(1, 5), true), (id(1, 6), true), (id(2, 6), false)] {
         let mut node = start_lone(false);
         let mut replaced = known(&[1, 3]);
         replaced.changed_by = changed_by;
         node.learn_members(ms(10), NodeId(3), Some(&replaced));
-        assert_eq!(elect(&mut node), leader, "{changed_by}");
+        assert_eq!(elect(&mut node).is_some(), leads, "{changed_by}");
     }
 }
 
