@@ -203,11 +203,14 @@ impl Member {
         let Newcomers { goals, .. } = &mut self.newcomers;
         goals.retain(|node, _| learners.contains(node));
         let last = self.node.log().end().index;
+        // A voter that knows no other voters would let an old copy of the first node lead alone.
+        let changed_by = self.node.membership().changed_by.index;
         let mut ready = Vec::new();
         for replica in self.node.replicas() {
             let node = replica.node;
             if learners.contains(&node)
                 && self.newcomers.has_records(node, replica.synced, last)
+                && replica.synced >= changed_by
                 && self.node.answers(self.now, node)
             {
                 ready.push(node);
