@@ -97,6 +97,11 @@ pub(super) const ROUTES: &[Route] = &[
         LEADERS,
         fine,
     ),
+    check(
+        "/api/healthchecks/node",
+        "Checks that the node is not stopping. Probes of older Helm charts use this path.",
+        in_service,
+    ),
 ];
 
 const LEADERS: &str = "Always passes: a running node leads all its queues.";

@@ -251,6 +251,8 @@ async fn to_json_list(request: &ApiRequest, records: &[Arc<QueueRecord>]) -> Vec
             Some(report) => statistics_json::put_queue(&mut object, report, &rates),
             None => {}
         }
+        // RabbitMQ's lists have no null, and its Python `rabbitmqadmin` fails at one.
+        object.retain(|_, value| !value.is_null());
         Some(Json::Object(object))
     });
     shown.collect()

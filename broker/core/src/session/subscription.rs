@@ -92,7 +92,7 @@ impl ConsumeRequest<'_> {
                     self.queue, self.vhost
                 ),
             )),
-            QueueKind::Stream if self.prefetch.consumer == 0 => Err(Exception::channel(
+            QueueKind::Stream if self.prefetch.of_consumer() == 0 => Err(Exception::channel(
                 ReplyCode::PreconditionFailed,
                 format!(
                     "consumer prefetch count is not set for stream queue '{}' in vhost '{}'",

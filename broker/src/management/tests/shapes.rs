@@ -136,3 +136,21 @@ async fn objects_have_rabbitmqs_fields() {
     }
     world.stop().await;
 }
+
+#[tokio::test]
+async fn list_of_queues_has_no_null() {
+    let world = World::start().await;
+    world.put("/queues/%2F/q", json!({"durable": true})).await;
+    let list = world.get("/queues").await;
+    let queue = list[0].as_object().expect("an object");
+    assert!(!queue.values().any(Json::is_null), "{list}");
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn old_health_check_answers_ok() {
+    let world = World::start().await;
+    let answer = world.get("/healthchecks/node").await;
+    assert_eq!(answer, json!({"status": "ok"}));
+    world.stop().await;
+}

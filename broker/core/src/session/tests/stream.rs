@@ -136,6 +136,21 @@ fn rejected_stream_message_stays_and_frees_prefetch() {
 }
 
 #[test]
+fn global_prefetch_limits_a_stream_consumer() {
+    let mut broker = with_stream();
+    publish(&mut broker, "a", "x");
+    publish(&mut broker, "b", "x");
+    let qos = basic::Qos {
+        prefetch_size: 0,
+        prefetch_count: 1,
+        global: true,
+    };
+    broker.call(ME, 1, ToServer::BasicQos(qos));
+    let frames = read(&mut broker, ME, &[("x-stream-offset", "first")], 0);
+    assert_eq!(offsets(&frames), [0]);
+}
+
+#[test]
 fn stream_needs_prefetch_and_rejects_get() {
     let mut broker = with_stream();
     let text = "PRECONDITION_FAILED - consumer prefetch count is not set for stream queue 's' in vhost '/'";
