@@ -9,7 +9,7 @@ help: ## List the recipes
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 16
 
 demo: ## Start Kubernetes, install the chart, apply a MessageQueue, run pika programs against it
-	@cargo run --bin demo
+	@cargo run --profile quick --bin demo
 
 test: ## Run the tests for a change, about 15 minutes; the last line is "<N> passed, <M> failed"
 	@$(SUITE) test
@@ -59,19 +59,19 @@ page: ## Test the management page in Chromium: WARREN_UPDATE=1 writes the pictur
 	@$(SUITE) page
 
 cluster: ## Start a real Kubernetes: kind, or processes of this machine
-	@cargo run --quiet --bin cluster -- up
+	@cargo run --quiet --profile quick --bin cluster -- up
 
 clean-cluster: ## Stop that Kubernetes and remove its data
-	@cargo run --quiet --bin cluster -- down
+	@cargo run --quiet --profile quick --bin cluster -- down
 
 image: ## Build the two container images as archives in target/images
-	@cargo run --quiet --bin image -- all
+	@cargo run --quiet --profile quick --bin image -- all
 
 chart: ## Check the Helm chart and its generated files
 	@$(SUITE) chart
 
 release: ## Build all files of a release into target/dist: IMAGES=ghcr.io/OWNER/REPOSITORY names the registry
-	@cargo run --quiet --bin release -- $(if $(IMAGES),--images $(IMAGES)) $(if $(TAG),--tag $(TAG))
+	@cargo run --quiet --profile quick --bin release -- $(if $(IMAGES),--images $(IMAGES)) $(if $(TAG),--tag $(TAG))
 
 crds: ## Write crds/ and the chart's copy from the Rust types
 	@WARREN_UPDATE=1 cargo test --quiet -p warren-operator --test generated

@@ -6,7 +6,9 @@ mod conversation;
 mod failover;
 mod scaling;
 
+use std::panic::resume_unwind;
 use std::process::ExitCode;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -71,17 +73,19 @@ fn main() -> ExitCode {
 fn inspection_commands(name: &str) -> String {
     let command = cluster_command(name);
     format!(
-        "Where to look, if the cluster is up:\n  {command} kubectl describe mq,pod\n  {command} kubectl logs {QUEUE}-0\n  \
+        "If the cluster runs, inspect it with:\n  {command} kubectl describe mq,pod\n  {command} kubectl logs {QUEUE}-0\n  \
          {command} kubectl -n warren logs deploy/warren\nTo start from nothing: {command} down"
     )
 }
 
 fn cluster_command(name: &str) -> String {
-    format!("cargo run --bin cluster -- --name {name}")
+    format!("cargo run --profile quick --bin cluster -- --name {name}")
 }
 
 fn demonstrate(name: &str, start: Instant) -> Result<ScalingResult> {
-    let cluster = step("Bring up Kubernetes", || {
+    // Downloads and linking leave processors idle, so the images are built while Kubernetes is.
+    let release = thread::spawn(|| Release::build(Profile::Quick));
+    let cluster = step("Start Kubernetes, and compile Warren meanwhile", || {
         let cluster = Cluster::up(&Options {
             name: name.to_owned(),
             ..Options::default()
@@ -90,7 +94,9 @@ fn demonstrate(name: &str, start: Instant) -> Result<ScalingResult> {
         Ok((format!("cluster {name}\n{nodes}"), cluster))
     })?;
     let release = step("Build the images of broker and operator", || {
-        let release = Release::build(Profile::Dev)?;
+        let release = release
+            .join()
+            .unwrap_or_else(|panic| resume_unwind(panic))?;
         let summary = [&release.broker, &release.operator]
             .map(describe)
             .join("\n");
@@ -217,8 +223,8 @@ fn summary(counts: MessageCounts) -> Result<(String, MessageCounts)> {
     let MessageCounts { sent, received } = counts;
     let summary = format!(
         "{sent} messages sent to the queue `hello`, each on a connection of its own\n\
-         {sent} given to a consumer that never acknowledges, and given again, marked as redelivered, when it was started again\n\
-         {received} taken by a consumer that does"
+         {sent} delivered to a consumer that never acknowledges, and redelivered after its restart\n\
+         {received} acknowledged by another consumer"
     );
     Ok((summary, counts))
 }
@@ -263,23 +269,23 @@ fn print_next_steps(cluster: &Cluster, metrics: &str, elapsed: Duration) {
     };
     println!(
         "
-What happened: you have a Kubernetes with the Warren operator. One MessageQueue, {QUEUE}, became a broker with a volume, a
-Service and a user with a password; programs written for RabbitMQ used it unchanged, and a Deployment of them had as many pods as
-there was work for. With three replicas, the queue survived the end of a broker. All of it took {:.0} s.
+Kubernetes now runs the Warren operator. For the MessageQueue {QUEUE}, the operator created a broker, a volume, a Service and
+a user. Programs for RabbitMQ used the broker unchanged, and the operator scaled their Deployment with the backlog.
+With three replicas, the queue survived the loss of its leader. The demo took {:.0} s.
 
 Try next, after these two lines:
   export KUBECONFIG={kubeconfig}
   export PATH={bin}:$PATH
 
-  kubectl get mq                                   what there is
+  kubectl get mq                                   all MessageQueues
   kubectl describe mq {QUEUE}                        its conditions and Events
-  kubectl get mq {QUEUE} -o jsonpath='{{.status.consumers}}'    how many consumers there are, should be, and why
-  kubectl get deployment workers --watch           their number, while you send something to the queue `workers`
-  kubectl explain mq.spec                          everything that can be asked for
-  kubectl get secret {BINDING} -o jsonpath='{{.data.uri}}' | base64 -d    how programs connect
+  kubectl get mq {QUEUE} -o jsonpath='{{.status.consumers}}'    current and desired consumers, with the reason
+  kubectl get deployment workers --watch           the consumer pods, while you publish to the queue `workers`
+  kubectl explain mq.spec                          all settings
+  kubectl get secret {BINDING} -o jsonpath='{{.data.uri}}' | base64 -d    the URI for clients
   kubectl port-forward service/{QUEUE} 5671          the broker at localhost:5671
   kubectl get --raw {metrics}    all metrics
-  kubectl get mq {QUEUE} -o jsonpath='{{.status.members}}'      which broker leads
+  kubectl get mq {QUEUE} -o jsonpath='{{.status.members}}'      leader and followers
   kubectl patch mq {QUEUE} --type=merge -p '{{\"spec\":{{\"replicas\":0}}}}'    stop the brokers and keep their volumes
 
 Clean up: kubectl delete mq {QUEUE}, or for everything: {clean}

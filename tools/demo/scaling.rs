@@ -55,7 +55,7 @@ pub(crate) fn run_scaling(
     };
     let mut sizes = declare(workers, queue, binding)?;
     let run = std::process::id();
-    let first = step("One message, on a queue where nothing happens", || {
+    let first = step("One message for an idle queue", || {
         let sent = workers.send(access, &format!("first-{run}"), 1)?;
         let woken = sizes.wait_for(CLUSTER_HANG, |replicas| replicas == 1)?;
         // The operator learns the rate of a pod from this message.

@@ -38,7 +38,7 @@ pub(crate) fn missing(architecture: Architecture) -> Result<Option<String>> {
     Ok((!is_installed(ARM64_COMPILER)).then_some(reason))
 }
 
-/// Compiles both programs and returns their folder. This takes about ten minutes on two processor cores.
+/// Compiles both programs and returns their folder. This takes about 25 minutes on one processor core.
 pub(crate) fn compile(architecture: Architecture) -> Result<PathBuf> {
     let (target, triple) = (target_folder(), triple(architecture));
     let status = Command::new("cargo")

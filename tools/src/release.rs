@@ -81,8 +81,10 @@ pub struct BuiltImage {
 pub enum Profile {
     /// Settings of the tests. The images need no second compilation, and linking takes seconds.
     Dev,
-    /// Settings of a release: optimised and small. The first build takes about ten minutes on two
-    /// processors.
+    /// No optimisation and no debug information, for the fastest first build.
+    Quick,
+    /// Settings of a release: optimised and small. The first build takes about 25 minutes on one
+    /// processor.
     Release,
 }
 
@@ -217,6 +219,13 @@ fn compile(target: &Path, profile: Profile) -> Result<PathBuf> {
         Profile::Dev => {
             cargo.args(["build", "--workspace", "--bins"]);
             "debug"
+        }
+        Profile::Quick => {
+            cargo.args(["build", "--workspace", "--profile", "quick"]);
+            for program in [BROKER, SIDECAR, VOLUME, OPERATOR] {
+                cargo.args(["--bin", program]);
+            }
+            "quick"
         }
         Profile::Release => {
             cargo.args([

@@ -181,7 +181,7 @@ fn command(tests: &Tests, test: &Test, full: bool) -> Result<Command> {
     let mut command = build::command(&program.executable, &program.package);
     let broker = match test.profile {
         Profile::Dev => tests.program("warren-broker"),
-        Profile::Release => Release::broker_program(Profile::Release)?,
+        profile => Release::broker_program(profile)?,
     };
     command
         .env("WARREN_BROKER", broker)
