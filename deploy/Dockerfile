@@ -7,8 +7,8 @@
 # from here.
 
 FROM rust:1.95.0-slim-bookworm AS build
-# cmake and a C compiler build the cryptography library.
-RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates cmake g++ libcap2-bin make && rm -rf /var/lib/apt/lists/*
+# The image has a C compiler. The allocator also needs make.
+RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates libcap2-bin make && rm -rf /var/lib/apt/lists/*
 # The image's own toolchain. rust-toolchain.toml would install components that only developers need.
 ENV RUSTUP_TOOLCHAIN=1.95.0
 WORKDIR /src
