@@ -28,7 +28,7 @@ jobs:
       - name: Install the compiler for arm64
         run: |
           sudo apt-get update
-          sudo apt-get install --yes gcc-aarch64-linux-gnu g++-aarch64-linux-gnu
+          sudo apt-get install --yes gcc-aarch64-linux-gnu libc6-dev-arm64-cross
           rustup target add aarch64-unknown-linux-gnu
       - name: Build
         run: |
@@ -43,6 +43,7 @@ jobs:
           helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$TOKEN"
       - uses: sigstore/cosign-installer@v3
       - name: Push and sign images
+        id: images
         run: |
           version=${GITHUB_REF_NAME#v}
           for part in broker operator; do
@@ -56,9 +57,22 @@ jobs:
             done
             docker buildx imagetools create --tag "$image" "${platforms[@]}"
             digest=$(docker buildx imagetools inspect "$image" --format '{{.Manifest.Digest}}')
+            echo "$part=$digest" >> "$GITHUB_OUTPUT"
             cosign sign --yes "$IMAGES/$part@$digest"
             cosign attest --yes --type cyclonedx --predicate "target/dist/warren-$part-$version.cdx.json" "$IMAGES/$part@$digest"
           done
+      - name: Attest the provenance of the broker's image
+        uses: actions/attest-build-provenance@v3
+        with:
+          subject-name: ${{ env.IMAGES }}/broker
+          subject-digest: ${{ steps.images.outputs.broker }}
+          push-to-registry: true
+      - name: Attest the provenance of the operator's image
+        uses: actions/attest-build-provenance@v3
+        with:
+          subject-name: ${{ env.IMAGES }}/operator
+          subject-digest: ${{ steps.images.outputs.operator }}
+          push-to-registry: true
       - name: Push and sign the bundle of the Operator Lifecycle Manager
         run: |
           version=${GITHUB_REF_NAME#v}
@@ -69,7 +83,7 @@ jobs:
         run: |
           helm push "target/dist/warren-${GITHUB_REF_NAME#v}.tgz" "oci://$IMAGES/charts" 2>&1 | tee pushed.txt
           cosign sign --yes "$IMAGES/charts/warren@$(sed -n 's/^Digest: //p' pushed.txt)"
-      - name: Attest where the files come from
+      - name: Attest the provenance of the files
         uses: actions/attest-build-provenance@v3
         with:
           subject-path: target/dist/*
