@@ -55,7 +55,12 @@ impl Cluster {
         let opened = match found {
             LogAtStart::Opened(opened) => opened,
             LogAtStart::Damaged(last) => node.restore_log(config, Some(last)).await?,
-            LogAtStart::Unusable => node.restore_log(config, None).await?,
+            LogAtStart::Unusable(opened) => {
+                let reader = opened.map(|opened| opened.log.reader());
+                *node.offered_log.lock() =
+                    reader.map_or(OfferedLog::Replaced, OfferedLog::Readable);
+                node.restore_log(config, None).await?
+            }
         };
         ports.set_log(&opened);
         let opened = node.take_over(config, opened).await?;
@@ -99,10 +104,12 @@ impl LocalNode {
     ) -> anyhow::Result<OpenedLog> {
         if let Some(last) = damaged_end
             && self.repair_log(config, last).await?
-            // The checkpoint can be damaged, too.
-            && let Ok(opened) = self.finish_copy(config, self.consensus.membership())
         {
-            return Ok(opened);
+            match self.finish_copy(config, self.consensus.membership()) {
+                // The checkpoint can be damaged, too.
+                Err(error) if is_damage(&error) => {}
+                opened => return opened,
+            }
         }
         self.offered_log.lock().wait_for_copy();
         let membership = self.copy_log(&config.data_dir.join("log")).await;
@@ -131,7 +138,6 @@ impl LocalNode {
         mut opened: OpenedLog,
     ) -> anyhow::Result<OpenedLog> {
         let (reader, retention) = (opened.log.reader(), opened.log.retention());
-        *self.offered_log.lock() = OfferedLog::Readable(reader.clone());
         opened.repair = LogRepair::new(reader, Some(PeerLogs(Arc::clone(self))));
         let _ = self.log.set((opened.repair.clone(), retention.clone()));
         let check = LogCheck {
@@ -144,7 +150,7 @@ impl LocalNode {
         let follower = Follower::start(opened.log, Arc::clone(self))?;
         let mut view = self.consensus.view();
         let elected = view.wait_for(|view| view.leads || view.must_restart);
-        // Otherwise the log may wait for disk space, so it cannot end now.
+        // Return before `follower.end()`, which can wait for disk space.
         ensure!(elected.await?.leads, MustRestart);
         let begun = async {
             let (log, consensus) = (follower.end().await?, self.consensus.clone());
@@ -176,12 +182,16 @@ async fn should_resign(consensus: &Consensus) {
     let _ = view.wait_for(|view| view.must_restart).await;
 }
 
+fn is_damage(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(OpenError::Corrupt { .. }))
+}
+
 /// Returns the last readable record of a log that cannot be opened.
 ///
 /// # Errors
 /// The `error` is another one than damage, or the disk fails.
 fn end_of_damaged_log(config: &Config, error: anyhow::Error) -> anyhow::Result<Option<RecordId>> {
-    if !matches!(error.downcast_ref(), Some(OpenError::Corrupt { .. })) {
+    if !is_damage(&error) {
         return Err(error);
     }
     warn!(
@@ -202,9 +212,7 @@ fn open_log(
     // Learners may still copy this log, and none of them can lead.
     let is_only_copy = membership.current.voters == [own.node];
     let opened = block_in_place(|| log::open(config, own.cluster, is_only_copy, &mut found))?;
-    for (changed_by, members) in found.0 {
-        membership.apply(members, changed_by);
-    }
+    membership.update(opened.log.terms(), found.0);
     Ok(opened)
 }
 

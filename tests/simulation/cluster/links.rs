@@ -113,6 +113,11 @@ impl Process {
                     records.repaired(segment, repaired.expect("the disk works"))?;
                     Ok(None)
                 }
+                Ok(Some(FromLeader::Piece(received)))
+                    if received.piece.last > self.consensus.last() =>
+                {
+                    panic!("{:?} sends records that it does not count", self.node)
+                }
                 next => Ok(next?.map(Frame::FromLeader)),
             },
             Sender::Files(files, membership) => Ok(match files.pop_front() {
@@ -222,6 +227,11 @@ impl Process {
             let own_bytes = copier.log.log().retention().segment_bytes();
             let decide = |member: &mut Member| member.copy_without_space(status, own_bytes);
             let must_copy = self.consensus.step(decide);
+            let is_needed = self.durable.contains(env.committed);
+            assert!(
+                !(must_copy && is_needed),
+                "a node deletes the last committed record"
+            );
             assert!(
                 !must_copy || status.log_bytes.is_some_and(|bytes| bytes <= own_bytes),
                 "the volume has no space for the leader's log"

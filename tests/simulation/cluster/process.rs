@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use warren_replication::{
     Ballot, Body, Change, DamagedLog, Event, FirstRecord, LogAtStart, LogTerms, LostLeader, Member,
-    MemberFile, Members, Membership, Message, NodeId, OfferedLog, Output, RecordId, Resignation,
-    SharedMember, Slots, View,
+    MemberFile, Members, Membership, Message, Node, NodeId, OfferedLog, Output, RecordId,
+    Resignation, SharedMember, Slots, View,
 };
+use warren_storage::faulty::interleaved;
 use warren_storage::{
     FaultyDisk, Kind, Log, LogError, OpenError, Options, Random, Recovered, last_readable_record,
 };
@@ -60,6 +61,8 @@ pub(super) struct Environment<'a> {
     pub(super) log_delay: usize,
     /// The same for the member file.
     pub(super) member_file_delay: usize,
+    /// The last committed record.
+    pub(super) committed: RecordId,
     pub(super) coverage: &'a mut Coverage,
 }
 
@@ -82,7 +85,7 @@ enum Stage {
     /// Writes the first record of its term, and waits for the commit.
     Begins(Box<Log<FaultyDisk>>, FirstRecord),
     Leads(Box<Leader>),
-    /// Waits for the end of the process.
+    /// Waits for the end of the process, which has lost its leadership or cannot open its log.
     Ends,
 }
 
@@ -129,15 +132,18 @@ pub(super) fn open_log(
     options: Options,
     membership: &mut Membership,
 ) -> Result<Log<FaultyDisk>, OpenError> {
-    Log::open(disk.clone(), options, |recovered| {
+    let mut changes = Vec::new();
+    let log = Log::open(disk.clone(), options, |recovered| {
         if let Recovered::Record {
             tag, id, payload, ..
         } = recovered
             && tag.kind == Kind::Members
         {
-            membership.apply(Members::decode(&payload).expect("it contains members"), id);
+            changes.push((id, Members::decode(&payload).expect("it contains members")));
         }
-    })
+    })?;
+    membership.update(log.terms(), changes);
+    Ok(log)
 }
 
 impl Process {
@@ -199,6 +205,8 @@ impl Process {
         };
         if let LogAtStart::Opened(log) = found {
             process.follow_with(log);
+        } else if let LogAtStart::Unusable(Some(log)) = found {
+            process.offered_log = OfferedLog::Readable(log.reader());
         } else if let LogAtStart::Damaged(last) = found
             && let Some(damaged) = DamagedLog::open(disk.clone(), options, last).expect("it reads")
         {
@@ -222,6 +230,10 @@ impl Process {
             membership: self.consensus.membership(),
             log: self.offered_log.clone(),
         }
+    }
+
+    pub(super) fn ends(&self) -> bool {
+        matches!(self.stage, Stage::Ends) || self.view().must_restart
     }
 
     pub(super) fn view(&self) -> View {
@@ -292,7 +304,13 @@ impl Process {
             self.change_members(&Change::Promote);
         }
         if self.log_busy_until <= env.now {
-            self.work();
+            // The power can fail before each change of the disk.
+            let (member, synced) = (
+                self.consensus.clone(),
+                self.consensus.node(Node::last_synced),
+            );
+            let check = move || assert!(member.node(Node::last_synced) <= synced, "not synced yet");
+            interleaved(check, || self.work());
             let delay = env.random.below(env.log_delay + 1) as u64;
             self.log_busy_until = env.now + Duration::from_millis(delay);
         }
@@ -359,7 +377,7 @@ impl Process {
         }
     }
 
-    /// Checks that a vote or an acknowledgement is on the disk before the node sends it.
+    /// Checks that a vote or an acknowledgement is on the disk before the node sends it, and that a lease ends before a hand-over.
     fn check_promise(&self, to: NodeId, message: &Message) {
         let saved = &self.saved;
         match message.body {
@@ -375,6 +393,10 @@ impl Process {
                     self.node
                 );
             }
+            Body::TakeOver => assert!(
+                !self.has_lease(clock::now()),
+                "a lease outlasts a hand-over"
+            ),
             Body::Acknowledge { index, .. } => {
                 let end = self.durable.end();
                 // A restarted node also reads its term from the log.
