@@ -78,7 +78,7 @@ struct Peer {
 
 enum Stage {
     /// Asks other nodes for damaged records.
-    Repairs(DamagedLog<FaultyDisk>),
+    Repairs(Box<DamagedLog<FaultyDisk>>),
     /// Copies all files of the leader on this connection. Without one, the process opens it when it knows the leader.
     Copies(Option<u64>),
     Follows(Box<Copier>),
@@ -211,7 +211,7 @@ impl Process {
             && let Some(damaged) = DamagedLog::open(disk.clone(), options, last).expect("it reads")
         {
             process.offered_log = OfferedLog::Readable(damaged.reader());
-            process.stage = Stage::Repairs(damaged);
+            process.stage = Stage::Repairs(Box::new(damaged));
         }
         Some(process)
     }
