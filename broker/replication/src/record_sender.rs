@@ -310,7 +310,8 @@ mod tests {
         let member = RefCell::new(member(&[], &[2]));
         let mut sender = connect(&member, &log, &LogTerms::default()).expect("it leads");
         let first = sender.next(1_000).expect("it begins");
-        assert!(matches!(first, Some(FromLeader::Piece(piece)) if piece.piece.last.index == 0));
+        let last = RecordId::default();
+        assert!(matches!(first, Some(FromLeader::Piece(piece)) if piece.piece.last == last));
         assert!(sender.next(1_000).expect("the log is empty").is_none());
         let copied = first_copied_piece();
         log.append_copy(copied.clone()).expect("it has space");

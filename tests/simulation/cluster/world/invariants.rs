@@ -248,6 +248,8 @@ impl World {
             "machine {number} has members of a removed record: {membership:?}"
         );
         let Some(known) = self.members.get(&membership.changed_by) else {
+            let has_effect = is_committed || membership.current != membership.previous;
+            assert!(has_effect, "a change of the members has no effect");
             self.check_replaced_voters(&membership);
             self.check_new_voters(&membership);
             let known = self.members.entry(membership.changed_by);

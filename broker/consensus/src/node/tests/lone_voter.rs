@@ -110,7 +110,7 @@ fn lone_voter_ignores_members_of_a_record_that_a_later_leader_has_replaced() {
         let mut replaced = known(&[1, 3]);
         replaced.changed_by = changed_by;
         node.learn_members(ms(10), NodeId(3), Some(&replaced));
-        assert_eq!(elect(&mut node).is_some(), leads, "{changed_by}");
+        assert_eq!(elect(&mut node), leads.then_some(NodeId(1)), "{changed_by}");
     }
 }
 
