@@ -13,7 +13,7 @@ use crate::node_log::repair::LogRepair;
 use crate::random::random;
 use crate::sync::Mutex;
 
-/// This node as a member of a cluster with a section `[cluster]`.
+/// This node as a member of its cluster. It exists only if the configuration has a section `[cluster]`.
 pub(crate) struct LocalNode {
     pub(crate) consensus: Consensus,
     pub(super) dialer: Dialer,

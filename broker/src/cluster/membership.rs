@@ -64,7 +64,11 @@ impl LocalNode {
         let changed = timeout(CHANGE_TIMEOUT, async {
             let turn = Arc::clone(&node.changes).lock_owned().await;
             // A change continues after the timeout. Another node could otherwise get the place of a replaced member.
-            tokio::spawn(async move { (node.change(&change).await, turn).0 }).await
+            let change = async move {
+                let _turn = turn;
+                node.change(&change).await
+            };
+            tokio::spawn(change).await
         });
         match changed.await {
             Ok(Ok(result)) => result,

@@ -14,8 +14,12 @@ impl Process {
         let Some(leader) = self.serving() else {
             return false;
         };
-        let prepared = consensus.step(|member| member.prepare_change(change));
-        prepared.is_ok_and(|record| record.map(|record| leader.append(record)).is_none())
+        match consensus.step(|member| member.prepare_change(change)) {
+            Ok(Some(record)) => leader.append(record),
+            Ok(None) => return true,
+            Err(_) => {}
+        }
+        false
     }
 
     /// Hands the leadership over, because the process stops or its disk is slow.

@@ -7,16 +7,7 @@ use super::*;
 /// Existing data folders contain these bytes, so they must never change.
 #[test]
 fn administration_log_format_is_stable() {
-    let check = |change: AdministrationChange, expected: &[u8]| {
-        let change = Change::Administration(change);
-        let mut bytes = Vec::new();
-        change.encode(&mut bytes);
-        assert_eq!(bytes, expected, "{change:?}");
-        assert_eq!(Change::decode(&bytes), Ok((change, bytes.len())));
-        for size in 0..bytes.len() {
-            assert_eq!(Change::decode(&bytes[..size]), Err(ChangeError::Truncated));
-        }
-    };
+    let check = |change, expected: &[u8]| assert_encoding(Change::Administration(change), expected);
     let name = |name: &str| Arc::<str>::from(name);
     check(
         AdministrationChange::PutVhost(Arc::new(VhostRecord {

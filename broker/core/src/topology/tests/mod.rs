@@ -328,3 +328,14 @@ fn declare_typed(
 fn table(write: impl FnOnce(&mut TableBuilder<'_>)) -> Bytes {
     Bytes::from(TableBuilder::build(write))
 }
+
+/// Checks that a change has these bytes in the log, and that no shorter part of them can be decoded.
+fn assert_encoding(change: Change, expected: &[u8]) {
+    let mut bytes = Vec::new();
+    change.encode(&mut bytes);
+    assert_eq!(bytes, expected, "{change:?}");
+    assert_eq!(Change::decode(&bytes), Ok((change, bytes.len())));
+    for size in 0..bytes.len() {
+        assert_eq!(Change::decode(&bytes[..size]), Err(ChangeError::Truncated));
+    }
+}

@@ -182,49 +182,40 @@ fn topology_log_format_is_stable() {
         name: Arc::from("x"),
         logged: true,
     };
-    let check = |change: Change, expected: &[u8]| {
-        let mut bytes = Vec::new();
-        change.encode(&mut bytes);
-        assert_eq!(bytes, expected, "{change:?}");
-        assert_eq!(Change::decode(&bytes), Ok((change, bytes.len())));
-        for size in 0..bytes.len() {
-            assert_eq!(Change::decode(&bytes[..size]), Err(ChangeError::Truncated));
-        }
-    };
-    check(
+    assert_encoding(
         Change::CreateExchange(Arc::new(exchange)),
         b"\x01\x01/\x01x\x02\x02\x00\x00\x00\x00",
     );
-    check(delete_exchange, b"\x02\x01/\x01x");
+    assert_encoding(delete_exchange, b"\x02\x01/\x01x");
     let temporary = QueueRecord {
         auto_delete: true,
         ..queue.clone()
     };
-    check(
+    assert_encoding(
         Change::CreateQueue(Arc::new(temporary)),
         b"\x15\x02\x01\x00\x00\x03\x00\x01/\x01q\x03\x00\x00\x00\x01nV",
     );
-    check(
+    assert_encoding(
         Change::CreateQueue(Arc::new(queue)),
         b"\x03\x02\x01\x00\x00\x03\x00\x01/\x01q\x03\x00\x00\x00\x01nV",
     );
-    check(
+    assert_encoding(
         Change::DeleteQueue {
             id: QueueId(7),
             logged: true,
         },
         b"\x04\x07\x00\x00\x00",
     );
-    check(
+    assert_encoding(
         Change::Bind(binding(Destination::Queue(QueueId(7)))),
         b"\x05\x01/\x01x\x00\x07\x00\x00\x00\x01k\x03\x00\x00\x00\x01nV",
     );
-    check(
+    assert_encoding(
         Change::Unbind(binding(Destination::Exchange(Arc::from("y")))),
         b"\x06\x01/\x01x\x01\x01y\x01k\x03\x00\x00\x00\x01nV",
     );
-    check(Change::QueueIds { next: 9 }, b"\x07\x09\x00\x00\x00");
-    check(
+    assert_encoding(Change::QueueIds { next: 9 }, b"\x07\x09\x00\x00\x00");
+    assert_encoding(
         Change::PauseQueue {
             id: QueueId(7),
             paused: true,
