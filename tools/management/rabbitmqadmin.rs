@@ -29,7 +29,7 @@ pub(crate) const TOOL: Suite = Suite {
 pub(crate) const LIBRARY: Suite = Suite {
     name: "rabbitmq_http_client",
     version: "0.93.0",
-    covers: "the same by its client library, blocking and not: what it must find in each answer",
+    covers: "the same requests through its blocking and its asynchronous client, with the required fields of each answer",
     rabbitmq: CaseCounts {
         passed: 190,
         failed: 0,
