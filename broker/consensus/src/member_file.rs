@@ -177,6 +177,9 @@ pub struct MemberFile {
     /// end, and cannot lead.
     /// [`UNKNOWN_END`]: the node rejects all candidates.
     pub stored_end: Option<RecordId>,
+    /// True if `stored_end` is only the end of a damaged log. The node saves neither, so that it uses a repaired log after a
+    /// restart, and does not wait for a copy.
+    pub is_repairing: bool,
     /// Permits the only voter of a cluster to begin its next term without an answer from the other configured nodes. The
     /// term uses up the permission, so that an old copy of the volume does not have it.
     pub may_lead_alone: bool,
@@ -211,6 +214,7 @@ impl MemberFile {
             term: 0,
             vote: None,
             stored_end: None,
+            is_repairing: false,
             may_lead_alone: false,
             membership: Membership::default(),
         }
@@ -282,14 +286,10 @@ impl MemberFile {
     /// # Errors
     /// No slot is valid.
     pub fn decode(file: &[u8]) -> Result<Self, MemberFileError> {
-        let mut newest = Err(MemberFileError::Damaged);
-        for slot in file.chunks(SLOT_LEN) {
-            let decoded = Self::decode_slot(slot);
-            if next_revision(&decoded) >= next_revision(&newest) {
-                newest = decoded;
-            }
-        }
-        newest
+        let slots = file.chunks(SLOT_LEN).map(Self::decode_slot);
+        // A damaged slot is older than all others.
+        let newest = slots.max_by_key(|slot| slot.as_ref().ok().map(|file| file.revision));
+        newest.unwrap_or(Err(MemberFileError::Damaged))
     }
 
     fn decode_slot(slot: &[u8]) -> Result<Self, MemberFileError> {
@@ -337,17 +337,10 @@ impl MemberFile {
             term,
             vote: (vote != 0).then_some(NodeId(vote)),
             stored_end: (flags & INSTALLING != 0).then_some(stored_end),
+            is_repairing: false,
             may_lead_alone: flags & LEADS_ALONE != 0,
             membership,
         })
-    }
-}
-
-/// Orders slots by revision. A damaged slot is older than all others.
-fn next_revision(slot: &Result<MemberFile, MemberFileError>) -> u64 {
-    match slot {
-        Ok(file) => file.revision + 1,
-        Err(_) => 0,
     }
 }
 

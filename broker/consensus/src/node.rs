@@ -196,8 +196,8 @@ impl Node {
             is_saving: false,
         };
         node.restore_members();
-        // The last process may have ended before it saved the members of its last records, which a checkpoint can delete. The end
-        // of a damaged log has to be saved, too.
+        // The last process may have ended before it saved the members of its last records, which a checkpoint can delete. An
+        // unknown end of the log has to be saved, too.
         node.save();
         if node.is_only_voter() {
             node.begin_alone(start.configured_nodes);
@@ -351,7 +351,7 @@ impl Node {
 
     /// Saves the end of the log by which this node votes until it has another log.
     pub fn save_end(&mut self) {
-        let before = self.file.stored_end;
+        let before = self.file.stored_end.filter(|_| !self.file.is_repairing);
         self.store_end();
         if self.file.stored_end != before {
             self.save();
@@ -362,6 +362,7 @@ impl Node {
     fn store_end(&mut self) {
         let end = self.file.stored_end.unwrap_or_else(|| self.log.end());
         self.file.stored_end = Some(end.max(self.required));
+        self.file.is_repairing = false;
     }
 
     /// Returns the end of the log by which the node votes until it has copied another one. `None`: it votes by its own log,
@@ -510,7 +511,8 @@ impl Node {
 
     fn save(&mut self) {
         self.file.revision += 1;
-        let file = Box::new(self.file.clone());
+        let mut file = Box::new(self.file.clone());
+        file.stored_end.take_if(|_| self.file.is_repairing);
         if let Some(Output::Save(last)) = self.outputs.back_mut() {
             *last = file;
         } else {

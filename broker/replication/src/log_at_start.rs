@@ -47,6 +47,7 @@ impl<L> LogAtStart<L> {
             Err(error) => {
                 let last = damaged_end(error)?;
                 let end = last.unwrap_or(UNKNOWN_END);
+                content.is_repairing = content.stored_end.is_none() && last.is_some();
                 content.stored_end.get_or_insert(end);
                 Ok(last.map_or(Self::Unusable(None), Self::Damaged))
             }

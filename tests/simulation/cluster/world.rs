@@ -277,9 +277,6 @@ impl World {
         let Some(mut process) = started else {
             return;
         };
-        if process.log().is_none() && machine.is_damaged {
-            process.durable.clone_from(&machine.durable);
-        }
         if process.log().is_some() {
             let end = process.durable.end();
             assert!(
@@ -290,6 +287,8 @@ impl World {
                 process.view().term >= end.term,
                 "machine {number} begins in an earlier term than its log"
             );
+        } else if machine.is_damaged {
+            process.durable.clone_from(&machine.durable);
         }
         machine.has_power = true;
         machine.process = Some(process);

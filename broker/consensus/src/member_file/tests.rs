@@ -13,6 +13,7 @@ fn file() -> MemberFile {
             term: 4,
             index: 1000,
         }),
+        is_repairing: false,
         may_lead_alone: true,
         membership: Membership {
             current: Members {

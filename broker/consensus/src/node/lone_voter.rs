@@ -2,8 +2,9 @@
 //!
 //! The others may not have joined yet. But the volume of the node may also be an old copy, from a time before they joined.
 //! Then the others have newer records, and this node must not lead beside them. So it asks them first. It leads when a
-//! majority of the configured nodes, with itself, is new or knows no later members.
+//! majority of the configured nodes, with itself, has answered, and no later members can be committed.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Node;
@@ -17,8 +18,8 @@ use crate::message::Ballot;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct LoneVoter {
     configured: usize,
-    /// Nodes that know no later members.
-    consenting: Vec<NodeId>,
+    /// The nodes that have answered, and whether each knows later members.
+    knows_later: BTreeMap<NodeId, bool>,
     /// The latest members that another node knows, if this node needs its vote or can be outvoted.
     later: Option<Membership>,
 }
@@ -29,7 +30,7 @@ impl Node {
         if configured > 1 && !self.file.may_lead_alone {
             self.lone_voter = Some(LoneVoter {
                 configured,
-                consenting: Vec::new(),
+                knows_later: BTreeMap::new(),
                 later: None,
             });
             self.report(Event::WaitsForOthers { configured });
@@ -61,15 +62,9 @@ impl Node {
             return;
         };
         let later = known.filter(|known| known.changed_by > own && known.current.voters != [id]);
-        lone.consenting.retain(|node| *node != from);
-        let Some(later) = later else {
-            return lone.consenting.push(from);
-        };
-        let is_newest = lone
-            .later
-            .as_ref()
-            .is_none_or(|last| last.changed_by < later.changed_by);
-        if is_newest {
+        lone.knows_later.insert(from, later.is_some());
+        let newest = lone.later.as_ref().map(|later| later.changed_by);
+        if let Some(later) = later.filter(|later| Some(later.changed_by) > newest) {
             lone.later = Some(later.clone());
             let members = later.current.clone();
             self.report(Event::HasOldCopy {
@@ -84,9 +79,9 @@ impl Node {
         let Some(lone) = self.lone_voter.as_ref().filter(|_| self.is_only_voter()) else {
             return true;
         };
-        let agreeing = lone.consenting.len() + 1;
+        let answers = lone.knows_later.len() + 1;
         let own = self.file.membership.changed_by;
-        !lone.is_outvoted(own) && agreeing > lone.configured / 2
+        !lone.is_outvoted(own) && answers > lone.configured / 2
     }
 
     /// Returns whether the records of this node are probably old, so that it must not vote for a candidate with as few.
@@ -115,7 +110,7 @@ impl LoneVoter {
         let voters = &later.current.voters;
         let lacking = voters
             .iter()
-            .filter(|voter| self.consenting.contains(voter));
+            .filter(|voter| self.knows_later.get(voter) == Some(&false));
         later.previous_changed_by > own || 2 * lacking.count() < voters.len()
     }
 }

@@ -439,3 +439,15 @@ fn node_saves_a_committed_record_that_it_learns_during_an_installation() {
     node.save_end();
     assert_eq!(node.stored_end(), Some(committed));
 }
+
+#[test]
+fn node_saves_the_end_of_a_damaged_log_only_before_a_copy() {
+    let mut file = MemberFile::new(NodeId(1));
+    (file.stored_end, file.is_repairing) = (Some(id(2, 10)), true);
+    let mut node = Node::start(file, LogTerms::default(), START);
+    for expected in [None, node.stored_end()] {
+        assert!(matches!(node.next_output(), Some(Output::Save(it)) if it.stored_end == expected));
+        node.saved(Duration::ZERO);
+        node.save_end();
+    }
+}

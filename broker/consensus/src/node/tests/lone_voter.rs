@@ -86,11 +86,12 @@ fn lone_voter_elects_the_node_that_needs_its_vote() {
     assert_eq!(receive(&mut node, 3000, 2, 4, message).len(), 1);
 }
 
-/// Only a learner has copied that record, and it cannot lead.
+/// Only learners have copied that record, and they cannot lead.
 #[test]
 fn lone_voter_leads_if_its_lost_record_was_not_committed() {
     let mut node = start_lone(false);
     let mut later = known(&[1, 2]);
+    node.configure(ms(10), 5);
     node.learn_members(ms(10), NodeId(3), Some(&later));
     assert_eq!(elect(&mut node), None, "node 2 may have committed it");
     node.learn_members(ms(20), NodeId(2), Some(&Membership::default()));
