@@ -177,8 +177,8 @@ pub struct MemberFile {
     /// end, and cannot lead.
     /// [`UNKNOWN_END`]: the node rejects all candidates.
     pub stored_end: Option<RecordId>,
-    /// True if `stored_end` is only the end of a damaged log. The node saves neither, so that it uses a repaired log after a
-    /// restart, and does not wait for a copy.
+    /// True if `stored_end` is only the end of a damaged log. The file omits such an end, so that the node uses a repaired log
+    /// after a restart.
     pub is_repairing: bool,
     /// Permits the only voter of a cluster to begin its next term without an answer from the other configured nodes. The
     /// term uses up the permission, so that an old copy of the volume does not have it.

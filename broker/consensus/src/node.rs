@@ -300,6 +300,11 @@ impl Node {
         self.restore_members();
     }
 
+    /// Returns the last committed record that a heartbeat of any leader has named. The log may lack it.
+    pub fn reported_commit(&self) -> RecordId {
+        self.required
+    }
+
     /// Returns the index of the last synced record on this node.
     pub fn last_synced(&self) -> u64 {
         self.synced

@@ -29,15 +29,6 @@ impl ReceivedPiece {
     }
 }
 
-/// The state of the leader's log, which a follower with a full volume asks for.
-#[derive(Debug, Clone, Copy)]
-pub struct LeaderSpace {
-    /// Index of the last committed record, or 0 if the node serves no clients.
-    pub committed: u64,
-    /// Length of the log's segments. `None`: unknown.
-    pub log_bytes: Option<u64>,
-}
-
 /// Copies records to the log of this node. The caller is the only one that changes the log.
 pub struct FollowerLog<D: Disk, M> {
     log: Log<D>,
@@ -194,16 +185,15 @@ impl Member {
     }
 
     /// Decides to copy the leader's log, because the volume of this node is full and the leader's log is not longer
-    /// than `own_bytes`. Returns whether the process has to start again for that.
+    /// than `own_bytes`. `leader_bytes`: the length of the leader's log. Returns whether the process has to start again.
     ///
     /// This log can keep segments that the leader has deleted. To delete them, the node needs all records before the
     /// leader's checkpoint, but there is no space for them. The node then lacks committed records, which a majority
     /// without it has. So it may delete its own log.
-    pub fn copy_without_space(&mut self, leader: LeaderSpace, own_bytes: u64) -> bool {
-        let has_space = leader.log_bytes.is_some_and(|bytes| bytes <= own_bytes);
-        self.known_commit = self.known_commit.max(leader.committed);
+    pub fn copy_without_space(&mut self, leader_bytes: Option<u64>, own_bytes: u64) -> bool {
+        let has_space = leader_bytes.is_some_and(|bytes| bytes <= own_bytes);
         // The log can end with records that have no space on the disk yet.
-        let lacks_records = self.node.last_synced() < self.known_commit;
+        let lacks_records = self.node.last_synced() < self.node.reported_commit().index;
         let must_copy = has_space && lacks_records && self.stays_full();
         if must_copy {
             self.begin_copy();

@@ -26,7 +26,7 @@ mod repair;
 mod slots;
 
 pub use first_record::FirstRecord;
-pub use follower_log::{FollowerLog, LeaderSpace, ReceivedPiece};
+pub use follower_log::{FollowerLog, ReceivedPiece};
 pub use log_at_start::LogAtStart;
 pub use lost_leader::LostLeader;
 pub use member::{Member, Progress, SharedMember, View};

@@ -9,9 +9,8 @@ pub enum LogAtStart<L> {
     Opened(L),
     /// Records are damaged, and this one is the last readable. Other nodes [repair](crate::DamagedLog) the log.
     Damaged(RecordId),
-    /// The node has to copy the leader's log, because a copy was interrupted or too many records are damaged. If the log
-    /// could be opened, the node [offers](crate::OfferedLog) its records until then, because the next leader can need them.
-    Unusable(Option<L>),
+    /// The node has to copy the leader's log, because a copy was interrupted or too many records are damaged.
+    Unusable,
 }
 
 impl<L> LogAtStart<L> {
@@ -19,7 +18,7 @@ impl<L> LogAtStart<L> {
     pub fn opened(&self) -> Option<&L> {
         match self {
             Self::Opened(log) => Some(log),
-            Self::Damaged(_) | Self::Unusable(_) => None,
+            Self::Damaged(_) | Self::Unusable => None,
         }
     }
 
@@ -38,7 +37,7 @@ impl<L> LogAtStart<L> {
         let mut membership = content.membership.clone();
         match open(&mut membership) {
             // A copy was interrupted, or the leader had deleted records that this log lacks.
-            Ok(log) if content.stored_end.is_some() => Ok(Self::Unusable(Some(log))),
+            Ok(_) if content.stored_end.is_some() => Ok(Self::Unusable),
             Ok(log) => {
                 content.membership = membership;
                 Ok(Self::Opened(log))
@@ -49,7 +48,7 @@ impl<L> LogAtStart<L> {
                 let end = last.unwrap_or(UNKNOWN_END);
                 content.is_repairing = content.stored_end.is_none() && last.is_some();
                 content.stored_end.get_or_insert(end);
-                Ok(last.map_or(Self::Unusable(None), Self::Damaged))
+                Ok(last.map_or(Self::Unusable, Self::Damaged))
             }
         }
     }
@@ -83,7 +82,7 @@ mod tests {
         assert!(find(None, Ok(())).0.opened().is_some());
         let (log, _) = find(Some(end), Ok(()));
         assert!(
-            matches!(log, LogAtStart::Unusable(Some(()))),
+            matches!(log, LogAtStart::Unusable),
             "a copy was interrupted"
         );
     }

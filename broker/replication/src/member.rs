@@ -70,8 +70,6 @@ pub struct Member {
     connected_after: BTreeMap<NodeId, u64>,
     /// Nodes that copy all files, and have not connected since.
     copying: BTreeSet<NodeId>,
-    /// Highest index of a committed record that a leader has reported while the volume of this node was full.
-    pub(crate) known_commit: u64,
     /// Time since which a copied record waits for disk space.
     pub(crate) full_since: Option<Duration>,
     progress: Progress,
@@ -147,7 +145,6 @@ impl Member {
             next_members: None,
             connected_after: BTreeMap::new(),
             copying: BTreeSet::new(),
-            known_commit: 0,
             full_since: None,
             progress: Progress::default(),
         }
@@ -581,7 +578,6 @@ impl Member {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::LeaderSpace;
 
     /// Returns node 1 of a cluster with these other voters and learners.
     pub(crate) fn member(voters: &[u64], learners: &[u64]) -> Member {
@@ -612,14 +608,13 @@ pub(crate) mod tests {
 
     #[test]
     fn full_follower_copies_a_log_that_needs_no_more_space() {
-        let leader = |log_bytes| LeaderSpace {
-            committed: 7,
-            log_bytes,
-        };
+        let (sent, committed) = (Duration::ZERO, RecordId { term: 1, index: 7 });
         for (log_bytes, copies) in [(None, false), (Some(9), false), (Some(8), true)] {
             let mut member = member(&[2, 3], &[]);
+            let body = Body::Heartbeat { sent, committed };
+            member.receive(NodeId(2), Message { term: 1, body });
             (member.full_since, member.now) = (Some(Duration::ZERO), Timeouts::default().full);
-            let must_copy = member.copy_without_space(leader(log_bytes), 8);
+            let must_copy = member.copy_without_space(log_bytes, 8);
             assert_eq!(must_copy, copies, "the leader has {log_bytes:?}");
         }
     }

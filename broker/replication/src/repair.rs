@@ -66,11 +66,19 @@ pub enum OfferedLog<D: Disk> {
 }
 
 impl<D: Disk> OfferedLog<D> {
-    /// Notes that the node waits for a copy of the leader's log. Without a readable log, it has no records.
-    pub fn wait_for_copy(&mut self) {
+    /// Notes that the node waits for a copy of the leader's log. It offers the `segments` of its own log until then, because
+    /// the next leader can need them.
+    ///
+    /// # Errors
+    /// Returns the error of `segments`.
+    pub fn wait_for_copy<E>(
+        &mut self,
+        segments: impl FnOnce() -> Result<LogReader<D>, E>,
+    ) -> Result<(), E> {
         if matches!(self, Self::Closed) {
-            *self = Self::Replaced;
+            *self = Self::Readable(segments()?);
         }
+        Ok(())
     }
 
     /// Searches records that are damaged on another node. `leads`: whether that node leads the cluster. Waits for the disk.

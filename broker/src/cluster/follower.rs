@@ -14,8 +14,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, error, info, warn};
 use warren_replication::{
-    FollowerLog, FromLeader, LeaderSpace, LogTerms, Member, NodeId, ReceivedPiece, RecordId,
-    SharedMember,
+    FollowerLog, FromLeader, LogTerms, Member, NodeId, ReceivedPiece, RecordId, SharedMember,
 };
 use warren_storage::{FileDisk, Log, LogError, Retention};
 
@@ -217,12 +216,8 @@ impl Link {
         let mut progress = self.node.consensus.progress();
         while progress.wait_for(|progress| progress.is_full).await.is_ok() {
             if let Some(status) = self.leader_status(leader).await {
-                let space = LeaderSpace {
-                    committed: status.committed,
-                    log_bytes: status.log_bytes,
-                };
                 let own_bytes = self.retention.segment_bytes();
-                let decide = |member: &mut Member| member.copy_without_space(space, own_bytes);
+                let decide = |it: &mut Member| it.copy_without_space(status.log_bytes, own_bytes);
                 if self.node.consensus.step(decide) {
                     return;
                 }

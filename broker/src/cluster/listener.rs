@@ -8,9 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::block_in_place;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
-use warren_replication::{
-    ConnectError, LogTerms, Member, NodeId, OfferedLog, RecordSender, SharedMember,
-};
+use warren_replication::{ConnectError, LogTerms, NodeId, OfferedLog, RecordSender, SharedMember};
 use warren_storage::{FileDisk, Retention};
 
 use super::peers::{set_client_options, set_options};
@@ -103,7 +101,6 @@ impl LocalNode {
                 let log = self.log.get();
                 let status = LeaderStatus {
                     last: self.consensus.last().index,
-                    committed: self.consensus.read(Member::last_released).index,
                     log_bytes: log.map(|(_, retention)| retention.segment_bytes()),
                     local_token: self.local_token.get().cloned(),
                 };

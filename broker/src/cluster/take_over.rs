@@ -10,10 +10,8 @@ use tokio::task::block_in_place;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
-use warren_replication::{
-    FirstRecord, LogAtStart, LogTerms, Membership, OfferedLog, RecordId, SharedMember,
-};
-use warren_storage::{FileDisk, Log, OpenError, last_readable_record};
+use warren_replication::{FirstRecord, LogAtStart, LogTerms, Membership, RecordId, SharedMember};
+use warren_storage::{FileDisk, Log, OpenError, last_readable_record, reader_of_segments};
 
 use super::consensus::Consensus;
 use super::follower::{Follower, SPACE_RETRY};
@@ -55,12 +53,7 @@ impl Cluster {
         let opened = match found {
             LogAtStart::Opened(opened) => opened,
             LogAtStart::Damaged(last) => node.restore_log(config, Some(last)).await?,
-            LogAtStart::Unusable(opened) => {
-                let reader = opened.map(|opened| opened.log.reader());
-                *node.offered_log.lock() =
-                    reader.map_or(OfferedLog::Replaced, OfferedLog::Readable);
-                node.restore_log(config, None).await?
-            }
+            LogAtStart::Unusable => node.restore_log(config, None).await?,
         };
         ports.set_log(&opened);
         let opened = node.take_over(config, opened).await?;
@@ -111,7 +104,11 @@ impl LocalNode {
                 opened => return opened,
             }
         }
-        self.offered_log.lock().wait_for_copy();
+        let segments = || {
+            let (disk, options, _) = log::volume(config, self.dialer.identity.cluster)?;
+            anyhow::Ok(reader_of_segments(disk, &options)?)
+        };
+        block_in_place(|| self.offered_log.lock().wait_for_copy(segments))?;
         let membership = self.copy_log(&config.data_dir.join("log")).await;
         let opened = self.finish_copy(config, membership)?;
         self.copy.end();

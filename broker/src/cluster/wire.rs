@@ -145,9 +145,6 @@ pub(super) struct Welcome {
 pub(super) struct LeaderStatus {
     /// Index of the last record in the log.
     pub(super) last: u64,
-    /// Index of the last committed record that the shards may know, or 0 if the node serves no clients.
-    #[serde(default)]
-    pub(super) committed: u64,
     /// Length of the log's segments. Earlier releases do not report it.
     #[serde(default)]
     pub(super) log_bytes: Option<u64>,

@@ -49,6 +49,10 @@ pub struct DamagedPart {
     pub last: Option<RecordId>,
     /// The record behind the part. `None`: the segment or the log ends with the part.
     pub next: Option<RecordId>,
+    /// Identifies the end of a segment if a checkpoint has deleted the next one, so that `last` and `next` are unknown. It has
+    /// the number of a later segment, and the last record before that segment.
+    #[serde(default)]
+    pub later_segment: Option<(u32, RecordId)>,
 }
 
 impl DamagedPart {
@@ -251,6 +255,7 @@ impl<D: Disk> LogReader<D> {
                     end: next,
                     last: None,
                     next: None,
+                    later_segment: None,
                 }),
             }
             offset = next;
@@ -258,6 +263,13 @@ impl<D: Disk> LogReader<D> {
         for part in &mut parts {
             part.last = self.known_last(&segment, part.end);
             part.next = record_at(&mut segment_reader, part.end)?;
+            if part.last.is_none() && part.end == segment.len {
+                let later = folder
+                    .segments()
+                    .into_iter()
+                    .find(|it| it.seq > segment.seq);
+                part.later_segment = later.map(|later| (later.seq, later.previous));
+            }
         }
         Ok(parts)
     }
@@ -280,7 +292,28 @@ impl<D: Disk> LogReader<D> {
         };
         let written = self.folder().ends().written;
         // A log that ends with other records has to replace them.
-        written.point < end || (written.point == end && part.last != Some(written.last))
+        let has_other_end = written.point == end && part.last != Some(written.last);
+        let lacks_proof = part.later_segment.is_some_and(|(later, _)| {
+            written.point.segment < later && !self.has_same_segment(part)
+        });
+        written.point < end || has_other_end || lacks_proof
+    }
+
+    /// Returns whether this log has the same segment as a node that has deleted the next one after a checkpoint.
+    ///
+    /// The segment of that node is committed. In the log of a former leader, it can end with other records.
+    fn has_same_segment(&self, part: &DamagedPart) -> bool {
+        let Some((later, previous)) = part.later_segment else {
+            return false;
+        };
+        let folder = self.folder();
+        let last = folder.segments().pop().map_or(0, |last| last.seq);
+        // After a checkpoint of this log, its own segment is committed, too.
+        let is_deleted = |seq| seq < last && folder.segment(seq).is_none();
+        let has_later = folder
+            .segment(later)
+            .is_some_and(|it| it.previous == previous);
+        has_later || is_deleted(later) || is_deleted(part.segment.saturating_add(1))
     }
 
     /// Returns the records at this place for a node on whose disk they are damaged. Returns `None` if
@@ -302,10 +335,7 @@ impl<D: Disk> LogReader<D> {
         let Some(last) = last_of_intact(&segment, part, &records) else {
             return Ok(None);
         };
-        // The other log has deleted its next segment, which it does only after a checkpoint. So these records are
-        // committed, and all nodes have the same ones.
-        let is_committed = part.last.is_none() && part.next.is_none() && part.end == segment.len;
-        let is_equal = is_committed
+        let is_equal = self.has_same_segment(part)
             || part.last == Some(last)
             || (part.next.is_some() && part.next == record_at(&mut segment_reader, part.end)?);
         Ok(is_equal.then_some(records))

@@ -61,7 +61,7 @@ pub use log_files::{LogFile, receive_file, remove_log};
 pub use piece::{Piece, PieceReader};
 pub use random::Random;
 pub use reader::{LogReader, ReadError};
-pub use recovery::{OpenError, Recovered, last_readable_record, owner_of_log};
+pub use recovery::{OpenError, Recovered, last_readable_record, owner_of_log, reader_of_segments};
 pub use retention::Retention;
 pub use segment::{Kind, LogEnd, LogPoint, MAX_PAYLOAD_LEN, Position, Tag};
 pub use segment_reader::is_bad_sector;

@@ -51,7 +51,7 @@ mod segments;
 use records::{Replayed, erase_unsynced_records, later_records, visit_records};
 use segments::open_segment;
 
-pub use segments::{last_readable_record, owner_of_log};
+pub use segments::{last_readable_record, owner_of_log, reader_of_segments};
 pub(crate) use segments::{read_header, sequence_numbers};
 
 /// A snapshot or record that recovery read.

@@ -5,8 +5,8 @@ use std::io::Read;
 use std::time::Duration;
 
 use warren_replication::{
-    ConnectError, FromLeader, LeaderSpace, LinkError, Member, Membership, NodeId, RecordId,
-    RecordSender, SharedMember, repair_segment,
+    ConnectError, FromLeader, LinkError, Member, Membership, NodeId, RecordId, RecordSender,
+    SharedMember, repair_segment,
 };
 use warren_storage::{CopyError, FaultyDisk, LogError, LogFile};
 
@@ -65,10 +65,7 @@ impl Process {
                 Ok(Some(file)) if released.index > 0 => Frame::Checkpoint(released, read_all(file)),
                 _ => Frame::Refused,
             },
-            Frame::RequestStatus => Frame::Status(LeaderSpace {
-                committed: released.index,
-                log_bytes: Some(retention.segment_bytes()),
-            }),
+            Frame::RequestStatus => Frame::Status(retention.segment_bytes()),
             // The broker repairs its files before it sends them.
             Frame::RequestFiles(_) if !self.is_intact => Frame::Refused,
             Frame::RequestFiles(from) => {
@@ -221,11 +218,11 @@ impl Process {
             env.network.close(connection);
             self.status_request = None;
         }
-        if let Some(Frame::Status(status)) = answer
+        if let Some(Frame::Status(leader_bytes)) = answer
             && let Some(copier) = self.copier()
         {
             let own_bytes = copier.log.log().retention().segment_bytes();
-            let decide = |member: &mut Member| member.copy_without_space(status, own_bytes);
+            let decide = |it: &mut Member| it.copy_without_space(Some(leader_bytes), own_bytes);
             let must_copy = self.consensus.step(decide);
             let is_needed = self.durable.contains(env.committed);
             assert!(
@@ -233,7 +230,7 @@ impl Process {
                 "a node deletes the last committed record"
             );
             assert!(
-                !must_copy || status.log_bytes.is_some_and(|bytes| bytes <= own_bytes),
+                !must_copy || leader_bytes <= own_bytes,
                 "the volume has no space for the leader's log"
             );
         }

@@ -4,9 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::time::Duration;
 
-use warren_replication::{
-    Body, FromLeader, LeaderSpace, LogTerms, Membership, Message, NodeId, RecordId,
-};
+use warren_replication::{Body, FromLeader, LogTerms, Membership, Message, NodeId, RecordId};
 use warren_storage::Random;
 
 /// Maximum delay of a message that arrives twice, in milliseconds.
@@ -31,7 +29,8 @@ pub(super) enum Frame {
     RequestCheckpoint,
     RequestFiles(NodeId),
     RequestStatus,
-    Status(LeaderSpace),
+    /// The length of the leader's segments.
+    Status(u64),
     /// The leader has deleted records that the follower lacks.
     NeedsFiles,
     Refused,

@@ -205,8 +205,6 @@ impl Process {
         };
         if let LogAtStart::Opened(log) = found {
             process.follow_with(log);
-        } else if let LogAtStart::Unusable(Some(log)) = found {
-            process.offered_log = OfferedLog::Readable(log.reader());
         } else if let LogAtStart::Damaged(last) = found
             && let Some(damaged) = DamagedLog::open(disk.clone(), options, last).expect("it reads")
         {
@@ -416,7 +414,10 @@ impl Process {
     /// Checks that the member knows the end of the log. During a hand-over, the log of the leader can be longer.
     pub(super) fn check_log(&self) {
         let end = self.consensus.last();
+        // A log that cannot remove its last records keeps them until a copy replaces it.
+        let awaits_copy = |it: &Member| it.node().stored_end().is_some() && !it.is_behind();
         let is_equal = match &self.stage {
+            Stage::Follows(_) if self.consensus.read(awaits_copy) => true,
             Stage::Follows(copier) if !copier.log.waits_for_space() => {
                 copier.log.log().last() == end
             }

@@ -219,6 +219,8 @@ impl World {
                 // The leader has resigned before it could inform the node with an old copy, so the record can get lost.
                 return self.coverage.add("undecided", 1);
             }
+            let is_late = self.network.now > RECOVERY_MAX;
+            assert!(!is_late, "a node hears no leader: {}", self.describe());
             self.cause_faults();
             self.step();
             if let Some(leader) = self.serving()

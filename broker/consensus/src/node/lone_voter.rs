@@ -86,15 +86,19 @@ impl Node {
 
     /// Returns whether the records of this node are probably old, so that it must not vote for a candidate with as few.
     ///
-    /// If the others have no majority without this node, it was the last leader and has lost only the record that made them
-    /// voters.
+    /// If the others have no majority without this node, it may have lost only the record that made them voters.
     pub(super) fn has_old_copy(&self) -> bool {
         let Some(lone) = self.lone_voter.as_ref().filter(|_| self.is_only_voter()) else {
             return false;
         };
-        lone.later
-            .as_ref()
-            .is_none_or(|later| has_majority_without(&later.current, self.id()))
+        let have_all_answered = lone.knows_later.len() + 1 >= lone.configured;
+        lone.later.as_ref().is_none_or(|later| {
+            // A learner may have become a voter since, and committed records with this node alone.
+            let mut learners = later.current.learners.iter();
+            let may_be_outdated =
+                !have_all_answered && learners.any(|it| !lone.knows_later.contains_key(it));
+            may_be_outdated || has_majority_without(&later.current, self.id())
+        })
     }
 }
 

@@ -1,14 +1,17 @@
 //! Opens the files of segments, and repairs their headers.
 
+use std::sync::Arc;
+
 use warren_consensus::RecordId;
 
 use super::{OpenError, check_cluster, corrupt};
 use crate::disk::{Disk, Files, write_synced};
 use crate::folder::{Folder, Segment};
 use crate::log::{LogError, Options};
+use crate::reader::LogReader;
 use crate::segment::{
-    HeaderError, Kind, SEGMENT_HEADER_LEN, SEGMENT_VERSION, SegmentHeader, SegmentHeaderBytes,
-    file_name, parse_file_name,
+    HeaderError, Kind, LogPoint, SEGMENT_HEADER_LEN, SEGMENT_VERSION, SegmentHeader,
+    SegmentHeaderBytes, file_name, parse_file_name,
 };
 use crate::segment_reader::{SegmentReader, is_bad_sector};
 
@@ -73,6 +76,28 @@ pub fn last_readable_record<D: Disk>(disk: &D) -> Result<Option<RecordId>, LogEr
     }
     // Another segment followed, and is missing.
     Ok((!is_sealed).then_some(last))
+}
+
+/// Returns a reader for the segments of a log that gets no further records, even if its recovery fails. Other nodes can
+/// request [intact records](LogReader::intact_records) from it.
+///
+/// # Errors
+/// The disk fails.
+pub fn reader_of_segments<D: Disk>(disk: D, options: &Options) -> Result<LogReader<D>, LogError> {
+    let (folder, names) = Folder::open(disk, options)?;
+    for seq in sequence_numbers(&names) {
+        match open_segment(&folder, seq, options) {
+            Ok((header, file)) => _ = folder.insert(Segment::new(&header, file)),
+            Err(OpenError::Disk(error)) => return Err(error),
+            Err(_) => {}
+        }
+    }
+    // The end is unknown, so only checksums and ids show which records exist.
+    folder.ends().written.point = LogPoint {
+        segment: u32::MAX,
+        offset: u32::MAX,
+    };
+    Ok(LogReader::new(Arc::new(folder)))
 }
 
 pub(super) fn open_segment<D: Disk>(

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use warren_consensus::RecordId;
 use warren_storage::segment::file_name;
-use warren_storage::{CheckpointPlan, FaultyDisk, Log};
+use warren_storage::{CheckpointPlan, FaultyDisk, Log, reader_of_segments};
 
 use crate::world::{item, lead, open, record, small};
 
@@ -93,6 +93,25 @@ fn end_of_a_segment_is_repaired_with_its_seal() {
     }
 }
 
+#[test]
+fn end_of_a_segment_is_not_repaired_with_records_of_a_former_leader() {
+    let [(disk, mut log), (_, other_log)] = two_nodes();
+    let (reader, other) = (log.reader(), other_log.reader());
+    // The next leader has only the first records of segment 1, and writes others behind them.
+    let index = reader.end_of_segment(0).unwrap().index + 3;
+    log.cut(RecordId { term: 3, index }).unwrap();
+    lead(&mut log, 4);
+    for number in 100..160 {
+        log.append(&record(&item(number, 900))).unwrap();
+    }
+    log.sync().unwrap();
+    delete_next_segment(&log);
+    damage(&disk, 1, 5_000, SEGMENT_LEN as usize - 5_000);
+    let parts = reader.damaged_parts(1).unwrap();
+    assert_eq!((parts.len(), parts[0].last, parts[0].next), (1, None, None));
+    assert_eq!(other.intact_records(&parts[0]).unwrap(), None);
+}
+
 /// One node has led since, so its next record is in no other log.
 #[test]
 fn end_of_the_log_is_repaired_before_and_after_a_new_term() {
@@ -152,4 +171,24 @@ fn records_of_a_different_log_are_refused() {
     let parts = log.reader().damaged_parts(place.segment).unwrap();
     assert_eq!(parts.len(), 1);
     assert_eq!(other_log.reader().intact_records(&parts[0]).unwrap(), None);
+}
+
+#[test]
+fn log_that_cannot_be_opened_has_records_for_others() {
+    let [(disk, log), (other_disk, other_log)] = two_nodes();
+    delete_next_segment(&other_log);
+    other_disk.set_contents("checkpoint", &[0xa5; 100]);
+    let options = small(SEGMENT_LEN, 3);
+    assert!(open(other_disk.restart(), options.clone()).is_err());
+    let other = reader_of_segments(other_disk.restart(), &options).unwrap();
+
+    let reader = log.reader();
+    for (segment, has_it) in [(1, true), (0, false)] {
+        damage(&disk, segment, 8_000, 1_500);
+        let part = reader.damaged_parts(segment).unwrap()[0];
+        assert!(!other.is_before(&part), "it gets no further records");
+        let records = other.intact_records(&part).unwrap();
+        let is_repaired = records.is_some_and(|it| reader.replace(&part, &it).unwrap());
+        assert_eq!(is_repaired, has_it);
+    }
 }

@@ -1,7 +1,7 @@
 //! Replaces the log of a node by a copy of the leader's. See `broker/src/cluster/copies.rs`.
 
 use warren_replication::{LogTerms, Member, Membership, OfferedLog, SharedMember};
-use warren_storage::{LogError, OpenError, receive_file, remove_log};
+use warren_storage::{LogError, OpenError, reader_of_segments, receive_file, remove_log};
 
 use super::{Environment, Process, Stage, open_log};
 use crate::cluster::network::Frame;
@@ -12,7 +12,8 @@ impl Process {
         let Stage::Copies(connection) = self.stage else {
             return;
         };
-        self.offered_log.wait_for_copy();
+        let segments = || reader_of_segments(self.disk.clone(), &self.options);
+        self.offered_log.wait_for_copy(segments).expect("it reads");
         if !self.consensus.step(Member::prepare_copy) {
             return;
         }

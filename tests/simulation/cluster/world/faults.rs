@@ -93,13 +93,11 @@ pub(super) fn choose_faults(random: &mut Random) -> Vec<Fault> {
 
 impl World {
     pub(super) fn cause_faults(&mut self) {
-        if self.awaits_leader() {
-            return;
-        }
         let now = self.network.now;
-        let due = self.planned.extract_if(.., |(at, _)| *at <= now);
-        for (_, planned) in due.collect::<Vec<_>>() {
-            match planned {
+        while !self.awaits_leader()
+            && let Some(due) = self.planned.iter().position(|(at, _)| *at <= now)
+        {
+            match self.planned.remove(due).1 {
                 Planned::Cut(one, other) => self.network.cut(one, other),
                 Planned::Isolate(leader) => {
                     self.isolate(leader);

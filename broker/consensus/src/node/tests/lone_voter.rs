@@ -86,6 +86,21 @@ fn lone_voter_elects_the_node_that_needs_its_vote() {
     assert_eq!(receive(&mut node, 3000, 2, 4, message).len(), 1);
 }
 
+#[test]
+fn lone_voter_asks_a_learner_that_may_have_become_a_voter() {
+    for (voters, votes) in [(&[1, 2][..], 1), (&[1, 2, 3], 0)] {
+        let mut node = start_lone(false);
+        let (mut of_voter, mut of_learner) = (known(&[1, 2]), known(voters));
+        of_voter.current.learners = vec![NodeId(3)];
+        of_learner.changed_by.index += 1;
+        let message = request(Ballot::Election, id(3, 9));
+        node.learn_members(ms(10), NodeId(2), Some(&of_voter));
+        assert_eq!(receive(&mut node, 3000, 2, 4, message.clone()), []);
+        node.learn_members(ms(3000), NodeId(3), Some(&of_learner));
+        assert_eq!(receive(&mut node, 3000, 2, 4, message).len(), votes);
+    }
+}
+
 /// Only learners have copied that record, and they cannot lead.
 #[test]
 fn lone_voter_leads_if_its_lost_record_was_not_committed() {
