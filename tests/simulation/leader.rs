@@ -357,8 +357,6 @@ impl Leader {
         let pending = self
             .checkpoint
             .take_if(|pending| pending.snapshots.len() == shards)?;
-        // The snapshots contain no records after this one.
-        let last = self.consensus.read(Member::last_released);
         let space = self.retention.space().expect("the disk works");
         let oldest = self.retention.oldest();
         let (followers, limit) = self
@@ -373,8 +371,7 @@ impl Leader {
             done => done.expect("the checkpoint fits the log"),
         };
         let oldest = self.retention.oldest();
-        self.consensus
-            .step(|member| member.add_checkpoint(last, oldest));
+        self.consensus.step(|member| member.add_checkpoint(oldest));
         let retained = reclaimed.retained.iter().map(|retained| retained.segment);
         let compacted = retained.filter(compacted).take(COMPACTED_SEGMENTS);
         self.compact(&compacted.collect(), &pending);

@@ -44,17 +44,14 @@ pub(crate) fn run_all(seeds: Range<u64>, name: &str, run: impl Fn(u64) -> Covera
         if limit.is_some_and(|limit| begin.elapsed() >= limit) {
             break;
         }
-        match catch_unwind(AssertUnwindSafe(|| run(seed))) {
-            Ok(more) => more
-                .0
-                .into_iter()
-                .for_each(|(event, count)| coverage.add(event, count)),
-            Err(panic) => {
-                eprintln!(
-                    "repeat with: WARREN_SEED={seed} cargo test -p warren-tests --test simulation {name}"
-                );
-                resume_unwind(panic);
-            }
+        let more = catch_unwind(AssertUnwindSafe(|| run(seed))).unwrap_or_else(|panic| {
+            eprintln!(
+                "repeat with: WARREN_SEED={seed} cargo test -p warren-tests --test simulation {name}"
+            );
+            resume_unwind(panic)
+        });
+        for (event, count) in more.0 {
+            coverage.add(event, count);
         }
     }
     coverage

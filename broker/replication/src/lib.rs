@@ -31,7 +31,7 @@ pub use log_at_start::LogAtStart;
 pub use lost_leader::LostLeader;
 pub use member::{Member, Progress, SharedMember, View};
 pub use membership::{Change, Timeouts};
-pub use record_sender::{FromLeader, LinkError, RecordSender};
+pub use record_sender::{FromLeader, LinkError, RecordSender, last_for_checkpoint};
 pub use repair::{
     DamagedLog, FoundRecords, NextStep, OfferedLog, OtherLogs, Repaired, ask_members,
     repair_segment,

@@ -80,10 +80,6 @@ mod tests {
             assert_eq!(stored, Some(expected));
         }
         assert!(find(None, Ok(())).0.opened().is_some());
-        let (log, _) = find(Some(end), Ok(()));
-        assert!(
-            matches!(log, LogAtStart::Unusable),
-            "a copy was interrupted"
-        );
+        assert!(matches!(find(Some(end), Ok(())).0, LogAtStart::Unusable));
     }
 }

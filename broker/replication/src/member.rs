@@ -99,8 +99,6 @@ pub struct Progress {
     pub written: RecordId,
     /// Number of checkpoints that this node has made.
     pub checkpoints: u64,
-    /// The last record in the snapshots of the newest checkpoint.
-    pub checkpoint: RecordId,
     /// Number of links that followers have begun. The sender of an older link to the same node notices that it is replaced.
     pub links: u64,
     /// True if the member file has all changes.
@@ -441,12 +439,10 @@ impl Member {
         }
     }
 
-    /// Reports a new checkpoint, so that the followers install it. `last`: the last record in its
-    /// snapshots. `oldest`: the last record before those that the log still has.
-    pub fn add_checkpoint(&mut self, last: RecordId, oldest: RecordId) {
+    /// Reports a new checkpoint, so that the followers install it. `oldest`: see [`trimmed`](Self::trimmed).
+    pub fn add_checkpoint(&mut self, oldest: RecordId) {
         self.trimmed(oldest);
         self.progress.checkpoints += 1;
-        self.progress.checkpoint = last;
     }
 
     /// Reports that the log has no records up to `oldest` any more.

@@ -59,8 +59,8 @@ pub struct RecordSender<D: Disk, M> {
     next: Option<Piece>,
     /// True after the repair of the records behind `last`.
     is_repaired: bool,
-    /// Number of checkpoints that the follower knows.
-    checkpoints: u64,
+    /// Number of checkpoints that the follower knows. `None`: it has missed one before this link.
+    checkpoints: Option<u64>,
 }
 
 impl<D: Disk, M: SharedMember> RecordSender<D, M> {
@@ -75,8 +75,10 @@ impl<D: Disk, M: SharedMember> RecordSender<D, M> {
         terms: &LogTerms,
     ) -> Result<Self, ConnectError> {
         let (link, last) = member.step(|member| member.connect(from, terms))?;
+        // Its volume can become full before the next checkpoint, which may need its acknowledgements.
+        let has_missed_one = terms.oldest() < member.read(|it| it.node.log().oldest());
         Ok(Self {
-            checkpoints: member.read(|member| member.progress().checkpoints),
+            checkpoints: (!has_missed_one).then(|| member.read(|it| it.progress().checkpoints)),
             member,
             log,
             link,
@@ -143,9 +145,14 @@ impl<D: Disk, M: SharedMember> RecordSender<D, M> {
             self.has_begun = true;
             return Ok(Some(Some(received(term, link, empty_piece(self.last)))));
         }
-        if self.checkpoints != progress.checkpoints {
-            self.checkpoints = progress.checkpoints;
-            return Ok(Some(Some(FromLeader::Checkpoint(progress.checkpoint))));
+        if self.checkpoints != Some(progress.checkpoints) {
+            if !can_wait {
+                return Ok(None);
+            }
+            self.checkpoints = Some(progress.checkpoints);
+            if let Some(last) = self.log.last_in_checkpoint() {
+                return Ok(Some(Some(FromLeader::Checkpoint(last))));
+            }
         }
         if self.pieces.is_none() && can_wait {
             self.pieces = Some(self.find_last()?);
@@ -200,6 +207,16 @@ impl<D: Disk, M: SharedMember> RecordSender<D, M> {
             None => error.into(),
         }
     }
+}
+
+/// Returns the record that a follower needs before it installs the checkpoint of `log`. Open the file first, because a newer
+/// checkpoint can replace it. Waits for the disk.
+pub fn last_for_checkpoint<D: Disk>(
+    member: &impl SharedMember,
+    log: &LogReader<D>,
+) -> Option<RecordId> {
+    let released = member.read(crate::Member::last_released);
+    log.last_in_checkpoint().map(|last| last.max(released))
 }
 
 fn received(term: u64, link: u64, piece: Piece) -> FromLeader {

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use warren_consensus::{NodeId, RecordId};
-use warren_storage::{DamagedPart, Disk, Log, LogError, LogReader, OpenError, Options, Recovered};
+use warren_storage::{
+    DamagedPart, Disk, Log, LogError, LogReader, OpenError, Options, Recovered, disk::is_no_space,
+};
 
 use crate::member::SharedMember;
 
@@ -171,6 +173,8 @@ impl<D: Disk> DamagedLog<D> {
             Ok(log) if !segments.is_empty() => Ok(Some(Self { log, segments })),
             // The checkpoint can be damaged, too.
             Ok(_) | Err(OpenError::Corrupt { .. }) => Ok(None),
+            // A copy frees the space of this log.
+            Err(OpenError::Disk(LogError::Io { source, .. })) if is_no_space(&source) => Ok(None),
             Err(error) => Err(error),
         }
     }

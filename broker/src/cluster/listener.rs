@@ -75,9 +75,9 @@ impl LocalNode {
             Purpose::Records(log) => self.send_records(stream, from, &log, false).await,
             Purpose::CompressedRecords(log) => self.send_records(stream, from, &log, true).await,
             Purpose::Checkpoint => {
-                let (_, retention) = self.log()?;
+                let (repair, retention) = self.log()?;
                 self.welcome(&mut stream).await?;
-                sender::send_checkpoint(stream, &self.consensus, retention).await
+                sender::send_checkpoint(stream, &self.consensus, retention, repair).await
             }
             Purpose::Files => {
                 let (repair, retention) = self.log()?;

@@ -2,10 +2,12 @@
 
 use std::io::Read;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
 use tokio::io::AsyncWriteExt;
 use tokio::task::block_in_place;
-use warren_replication::{FoundRecords, LinkError, Member, RecordSender, Repaired, SharedMember};
+use warren_replication::{
+    FoundRecords, LinkError, RecordSender, Repaired, SharedMember, last_for_checkpoint,
+};
 use warren_storage::segment::file_name;
 use warren_storage::{FileDisk, Retention};
 
@@ -51,13 +53,11 @@ pub(super) async fn send_checkpoint(
     mut stream: NodeStream,
     consensus: &Consensus,
     retention: &Retention<FileDisk>,
+    log: &LogRepair,
 ) -> anyhow::Result<()> {
-    let Some(file) = block_in_place(|| retention.checkpoint_file())? else {
-        bail!("the log has no checkpoint");
-    };
-    // The file can be newer than the announced checkpoint, but not newer than this record.
-    let last = consensus.read(Member::last_released);
-    ensure!(last.index > 0, "this node does not serve clients");
+    let file = block_in_place(|| retention.checkpoint_file())?;
+    let last = block_in_place(|| last_for_checkpoint(consensus, log.reader()));
+    let (file, last) = file.zip(last).context("the log has no checkpoint")?;
     wire::send(&mut stream, &last).await?;
     stream.write_u64_le(file.used_len()).await?;
     send_bytes(&mut stream, file).await

@@ -105,8 +105,6 @@ impl Checkpointer {
             let Some((point, contributions)) = self.collect().await else {
                 return;
             };
-            // The snapshots contain no later records.
-            let last = self.consensus.read(Member::last_released);
             // Followers may need segments that the checkpoint below would delete.
             self.keep_segments_of_followers();
             let (retention, repair) = (self.retention.clone(), self.repair.clone());
@@ -131,8 +129,7 @@ impl Checkpointer {
                     debug!(elapsed = ?begun.elapsed(), bytes = written.bytes, "checkpoint");
                     self.metrics.checkpoint_made();
                     let oldest = self.retention.oldest();
-                    self.consensus
-                        .step(|member| member.add_checkpoint(last, oldest));
+                    self.consensus.step(|member| member.add_checkpoint(oldest));
                     // A node without others writes each checkpoint twice.
                     let copies = if has_others { 1 } else { 2 };
                     // Checkpoints are then at most a fifth of all written bytes.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use warren_replication::{
     ConnectError, FromLeader, LinkError, Member, Membership, NodeId, RecordId, RecordSender,
-    SharedMember, repair_segment,
+    SharedMember, last_for_checkpoint, repair_segment,
 };
 use warren_storage::{CopyError, FaultyDisk, LogError, LogFile};
 
@@ -48,7 +48,6 @@ impl Process {
             return env.network.close(connection);
         };
         let consensus = self.consensus.clone();
-        let released = consensus.read(Member::last_released);
         let answer = match request {
             Frame::RequestRecords(from, terms) => {
                 match RecordSender::connect(consensus, reader, from, &terms) {
@@ -61,10 +60,13 @@ impl Process {
                     Err(_) => Frame::Refused,
                 }
             }
-            Frame::RequestCheckpoint => match retention.checkpoint_file() {
-                Ok(Some(file)) if released.index > 0 => Frame::Checkpoint(released, read_all(file)),
-                _ => Frame::Refused,
-            },
+            Frame::RequestCheckpoint => {
+                let file = retention.checkpoint_file().expect("the disk works");
+                let found = file.zip(last_for_checkpoint(&consensus, &reader));
+                found.map_or(Frame::Refused, |(file, last)| {
+                    Frame::Checkpoint(last, read_all(file))
+                })
+            }
             Frame::RequestStatus => Frame::Status(retention.segment_bytes()),
             // The broker repairs its files before it sends them.
             Frame::RequestFiles(_) if !self.is_intact => Frame::Refused,

@@ -261,10 +261,8 @@ impl World {
 
     fn start_process(&mut self, number: usize) {
         let machine = &self.machines[number];
-        if machine.process.is_some() || machine.start_at > self.network.now {
-            return;
-        }
-        if !self.change_members(number) {
+        let is_due = machine.process.is_none() && machine.start_at <= self.network.now;
+        if !is_due || !self.change_members(number) {
             return;
         }
         let options = self.options();
@@ -464,9 +462,7 @@ impl World {
         if let Some(process) = machine.process.take() {
             self.network.end_process(process.endpoint);
             // The next process does not know of a copy that was not saved.
-            machine.replaced_end = machine
-                .replaced_end
-                .filter(|_| process.saved.stored_end.is_some());
+            machine.replaced_end = process.saved.stored_end.and(machine.replaced_end);
         }
         machine.disk = match random.below(4) {
             _ if !has_no_power => machine.disk.restart(),
@@ -628,12 +624,8 @@ impl World {
     fn check_power_cut(&mut self, number: usize) {
         let options = self.options();
         let machine = &self.machines[number];
-        let is_complete = !machine.is_damaged
-            && machine
-                .process
-                .as_ref()
-                .is_some_and(|process| process.log().is_some());
-        if !is_complete {
+        let log = machine.process.as_ref().and_then(Process::log);
+        if machine.is_damaged || log.is_none() {
             return;
         }
         let left = machine.disk.crash(&mut |_| 0);

@@ -10,8 +10,9 @@ use super::{
     END_LEN, FILE_NAME, HEAD_LEN_MIN, Head, MAGIC, NO_FOLLOWERS, OLDEST_VERSION, RECORD_ID_LEN,
     RETAINED_LEN, SNAPSHOT_HEADER_LEN, STEP, Snapshot, VERSION, chained, checksum_of, end,
 };
-use crate::disk::Files;
+use crate::disk::{Disk, Files};
 use crate::log::LogError;
+use crate::reader::LogReader;
 use crate::recovery::OpenError;
 use crate::segment::{LogPoint, record_id_at, u32_at, u64_at, u128_at};
 use crate::segment_reader::is_bad_sector;
@@ -67,6 +68,20 @@ pub(crate) fn read<F: Files>(files: &F) -> Result<RestoredCheckpoint, OpenError>
         snapshots,
         len,
     })
+}
+
+impl<D: Disk> LogReader<D> {
+    /// Returns the last record that the checkpoint contains, or `None` without a readable checkpoint. Reads only headers, but
+    /// waits for the disk.
+    pub fn last_in_checkpoint(&self) -> Option<RecordId> {
+        let mut reader = CheckpointReader::open(&self.folder().disk).ok()?;
+        let mut last = reader.head.previous?;
+        while let Some(header) = reader.next().ok()? {
+            last = last.max(header.last);
+            reader.source.offset += header.len.min(reader.source.rest());
+        }
+        Some(last)
+    }
 }
 
 /// Header of a snapshot.

@@ -288,7 +288,7 @@ impl Damage {
 pub(super) struct LaterRecords {
     offsets: Vec<u32>,
     /// The highest end of the synced part that one of them contains.
-    synced_upto: u32,
+    pub(super) synced_upto: u32,
     /// Offset of that record.
     witness: u32,
     /// The bytes of the invalid record's header.

@@ -4,14 +4,16 @@ use std::sync::Arc;
 
 use warren_consensus::RecordId;
 
+use super::records::later_records;
 use super::{OpenError, check_cluster, corrupt};
+use crate::bit_flip;
 use crate::disk::{Disk, Files, write_synced};
 use crate::folder::{Folder, Segment};
 use crate::log::{LogError, Options};
 use crate::reader::LogReader;
 use crate::segment::{
-    HeaderError, Kind, LogPoint, SEGMENT_HEADER_LEN, SEGMENT_VERSION, SegmentHeader,
-    SegmentHeaderBytes, file_name, parse_file_name,
+    HeaderError, Kind, LogPoint, RECORD_HEADER_LEN, RecordHeader, SEGMENT_HEADER_LEN,
+    SEGMENT_VERSION, SegmentHeader, SegmentHeaderBytes, file_name, parse_file_name,
 };
 use crate::segment_reader::{SegmentReader, is_bad_sector};
 
@@ -65,17 +67,46 @@ pub fn last_readable_record<D: Disk>(disk: &D) -> Result<Option<RecordId>, LogEr
     if len.map_err(LogError::io("read the length of", &file_name(seq)))? < segment.len.into() {
         return Ok(None);
     }
-    let mut segment_reader = SegmentReader::new(disk, &segment);
-    let mut last = header.previous;
-    let mut offset = SEGMENT_HEADER_LEN;
-    let mut is_sealed = false;
-    while let Ok(Some((at, header))) = segment_reader.next_header(offset) {
-        last = header.id;
-        is_sealed = header.tag.kind == Kind::Seal;
-        offset = at + 8;
+    match last_of_segment(disk, &segment) {
+        Err(OpenError::Disk(error)) => Err(error),
+        last => Ok(last.ok().flatten()),
     }
-    // Another segment followed, and is missing.
-    Ok((!is_sealed).then_some(last))
+}
+
+/// Returns the last readable record of the last segment, or `None` if that is a seal, so that another segment is missing.
+///
+/// Like recovery, it ends at a record that a power cut has interrupted. After damage to a synced record, it cannot
+/// distinguish both, and continues to the last header.
+fn last_of_segment<D: Disk>(
+    disk: &D,
+    segment: &Segment<D::File>,
+) -> Result<Option<RecordId>, OpenError> {
+    let mut segment_reader = SegmentReader::new(disk, segment);
+    let mut last = Some(segment.previous);
+    let mut offset = SEGMENT_HEADER_LEN;
+    let mut is_damaged = false;
+    while let Some((at, header)) = segment_reader.next_header(offset)? {
+        if !is_damaged && (at > offset || !has_payload(&mut segment_reader, at, &header)?) {
+            if later_records(&mut segment_reader, offset)?.synced_upto <= offset {
+                break;
+            }
+            is_damaged = true;
+        }
+        last = (header.tag.kind != Kind::Seal).then_some(header.id);
+        offset = at + header.record_len() as u32;
+    }
+    Ok(last)
+}
+
+/// Returns whether the payload of the record at `offset` matches its checksum, apart from a flipped bit.
+fn has_payload<F: Files>(
+    segment_reader: &mut SegmentReader<'_, F>,
+    offset: u32,
+    header: &RecordHeader,
+) -> Result<bool, OpenError> {
+    let payload = segment_reader.bytes(offset + RECORD_HEADER_LEN, header.len)?;
+    Ok(crc32c::crc32c(&payload) == header.crc_payload
+        || bit_flip::repair(&mut payload.to_vec(), header.crc_payload).is_some())
 }
 
 /// Returns a reader for the segments of a log that gets no further records, even if its recovery fails. Other nodes can

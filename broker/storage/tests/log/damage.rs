@@ -277,6 +277,33 @@ fn payload_may_contain_encoded_records() {
 }
 
 #[test]
+fn damaged_log_ends_where_recovery_would_end_it() {
+    let log = valid_log();
+    let mark = last_readable_record(&log.disk).unwrap().unwrap();
+    let (synced, unsynced) = (log.offsets[4], log.offsets[13]);
+    let last_after = |damaged: &[usize]| {
+        let disk = log.with(|bytes| {
+            // Without the mark, no record shows that the last batch was synced.
+            bytes[log.offsets[14] + 40 + 88..].fill(0);
+            damaged.iter().for_each(|at| bytes[*at..][..4].fill(0xa5));
+        });
+        last_readable_record(&disk).unwrap().unwrap().index
+    };
+    assert_eq!(last_after(&[]), mark.index - 1);
+    assert_eq!(last_after(&[unsynced]), mark.index - 3, "a lost header");
+    assert_eq!(
+        last_after(&[unsynced + 48]),
+        mark.index - 3,
+        "a lost payload"
+    );
+    assert_eq!(
+        last_after(&[synced, unsynced]),
+        mark.index - 1,
+        "more damage"
+    );
+}
+
+#[test]
 fn end_of_a_log_without_its_last_segment_is_unknown() {
     let (disk, mut leader) = leader();
     leader.sync().unwrap();

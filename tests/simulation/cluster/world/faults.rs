@@ -125,6 +125,7 @@ impl World {
     fn cause(&mut self, fault: Fault, number: usize) {
         let count = self.machines.len();
         let next = (number + 1) % count;
+        let others = (0..count).filter(|other| *other != number);
         let machine = &mut self.machines[number];
         match fault {
             Fault::NoPower => self.end_process(number, true),
@@ -133,14 +134,12 @@ impl World {
                 let pause = Duration::from_millis(self.random.below(3_000) as u64);
                 machine.paused_until = self.network.now + pause;
             }
-            Fault::IsolatedNode => (0..count)
-                .filter(|other| *other != number)
-                .for_each(|other| self.network.cut(number, other)),
+            Fault::IsolatedNode => others.for_each(|other| self.network.cut(number, other)),
             Fault::CutLink => self.network.cut(number, next),
             Fault::CutDirection => self.network.cut_direction(number, next),
-            Fault::RejectedConnections => (0..count)
-                .filter(|other| *other != number)
-                .for_each(|other| self.network.reject(number, other)),
+            Fault::RejectedConnections => {
+                others.for_each(|other| self.network.reject(number, other))
+            }
             Fault::BrokenConnections => self.network.break_some(),
             Fault::SlowNetwork => self.network.delay_max = self.random.pick(&[20, 100, 600]),
             Fault::DamagedPiece => self.network.damages_piece = true,

@@ -188,10 +188,8 @@ impl World {
         machine.lost_records |= process.log().is_none();
         if has(&machine.durable, self.committed) {
             // The node acknowledges a copied log when it has saved the end of the copy.
-            if process
-                .consensus
-                .node(|it| it.is_saved() && it.stored_end().is_none())
-            {
+            let acknowledges = |it: &Node| it.is_saved() && it.stored_end().is_none();
+            if process.consensus.node(acknowledges) {
                 machine.had_committed = self.committed;
             }
             machine.is_damaged &= !process.is_intact;
