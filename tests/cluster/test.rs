@@ -1,6 +1,7 @@
 //! Starts a cluster, runs a program with a volume, stops the cluster, and checks that no trace
 //! remains.
 
+mod older_kubernetes;
 mod tokens;
 
 use std::io::{Read, Write};
@@ -166,7 +167,7 @@ fn volume_survives_its_pod_and_cluster_leaves_no_trace() -> Result<()> {
     let options = Options {
         name: name.clone(),
         nodes: 2,
-        provider: None,
+        ..Options::default()
     };
     let cluster = Cluster::up(&options)?;
     cluster.load_image(&pika::archive()?)?;

@@ -115,7 +115,7 @@ fn service_account_token_logs_in_until_the_account_is_deleted() -> Result<()> {
     let cluster = Cluster::up(&Options {
         name,
         nodes: 1,
-        provider: None,
+        ..Options::default()
     })?;
     cluster.apply(ACCOUNTS)?;
     let folder = DataFolder::new()?;
@@ -189,7 +189,7 @@ async fn pod_is_drained_by_the_uid_in_its_token() -> Result<()> {
     let cluster = Cluster::up(&Options {
         name,
         nodes: 0,
-        provider: None,
+        ..Options::default()
     })?;
     cluster.apply(ACCOUNTS)?;
     cluster.apply(POD)?;

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
-use warren_tools::cluster::{Cluster, DEFAULT_NAME, Options, Provider};
+use warren_tools::cluster::{Cluster, DEFAULT_NAME, Options, Provider, Source};
 use warren_tools::programs::Programs;
 
 /// A real Kubernetes for tests, the demo and benchmarks.
@@ -30,6 +30,9 @@ enum Action {
         /// Software that runs the nodes. The default is kind if it works.
         #[arg(long)]
         provider: Option<Provider>,
+        /// Origin of Kubernetes for the local provider. The default is the one that starts soonest.
+        #[arg(long)]
+        source: Option<Source>,
     },
     /// Stop the cluster and remove its data. Succeeds without a cluster.
     Down,
@@ -65,10 +68,15 @@ enum Action {
 fn main() -> Result<ExitCode> {
     let Arguments { name, action } = Arguments::parse();
     match action {
-        Action::Up { nodes, provider } => up(Options {
+        Action::Up {
+            nodes,
+            provider,
+            source,
+        } => up(Options {
             name,
             nodes,
             provider,
+            source,
         })?,
         Action::Down => Cluster::down(&name)?,
         Action::Status => print(

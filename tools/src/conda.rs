@@ -23,10 +23,15 @@ pub struct CondaPackage {
     pub program: &'static str,
 }
 
+/// Returns whether this machine has micromamba, mamba or conda.
+pub fn has_installer() -> bool {
+    INSTALLERS.into_iter().any(is_installed)
+}
+
 impl CondaPackage {
     /// Returns whether this machine has the program or can install it.
     pub fn is_available(&self) -> bool {
-        INSTALLERS.into_iter().any(is_installed) || self.install().is_ok()
+        has_installer() || self.install().is_ok()
     }
 
     /// Returns the program from the cache, where micromamba, mamba or conda installs it. Without them, returns an
@@ -49,10 +54,10 @@ impl CondaPackage {
         }
         let Some(installer) = INSTALLERS.into_iter().find(|it| is_installed(it)) else {
             return find_installed(program).with_context(|| {
-                format!("this test needs {name}: install micromamba, which then installs it, or put `{program}` on the PATH")
+                format!("{name} is needed: install micromamba, which then installs it, or put `{program}` on the PATH")
             });
         };
-        eprintln!("installing {name}");
+        eprintln!("installing {name} {version} from conda-forge");
         fs::remove_dir_all(&folder).ok();
         let mut create = Command::new(installer);
         create.args(["create", "--yes", "--quiet", "--channel", "conda-forge"]);

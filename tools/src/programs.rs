@@ -14,6 +14,7 @@ use anyhow::{Context, Result, bail};
 use sha2::{Digest, Sha256};
 
 use crate::command::{find_installed, is_installed, output_of, tail};
+use crate::conda::CondaPackage;
 
 /// A folder with built programs.
 #[derive(Debug, Clone)]
@@ -147,6 +148,19 @@ const CLUSTER: [Program; 12] = [
     },
 ];
 
+/// The newest Kubernetes of conda-forge. It is older than the compiled one.
+const KUBERNETES_PACKAGE: CondaPackage = CondaPackage {
+    name: "kubernetes",
+    version: "1.34.3",
+    program: "kubectl",
+};
+
+const HELM_PACKAGE: CondaPackage = CondaPackage {
+    name: "kubernetes-helm",
+    version: "4.2.0",
+    program: "helm",
+};
+
 impl Programs {
     /// Finds kubectl and helm in the cache, or builds them.
     ///
@@ -176,11 +190,7 @@ impl Programs {
                     client.name
                 ),
             };
-            let link = bin.join(client.name);
-            match std::fs::remove_file(&link) {
-                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
-                _ => symlink(source, &link).with_context(|| format!("link {}", link.display()))?,
-            }
+            link(&source, &bin.join(client.name))?;
         }
         Ok(Self { bin })
     }
@@ -192,6 +202,51 @@ impl Programs {
     /// As for [`Self::clients`].
     pub fn cluster() -> Result<Self> {
         Self::build(&KUBERNETES, &[&CLUSTER[..], &CLIENTS[..]].concat())
+    }
+
+    /// Returns whether [`Self::cluster`] has no program to compile.
+    pub fn is_cluster_compiled() -> bool {
+        let mut programs = CLUSTER.iter().chain(&CLIENTS);
+        let bin = KUBERNETES.bin();
+        bin.is_ok_and(|bin| programs.all(|program| bin.join(program.name).is_file()))
+    }
+
+    /// Installs Kubernetes and helm from conda-forge, unless the cache has them. Returns the folder of each.
+    ///
+    /// # Errors
+    /// See [`CondaPackage::install`].
+    pub fn install_kubernetes() -> Result<[PathBuf; 2]> {
+        let programs = [KUBERNETES_PACKAGE.install()?, HELM_PACKAGE.install()?];
+        Ok(programs.map(|program| program.with_file_name("")))
+    }
+
+    /// As [`Self::cluster`], with Kubernetes and helm from conda-forge. The other programs need three minutes on two
+    /// processors.
+    ///
+    /// # Errors
+    /// As for [`Self::clients`] and [`Self::install_kubernetes`].
+    pub fn cluster_of_conda_forge() -> Result<Self> {
+        let packages = Self::install_kubernetes()?;
+        let in_package = |program: &Program| {
+            let mut paths = packages.iter().map(|folder| folder.join(program.name));
+            paths.find(|path| path.is_file())
+        };
+        let mut others = CLUSTER.to_vec();
+        others.retain(|program| in_package(program).is_none());
+        let module = Module {
+            minutes: 6,
+            ..KUBERNETES
+        };
+        let compiled = Self::build(&module, &others)?;
+
+        let bin = compiled.bin.with_file_name(KUBERNETES_PACKAGE.version);
+        std::fs::create_dir_all(&bin).with_context(|| format!("create {}", bin.display()))?;
+        let _lock = Lock::of(&bin.join("lock"), "another run links Kubernetes")?;
+        for program in CLUSTER.iter().chain(&CLIENTS) {
+            let source = in_package(program).unwrap_or_else(|| compiled.path(program.name));
+            link(&source, &bin.join(program.name))?;
+        }
+        Ok(Self { bin })
     }
 
     /// Finds cert-manager's controller in the cache, or builds it in about four minutes on two
@@ -262,11 +317,7 @@ impl Programs {
     }
 
     fn build(module: &Module, programs: &[Program]) -> Result<Self> {
-        let (version, digest) = (module.version()?, module.digest()?);
-        let name = module.principal.rsplit('/').next().unwrap_or_default();
-        let bin = cache_folder()?
-            .join(format!("{name}-{version}-{}", &digest[..12]))
-            .join("bin");
+        let (version, bin) = (module.version()?, module.bin()?);
         let is_missing = |program: &&Program| !bin.join(program.name).is_file();
         if programs.iter().any(|program| is_missing(&program)) {
             std::fs::create_dir_all(&bin).with_context(|| format!("create {}", bin.display()))?;
@@ -280,6 +331,17 @@ impl Programs {
             }
         }
         Ok(Self { bin })
+    }
+}
+
+/// Lets the symbolic link `path` point to `source`. A correct link stays, because another run may use it.
+fn link(source: &Path, path: &Path) -> Result<()> {
+    if std::fs::read_link(path).is_ok_and(|present| present == source) {
+        return Ok(());
+    }
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
+        _ => symlink(source, path).with_context(|| format!("link {}", path.display())),
     }
 }
 
@@ -315,6 +377,14 @@ fn module_folder(module: &str) -> Result<PathBuf> {
 impl Module {
     fn folder(&self) -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR")).join(self.folder)
+    }
+
+    /// The folder of the programs in the cache.
+    fn bin(&self) -> Result<PathBuf> {
+        let (version, digest) = (self.version()?, self.digest()?);
+        let name = self.principal.rsplit('/').next().unwrap_or_default();
+        let folder = format!("{name}-{version}-{}", &digest[..12]);
+        Ok(cache_folder()?.join(folder).join("bin"))
     }
 
     fn read(&self, name: &str) -> Result<String> {

@@ -156,7 +156,7 @@ fn with_cluster<T>(part: &str, nodes: u8, run: impl FnOnce(&Path) -> Result<T>) 
     let cluster = Cluster::up(&Options {
         name: name.clone(),
         nodes,
-        provider: None,
+        ..Options::default()
     })?;
     let result = run(cluster.kubeconfig());
     Cluster::down(&name)?;

@@ -1,12 +1,18 @@
 {{- if .Values.sidecar.enabled }}
 {{- $name := printf "%s-sidecar" (include "warren.fullname" .) }}
-{{- $injects := .Capabilities.APIVersions.Has "admissionregistration.k8s.io/v1/MutatingAdmissionPolicy" }}
+{{- /* The API of mutating policies. Kubernetes 1.34 and 1.35 have the beta version if an administrator enables it. */}}
+{{- $mutatingApi := "" }}
+{{- range list "admissionregistration.k8s.io/v1beta1" "admissionregistration.k8s.io/v1" }}
+{{- if $.Capabilities.APIVersions.Has (printf "%s/MutatingAdmissionPolicy" .) }}
+{{- $mutatingApi = . }}
+{{- end }}
+{{- end }}
 {{- /* A pod names a MessageQueue of its own namespace as <name>, and a shared one as <name>.<namespace>, or with two labels. */}}
 {{- $queue := "object.metadata.labels['warrenmq.dev/connect'] + object.metadata.labels[?'warrenmq.dev/connect-namespace'].optMap(home, '.' + home).orValue('')" }}
 {{- $pattern := "'^[a-z]([-a-z0-9]{0,50}[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)?$'" }}
-{{- if $injects }}
+{{- if $mutatingApi }}
 # Adds the sidecar to new pods that name a MessageQueue by label. docs/kubernetes/sidecar.md has the same container and volume.
-apiVersion: admissionregistration.k8s.io/v1
+apiVersion: {{ $mutatingApi }}
 kind: MutatingAdmissionPolicy
 metadata:
   name: {{ $name }}
@@ -113,7 +119,7 @@ spec:
             .map(secret, JSONPatch{op: "add", path: "/spec/imagePullSecrets/-", value: Object.spec.imagePullSecrets{name: secret.name}})
     {{- end }}
 ---
-apiVersion: admissionregistration.k8s.io/v1
+apiVersion: {{ $mutatingApi }}
 kind: MutatingAdmissionPolicyBinding
 metadata:
   name: {{ $name }}
@@ -152,7 +158,7 @@ spec:
           container.name == 'warren' && container.?restartPolicy.orValue('') == 'Always')
       messageExpression: |-
         "the pod has no init container 'warren' with restartPolicy: Always, which is the Warren sidecar; " +
-        {{- if $injects }}
+        {{- if $mutatingApi }}
         "a mutating webhook has probably removed it: exclude the pod from that webhook"
         {{- else }}
         "Kubernetes before 1.36 does not add it: copy it from the page docs/kubernetes/sidecar.md of Warren into the pod template"

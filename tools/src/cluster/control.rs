@@ -38,10 +38,12 @@ pub(super) struct ControlPlane<'a> {
 }
 
 impl ControlPlane<'_> {
-    /// Starts etcd and the API server.
-    pub(super) fn start_apiserver(&self) -> Result<()> {
+    /// Starts etcd and the API server, which also gets `further_flags`.
+    pub(super) fn start_apiserver(&self, further_flags: &[&str]) -> Result<()> {
         self.spawn("etcd", self.etcd_flags())?;
-        self.spawn("kube-apiserver", self.apiserver_flags()?)
+        let mut flags = self.apiserver_flags()?;
+        flags.extend(further_flags.iter().map(ToString::to_string));
+        self.spawn("kube-apiserver", flags)
     }
 
     /// Starts the controllers. Call it after the API server answers, because they retry only after

@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 
-use super::Options;
 use super::cgroup;
 use super::control::{self, ControlPlane};
 use super::namespace::Namespace;
 use super::network::{self, AddressPlan};
 use super::node::{self, Node};
 use super::pki::{Pki, Subject};
+use super::{Options, Source};
 use crate::command::output_of;
 use crate::image::{Architecture, Image};
 use crate::packages::install_missing;
@@ -32,6 +32,8 @@ pub(super) struct State {
     index: u8,
     /// Number of nodes, from 1 to [`NODES_MAX`].
     nodes: u8,
+    #[serde(default)]
+    source: Source,
 }
 
 /// A running local cluster.
@@ -41,6 +43,7 @@ pub(super) struct LocalCluster {
     folder: PathBuf,
     plan: AddressPlan,
     nodes: u8,
+    source: Source,
 }
 
 /// Maximum of nodes in a local cluster.
@@ -63,7 +66,12 @@ const COMMANDS: [(&str, &str); 8] = [
 
 impl LocalCluster {
     /// Starts the cluster in `folder`. Keeps a healthy running cluster, and replaces a broken one.
-    pub(super) fn up(folder: &Path, options: &Options, programs: &Programs) -> Result<Self> {
+    pub(super) fn up(
+        folder: &Path,
+        options: &Options,
+        source: Source,
+        programs: &Programs,
+    ) -> Result<Self> {
         let name = &options.name;
         let _lock = lock(folder, name)?;
         match Self::connect(folder, name) {
@@ -83,7 +91,7 @@ impl LocalCluster {
             }
             Err(_) => {}
         }
-        let cluster = Self::claim(folder, options)?;
+        let cluster = Self::claim(folder, options, source)?;
         cluster.start(programs).with_context(|| {
             format!(
                 "start the cluster {name}; its logs are in {}",
@@ -101,6 +109,7 @@ impl LocalCluster {
             folder: folder.to_owned(),
             plan: state.plan()?,
             nodes: state.nodes,
+            source: state.source,
         };
         let check = |folder: PathBuf, programs: &[&str]| {
             let namespace = Namespace::find(&folder).context("some of its processes have ended")?;
@@ -148,7 +157,7 @@ impl LocalCluster {
     }
 
     /// Chooses addresses and records them under a lock, so that no other cluster chooses the same.
-    fn claim(folder: &Path, options: &Options) -> Result<Self> {
+    fn claim(folder: &Path, options: &Options, source: Source) -> Result<Self> {
         let clusters = folder
             .parent()
             .context("the folder of a cluster is in the cache")?;
@@ -165,6 +174,7 @@ impl LocalCluster {
         State {
             index: plan.index(),
             nodes: options.nodes,
+            source,
         }
         .write(folder)?;
         Ok(Self {
@@ -172,6 +182,7 @@ impl LocalCluster {
             folder: folder.to_owned(),
             plan,
             nodes: options.nodes,
+            source,
         })
     }
 
@@ -196,7 +207,7 @@ impl LocalCluster {
             programs,
             namespace: &namespace,
         };
-        control.start_apiserver()?;
+        control.start_apiserver(self.source.apiserver_flags())?;
         self.start_nodes(&namespace, &pki, programs, &pause_image)?;
         control.wait_until_ready(|arguments| self.kubectl(programs, arguments))?;
         control.start_controller_manager()?;
@@ -332,6 +343,11 @@ fn remove(folder: &Path, name: &str) -> Result<()> {
 /// Returns whether `folder` has a local cluster, healthy or broken.
 pub(super) fn exists(folder: &Path) -> bool {
     folder.join(STATE).exists()
+}
+
+/// Returns the origin of Kubernetes in the cluster in `folder`, or `None` if there is no cluster.
+pub(super) fn source_of(folder: &Path) -> Result<Option<Source>> {
+    Ok(State::read(folder)?.map(|state| state.source))
 }
 
 impl State {

@@ -21,6 +21,7 @@ mod namespace;
 mod network;
 mod node;
 mod pki;
+mod source;
 
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -34,6 +35,7 @@ use crate::programs::{Programs, cache_folder};
 pub use container::{Container, TrafficBlock};
 use kind::KindCluster;
 use local::LocalCluster;
+pub use source::Source;
 
 /// Options of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,6 +51,8 @@ pub struct Options {
     pub nodes: u8,
     /// The provider. `None` selects kind if it works.
     pub provider: Option<Provider>,
+    /// The origin of Kubernetes for the local provider. `None` selects the fastest. An existing cluster keeps its own.
+    pub source: Option<Source>,
 }
 
 impl Default for Options {
@@ -57,6 +61,7 @@ impl Default for Options {
             name: DEFAULT_NAME.to_owned(),
             nodes: 1,
             provider: None,
+            source: Some(Source::Compiled),
         }
     }
 }
@@ -91,8 +96,7 @@ enum Running {
 impl Cluster {
     /// Starts a cluster and waits until all nodes are ready. Uses a running cluster unchanged.
     ///
-    /// The first start on a machine builds Kubernetes, which takes 10 to 15 minutes on two
-    /// processors.
+    /// The first start on a machine installs or builds Kubernetes. See [`Source`].
     ///
     /// # Errors
     /// An option is out of range, or a program is missing or fails. The error contains the end of
@@ -153,8 +157,10 @@ impl Cluster {
     fn up_local(folder: &Path, options: &Options) -> Result<Self> {
         // Building the programs takes minutes, and is useless on a machine that cannot run them.
         local::check_machine(options)?;
-        let programs = Programs::cluster()?;
-        let running = LocalCluster::up(folder, options, &programs)?;
+        let source = local::source_of(folder)?.or(options.source);
+        let source = source.unwrap_or_else(Source::fastest);
+        let programs = source.programs()?;
+        let running = LocalCluster::up(folder, options, source, &programs)?;
         Ok(Self::of(&options.name, programs, Running::Local(running)))
     }
 
@@ -172,7 +178,7 @@ impl Cluster {
             )),
             Some(Provider::Local) => Ok(Self::of(
                 name,
-                Programs::cluster()?,
+                local::source_of(&folder)?.unwrap_or_default().programs()?,
                 Running::Local(LocalCluster::connect(&folder, name)?),
             )),
             None => bail!("there is no cluster {name}: start it first"),
