@@ -143,6 +143,11 @@ fn follower_answers_probes_and_reports_metrics() -> Result<()> {
     let leader = cluster.leader()?;
     for node in 0..3 {
         let broker = cluster.node(node)?;
+        // An idle leader still writes a mark behind its last record, which followers lack for a moment.
+        wait_until(HANG, || Ok(broker.http("/readyz")?.0 == HTTP_OK))?;
+        wait_until(HANG, || {
+            Ok(broker.metric("warren_cluster_lag_records")? == 0.0)
+        })?;
         for probe in ["/livez", "/startupz", "/readyz"] {
             let (status, reason) = broker.http(probe)?;
             ensure!(status == HTTP_OK, "node {node}: {probe}: {reason}");
@@ -150,7 +155,6 @@ fn follower_answers_probes_and_reports_metrics() -> Result<()> {
         let is_leader = f64::from(u8::from(node == leader));
         ensure!(broker.metric("warren_cluster_is_leader")? == is_leader);
         ensure!(broker.metric("warren_cluster_leader_connected")? == 1.0);
-        ensure!(broker.metric("warren_cluster_lag_records")? == 0.0);
         ensure!(broker.metric("rabbitmq_disk_space_available_bytes")? > 0.0);
         ensure!(broker.metric("rabbitmq_process_resident_memory_bytes")? > 0.0);
         ensure!(broker.metric("rabbitmq_queues").is_ok() == (node == leader));
