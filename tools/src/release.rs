@@ -83,7 +83,7 @@ pub enum Profile {
     Dev,
     /// No optimisation and no debug information, for the fastest first build.
     Quick,
-    /// Settings of a release: optimised and small. The first build takes about 25 minutes on one
+    /// Settings of a release: optimised and small. The first build takes about 20 minutes on one
     /// processor.
     Release,
 }
