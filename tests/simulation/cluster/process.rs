@@ -417,9 +417,9 @@ impl Process {
         // A log that cannot remove its last records keeps them until a copy replaces it.
         let awaits_copy = |it: &Member| it.node().stored_end().is_some() && !it.is_behind();
         let is_equal = match &self.stage {
-            Stage::Follows(_) if self.consensus.read(awaits_copy) => true,
             Stage::Follows(copier) if !copier.log.waits_for_space() => {
-                copier.log.log().last() == end
+                let log = copier.log.log();
+                log.last() == end || self.consensus.read(awaits_copy) && log.terms().contains(end)
             }
             Stage::Leads(leader) if self.view().leads => leader.log().terms().contains(end),
             _ => true,

@@ -104,13 +104,15 @@ fn lone_voter_asks_a_learner_that_may_have_become_a_voter() {
 /// Only learners have copied that record, and they cannot lead.
 #[test]
 fn lone_voter_leads_if_its_lost_record_was_not_committed() {
-    let mut node = start_lone(false);
     let mut later = known(&[1, 2]);
-    node.configure(ms(10), 5);
-    node.learn_members(ms(10), NodeId(3), Some(&later));
-    assert_eq!(elect(&mut node), None, "node 2 may have committed it");
-    node.learn_members(ms(20), NodeId(2), Some(&Membership::default()));
-    assert_eq!(elect(&mut node), Some(NodeId(1)));
+    for configured in [3, 5] {
+        let mut node = start_lone(false);
+        node.configure(ms(10), configured);
+        node.learn_members(ms(10), NodeId(3), Some(&later));
+        assert_eq!(elect(&mut node), None, "node 2 may have committed it");
+        node.learn_members(ms(20), NodeId(2), Some(&Membership::default()));
+        assert_eq!(elect(&mut node), Some(NodeId(1)));
+    }
 
     let mut node = start_lone(false);
     later.previous_changed_by = id(3, 7);
