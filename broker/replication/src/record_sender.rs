@@ -59,7 +59,7 @@ pub struct RecordSender<D: Disk, M> {
     next: Option<Piece>,
     /// True after the repair of the records behind `last`.
     is_repaired: bool,
-    /// Number of checkpoints that the follower knows. `None`: it has missed one before this link.
+    /// Number of checkpoints that the follower knows. `None`: the follower has missed one before this link.
     checkpoints: Option<u64>,
 }
 
@@ -75,7 +75,7 @@ impl<D: Disk, M: SharedMember> RecordSender<D, M> {
         terms: &LogTerms,
     ) -> Result<Self, ConnectError> {
         let (link, last) = member.step(|member| member.connect(from, terms))?;
-        // Its volume can become full before the next checkpoint, which may need its acknowledgements.
+        // Without the present checkpoint, the follower's volume can become full, and the next checkpoint may wait for this follower.
         let has_missed_one = terms.oldest() < member.read(|it| it.node.log().oldest());
         Ok(Self {
             checkpoints: (!has_missed_one).then(|| member.read(|it| it.progress().checkpoints)),

@@ -75,8 +75,8 @@ pub fn last_readable_record<D: Disk>(disk: &D) -> Result<Option<RecordId>, LogEr
 
 /// Returns the last readable record of the last segment, or `None` if that is a seal, so that another segment is missing.
 ///
-/// Like recovery, it ends at a record that a power cut has interrupted. After damage to a synced record, it cannot
-/// distinguish both, and continues to the last header.
+/// Like recovery, the search ends at an invalid record that was never synced. If a synced record is damaged, later invalid
+/// records may be damaged, too. The search then continues to the last header.
 fn last_of_segment<D: Disk>(
     disk: &D,
     segment: &Segment<D::File>,
