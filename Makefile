@@ -65,7 +65,7 @@ clean-cluster: ## Stop that Kubernetes and remove its data
 	@cargo run --quiet --profile quick --bin cluster -- down
 
 image: ## Build the two container images as archives in target/images
-	@cargo run --quiet --profile quick --bin image -- all
+	@cargo run --quiet --profile quick --package warren-images
 
 chart: ## Check the Helm chart and its generated files
 	@$(SUITE) chart

@@ -1,4 +1,4 @@
-//! `image`: writes container images of static programs without a container engine.
+//! `image`: writes the container images of tests without a container engine. `make image` builds those of Warren.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -7,7 +7,6 @@ use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand};
 use warren_tools::earlier_release::broker_image;
 use warren_tools::image::{Architecture, Image, pika};
-use warren_tools::release::{Profile, Release};
 
 /// Write container images for `docker load`, `ctr images import` and `kind load image-archive`.
 #[derive(Parser)]
@@ -18,8 +17,6 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Build the two images of this checkout into target/images.
-    All,
     /// Build the broker's image of an earlier commit, which tests of upgrades use.
     Earlier {
         /// The commit, as for git.
@@ -59,7 +56,6 @@ struct Program {
 
 fn main() -> Result<()> {
     match Arguments::parse().command {
-        Command::All => all(),
         Command::Earlier { commit } => print(broker_image(&commit)?.display()),
         Command::Pika { out } => {
             std::fs::copy(pika::archive()?, &out)
@@ -68,20 +64,6 @@ fn main() -> Result<()> {
         }
         Command::Program(program) => of_program(program),
     }
-}
-
-fn all() -> Result<()> {
-    let Release { broker, operator } = Release::build(Profile::Release)?;
-    for image in [broker, operator] {
-        let megabytes = image.size as f64 / 1e6;
-        print(format_args!(
-            "{} {megabytes:.1} MB {} {}",
-            image.name,
-            image.digest,
-            image.archive.display()
-        ))?;
-    }
-    Ok(())
 }
 
 fn of_program(program: Program) -> Result<()> {

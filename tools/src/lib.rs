@@ -17,7 +17,6 @@ pub mod packages;
 pub mod process;
 pub mod programs;
 pub mod rabbitmq;
-pub mod release;
 pub mod replicas;
 pub mod reserved_port;
 pub mod sample;
@@ -26,3 +25,5 @@ pub mod seaweedfs;
 pub mod sidecar;
 pub mod trial;
 pub mod workers;
+
+pub use warren_images::release;

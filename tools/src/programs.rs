@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use sha2::{Digest, Sha256};
+use warren_images::hexadecimal;
 
 use crate::command::{find_installed, is_installed, output_of, tail};
 use crate::conda::CondaPackage;
@@ -605,11 +606,6 @@ fn version_of<'a>(module: &str, text: &'a str) -> Option<&'a str> {
             .split_whitespace()
             .next()
     })
-}
-
-/// Lower-case hexadecimal digits of `bytes`.
-pub(crate) fn hexadecimal(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
 
-use crate::image::{Architecture, Configuration, Image, USER};
+use crate::{Architecture, Configuration, Image, USER};
 
 /// Version of the workspace, and tag of the images.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -19,7 +19,7 @@ const BROKER: &str = "warren-broker";
 const OPERATOR: &str = "warren-operator";
 
 /// Name of the sidecar's program, which cargo builds with the broker.
-pub(crate) const SIDECAR: &str = "warren-sidecar";
+pub const SIDECAR: &str = "warren-sidecar";
 
 /// Name of the program that creates the data folder in a volume of another user.
 pub const VOLUME: &str = "warren-volume";
@@ -68,7 +68,7 @@ pub struct Release {
 pub struct BuiltImage {
     /// Repository and tag.
     pub name: String,
-    /// The archive for [`crate::cluster::Cluster::load_image`] and `docker load`.
+    /// The archive for `docker load` and for the nodes of a test cluster.
     pub archive: PathBuf,
     /// Digest of the image, `sha256:…`. Equal sources have equal digests.
     pub digest: String,
@@ -194,7 +194,8 @@ impl BuiltImage {
 /// The root of the checkout that this program was compiled in.
 pub fn workspace() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
-        .parent()
+        .ancestors()
+        .nth(2)
         .unwrap_or_else(|| Path::new("/"))
         .to_owned()
 }

@@ -143,13 +143,13 @@ impl Layer {
         self.entries.insert(path, entry);
     }
 
-    pub(super) fn to_tar(&self) -> Result<Vec<u8>> {
+    pub(crate) fn to_tar(&self) -> Result<Vec<u8>> {
         let mut bytes = Vec::new();
         self.write_tar(&mut bytes)?;
         Ok(bytes)
     }
 
-    pub(super) fn write_tar(&self, writer: &mut impl Write) -> Result<()> {
+    pub(crate) fn write_tar(&self, writer: &mut impl Write) -> Result<()> {
         let mut archive = Builder::new(writer);
         for (path, entry) in &self.entries {
             entry

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 
-use super::USER;
+use crate::USER;
 
 /// The settings of an image that a Dockerfile and the OCI image specification have in common.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,7 +94,7 @@ impl Configuration {
     }
 
     /// The `config` object of an OCI image.
-    pub(super) fn to_json(&self) -> Value {
+    pub(crate) fn to_json(&self) -> Value {
         let set = |names: Vec<String>| -> BTreeMap<String, Value> {
             names.into_iter().map(|name| (name, json!({}))).collect()
         };

@@ -1,0 +1,15 @@
+//! Container images, written without a container engine.
+//!
+//! An archive is both an OCI image layout (`oci-layout`, `index.json`, `blobs/`) and an archive of
+//! `docker save` (`manifest.json`). `ctr images import`, `docker load` and `kind load
+//! image-archive` can read it. Equal input gives equal bytes: entries are sorted, owned by root and
+//! dated 1970.
+
+mod configuration;
+mod image;
+mod layer;
+pub mod release;
+
+pub use configuration::Configuration;
+pub use image::{Architecture, Image, USER, hexadecimal};
+pub use layer::{Layer, capability_attribute};
