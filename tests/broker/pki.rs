@@ -5,20 +5,26 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use anyhow::Result;
+use anyhow::{Result, bail};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, IsCa,
-    KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SanType, SerialNumber, date_time_ymd,
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer,
+    DistinguishedName, IsCa, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SanType,
+    SerialNumber, SigningKey, date_time_ymd,
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use tempfile::TempDir;
 use warren_tests::harness::Connection;
+use x509_parser::asn1_rs::{Any, BitString, FromDer, Sequence, ToDer};
 
 /// A CA, which signs certificates and CRLs.
 pub(super) struct Authority {
     issuer: CertifiedIssuer<'static, KeyPair>,
+    name: DistinguishedName,
     last_serial: AtomicU64,
 }
 
@@ -45,6 +51,7 @@ impl Authority {
             .distinguished_name
             .push(rcgen::DnType::CommonName, format!("authority {name}"));
         Ok(Self {
+            name: params.distinguished_name.clone(),
             issuer: CertifiedIssuer::self_signed(params, key)?,
             last_serial: AtomicU64::new(0),
         })
@@ -79,6 +86,37 @@ impl Authority {
         })
     }
 
+    /// Returns the same certificate in X.509 version 1, which has no extensions.
+    pub(super) fn sign_as_version_1(&self, identity: &Identity) -> Result<Identity> {
+        let certificate = CertificateDer::from_pem_slice(identity.certificate.as_bytes())?;
+        let [signed, algorithm, _] = &elements(&certificate)?[..] else {
+            bail!("a certificate has three parts");
+        };
+        // The version is the first field, and the extensions follow the public key.
+        let signed = sequence(&elements(signed)?[1..7])?;
+        let signature = self.issuer.key().sign(&signed)?;
+        let signature = BitString::new(0, &signature).to_der_vec()?;
+        let certificate = STANDARD.encode(sequence(&[&signed, algorithm, &signature])?);
+        Ok(Identity {
+            certificate: format!(
+                "-----BEGIN CERTIFICATE-----\n{certificate}\n-----END CERTIFICATE-----\n"
+            ),
+            ..identity.clone()
+        })
+    }
+
+    /// Returns a chain whose intermediate certificate has version 1, and is therefore no CA.
+    pub(super) fn sign_through_version_1(&self) -> Result<Identity> {
+        let middle = Self::new()?;
+        let name = middle.name.clone();
+        let issuer = self.sign_for(middle.issuer.key(), |params| {
+            params.distinguished_name = name
+        })?;
+        let mut chain = middle.sign(|_| ())?;
+        chain.certificate += &self.sign_as_version_1(&issuer)?.certificate;
+        Ok(chain)
+    }
+
     /// Creates a CRL with these certificates, which expires in the year `until`.
     pub(super) fn revoke(&self, revoked: &[&Identity], until: i32) -> Result<String> {
         let of = |identity: &&Identity| RevokedCertParams {
@@ -97,6 +135,22 @@ impl Authority {
         };
         Ok(list.signed_by(&self.issuer)?.pem()?)
     }
+}
+
+/// Returns the encoded elements of a DER sequence.
+fn elements(sequence: &[u8]) -> Result<Vec<&[u8]>> {
+    let mut rest = Any::from_der(sequence)?.1.data;
+    let mut elements = Vec::new();
+    while !rest.is_empty() {
+        let (after, _) = Any::from_der(rest)?;
+        elements.push(&rest[..rest.len() - after.len()]);
+        rest = after;
+    }
+    Ok(elements)
+}
+
+fn sequence(elements: &[&[u8]]) -> Result<Vec<u8>> {
+    Ok(Sequence::new(elements.concat().into()).to_der_vec()?)
 }
 
 /// A mounted Secret. Its files are links into a folder that Kubernetes replaces atomically.
@@ -147,17 +201,17 @@ pub(super) fn client_config(
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(authority.as_bytes())?)?;
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let builder =
-        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    let builder = ClientConfig::builder_with_provider(provider.clone())
+        .with_safe_default_protocol_versions()?;
     let builder = builder.with_root_certificates(roots);
     Ok(Arc::new(match shows {
         Some(shown) => {
             let chain = CertificateDer::pem_slice_iter(shown.certificate.as_bytes())
                 .collect::<Result<_, _>>()?;
-            builder.with_client_auth_cert(
-                chain,
-                PrivateKeyDer::from_pem_slice(shown.key.as_bytes())?,
-            )?
+            // The client does not check its own certificate, so that tests can send any.
+            let key = PrivateKeyDer::from_pem_slice(shown.key.as_bytes())?;
+            let key = CertifiedKey::new(chain, provider.key_provider.load_private_key(key)?);
+            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key)))
         }
         None => builder.with_no_client_auth(),
     }))

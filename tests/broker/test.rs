@@ -30,6 +30,7 @@ mod slow_consumer;
 mod teams;
 mod tls;
 mod tls_reload;
+mod tls_version_1;
 mod tls_versions;
 mod traces;
 mod vhost_quotas;

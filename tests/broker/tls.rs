@@ -174,7 +174,7 @@ fn broker_with_an_invalid_certificate_names_the_file_and_fails() -> Result<()> {
 
 /// Users `alice`, `spiffe://cluster/alice`, and `CN=alice,O=example` with all permissions and no
 /// password.
-fn definitions(folder: &DataFolder) -> Result<String> {
+pub(super) fn definitions(folder: &DataFolder) -> Result<String> {
     let users = ["alice", "spiffe://cluster/alice", "CN=alice,O=example"];
     let user = |name: &str| serde_json::json!({ "name": name, "password_hash": "", "tags": [] });
     let right = |name: &str| serde_json::json!({ "user": name, "vhost": "/", "configure": ".*", "write": ".*", "read": ".*" });

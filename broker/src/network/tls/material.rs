@@ -10,6 +10,7 @@ use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{CertRevocationListError, RootCertStore, ServerConfig, SupportedProtocolVersion};
 use sha2::{Digest, Sha256};
@@ -17,6 +18,7 @@ use warren_core::Secret;
 
 use super::error::TlsError;
 use super::validity;
+use super::version_1::{self, UpgradingVerifier};
 use crate::config::{ClientCertificates, TlsConfig, TlsVersion};
 use crate::limits::TLS_FILE_BYTES;
 
@@ -223,7 +225,7 @@ impl ParsedMaterial {
         config: &TlsConfig,
         clients: ClientCertificates,
     ) -> Result<ServerConfig, TlsError> {
-        let provider = Arc::new(aws_lc_rs::default_provider());
+        let provider = Arc::new(version_1::provider());
         let versions = match config.min_version {
             TlsVersion::Tls12 => FROM_TLS12,
             TlsVersion::Tls13 => FROM_TLS13,
@@ -233,15 +235,18 @@ impl ParsedMaterial {
             .map_err(|error| TlsError::Other(error.to_string()))?;
         let verifier = match clients {
             ClientCertificates::None => None,
-            _ => Some(self.client_verifier(config, clients, provider)?),
+            _ => Some(self.client_verifier(config, clients, provider.clone())?),
         };
         let builder = match &verifier {
-            Some(verifier) => builder.with_client_cert_verifier(verifier.clone()),
+            Some(verifier) => {
+                builder.with_client_cert_verifier(Arc::new(UpgradingVerifier(verifier.clone())))
+            }
             None => builder.with_no_client_auth(),
         };
-        let mut server = builder
-            .with_single_cert(self.chain.clone(), self.key.clone_key())
+        let key = self
+            .certified_key(&provider)
             .map_err(|error| unusable(&config.certificate, &config.key, error))?;
+        let mut server = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
         // The default storage would resume sessions without their client certificate, like a ticket.
         server.session_storage = Arc::new(NoServerSessionStorage {});
         if verifier.is_some() {
@@ -253,6 +258,14 @@ impl ParsedMaterial {
                 aws_lc_rs::Ticketer::new().map_err(|error| TlsError::Other(error.to_string()))?;
         }
         Ok(server)
+    }
+
+    /// Returns the server's chain and key. Fails if the key does not belong to the first certificate.
+    fn certified_key(&self, provider: &CryptoProvider) -> Result<CertifiedKey, rustls::Error> {
+        let upgraded = self.chain.iter().map(version_1::upgrade);
+        let upgraded = upgraded.map(CertificateDer::into_owned).collect();
+        let checked = CertifiedKey::from_der(upgraded, self.key.clone_key(), provider)?;
+        Ok(CertifiedKey::new(self.chain.clone(), checked.key))
     }
 
     /// Creates the verifier of client certificates. With revocation lists, each CA in a client's
@@ -410,24 +423,13 @@ fn unreadable(
     }
 }
 
-/// `openssl x509 -req` writes such certificates if it gets no extensions.
-const VERSION_1: &str = "it is an X.509 certificate of version 1, and TLS needs version 3, which `openssl x509 -req` writes with \
-                         `-extfile` and a file with the line `subjectAltName=DNS:<host name>`";
-
 pub(super) fn unreadable_certificate(
     ConfiguredFile { path, setting }: ConfiguredFile<'_>,
     error: &rustls::Error,
 ) -> TlsError {
     // The library's message speaks of a peer's certificate, which is wrong for the server's own.
     let reason = match error {
-        rustls::Error::InvalidCertificate(reason) => {
-            let reason = format!("{reason:?}");
-            if reason.contains("UnsupportedCertVersion") {
-                VERSION_1.to_owned()
-            } else {
-                reason
-            }
-        }
+        rustls::Error::InvalidCertificate(reason) => format!("{reason:?}"),
         other => other.to_string(),
     };
     TlsError::Certificate {

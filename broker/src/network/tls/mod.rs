@@ -11,6 +11,7 @@ mod reload;
 #[cfg(test)]
 mod tests;
 mod validity;
+mod version_1;
 
 pub(crate) use certificate_names::CertificateNames;
 pub(crate) use material::check_files;

@@ -1,12 +1,7 @@
 //! Checks valid and invalid TLS files.
 
-use std::path::Path;
-use std::sync::Arc;
-
-use rustls::{CertificateError, OtherError};
-
 use super::error::TlsError;
-use super::material::{ConfiguredFile, Material, unreadable_certificate};
+use super::material::Material;
 use crate::config::{ClientCertificates, TlsConfig, TlsVersion};
 
 fn load(config: &TlsConfig) -> Result<(), TlsError> {
@@ -209,23 +204,4 @@ fn error_text_contains_its_cause_only_once() {
             "the cause is in the text: {error}"
         );
     }
-}
-
-#[test]
-fn error_about_a_certificate_of_version_1_names_the_remedy() {
-    #[derive(Debug, thiserror::Error)]
-    #[error("unsupported version")]
-    struct UnsupportedCertVersion;
-
-    let reason = CertificateError::Other(OtherError(Arc::new(UnsupportedCertVersion)));
-    let file = ConfiguredFile {
-        path: Path::new("tls.crt"),
-        setting: "tls.certificate",
-    };
-    let error = unreadable_certificate(file, &rustls::Error::InvalidCertificate(reason));
-    let text = error.to_string();
-    assert!(
-        text.contains("version 1") && text.contains("-extfile"),
-        "{text}"
-    );
 }

@@ -6,13 +6,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustls::RootCertStore;
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
 use rustls::server::ParsedCertificate;
 use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
 use super::error::TlsError;
 use super::material::{ConfiguredFile, unreadable_certificate};
+use super::version_1;
 
 /// Returns the end of the first certificate's validity, in seconds since 1970. `now`: the time at
 /// which the certificate and its chain have to be valid; `None` skips that check.
@@ -60,12 +60,11 @@ fn check_chain(
             .add(issuer.clone())
             .map_err(|error| unreadable_certificate(file, &error))?;
     }
+    let leaf = version_1::upgrade(leaf);
     let leaf =
-        ParsedCertificate::try_from(leaf).map_err(|error| unreadable_certificate(file, &error))?;
+        ParsedCertificate::try_from(&leaf).map_err(|error| unreadable_certificate(file, &error))?;
     let now = UnixTime::since_unix_epoch(now.duration_since(UNIX_EPOCH).unwrap_or_default());
-    let algorithms = aws_lc_rs::default_provider()
-        .signature_verification_algorithms
-        .all;
+    let algorithms = version_1::provider().signature_verification_algorithms.all;
     verify_server_cert_signed_by_trust_anchor(&leaf, &roots, issuers, now, algorithms).map_err(
         |error| {
             let reason = match error {
