@@ -141,21 +141,9 @@ pub(super) fn sorted_entries(table: Table<'_>) -> Vec<(&str, Value<'_>)> {
     entries
 }
 
-/// Compares two values like RabbitMQ, independent of the width of numbers.
+/// Compares two values like RabbitMQ, independent of the width of numbers. An integer never equals a float.
 pub(super) fn same_value(a: Value<'_>, b: Value<'_>) -> bool {
-    match (Comparable::from(a), Comparable::from(b)) {
-        (Comparable::Integer(integer), Comparable::Float(float))
-        | (Comparable::Float(float), Comparable::Integer(integer)) => {
-            #[expect(
-                clippy::cast_precision_loss,
-                reason = "a float of that size is as imprecise"
-            )]
-            {
-                integer as f64 == float
-            }
-        }
-        (a, b) => a == b,
-    }
+    Comparable::from(a) == Comparable::from(b)
 }
 
 #[derive(PartialEq)]

@@ -258,7 +258,9 @@ fn header_values_are_compared_by_value() {
     check(Value::Void, Value::Bool(false), true);
     check(Value::Bool(false), Value::Void, false);
     check(Value::I8(1), Value::I64(1), true);
-    check(Value::I32(1), Value::F64(1.0), true);
+    check(Value::I32(1), Value::F64(1.0), false);
+    check(Value::F32(1.0), Value::I8(1), false);
+    check(Value::F32(1.5), Value::F64(1.5), true);
     check(Value::I32(1), Value::F32(1.5), false);
     check(Value::I32(1), Value::Bool(true), false);
     check(Value::from("1"), Value::I32(1), false);
