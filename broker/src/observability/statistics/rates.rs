@@ -21,7 +21,7 @@ pub(crate) struct Rates {
     /// Length of the interval in seconds. 0 before the end of the first interval.
     pub(crate) seconds: f64,
     pub(crate) queues: HashMap<QueueId, QueueSample>,
-    /// Traffic in bytes.
+    /// Traffic in bytes. 0 for a connection that began in the interval.
     pub(crate) connections: HashMap<ConnectionId, MeterReading>,
     pub(crate) channels: HashMap<(ConnectionId, u16), ChannelCounters>,
     /// By virtual host and name.
@@ -47,6 +47,16 @@ struct PreviousSample {
     meters: HashMap<ConnectionId, MeterReading>,
     sessions: HashMap<ConnectionId, Arc<SessionStatistics>>,
     traffic: Traffic,
+}
+
+impl PreviousSample {
+    /// Stores the counts of a connection and returns their growth. `None`: the connection is idle.
+    fn advance(&mut self, id: ConnectionId, now: MeterReading) -> Option<MeterReading> {
+        let last = self.meters.insert(id, now);
+        // As in RabbitMQ, rates begin at a connection's first sample. Its login would exceed the
+        // thresholds that monitoring checks have for idle connections.
+        (last != Some(now)).then(|| now.since(&last.unwrap_or(now)))
+    }
 }
 
 /// Samples every [`SAMPLE_INTERVAL`] and never returns. On an idle node, a sample only reads a few
@@ -85,10 +95,8 @@ impl Statistics {
         let live = self.connections.all();
         let mut active = Vec::new();
         for facts in &live {
-            let now = facts.meter.read();
-            let last = before.meters.insert(facts.id, now).unwrap_or_default();
-            if now != last {
-                rates.connections.insert(facts.id, now.since(&last));
+            if let Some(growth) = before.advance(facts.id, facts.meter.read()) {
+                rates.connections.insert(facts.id, growth);
                 active.push(facts.id);
             }
         }
@@ -127,5 +135,24 @@ impl MeterReading {
             sent_count: self.sent_count.wrapping_sub(before.sent_count),
             unsent_bytes: self.unsent_bytes,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rates_of_a_connection_begin_at_its_first_sample() {
+        let mut before = PreviousSample::default();
+        let growth = [700, 700, 750].map(|received_bytes| {
+            let now = MeterReading {
+                received_bytes,
+                ..MeterReading::default()
+            };
+            let growth = before.advance(ConnectionId(1), now);
+            growth.map(|growth| growth.received_bytes)
+        });
+        assert_eq!(growth, [Some(0), None, Some(50)]);
     }
 }
