@@ -9,6 +9,7 @@ use warren_core::Exception;
 use warren_core::session::MetadataRequest;
 use warren_core::topology::{Action, Administration, Identity};
 
+use super::requests::RESERVED_PREFIX;
 use super::{Definition, Definitions, Skipped};
 use crate::limits::METADATA_REQUESTS_AT_ONCE;
 use crate::node::Shared;
@@ -156,6 +157,10 @@ impl Definition {
             reason: reason.to_string(),
             is_whole: true,
             is_error,
+            is_reserved: matches!(
+                &self.request.action,
+                Action::BindQueue(bind) if bind.destination.starts_with(RESERVED_PREFIX)
+            ),
         }
     }
 

@@ -61,6 +61,8 @@ pub struct Skipped {
     is_whole: bool,
     /// False if RabbitMQ ignores the entry too, or has a feature that Warren lacks.
     pub is_error: bool,
+    /// True for a queue with a reserved name, and for its bindings. An import without them is complete.
+    pub is_reserved: bool,
 }
 
 impl fmt::Display for Skipped {

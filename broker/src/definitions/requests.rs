@@ -22,7 +22,7 @@ use super::{Definition, Definitions, Skipped, password_hash, table};
 use crate::shovel;
 
 /// Names with this prefix belong to the broker. RabbitMQ skips such entries too.
-const RESERVED_PREFIX: &str = "amq.";
+pub(super) const RESERVED_PREFIX: &str = "amq.";
 
 /// Global parameters that identify the cluster of the export.
 const CLUSTER_PARAMETERS: [&str; 3] = ["cluster_name", "cluster_tags", "internal_cluster_id"];
@@ -99,6 +99,7 @@ pub(super) fn of_document(mut document: Document) -> Definitions {
 struct Refusal {
     reason: String,
     is_error: bool,
+    is_reserved: bool,
 }
 
 impl From<String> for Refusal {
@@ -106,6 +107,7 @@ impl From<String> for Refusal {
         Self {
             reason,
             is_error: true,
+            is_reserved: false,
         }
     }
 }
@@ -116,6 +118,7 @@ impl Refusal {
         Self {
             reason: reason.into(),
             is_error: false,
+            is_reserved: false,
         }
     }
 }
@@ -163,12 +166,13 @@ impl RequestBuilder {
         }
     }
 
-    fn skip(&mut self, Refusal { reason, is_error }: Refusal) {
+    fn skip(&mut self, refusal: Refusal) {
         self.definitions.skipped.push(Skipped {
             entry: Arc::clone(&self.entry),
-            reason,
+            reason: refusal.reason,
             is_whole: true,
-            is_error,
+            is_error: refusal.is_error,
+            is_reserved: refusal.is_reserved,
         });
     }
 
@@ -179,6 +183,7 @@ impl RequestBuilder {
             reason: format!("applied without {part}: {reason}"),
             is_whole: false,
             is_error: false,
+            is_reserved: false,
         });
     }
 
@@ -447,7 +452,10 @@ impl RequestBuilder {
         }
         if entry.name.starts_with(RESERVED_PREFIX) {
             let reason = format!("names with the prefix '{RESERVED_PREFIX}' belong to the broker");
-            return Err(Refusal::unavailable(reason));
+            return Err(Refusal {
+                is_reserved: true,
+                ..Refusal::unavailable(reason)
+            });
         }
         if let Some(kind) = entry.kind {
             let argument = entry.arguments.entry(String::from("x-queue-type"));

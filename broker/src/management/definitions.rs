@@ -250,7 +250,7 @@ fn report(skipped: &[Skipped]) -> ApiResult {
     if skipped.iter().any(|skipped| skipped.is_error) {
         return Err(ApiError::bad_request(lines.join("; ")));
     }
-    Ok(match lines.is_empty() {
+    Ok(match skipped.iter().all(|skipped| skipped.is_reserved) {
         true => ApiResponse::Done,
         false => ApiResponse::Json(json!({"skipped": lines})),
     })
