@@ -45,6 +45,8 @@ pub(crate) struct Field {
     pub(crate) name: String,
     /// Elementary type: `bit`, `octet`, `short`, `long`, `longlong`, `shortstr`, `longstr` or `table`.
     pub(crate) kind: String,
+    /// Whether a `shortstr` may be invalid UTF-8.
+    pub(crate) is_binary: bool,
     doc: String,
 }
 
@@ -61,6 +63,15 @@ impl Field {
         }
     }
 
+    /// Returns the name of the method of `wire::Reader` that reads the field.
+    fn wire_function(&self) -> &str {
+        if self.is_binary {
+            "shortstr_bytes"
+        } else {
+            &self.kind
+        }
+    }
+
     fn rust_type(&self) -> &'static str {
         match self.kind.as_str() {
             "bit" => "bool",
@@ -68,6 +79,7 @@ impl Field {
             "short" => "u16",
             "long" => "u32",
             "longlong" => "u64",
+            "shortstr" if self.is_binary => "&'a [u8]",
             "shortstr" => "&'a str",
             "longstr" => "&'a [u8]",
             "table" => "Table<'a>",
@@ -119,6 +131,7 @@ impl Spec {
                     let field = Field {
                         name: (*name).to_owned(),
                         kind: (*kind).to_owned(),
+                        is_binary: false,
                         doc,
                     };
                     known.insert((*name).to_owned(), field);
@@ -320,11 +333,12 @@ impl Method {
                 }
                 ("shortstr", true) => out += "reader.shortstr_bytes(\"reserved\")?;\n",
                 (kind, true) => add(&mut out, format!("reader.{kind}(\"reserved\")?;")),
-                (kind, false) => add(
+                (_, false) => add(
                     &mut out,
                     format!(
-                        "let {} = reader.{kind}(\"{}\")?;",
+                        "let {} = reader.{}(\"{}\")?;",
                         first.ident(),
+                        first.wire_function(),
                         first.name
                     ),
                 ),
@@ -367,7 +381,7 @@ impl Method {
                     "longstr" | "table" if first.reserved() => {
                         "out.extend_from_slice(&[0; 4]);".to_owned()
                     }
-                    "shortstr" => format!("wire::put_shortstr(out, {value});"),
+                    "shortstr" => format!("wire::put_{}(out, {value});", first.wire_function()),
                     "longstr" => format!("wire::put_longstr(out, {value});"),
                     "table" => format!("wire::put_longstr(out, {value}.as_bytes());"),
                     "short" if first.reserved() => "out.extend_from_slice(&[0; 2]);".to_owned(),
@@ -398,17 +412,7 @@ fn method(facts: &str, doc: String, known: &BTreeMap<String, Field>) -> Method {
     let fields = fields
         .trim_end_matches(')')
         .split_whitespace()
-        .map(|field| match field.strip_prefix('_') {
-            Some(kind) => Field {
-                name: String::new(),
-                kind: kind.to_owned(),
-                doc: String::new(),
-            },
-            None => known
-                .get(field)
-                .unwrap_or_else(|| panic!("field {field} is not described"))
-                .clone(),
-        });
+        .map(|name| field(name, content, known));
     Method {
         id: id
             .parse()
@@ -419,6 +423,25 @@ fn method(facts: &str, doc: String, known: &BTreeMap<String, Field>) -> Method {
         content,
         fields: fields.collect(),
         doc,
+    }
+}
+
+/// Returns the field with this name in a method. `has_content`: header and body frames follow the method.
+fn field(name: &str, has_content: bool, known: &BTreeMap<String, Field>) -> Field {
+    if let Some(kind) = name.strip_prefix('_') {
+        return Field {
+            name: String::new(),
+            kind: kind.to_owned(),
+            is_binary: false,
+            doc: String::new(),
+        };
+    }
+    let Some(described) = known.get(name) else {
+        panic!("field {name} is not described");
+    };
+    Field {
+        is_binary: has_content && name == "routing-key",
+        ..described.clone()
     }
 }
 

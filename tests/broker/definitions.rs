@@ -7,8 +7,9 @@ use std::thread;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use warren_amqp::{ToClient, basic};
-use warren_tests::harness::{Broker, Connection, DataFolder, Settings, to_queue};
+use warren_tests::harness::{Broker, Connection, DataFolder, HANG, Settings, to_queue, wait_until};
 
+use super::identity::{basic as basic_login, http_request};
 use super::{bystander, is_served};
 
 /// Bob's password is `secret`. His permissions cover names that begin with `a`. A policy limits
@@ -151,7 +152,7 @@ fn documented_definitions_create_all_objects() -> Result<()> {
     orders.confirm_select()?;
     let paid = basic::Publish {
         exchange: "orders",
-        routing_key: "order.7.paid",
+        routing_key: b"order.7.paid",
         mandatory: true,
         immediate: false,
     };
@@ -351,4 +352,18 @@ fn definitions_apply_before_ports_open_and_after_a_restart() -> Result<()> {
     broker.kill()?;
     // The log keeps imported objects, so the next start needs no file.
     check_permissions_of_bob(&Broker::start(&folder)?)
+}
+
+#[test]
+fn import_with_server_named_queues_is_complete() -> Result<()> {
+    let (_folder, broker) = super::broker()?;
+    let export = r#"{
+        "queues": [{"name": "amq.gen-1"}, {"name": "orders"}],
+        "bindings": [{"source": "amq.fanout", "destination": "amq.gen-1", "destination_type": "queue"}]
+    }"#;
+    let login = basic_login("guest", "guest");
+    let response = http_request(broker.management, "POST /api/definitions", &login, export)?;
+    ensure!(response.starts_with("HTTP/1.1 204"), "{response}");
+    broker.api("/api/queues/%2F/orders")?;
+    wait_until(HANG, || Ok(broker.has_logged("queue 'amq.gen-1'")))
 }

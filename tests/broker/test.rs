@@ -15,6 +15,7 @@ mod definitions;
 mod half_open;
 mod hostile_names;
 mod identity;
+mod legacy_encodings;
 mod limits;
 mod log_inspect;
 mod metrics;

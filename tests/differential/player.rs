@@ -454,7 +454,7 @@ impl Player {
         };
         let publish = basic::Publish {
             exchange: &to,
-            routing_key: &key,
+            routing_key: key.as_bytes(),
             mandatory,
             immediate: false,
         };

@@ -350,7 +350,7 @@ fn change_queue(
     *state = QueueState::Messages(found, purged.max(found + MESSAGES));
     let publish = basic::Publish {
         exchange: "",
-        routing_key: queue,
+        routing_key: queue.as_bytes(),
         mandatory: true,
         immediate: false,
     };

@@ -66,7 +66,7 @@ pub(crate) fn check(message: &Message, len: usize) {
     let parts = |message: &Message| {
         let names = [
             message.exchange().to_owned(),
-            message.routing_key().to_owned(),
+            String::from_utf8_lossy(message.routing_key()).into_owned(),
         ];
         (names, message.header().to_vec(), message.body().to_vec())
     };

@@ -59,7 +59,7 @@ pub struct Message {
     pub delivery_tag: u64,
     /// The redelivered flag.
     pub redelivered: bool,
-    /// Routing key.
+    /// Routing key, with replacement characters for invalid UTF-8.
     pub routing_key: String,
     /// Payload of the method frame.
     pub method: Vec<u8>,
@@ -484,7 +484,10 @@ fn announced(channel: u16, payload: &[u8]) -> Result<Option<Message>> {
         ToClient::BasicReturn(method) => (0, false, method.routing_key),
         _ => return Ok(None),
     };
-    let (method, routing_key) = (payload.to_vec(), routing_key.to_owned());
+    let (method, routing_key) = (
+        payload.to_vec(),
+        String::from_utf8_lossy(routing_key).into_owned(),
+    );
     Ok(Some(Message {
         channel,
         delivery_tag,

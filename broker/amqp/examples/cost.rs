@@ -25,7 +25,7 @@ fn publishes(headers: Option<Table<'_>>) -> Vec<u8> {
     };
     let method = basic::Publish {
         exchange: "",
-        routing_key: "hello",
+        routing_key: b"hello",
         mandatory: false,
         immediate: false,
     };
@@ -127,7 +127,7 @@ fn main() {
                     delivery_tag,
                     redelivered: false,
                     exchange: "",
-                    routing_key: "hello",
+                    routing_key: b"hello",
                 };
                 let content = Content {
                     header_payload: &header_payload,

@@ -13,6 +13,7 @@ use alloc::vec::Vec;
 
 use crate::error::{DecodeError, Result};
 use crate::limits::{FRAME_MIN_SIZE, FRAME_OVERHEAD, TableLimits};
+use crate::property_changes::between;
 use crate::table::Table;
 use crate::wire::{self, FRAME_BODY, FRAME_HEADER, Reader};
 
@@ -85,7 +86,7 @@ pub(crate) const EXPIRATION: u16 = 1 << 8;
 const MESSAGE_ID: u16 = 1 << 7;
 const TIMESTAMP: u16 = 1 << 6;
 const TYPE: u16 = 1 << 5;
-const USER_ID: u16 = 1 << 4;
+pub(crate) const USER_ID: u16 = 1 << 4;
 const APP_ID: u16 = 1 << 3;
 const CLUSTER_ID: u16 = 1 << 2;
 const NO_PROPERTY: u16 = 0b11;
@@ -145,6 +146,16 @@ impl<'a> Properties<'a> {
         self.find(HEADERS, Reader::table)
     }
 
+    /// Returns `correlation-id`, which may be invalid UTF-8.
+    pub fn correlation_id(self) -> Result<Option<&'a [u8]>> {
+        self.find(CORRELATION_ID, Reader::shortstr_bytes)
+    }
+
+    /// Returns `message-id`, which may be invalid UTF-8.
+    pub fn message_id(self) -> Result<Option<&'a [u8]>> {
+        self.find(MESSAGE_ID, Reader::shortstr_bytes)
+    }
+
     /// Returns `reply-to`, the queue for replies.
     pub fn reply_to(self) -> Result<Option<&'a str>> {
         self.find(REPLY_TO, Reader::shortstr)
@@ -179,7 +190,7 @@ impl<'a> Properties<'a> {
             match property {
                 HEADERS => {
                     let headers = reader.table("headers")?;
-                    headers.validate(limits)?;
+                    headers.validate_headers(limits)?;
                     inspected.headers = Some(headers);
                 }
                 DELIVERY_MODE => inspected.delivery_mode = Some(reader.octet("delivery-mode")?),
@@ -426,6 +437,28 @@ pub fn encode_header(
     out.extend_from_slice(&[FRAME_HEADER, c1, c0]);
     wire::put_with_length(out, |out| encode_header_payload(body_size, properties, out));
     out.push(wire::FRAME_END);
+}
+
+/// Appends the header frame of a message that a client publishes again.
+///
+/// `headers` and `user-id` are those of `changed`. Any other property that `changed` lacks keeps its bytes, which
+/// may be invalid UTF-8.
+///
+/// # Errors
+/// The properties of `original` are malformed.
+pub fn encode_changed_header(
+    channel: u16,
+    original: &Header<'_>,
+    changed: &BasicProperties<'_>,
+    out: &mut Vec<u8>,
+) -> Result<()> {
+    let mut payload = Vec::new();
+    encode_header_payload(original.body_size, changed, &mut payload);
+    let changed = Header::decode(&payload)?.properties;
+    let mut merged = between(&payload, changed.as_bytes()).to_vec();
+    original.properties.merge(changed, &mut merged)?;
+    encode_header_raw(channel, &merged, out);
+    Ok(())
 }
 
 /// Appends the payload of a header frame of class `basic`, which can be stored and sent later.

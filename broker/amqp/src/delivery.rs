@@ -33,7 +33,7 @@ pub fn encode_deliver(
     reserve(content, frame_max, out);
     let (tag_length, consumer_tag) = wire::shortstr_bytes(method.consumer_tag);
     let (exchange_length, exchange) = wire::shortstr_bytes(method.exchange);
-    let (key_length, routing_key) = wire::shortstr_bytes(method.routing_key);
+    let (key_length, routing_key) = wire::binary_shortstr(method.routing_key);
     // IDs, three string lengths, the delivery tag, the `redelivered` bit, and the strings.
     let lengths = [
         16,

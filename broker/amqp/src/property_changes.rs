@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use crate::content::{EXPIRATION, HEADERS, Properties, REPLY_TO, skip, take_first};
+use crate::content::{EXPIRATION, HEADERS, Properties, REPLY_TO, USER_ID, skip, take_first};
 use crate::error::Result;
 use crate::table::Table;
 use crate::wire;
@@ -59,16 +59,40 @@ impl Properties<'_> {
                 change_headers(headers, changes, out)?;
                 continue;
             }
-            let before = reader.rest();
-            skip(&mut reader, property)?;
+            let bytes = read(&mut reader, property)?;
             match (property, changes.reply_to) {
                 (REPLY_TO, Some(reply_to)) => wire::put_shortstr(out, reply_to),
                 (EXPIRATION, _) if changes.without_expiration => {}
-                _ => out.extend_from_slice(between(before, reader.rest())),
+                _ => out.extend_from_slice(bytes),
             }
         }
         reader.finish()
     }
+
+    /// Appends the properties of `changed`, and own ones that it lacks, except `headers` and `user-id`.
+    pub(crate) fn merge(self, changed: Self, out: &mut Vec<u8>) -> Result<()> {
+        let (own_flags, mut own) = self.split()?;
+        let (changed_flags, mut changed) = changed.split()?;
+        let flags = changed_flags | own_flags & !(HEADERS | USER_ID);
+        out.extend_from_slice(&flags.to_be_bytes());
+        let mut rest = own_flags | changed_flags;
+        while let Some(property) = take_first(&mut rest) {
+            let own = read(&mut own, property & own_flags)?;
+            if property & changed_flags != 0 {
+                out.extend_from_slice(read(&mut changed, property)?);
+            } else if property & flags != 0 {
+                out.extend_from_slice(own);
+            }
+        }
+        own.finish()
+    }
+}
+
+/// Returns the encoded properties with these flags.
+fn read<'a>(reader: &mut wire::Reader<'a>, flags: u16) -> Result<&'a [u8]> {
+    let before = reader.rest();
+    skip(reader, flags)?;
+    Ok(between(before, reader.rest()))
 }
 
 fn change_headers(
@@ -102,7 +126,7 @@ fn keep_entries(
 }
 
 /// Returns the bytes that were read: `before` without its end `after`.
-fn between<'a>(before: &'a [u8], after: &[u8]) -> &'a [u8] {
+pub(crate) fn between<'a>(before: &'a [u8], after: &[u8]) -> &'a [u8] {
     let len = before.len().saturating_sub(after.len());
     before.get(..len).unwrap_or_default()
 }

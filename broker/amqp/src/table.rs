@@ -184,7 +184,7 @@ impl<'a> Table<'a> {
     }
 
     /// Returns an iterator over the entries in their order on the wire. A nested table or array is
-    /// a single value.
+    /// a single value. A name that is not UTF-8 is returned as the replacement character, U+FFFD.
     #[inline]
     pub const fn iter(self) -> TableIter<'a> {
         TableIter {
@@ -210,8 +210,21 @@ impl<'a> Table<'a> {
     /// method of this table or its nested tables returns an error.
     ///
     /// # Errors
-    /// The first malformed entry or exceeded limit.
+    /// The first malformed entry or exceeded limit, or a name that is not UTF-8.
     pub fn validate(self, limits: &TableLimits) -> Result<()> {
+        self.validate_entries(limits, |reader| {
+            let (name, value) = reader.binary_entry()?;
+            str::from_utf8(name).map_err(|_| TableError::NameNotUtf8)?;
+            Ok(value)
+        })
+    }
+
+    /// Validates the headers of a message. Their names may have any bytes, as in RabbitMQ.
+    pub(crate) fn validate_headers(self, limits: &TableLimits) -> Result<()> {
+        self.validate_entries(limits, |reader| Ok(reader.binary_entry()?.1))
+    }
+
+    fn validate_entries(self, limits: &TableLimits, read_entry: ReadValue<'a>) -> Result<()> {
         if self.0.len() > limits.bytes {
             return Err(TableError::TooLarge {
                 size: self.0.len(),
@@ -226,7 +239,7 @@ impl<'a> Table<'a> {
         // The levels around `level`, at most `limits.depth`.
         let mut outer = Vec::new();
         loop {
-            let Some(value) = level.next_value() else {
+            let Some(value) = level.next_value(read_entry) else {
                 match outer.pop() {
                     Some(around) => level = around,
                     None => return Ok(()),
@@ -336,6 +349,9 @@ impl<'a> Iterator for ArrayIter<'a> {
     }
 }
 
+/// Reads an entry of a table and returns its value.
+type ReadValue<'a> = fn(&mut ValueReader<'a>) -> Result<Value<'a>>;
+
 /// An open table or array during validation.
 enum Level<'a> {
     Table(TableIter<'a>),
@@ -343,12 +359,9 @@ enum Level<'a> {
 }
 
 impl<'a> Level<'a> {
-    fn next_value(&mut self) -> Option<Result<Value<'a>>> {
+    fn next_value(&mut self, read_entry: ReadValue<'a>) -> Option<Result<Value<'a>>> {
         match self {
-            Self::Table(entries) => {
-                let entry = entries.next()?;
-                Some(entry.map(|(_, value)| value))
-            }
+            Self::Table(entries) => entries.reader.next(read_entry),
             Self::Array(elements) => elements.next(),
         }
     }
@@ -375,13 +388,14 @@ impl<'a> ValueReader<'a> {
     }
 
     fn entry(&mut self) -> Result<Entry<'a>> {
+        let (name, value) = self.binary_entry()?;
+        Ok((str::from_utf8(name).unwrap_or("\u{FFFD}"), value))
+    }
+
+    fn binary_entry(&mut self) -> Result<(&'a [u8], Value<'a>)> {
         let [length] = self.array()?;
         let name = self.bytes(length.into())?;
-        let Ok(name) = str::from_utf8(name) else {
-            return Err(TableError::NameNotUtf8);
-        };
-        let value = self.value()?;
-        Ok((name, value))
+        Ok((name, self.value()?))
     }
 
     fn value(&mut self) -> Result<Value<'a>> {

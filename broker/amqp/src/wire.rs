@@ -190,6 +190,20 @@ pub(crate) fn put_shortstr(out: &mut Vec<u8>, text: &str) {
     out.extend_from_slice(bytes);
 }
 
+/// Returns the length of a short string with any bytes, and at most 255 of the bytes.
+#[inline]
+pub(crate) fn binary_shortstr(bytes: &[u8]) -> (u8, &[u8]) {
+    let length = u8::try_from(bytes.len()).unwrap_or(u8::MAX);
+    (length, truncate(bytes, length.into()))
+}
+
+#[inline]
+pub(crate) fn put_shortstr_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    let (length, bytes) = binary_shortstr(bytes);
+    out.push(length);
+    out.extend_from_slice(bytes);
+}
+
 /// Appends a long string. It is truncated at 4 GiB - 1, which no frame can contain.
 #[inline]
 pub(crate) fn put_longstr(out: &mut Vec<u8>, bytes: &[u8]) {

@@ -214,13 +214,13 @@ fn returned_and_fetched_messages_have_method_header_and_body() {
         reply_code: 312,
         reply_text: "NO_ROUTE",
         exchange: "e",
-        routing_key: "k",
+        routing_key: b"k",
     };
     let fetched = basic::GetOk {
         delivery_tag: 1,
         redelivered: false,
         exchange: "e",
-        routing_key: "k",
+        routing_key: b"k",
         message_count: 3,
     };
     let mut out = Vec::new();
@@ -324,7 +324,7 @@ proptest! {
             delivery_tag,
             redelivered,
             exchange: &exchange,
-            routing_key: &routing_key,
+            routing_key: routing_key.as_bytes(),
         };
         let body = vec![0x5A; size];
         let mut header_payload = Vec::new();
@@ -343,7 +343,7 @@ proptest! {
     fn whole_publish_equals_its_frames_and_every_cut_is_none(
         exchange in ".{0,60}", routing_key in ".{0,60}", mandatory: bool, channel: u16, size in 0..200_usize,
     ) {
-        let method = basic::Publish { exchange: &exchange, routing_key: &routing_key, mandatory, immediate: false };
+        let method = basic::Publish { exchange: &exchange, routing_key: routing_key.as_bytes(), mandatory, immediate: false };
         let body = vec![0x5A; size];
         let bytes = publish(channel, &method, &body);
         let (whole, taken) = decode_whole_publish(&bytes, 4_096).expect("a whole publish");
@@ -360,7 +360,7 @@ proptest! {
 
     #[test]
     fn whole_publish_decodes_frame_by_frame(at in 0..80_usize, byte: u8, size in 0..20_usize) {
-        let method = basic::Publish { exchange: "ex", routing_key: "key", mandatory: true, immediate: false };
+        let method = basic::Publish { exchange: "ex", routing_key: b"key", mandatory: true, immediate: false };
         let mut bytes = publish(1, &method, &vec![7; size]);
         let at = at % bytes.len();
         bytes[at] = byte;
@@ -370,7 +370,7 @@ proptest! {
         prop_assert!(frames.iter().all(|frame| frame.channel() == channel));
         match ToServer::decode(payload) {
             Ok(ToServer::BasicPublish(publish)) => {
-                prop_assert_eq!((publish.exchange.as_bytes(), publish.routing_key.as_bytes()), (whole.exchange, whole.routing_key));
+                prop_assert_eq!((publish.exchange.as_bytes(), publish.routing_key), (whole.exchange, whole.routing_key));
                 prop_assert_eq!((publish.mandatory, publish.immediate), (whole.mandatory, false));
             }
             Err(error) => prop_assert!(matches!(error, DecodeError::NotUtf8 { .. }), "{}", error),
@@ -397,7 +397,7 @@ fn publish(channel: u16, method: &basic::Publish<'_>, body: &[u8]) -> Vec<u8> {
 fn other_publishes_are_left_to_the_frame_decoder() {
     let method = basic::Publish {
         exchange: "",
-        routing_key: "q",
+        routing_key: b"q",
         mandatory: false,
         immediate: false,
     };

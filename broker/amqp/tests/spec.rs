@@ -63,6 +63,11 @@ fn field_bytes(field: &Field) -> BoxedStrategy<Vec<u8>> {
         "short" => size(2).boxed(),
         "long" => size(4).boxed(),
         "longlong" => size(8).boxed(),
+        "shortstr" if field.is_binary => any::<u8>()
+            .prop_flat_map(move |length| {
+                size(length.into()).prop_map(move |bytes| [&[length], &bytes[..]].concat())
+            })
+            .boxed(),
         "shortstr" => prop::string::string_regex(".{0,60}")
             .expect("a fixed pattern")
             .prop_map(|text| {

@@ -17,7 +17,7 @@ fn publish_round_trips() {
     let payload = b"\x00\x3c\x00\x28\x00\x00\x04logs\x05hello\x01";
     let method = basic::Publish {
         exchange: "logs",
-        routing_key: "hello",
+        routing_key: b"hello",
         mandatory: true,
         immediate: false,
     };
@@ -37,7 +37,7 @@ fn deliver_has_the_specified_bytes() {
         delivery_tag: 0x0102_0304_0506_0708,
         redelivered: true,
         exchange: "",
-        routing_key: "q",
+        routing_key: b"q",
     };
     let mut out = Vec::new();
     ToClient::BasicDeliver(method).encode(2, &mut out);
@@ -110,18 +110,18 @@ fn reserved_fields_are_ignored() {
 #[test]
 fn invalid_utf8_in_a_short_string_is_502() {
     let error =
-        ToServer::decode(b"\x00\x3c\x00\x28\x00\x00\x00\x02\xc3\x28\x00").expect_err("not UTF-8");
+        ToServer::decode(b"\x00\x3c\x00\x28\x00\x00\x02\xc3\x28\x00\x00").expect_err("not UTF-8");
     assert_eq!(
         error,
         DecodeError::NotUtf8 {
             what: "basic.publish",
-            field: "routing-key"
+            field: "exchange"
         }
     );
     assert_eq!(error.reply_code(), ReplyCode::SyntaxError);
     assert_eq!(
         error.to_string(),
-        "cannot decode basic.publish: routing-key is not UTF-8"
+        "cannot decode basic.publish: exchange is not UTF-8"
     );
 }
 

@@ -1,5 +1,8 @@
 //! A message with the encoded header of its publisher.
 
+use alloc::borrow::Cow;
+use alloc::string::String;
+
 use bytes::Bytes;
 
 use crate::command::{EntryError, Publish};
@@ -20,20 +23,20 @@ impl Message {
     /// Creates the message of a publish command (see [`crate::command`]) without copying it.
     ///
     /// # Errors
-    /// `command` does not match its checksum, is not exactly one publish command, or its names are
-    /// not UTF-8.
+    /// `command` does not match its checksum, is not exactly one publish command, or the name of
+    /// its exchange is not UTF-8.
     pub fn from_publish(command: Bytes) -> Result<Self, EntryError> {
         let publish = Publish::decode(&command)?;
         if publish.len() != command.len() {
             return Err(EntryError::Message);
         }
         publish.check()?;
-        publish.check_names()?;
+        publish.check_exchange()?;
         Ok(Self::within(&command, 0, &publish))
     }
 
-    /// Creates the message of the publish at offset `from` of `commands`. Its names were checked
-    /// before.
+    /// Creates the message of the publish at offset `from` of `commands`. The name of its exchange
+    /// was checked before.
     pub(crate) fn within(commands: &Bytes, from: usize, publish: &Publish<'_>) -> Self {
         let message = publish.message();
         Self {
@@ -61,13 +64,13 @@ impl Message {
 
     /// Exchange to which the message was published.
     pub fn exchange(&self) -> &str {
-        self.name(0, usize::from(self.exchange_len))
+        // The session or the log reader has checked the name.
+        core::str::from_utf8(&self.bytes[..usize::from(self.exchange_len)]).unwrap_or_default()
     }
 
-    /// Routing key of the publish.
-    pub fn routing_key(&self) -> &str {
-        let start = usize::from(self.exchange_len);
-        self.name(start, start + usize::from(self.routing_key_len))
+    /// Routing key of the publish. May be invalid UTF-8.
+    pub fn routing_key(&self) -> &[u8] {
+        &self.bytes[usize::from(self.exchange_len)..self.names_len()]
     }
 
     /// Payload of the content header frame.
@@ -99,11 +102,26 @@ impl Message {
     fn names_len(&self) -> usize {
         usize::from(self.exchange_len) + usize::from(self.routing_key_len)
     }
+}
 
-    fn name(&self, start: usize, end: usize) -> &str {
-        // The session or the log reader has checked both names.
-        core::str::from_utf8(&self.bytes[start..end]).unwrap_or_default()
+/// Returns a routing key as the text that bindings, hashes and permissions use.
+///
+/// Each byte of invalid UTF-8 becomes its own character of a private use area, from U+100080 to U+1000FF. Binary keys
+/// therefore have different hashes.
+#[inline]
+pub(crate) fn routing_text(key: &[u8]) -> Cow<'_, str> {
+    core::str::from_utf8(key).map_or_else(|_| Cow::Owned(escape_invalid(key)), Cow::Borrowed)
+}
+
+#[cold]
+fn escape_invalid(key: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in key.utf8_chunks() {
+        text.push_str(chunk.valid());
+        let invalid = chunk.invalid().iter();
+        text.extend(invalid.filter_map(|byte| char::from_u32(0x10_0000 + u32::from(*byte))));
     }
+    text
 }
 
 #[cfg(test)]
@@ -137,7 +155,10 @@ mod tests {
         let bytes = publish((b"ex", b"key"), b"HDR", b"body");
         let message =
             Message::from_publish(Bytes::from(bytes)).expect("the bytes are one publish command");
-        assert_eq!((message.exchange(), message.routing_key()), ("ex", "key"));
+        assert_eq!(
+            (message.exchange(), message.routing_key()),
+            ("ex", &b"key"[..])
+        );
         assert_eq!(
             (message.header(), message.body()),
             (&b"HDR"[..], &b"body"[..])
@@ -162,12 +183,16 @@ mod tests {
     }
 
     #[test]
-    fn invalid_utf8_in_names_is_rejected() {
-        for names in [
-            (&b"\xff"[..], &b"k"[..]),
-            (b"e", b"\xff"),
-            (b"\xc3", b"\xa4"),
-        ] {
+    fn different_binary_keys_have_different_texts() {
+        let keys = (0..=u16::MAX).map(|key| routing_text(&key.to_be_bytes()).into_owned());
+        let texts: alloc::collections::BTreeSet<_> = keys.collect();
+        assert_eq!(texts.len(), 1 << 16);
+        assert_eq!(routing_text(b"a.\xe9.b"), "a.\u{1000e9}.b");
+    }
+
+    #[test]
+    fn invalid_utf8_in_the_exchange_is_rejected() {
+        for names in [(&b"\xff"[..], &b"k"[..]), (b"\xc3", b"\xa4")] {
             let bytes = Bytes::from(publish(names, b"", b""));
             assert_eq!(Message::from_publish(bytes), Err(EntryError::Message));
         }

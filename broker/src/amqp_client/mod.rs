@@ -302,16 +302,30 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
         properties: &BasicProperties<'_>,
         body: &[u8],
     ) -> Result<bool, ClientError> {
+        let mut header = Vec::new();
+        content::encode_header(CHANNEL, body.len() as u64, properties, &mut header);
+        self.publish_with_header(exchange, routing_key, &header, body)
+            .await
+    }
+
+    /// Like [`Self::publish`], with a header frame for [`CHANNEL`].
+    pub(crate) async fn publish_with_header(
+        &mut self,
+        exchange: &str,
+        routing_key: &str,
+        header: &[u8],
+        body: &[u8],
+    ) -> Result<bool, ClientError> {
         self.confirm_publishes().await?;
         let publish = basic::Publish {
             exchange,
-            routing_key,
+            routing_key: routing_key.as_bytes(),
             mandatory: true,
             immediate: false,
         };
         let mut octets = Vec::new();
         ToServer::BasicPublish(publish).encode(CHANNEL, &mut octets);
-        content::encode_header(CHANNEL, body.len() as u64, properties, &mut octets);
+        octets.extend_from_slice(header);
         content::encode_body_frames(CHANNEL, body, self.frame_max, &mut octets);
         self.send(&octets).await;
         let mut routed = true;
@@ -343,7 +357,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
             tag: got.delivery_tag,
             redelivered: got.redelivered,
             exchange: got.exchange.to_owned(),
-            routing_key: got.routing_key.to_owned(),
+            routing_key: String::from_utf8_lossy(got.routing_key).into_owned(),
             message_count: got.message_count,
             header,
             body,

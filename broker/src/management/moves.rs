@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use tokio::time::Instant;
-use warren_amqp::{BasicProperties, Header, Table, TableBuilder};
+use warren_amqp::{BasicProperties, DecodeError, Header, Table, TableBuilder, content};
 use warren_core::topology::{Action, QueueDeclaration};
 
 use super::messages::{refuse_during_alarm, with_client};
@@ -15,7 +15,7 @@ use super::request::ApiRequest;
 use super::response::{ApiError, ApiResponse, ApiResult};
 use super::route::Handler::Async;
 use super::route::{Access, Route, post};
-use crate::amqp_client::{AmqpClient, FetchedMessage, SettleMode};
+use crate::amqp_client::{AmqpClient, CHANNEL, FetchedMessage, SettleMode};
 use crate::definitions::{self, fields};
 use crate::limits::GET_MESSAGES;
 
@@ -150,31 +150,25 @@ async fn publish_again(
     message: &FetchedMessage,
     removed_headers: &[&str],
 ) -> Result<bool, ApiError> {
-    let decoded = Header::decode(&message.header)
-        .and_then(|header| BasicProperties::decode(header.properties))
-        .map_err(|_| ApiError::defect())?;
-    let headers = decoded
-        .headers
-        .map(|headers| without(headers, removed_headers));
-    let headers = headers.unwrap_or_default();
-    let properties = BasicProperties {
-        headers: (!headers.is_empty()).then(|| Table::new(&headers)),
-        // The broker accepts only the name of the user who publishes.
-        user_id: None,
-        ..decoded
-    };
-    let published = client.publish("", queue, &properties, &message.body);
+    let header = header_without(&message.header, removed_headers);
+    let header = header.map_err(|_| ApiError::defect())?;
+    let published = client.publish_with_header("", queue, &header, &message.body);
     Ok(published.await?)
 }
 
-fn without(headers: Table<'_>, removed: &[&str]) -> Vec<u8> {
-    TableBuilder::build(|table| {
-        let kept = headers
-            .into_iter()
-            .filter_map(Result::ok)
-            .filter(|(name, _)| !removed.contains(name));
-        kept.for_each(|(name, value)| {
-            table.put(name, value);
-        });
-    })
+/// Returns the header frame without these headers, and without `user-id`. The broker accepts only the name of the user
+/// who publishes.
+fn header_without(payload: &[u8], removed: &[&str]) -> Result<Vec<u8>, DecodeError> {
+    let original = Header::decode(payload)?;
+    let headers = original.properties.headers()?.unwrap_or_default();
+    let headers = TableBuilder::build(|table| {
+        table.copy(headers, |name| !removed.contains(&name));
+    });
+    let changed = BasicProperties {
+        headers: (!headers.is_empty()).then(|| Table::new(&headers)),
+        ..BasicProperties::default()
+    };
+    let mut frame = Vec::new();
+    content::encode_changed_header(CHANNEL, &original, &changed, &mut frame)?;
+    Ok(frame)
 }

@@ -90,7 +90,7 @@ fn to_json(place: u64, delivery: &Delivery, truncate: usize) -> Json {
         tag: 0,
         redelivered: delivery.redelivered,
         exchange: message.exchange().to_owned(),
-        routing_key: message.routing_key().to_owned(),
+        routing_key: String::from_utf8_lossy(message.routing_key()).into_owned(),
         message_count: 0,
         header: message.header().to_vec().into(),
         body: message.body().to_vec(),

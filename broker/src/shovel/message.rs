@@ -39,10 +39,10 @@ impl Message {
             Place::Queue { .. } if publishing.keeps_addresses => {
                 (deliver.exchange, deliver.routing_key)
             }
-            Place::Queue { name, .. } => ("", name.as_str()),
+            Place::Queue { name, .. } => ("", name.as_bytes()),
             Place::Exchange { name, key } => (
                 name.as_deref().unwrap_or(deliver.exchange),
-                key.as_deref().unwrap_or(deliver.routing_key),
+                key.as_deref().map_or(deliver.routing_key, str::as_bytes),
             ),
         };
         let publish = ToServer::BasicPublish(basic::Publish {

@@ -64,10 +64,11 @@ impl MessageChanges {
             content::encode_header_raw(CHANNEL, payload, out);
             return Ok(());
         }
-        let mut message = BasicProperties::decode(header.properties)?;
-        if drops_user {
-            message.user_id = None;
-        }
+        let mut message = BasicProperties {
+            headers: header.properties.headers()?,
+            user_id: header.properties.user_id()?.filter(|_| !drops_user),
+            ..BasicProperties::default()
+        };
         let headers = self.headers(message.headers.unwrap_or_default(), is_redelivered);
         if changes_headers {
             message.headers = Some(Table::new(&headers));
@@ -75,8 +76,9 @@ impl MessageChanges {
         if let Some(properties) = &self.properties {
             message = properties.over(message);
         }
-        content::encode_header(CHANNEL, header.body_size, &message, out);
-        Ok(())
+        Ok(content::encode_changed_header(
+            CHANNEL, &header, &message, out,
+        )?)
     }
 
     fn headers(&self, of_message: Table<'_>, is_redelivered: bool) -> Vec<u8> {
@@ -85,17 +87,12 @@ impl MessageChanges {
             _ => None,
         };
         TableBuilder::build(|table| {
-            for (name, value) in of_message.into_iter().filter_map(Result::ok) {
-                let is_replaced = match name {
-                    SHOVELLED => self.forwarded.is_some(),
-                    TIMESTAMP => self.adds_timestamp,
-                    REDELIVERED => is_redelivered,
-                    _ => false,
-                };
-                if !is_replaced {
-                    table.put(name, value);
-                }
-            }
+            table.copy(of_message, |name| match name {
+                SHOVELLED => self.forwarded.is_none(),
+                TIMESTAMP => !self.adds_timestamp,
+                REDELIVERED => !is_redelivered,
+                _ => true,
+            });
             if let Some(forwarded) = &self.forwarded {
                 table.array(SHOVELLED, |moves: &mut ArrayBuilder<'_>| {
                     moves.push(Value::Table(Table::new(forwarded)));

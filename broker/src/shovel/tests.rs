@@ -45,12 +45,13 @@ fn transfer(ack_mode: AckMode, remaining: Option<u64>) -> Transfer {
 
 /// Returns the frames of a delivery with `length` bytes.
 fn delivery(delivery_tag: u64, length: usize) -> Vec<u8> {
+    let key = delivery_tag.to_string();
     let method = basic::Deliver {
         consumer_tag: "c",
         delivery_tag,
         redelivered: false,
         exchange: "",
-        routing_key: &delivery_tag.to_string(),
+        routing_key: key.as_bytes(),
     };
     let (mut header, body) = (Vec::new(), vec![delivery_tag as u8; length]);
     content::encode_header_payload(length as u64, &BasicProperties::default(), &mut header);
@@ -98,8 +99,12 @@ impl Destination {
                         panic!("{payload:?} is no publish");
                     };
                     assert_eq!((publish.exchange, self.missing), ("x", 0));
-                    self.published
-                        .push((publish.routing_key.parse().expect("a tag"), false));
+                    self.published.push((
+                        String::from_utf8_lossy(publish.routing_key)
+                            .parse()
+                            .expect("a tag"),
+                        false,
+                    ));
                 }
                 Frame::Header { payload, .. } => {
                     let header = Header::decode(payload).expect("it is valid");

@@ -151,7 +151,7 @@ fn methods(arguments: &[u8]) -> [ToServer<'_>; 8] {
 fn to_queue() -> basic::Publish<'static> {
     basic::Publish {
         exchange: "",
-        routing_key: "q",
+        routing_key: b"q",
         mandatory: true,
         immediate: false,
     }

@@ -160,7 +160,7 @@ fn open_channel(broker: &mut Broker) {
 fn begin_publish(broker: &mut Broker) {
     let publish = basic::Publish {
         exchange: "amq.topic",
-        routing_key: "q",
+        routing_key: b"q",
         mandatory: true,
         immediate: false,
     };

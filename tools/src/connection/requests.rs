@@ -367,7 +367,7 @@ pub fn to_queue(queue: &str) -> basic::Publish<'_> {
 pub fn to_exchange<'a>(exchange: &'a str, routing_key: &'a str) -> basic::Publish<'a> {
     basic::Publish {
         exchange,
-        routing_key,
+        routing_key: routing_key.as_bytes(),
         mandatory: false,
         immediate: false,
     }

@@ -46,6 +46,21 @@ impl<'v> TableBuilder<'v> {
         self
     }
 
+    /// Appends the entries of `table` whose names `keep` accepts. Names that are not UTF-8 keep their
+    /// bytes. Stops at a malformed entry.
+    pub fn copy(&mut self, table: super::Table<'_>, keep: impl Fn(&str) -> bool) -> &mut Self {
+        let mut entries = table.iter();
+        let mut before = entries.as_bytes();
+        while let Some(Ok((name, _))) = entries.next() {
+            if keep(name) {
+                let entry = crate::property_changes::between(before, entries.as_bytes());
+                self.out.extend_from_slice(entry);
+            }
+            before = entries.as_bytes();
+        }
+        self
+    }
+
     /// Appends a nested table that `write` fills.
     pub fn table(&mut self, name: &str, write: impl FnOnce(&mut TableBuilder<'_>)) -> &mut Self {
         wire::put_shortstr(self.out, name);

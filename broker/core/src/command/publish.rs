@@ -409,16 +409,10 @@ impl<'a> Publish<'a> {
         self.attributes().doublings
     }
 
-    /// Checks that exchange name and routing key are UTF-8. Sessions have checked the names of
-    /// their own publishes.
-    pub(crate) fn check_names(&self) -> Result<(), EntryError> {
-        let names = &self.bytes[self.message()];
-        let (exchange, rest) = names.split_at(usize::from(self.exchange_len));
-        let routing_key = &rest[..usize::from(self.routing_key_len)];
-        let are_text = [exchange, routing_key]
-            .into_iter()
-            .all(|name| core::str::from_utf8(name).is_ok());
-        if are_text {
+    /// Checks that the name of the exchange is UTF-8. Sessions have checked their own publishes.
+    pub(crate) fn check_exchange(&self) -> Result<(), EntryError> {
+        let exchange = &self.bytes[self.message()][..usize::from(self.exchange_len)];
+        if core::str::from_utf8(exchange).is_ok() {
             Ok(())
         } else {
             Err(EntryError::Message)

@@ -38,7 +38,7 @@ fn publish_round_trips() {
         Message::from_publish(Bytes::from(bytes)).expect("the bytes are one publish command");
     assert_eq!(
         (message.exchange(), message.routing_key(), message.body()),
-        ("ex", "k", &b"hello"[..])
+        ("ex", &b"k"[..], &b"hello"[..])
     );
 }
 

@@ -10,7 +10,7 @@ use super::x_death::{XDeath, XDeathEntry};
 use crate::command::Attributes;
 use crate::header;
 use crate::limits::DEAD_LETTER_DOUBLINGS;
-use crate::message::Message;
+use crate::message::{Message, routing_text};
 use crate::queue::{DeadLetter, DeadLetterReason};
 use crate::session::{attributes_for, parse_expiration};
 use crate::shard_inputs::Parts;
@@ -25,7 +25,7 @@ pub(super) struct OutgoingMessage<'a> {
     /// Payload of the content header.
     header: Vec<u8>,
     /// Routing keys. Consumers see the first one.
-    routing_keys: Vec<&'a str>,
+    routing_keys: Vec<&'a [u8]>,
     /// `None` for delayed messages, which are not dead letters.
     x_death: Option<XDeath>,
     /// Binary logarithm of the number of copies that the broker has made without a client.
@@ -69,7 +69,7 @@ impl<'a> OutgoingMessage<'a> {
         let routing_keys = dead_letter_target
             .routing_key
             .as_deref()
-            .map_or(published_with, |key| Vec::from([key]));
+            .map_or(published_with, |key| Vec::from([key.as_bytes()]));
         Self {
             dead_letter_target,
             message,
@@ -105,14 +105,13 @@ impl<'a> OutgoingMessage<'a> {
         };
         let properties = self.properties();
         let headers = properties.headers().ok().flatten();
-        let (routing_key, further_keys) = self
-            .routing_keys
-            .split_first()
-            .map_or(("", &[][..]), |(key, more)| (*key, more));
+        let mut keys = self.routing_keys.iter().copied();
+        let routing_key = routing_text(keys.next().unwrap_or_default());
+        let further_keys: Vec<_> = keys.filter_map(|key| str::from_utf8(key).ok()).collect();
         let envelope = Envelope {
             exchange: &self.dead_letter_target.exchange,
-            routing_key,
-            further_keys,
+            routing_key: &routing_key,
+            further_keys: &further_keys,
             headers,
             properties,
         };
@@ -143,7 +142,7 @@ impl<'a> OutgoingMessage<'a> {
         let routing_key = self.routing_keys.first().copied().unwrap_or_default();
         Parts {
             exchange: exchange.as_bytes(),
-            routing_key: routing_key.as_bytes(),
+            routing_key,
             header: &self.header,
             body: self.message.body(),
             attributes: self.attributes(routes),
@@ -197,13 +196,13 @@ fn routing_keys<'a>(
     headers: Table<'a>,
     before: &XDeath,
     names: &[&str],
-) -> Vec<&'a str> {
+) -> Vec<&'a [u8]> {
     let arrays = names
         .iter()
         .filter_map(|name| headers.get(name).ok().flatten()?.as_array());
     let further = arrays.flat_map(|array| array.iter().filter_map(|key| key.ok()?.as_str()));
-    let all: Vec<&str> = core::iter::once(message.routing_key())
-        .chain(further)
+    let all: Vec<_> = core::iter::once(message.routing_key())
+        .chain(further.map(str::as_bytes))
         .collect();
     if message.is_dead_letter() && !before.newest_routing_keys().eq(all.iter().copied()) {
         return Vec::from([message.routing_key()]);

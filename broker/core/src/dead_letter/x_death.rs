@@ -29,7 +29,7 @@ pub(super) struct XDeathEntry<'a> {
     /// Exchange to which the message was published.
     pub(super) exchange: &'a str,
     /// Routing keys of the publish, including those in the header `CC`.
-    pub(super) routing_keys: &'a [&'a str],
+    pub(super) routing_keys: &'a [&'a [u8]],
     /// Property `expiration` of the message.
     pub(super) expiration: Option<&'a str>,
 }
@@ -104,7 +104,7 @@ impl XDeathEntry<'_> {
             .put("exchange", self.exchange);
         table.array("routing-keys", |keys| {
             self.routing_keys.iter().for_each(|key| {
-                keys.push(*key);
+                keys.push(Value::LongString(key));
             });
         });
     }
@@ -144,13 +144,15 @@ impl XDeath {
     }
 
     /// Routing keys of the newest entry.
-    pub(super) fn newest_routing_keys(&self) -> impl Iterator<Item = &str> {
+    pub(super) fn newest_routing_keys(&self) -> impl Iterator<Item = &[u8]> {
         let keys = self
             .iter()
             .next()
             .and_then(|death| death.get("routing-keys").ok().flatten()?.as_array());
-        keys.into_iter()
-            .flat_map(|keys| keys.iter().filter_map(|key| key.ok()?.as_str()))
+        keys.into_iter().flatten().filter_map(|key| match key {
+            Ok(Value::LongString(key)) => Some(key),
+            _ => None,
+        })
     }
 
     fn array(&self) -> Array<'_> {

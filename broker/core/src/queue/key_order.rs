@@ -46,7 +46,7 @@ impl OrderingKey {
     /// Returns the key of a message. `None`: the message has none, and needs no order.
     fn of(self, message: &Message) -> Option<Value<'_>> {
         if self == Self::ROUTING_KEY {
-            return Some(Value::LongString(message.routing_key().as_bytes()));
+            return Some(Value::LongString(message.routing_key()));
         }
         let headers = Header::decode(message.header()).ok()?.properties.headers();
         let mut headers = headers.ok()??.iter().map_while(Result::ok);

@@ -190,7 +190,7 @@ impl Shard {
         let publishers = &mut self.publishers[BatchKind::Logged as usize];
         match command {
             Command::Publish(publish) => {
-                publish.check_names()?;
+                publish.check_exchange()?;
                 if let Some(number) = publish.number() {
                     if publish.queues().len() == 0 {
                         publishers.forget_vhost(number.publisher);

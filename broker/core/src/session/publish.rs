@@ -28,7 +28,7 @@ use crate::topology::{Route, Routes};
 pub(super) struct Assembly {
     expected: ExpectedFrame,
     exchange: String,
-    routing_key: String,
+    routing_key: Vec<u8>,
     mandatory: bool,
     header: Vec<u8>,
     body: Vec<u8>,
@@ -95,7 +95,7 @@ impl Assembly {
         Self {
             expected: ExpectedFrame::Header,
             exchange: publish.exchange.to_string(),
-            routing_key: publish.routing_key.to_string(),
+            routing_key: publish.routing_key.to_vec(),
             mandatory: publish.mandatory,
             header: Vec::new(),
             body: Vec::new(),
@@ -266,7 +266,7 @@ impl Session {
             channel: number,
             mandatory: assembly.mandatory,
             exchange: assembly.exchange.as_bytes(),
-            routing_key: assembly.routing_key.as_bytes(),
+            routing_key: &assembly.routing_key,
             header: &assembly.header,
             body,
         };
@@ -618,9 +618,9 @@ fn return_to_publisher(number: u16, parts: Parts<'_>, frame_max: u32, out: &mut 
     let method = basic::Return {
         reply_code: ReplyCode::NoRoute.code(),
         reply_text: ReplyCode::NoRoute.name(),
-        // Routing rejects names that are not UTF-8.
+        // Routing rejects an exchange whose name is not UTF-8.
         exchange: core::str::from_utf8(parts.exchange).unwrap_or_default(),
-        routing_key: core::str::from_utf8(parts.routing_key).unwrap_or_default(),
+        routing_key: parts.routing_key,
     };
     let content = Content {
         header_payload: parts.header,

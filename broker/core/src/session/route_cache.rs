@@ -13,6 +13,7 @@ use super::properties::CheckedProperties;
 use super::{ExchangeCounts, SessionContext};
 use crate::error::Exception;
 use crate::limits::{CACHED_ROUTES, CHEAP_ROUTE, QUEUES_PER_CACHED_ROUTE};
+use crate::message::routing_text;
 use crate::topology::{Envelope, Identity, Routes};
 
 /// Routes and checked permissions by exchange and routing key, for one version of the topology.
@@ -175,7 +176,7 @@ impl RouteCache {
     }
 
     /// Returns the queues for a message with several routing keys. The result is not cached.
-    /// Duplicate keys and keys that are not UTF-8 are ignored.
+    /// Duplicate keys are ignored, and so are keys in `CC` and `BCC` that are not UTF-8.
     ///
     /// # Errors
     /// Returns the errors of [`Self::find`]. The user needs the permission for each key.
@@ -188,7 +189,8 @@ impl RouteCache {
         content: &CheckedProperties<'_>,
     ) -> Result<&Routes, Exception> {
         self.other.clear();
-        let (exchange, routing_key) = (text(address.exchange)?, text(address.routing_key)?);
+        let exchange = exchange_name(address.exchange)?;
+        let routing_key = &*routing_text(address.routing_key);
         let mut seen = BTreeSet::from([routing_key]);
         let further_keys = content
             .further_keys()
@@ -285,11 +287,11 @@ impl RouteCache {
         routing_properties: RoutingProperties<'_>,
     ) -> Result<&Routes, Exception> {
         self.other.clear();
-        let (exchange_name, key) = (text(exchange)?, text(routing_key)?);
+        let (name, key) = (exchange_name(exchange)?, routing_text(routing_key));
         context
             .topology
-            .may_publish(publisher.identity, publisher.vhost, exchange_name, key)?;
-        let message = routing_properties.envelope(exchange_name, key, &[]);
+            .may_publish(publisher.identity, publisher.vhost, name, &key)?;
+        let message = routing_properties.envelope(name, &key, &[]);
         self.add(context, publisher.vhost, &message)?;
         if self.known.len() < CACHED_ROUTES {
             self.known.push(CachedRoute::default());
@@ -323,7 +325,8 @@ impl RouteCache {
         routing_properties: RoutingProperties<'_>,
     ) -> Result<&Routes, Exception> {
         self.other.clear();
-        let message = routing_properties.envelope(text(exchange)?, text(routing_key)?, &[]);
+        let key = routing_text(routing_key);
+        let message = routing_properties.envelope(exchange_name(exchange)?, &key, &[]);
         self.add(context, publisher.vhost, &message)?;
         Ok(&self.other)
     }
@@ -350,8 +353,8 @@ impl RouteCache {
     }
 }
 
-fn text(bytes: &[u8]) -> Result<&str, Exception> {
-    let text = "exchange or routing key is not UTF-8";
+fn exchange_name(bytes: &[u8]) -> Result<&str, Exception> {
+    let text = "the name of the exchange is not UTF-8";
     core::str::from_utf8(bytes).map_err(|_| Exception::connection(ReplyCode::SyntaxError, text))
 }
 

@@ -118,7 +118,7 @@ impl<'a> MessageView<'a> {
             Header::decode(message.header()).and_then(|header| header.properties.headers());
         Self {
             exchange: message.exchange().as_bytes(),
-            routing_key: message.routing_key().as_bytes(),
+            routing_key: message.routing_key(),
             headers: headers.ok().flatten(),
             body_bytes: message.body().len(),
         }

@@ -10,7 +10,7 @@ use alloc::sync::Arc;
 use core::hash::{Hash, Hasher};
 
 use rpds::RedBlackTreeMapSync;
-use warren_amqp::{BasicProperties, Value};
+use warren_amqp::{DecodeError, Value};
 
 use super::arguments::lookup;
 use super::binding::Binding;
@@ -57,10 +57,7 @@ impl HashInput {
 
     /// Returns the hash of a message.
     pub(super) fn hash(&self, message: &Envelope<'_>) -> u64 {
-        let properties = match self {
-            Self::RoutingKey | Self::Header(_) => BasicProperties::default(),
-            _ => BasicProperties::decode(message.properties).unwrap_or_default(),
-        };
+        let properties = message.properties;
         match self {
             Self::RoutingKey => hash_bytes(message.routing_key.as_bytes()),
             Self::Header(name) => {
@@ -69,13 +66,15 @@ impl HashInput {
                     .and_then(|headers| headers.get(name).ok().flatten());
                 value.map_or_else(|| hash_bytes(&[]), hash_value)
             }
-            Self::MessageId => hash_bytes(properties.message_id.unwrap_or_default().as_bytes()),
-            Self::CorrelationId => {
-                hash_bytes(properties.correlation_id.unwrap_or_default().as_bytes())
-            }
-            Self::Timestamp => hash_bytes(&properties.timestamp.unwrap_or_default().to_le_bytes()),
+            Self::MessageId => hash_bytes(or_default(properties.message_id())),
+            Self::CorrelationId => hash_bytes(or_default(properties.correlation_id())),
+            Self::Timestamp => hash_bytes(&or_default(properties.timestamp()).to_le_bytes()),
         }
     }
+}
+
+fn or_default<T: Default>(property: Result<Option<T>, DecodeError>) -> T {
+    property.ok().flatten().unwrap_or_default()
 }
 
 /// Returns the same hash on every node and in every version.

@@ -65,7 +65,7 @@ pub(crate) fn batch(acked: u64, body: &[u8]) -> Vec<u8> {
     }
     let publish = basic::Publish {
         exchange: "",
-        routing_key: "q",
+        routing_key: b"q",
         mandatory: true,
         immediate: false,
     };

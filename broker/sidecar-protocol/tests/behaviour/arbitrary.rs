@@ -36,7 +36,7 @@ fn program_methods() -> Vec<ToServer<'static>> {
     };
     let publish = basic::Publish {
         exchange: "",
-        routing_key: "q",
+        routing_key: b"q",
         mandatory: true,
         immediate: false,
     };
@@ -98,7 +98,7 @@ fn broker_methods() -> Vec<ToClient<'static>> {
         delivery_tag: 1,
         redelivered: false,
         exchange: "",
-        routing_key: "q",
+        routing_key: b"q",
     };
     let declared = queue::DeclareOk {
         queue: "amq.gen-x",
@@ -122,7 +122,7 @@ fn broker_methods() -> Vec<ToClient<'static>> {
             delivery_tag: u64::MAX,
             redelivered: false,
             exchange: "",
-            routing_key: "q",
+            routing_key: b"q",
             message_count: 0,
         }),
         ToClient::BasicCancel(basic::Cancel {

@@ -164,7 +164,7 @@ fn late_frames_on_a_channel_with_an_error_are_ignored() {
     script.broker(1, &ToClient::ChannelClose(channel_error(404)));
     let publish = basic::Publish {
         exchange: "",
-        routing_key: "q",
+        routing_key: b"q",
         mandatory: false,
         immediate: false,
     };

@@ -14,7 +14,7 @@ fn one_connection_finishes_its_publish_while_the_buffer_is_full() {
     script.select_confirms();
     let publish = basic::Publish {
         exchange: "",
-        routing_key: "q",
+        routing_key: b"q",
         mandatory: false,
         immediate: false,
     };
@@ -66,7 +66,7 @@ fn one_connection_gets_its_delivery_while_others_wait() {
         delivery_tag: 1,
         redelivered: false,
         exchange: "",
-        routing_key: "q",
+        routing_key: b"q",
     };
     let mut message = Vec::new();
     ToClient::BasicDeliver(deliver).encode(1, &mut message);

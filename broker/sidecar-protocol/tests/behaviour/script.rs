@@ -130,7 +130,7 @@ impl Script {
     pub(crate) fn publish(&mut self, body: &[u8]) {
         let publish = basic::Publish {
             exchange: "",
-            routing_key: "q",
+            routing_key: b"q",
             mandatory: false,
             immediate: false,
         };
@@ -197,7 +197,7 @@ impl Script {
             delivery_tag: tag,
             redelivered: false,
             exchange: "",
-            routing_key: "q",
+            routing_key: b"q",
         };
         let mut bytes = Vec::new();
         ToClient::BasicDeliver(deliver).encode(1, &mut bytes);

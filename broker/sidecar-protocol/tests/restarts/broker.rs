@@ -228,7 +228,7 @@ impl Broker {
                         delivery_tag: channel.delivered,
                         redelivered: message.redelivered,
                         exchange: "",
-                        routing_key: name,
+                        routing_key: name.as_bytes(),
                     };
                     let output = &mut session.output;
                     ToClient::BasicDeliver(deliver).encode(*number, output);

@@ -133,7 +133,7 @@ impl Program {
         self.published += 1;
         let publish = basic::Publish {
             exchange: "",
-            routing_key: "q",
+            routing_key: b"q",
             mandatory: false,
             immediate: false,
         };

@@ -25,7 +25,10 @@ fn dead_letter_keeps_its_routing_keys_by_default() {
         queue
     });
     let (outgoing, queues) = node.route_one(keeps, DeadLetterReason::Rejected, &cc);
-    assert_eq!((queues, outgoing.routing_key()), (vec![of_rk, of_cc], "rk"));
+    assert_eq!(
+        (queues, outgoing.routing_key()),
+        (vec![of_rk, of_cc], &b"rk"[..])
+    );
     assert_eq!(x_death(&outgoing), ["keeps rejected 1 x>rk,cc1,cc2"]);
     assert_eq!(
         node.route_one(keeps, DeadLetterReason::Rejected, &outgoing)
@@ -34,7 +37,10 @@ fn dead_letter_keeps_its_routing_keys_by_default() {
         "dead-lettered again"
     );
     let (outgoing, queues) = node.route_one(changes, DeadLetterReason::Rejected, &cc);
-    assert_eq!((queues, outgoing.routing_key()), (vec![of_new], "new"));
+    assert_eq!(
+        (queues, outgoing.routing_key()),
+        (vec![of_new], &b"new"[..])
+    );
     let (outgoing, queues) = node.route_one(keeps, DeadLetterReason::Rejected, &outgoing);
     assert_eq!(queues, [of_new], "the header CC remains and is ignored");
     assert_eq!(
@@ -87,7 +93,7 @@ fn delayed_message_keeps_its_expiration_and_gets_no_x_death() {
     assert_eq!((sent.expiration, sent.logged), (Some(60), false));
     assert_eq!(
         (sent.message.exchange(), sent.message.routing_key()),
-        ("first", "k")
+        ("first", &b"k"[..])
     );
     assert!(!sent.message.is_dead_letter());
     assert_eq!(

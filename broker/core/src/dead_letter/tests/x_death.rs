@@ -40,7 +40,7 @@ fn dead_letter_has_x_death_headers() {
     let message = &sent.message;
     assert_eq!(
         (message.exchange(), message.routing_key(), message.body()),
-        ("dlx", "rk", &b"body"[..])
+        ("dlx", &b"rk"[..], &b"body"[..])
     );
     assert!(message.is_dead_letter());
     let properties = Header::decode(message.header())

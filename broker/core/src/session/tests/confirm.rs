@@ -150,7 +150,7 @@ fn unroutable_mandatory_message_is_returned_before_its_ack() {
         reply_code: 312,
         reply_text: "NO_ROUTE",
         exchange: "",
-        routing_key: "nowhere",
+        routing_key: b"nowhere",
     };
     assert_eq!(received[0].method(), ToClient::BasicReturn(returned));
     assert_eq!(bodies(&messages(&received)), ["lost"]);

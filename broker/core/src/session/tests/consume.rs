@@ -309,7 +309,7 @@ fn get_returns_the_number_of_remaining_messages() {
         delivery_tag: 1,
         redelivered: false,
         exchange: "",
-        routing_key: "q",
+        routing_key: b"q",
         message_count: 1,
     };
     assert_eq!(received[0].method(), ToClient::BasicGetOk(got));

@@ -80,7 +80,7 @@ fn reply_reaches_the_requesting_channel() {
             delivery_tag,
             redelivered: false,
             exchange: "",
-            routing_key: &address,
+            routing_key: address.as_bytes(),
         };
         assert_eq!(received[0].method(), ToClient::BasicDeliver(deliver));
         assert_eq!(bodies(&messages(&received)), [body]);

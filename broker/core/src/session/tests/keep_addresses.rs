@@ -20,7 +20,7 @@ fn moved_message_goes_to_the_declared_queue_with_its_old_address() {
     broker.queue(mover, "moved");
     let address = basic::Publish {
         exchange: "gone",
-        routing_key: "orders.new",
+        routing_key: b"orders.new",
         ..to_queue("")
     };
     broker.publish_with(mover, address, &persistent(), "body");
@@ -30,7 +30,7 @@ fn moved_message_goes_to_the_declared_queue_with_its_old_address() {
         panic!("{received:?} is no message");
     };
     assert_eq!(message.exchange, "gone");
-    assert_eq!(message.routing_key, "orders.new");
+    assert_eq!(message.routing_key, b"orders.new");
     assert_eq!(broker.count(ME, "copy"), (0, 0));
 }
 

@@ -99,7 +99,7 @@ pub(crate) fn ack(delivery_tag: u64, multiple: bool) -> ToServer<'static> {
 pub(crate) fn to_queue(queue: &str) -> basic::Publish<'_> {
     basic::Publish {
         exchange: "",
-        routing_key: queue,
+        routing_key: queue.as_bytes(),
         mandatory: false,
         immediate: false,
     }
