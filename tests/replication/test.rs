@@ -436,6 +436,23 @@ fn data_from_a_disconnected_follower_does_not_arrive_after_newer_data() -> Resul
 }
 
 #[test]
+fn management_api_shows_memory_and_disk_of_running_followers() -> Result<()> {
+    let mut cluster = Cluster::start(3)?;
+    let leader = cluster.leader()?;
+    let measured = |cluster: &Cluster| -> Result<usize> {
+        let nodes = cluster.node(leader)?.api("/api/nodes")?;
+        let nodes = nodes.as_array().context("nodes are a list")?.iter();
+        let fields = ["mem_used", "mem_limit", "disk_free", "disk_free_limit"];
+        let nodes = nodes.filter(|node| fields.iter().all(|name| node[name].as_u64() > Some(0)));
+        Ok(nodes.count())
+    };
+    wait_until(HANG, || Ok(measured(&cluster)? == 3))?;
+    let follower = cluster.followers()?[0];
+    cluster.kill(follower)?;
+    wait_until(HANG, || Ok(measured(&cluster)? == 2))
+}
+
+#[test]
 fn management_api_reports_stopped_nodes() -> Result<()> {
     const CRITICAL: &str = "/api/health/checks/node-is-quorum-critical";
     let mut cluster = Cluster::start(3)?;
@@ -445,7 +462,7 @@ fn management_api_reports_stopped_nodes() -> Result<()> {
         let nodes = nodes.as_array().context("nodes are a list")?;
         ensure!(nodes.len() == 3, "{nodes:?}");
         ensure!(
-            nodes[0]["mem_used"].is_number(),
+            nodes[0]["os_pid"].is_string(),
             "the leader is not first: {nodes:?}"
         );
         for node in nodes {

@@ -223,11 +223,15 @@ impl LocalNode {
 
     async fn receive_messages(&self, mut stream: NodeStream, from: NodeId) -> anyhow::Result<()> {
         loop {
-            let MessageFrame { message, problems } = wire::receive(&mut stream).await?;
-            if let Some(problems) = problems {
+            let frame: MessageFrame = wire::receive(&mut stream).await?;
+            if let Some(problems) = frame.problems {
                 self.peers.problems.lock().insert(from, problems);
             }
-            self.consensus.step(|member| member.receive(from, message));
+            if let Some(resources) = frame.resources {
+                self.peers.resources.lock().insert(from, resources);
+            }
+            self.consensus
+                .step(|member| member.receive(from, frame.message));
         }
     }
 }

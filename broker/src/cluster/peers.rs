@@ -21,6 +21,7 @@ use super::wire::{self, Answer, Hello, MessageFrame, Purpose, VERSION, Welcome};
 use crate::config::ClusterConfig;
 use crate::network::local_user::check_server;
 use crate::observability::problems::{Problem, Problems};
+use crate::observability::statistics::resources::NodeResources;
 use crate::sync::Mutex;
 
 /// Time to open a connection to another node.
@@ -67,6 +68,8 @@ pub(super) struct Dialer {
     pub(super) identity: Identity,
     /// The problems of this node, which the other nodes receive.
     pub(super) problems: Problems,
+    /// The resources of this node, until its next message contains them.
+    pub(super) resources: Mutex<Option<NodeResources>>,
     pub(super) settings: watch::Receiver<ClusterConfig>,
     client_turns: Semaphore,
 }
@@ -85,6 +88,7 @@ impl Dialer {
                 generation: file.generation,
             },
             problems,
+            resources: Mutex::default(),
             settings: settings.clone(),
             client_turns: Semaphore::new(CLIENTS_AT_ONCE),
         }
@@ -169,6 +173,8 @@ pub(super) struct Peers {
     nodes: Mutex<BTreeMap<NodeId, Peer>>,
     /// The last problems that each node has reported.
     pub(super) problems: Mutex<BTreeMap<NodeId, Vec<Problem>>>,
+    /// The last resources that each follower has reported.
+    pub(super) resources: Mutex<BTreeMap<NodeId, NodeResources>>,
 }
 
 struct Peer {
@@ -318,7 +324,8 @@ impl LocalNode {
                         changes.mark_unchanged();
                     }
                     let problems = has_changed.then(|| problems.list());
-                    let frame = MessageFrame { message, problems };
+                    let resources = self.dialer.resources.lock().take();
+                    let frame = MessageFrame { message, problems, resources };
                     if wire::send(&mut stream, &frame).await.is_err() {
                         return;
                     }

@@ -14,6 +14,7 @@ use super::leader_link::LeaderConnection;
 use super::wire::{self, LeaderStatus, Purpose};
 use super::{ClusterHandle, LocalNode};
 use crate::observability::problems::Problem;
+use crate::observability::statistics::resources::NodeResources;
 
 /// Time between two questions to the leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -49,6 +50,8 @@ pub(crate) struct MemberReport {
     pub(crate) has_lost_records: bool,
     /// Problems that the node has reported. Empty for the leader, which is this node.
     pub(crate) problems: Vec<Problem>,
+    /// Resources that the node has reported. `None` for the leader.
+    pub(crate) resources: Option<NodeResources>,
 }
 
 /// The log of a follower, compared with that of its leader.
@@ -136,6 +139,11 @@ impl ClusterHandle {
 }
 
 impl LocalNode {
+    /// Adds the resources of this follower to its next message.
+    pub(crate) fn report_resources(&self, resources: NodeResources) {
+        *self.dialer.resources.lock() = Some(resources);
+    }
+
     /// Describes all members. This node leads. A removed member is absent when its removal is committed.
     pub(crate) fn members(&self) -> Vec<MemberReport> {
         let (own, members) = (self.dialer.identity.node, self.consensus.members());
@@ -149,6 +157,7 @@ impl LocalNode {
             answers: node == own,
             has_lost_records: false,
             problems: Vec::new(),
+            resources: None,
         };
         let replicas = self
             .consensus
@@ -164,6 +173,7 @@ impl LocalNode {
                 answers: self.consensus.read(|member| member.answers(replica.node)),
                 has_lost_records: replica.has_lost_records(),
                 problems: problems.remove(&replica.node).unwrap_or_default(),
+                resources: self.peers.resources.lock().get(&replica.node).copied(),
                 ..describe(replica.node, role, last.saturating_sub(replica.synced))
             }
         });

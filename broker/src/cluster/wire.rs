@@ -23,6 +23,7 @@ use warren_storage::{DamagedPart, LogPoint, MAX_PAYLOAD_LEN, Piece};
 
 use crate::network::ports::Service;
 use crate::observability::problems::Problem;
+use crate::observability::statistics::resources::NodeResources;
 
 /// Version of the protocol. Each node understands the version before its own. A change raises it if that version
 /// cannot ignore the change.
@@ -90,6 +91,9 @@ pub(super) struct MessageFrame {
     /// All problems of the sender. `None`: they are those of an earlier frame.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) problems: Option<Vec<Problem>>,
+    /// The resources of a follower, if it has measured them since its last frame.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) resources: Option<NodeResources>,
 }
 
 /// Describes a file of the log.

@@ -13,13 +13,14 @@ use crate::authentication::LoginProtocol;
 use crate::cluster::MemberReport;
 use crate::node::{self, RABBITMQ_VERSION};
 use crate::observability::statistics::QueueReport;
+use crate::observability::statistics::resources::NodeResources;
 
 pub(super) const ROUTES: &[Route] = &[
     get(
         "/api/nodes",
         Access::Monitoring,
         ResponseSize::Fixed,
-        "The nodes of the cluster. The leader knows its own resources, and only whether the others run.",
+        "The nodes of the cluster, the leader first. Followers report their resources every five seconds.",
         Async(|request| Box::pin(list(request))),
     ),
     get(
@@ -59,14 +60,15 @@ async fn list(request: ApiRequest) -> ApiResult {
     request.sorted(nodes)
 }
 
-/// Describes a follower as RabbitMQ describes a node without statistics.
+/// Describes a follower. As in RabbitMQ, a node that does not run has no statistics.
 fn other_to_json(member: &MemberReport) -> Json {
-    json!({
-        "name": member.name(),
-        "type": "disc",
-        "running": member.answers,
-        "partitions": [],
-    })
+    let resources = member.resources.filter(|_| member.answers);
+    let mut node = resources.map_or_else(|| json!({}), resources_to_json);
+    node["name"] = member.name().into();
+    node["type"] = "disc".into();
+    node["running"] = member.answers.into();
+    node["partitions"] = json!([]);
+    node
 }
 
 async fn one(request: ApiRequest) -> ApiResult {
@@ -132,50 +134,62 @@ const NO_SUCH_STATISTICS: [&str; 18] = [
     "queue_index_write_count",
 ];
 
-async fn to_json(request: &ApiRequest) -> Json {
-    let report = request.shared.statistics.probe().read().await;
-    let uptime = u64::try_from(report.uptime.as_millis()).unwrap_or(u64::MAX);
-    let mechanisms: Json = ["PLAIN", "AMQPLAIN"]
-        .into_iter()
-        .map(|name| json!({"name": name, "description": format!("SASL {name}"), "enabled": true}))
-        .collect();
-    let fd_total = report.files_max;
-    let (memory, disk) = (
-        request.shared.alarms.memory(),
-        request.shared.alarms.volume(),
-    );
-    let alarms = request.shared.alarms.current();
-    let tasks = tokio::runtime::Handle::current().metrics();
+fn resources_to_json(resources: NodeResources) -> Json {
     let mut node = json!({
-        "name": node::name(),
-        "type": "disc",
-        "running": true,
-        "being_drained": request.shared.is_stopping(),
-        "partitions": [],
-        "os_pid": std::process::id().to_string(),
-        "uptime": uptime,
-        "processors": std::thread::available_parallelism().map_or(1, usize::from),
-        "rates_mode": "basic",
-        "fd_total": fd_total,
-        "fd_used": report.files_open,
-        "sockets_total": fd_total,
-        "sockets_used": request.shared.connections.all().len(),
-        "proc_total": fd_total,
-        "proc_used": tasks.num_alive_tasks(),
-        "run_queue": tasks.global_queue_depth(),
-        "mem_used": memory.used,
-        "mem_limit": memory.watermark,
-        "mem_alarm": alarms.memory().is_some(),
+        "uptime": resources.uptime_ms,
+        "processors": resources.processors,
+        "fd_total": resources.files_max,
+        "fd_used": resources.files_open,
+        "sockets_total": resources.files_max,
+        "proc_total": resources.files_max,
+        "proc_used": resources.tasks,
+        "run_queue": resources.waiting_tasks,
+        "mem_used": resources.memory_used,
+        "mem_limit": resources.memory_watermark,
         "mem_calculation_strategy": "rss",
-        "disk_free": disk.free,
-        "disk_free_limit": disk.reserve,
-        "disk_free_alarm": alarms.disk().is_some(),
-        "exchange_types": exchange_types(),
-        "auth_mechanisms": mechanisms,
-        "rabbitmq_version": RABBITMQ_VERSION,
+        "disk_free": resources.disk_free,
+        "disk_free_limit": resources.disk_limit,
+        // Followers serve no clients and have no memory alarm. `to_json` sets these fields for the leader.
+        "sockets_used": 0,
+        "mem_alarm": false,
+        "disk_free_alarm": resources.disk_free < resources.disk_limit,
     });
     for name in NO_SUCH_STATISTICS {
         node[name] = 0.into();
+    }
+    node
+}
+
+async fn to_json(request: &ApiRequest) -> Json {
+    let shared = &request.shared;
+    let report = shared.statistics.probe().read().await;
+    let (memory, disk) = (shared.alarms.memory(), shared.alarms.volume());
+    let mut node = resources_to_json(NodeResources {
+        memory_used: memory.used,
+        memory_watermark: memory.watermark,
+        disk_free: disk.free,
+        disk_limit: disk.reserve,
+        ..NodeResources::of(&report)
+    });
+    let mechanisms = ["PLAIN", "AMQPLAIN"]
+        .map(|name| json!({"name": name, "description": format!("SASL {name}"), "enabled": true}));
+    let alarms = shared.alarms.current();
+    for (name, value) in [
+        ("name", node::name().into()),
+        ("type", "disc".into()),
+        ("running", true.into()),
+        ("being_drained", shared.is_stopping().into()),
+        ("partitions", json!([])),
+        ("os_pid", std::process::id().to_string().into()),
+        ("rates_mode", "basic".into()),
+        ("sockets_used", shared.connections.all().len().into()),
+        ("mem_alarm", alarms.memory().is_some().into()),
+        ("disk_free_alarm", alarms.disk().is_some().into()),
+        ("exchange_types", exchange_types()),
+        ("auth_mechanisms", json!(mechanisms)),
+        ("rabbitmq_version", RABBITMQ_VERSION.into()),
+    ] {
+        node[name] = value;
     }
     node
 }

@@ -3,17 +3,19 @@
 use std::future::pending;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use tokio::sync::watch;
 use tokio::task::block_in_place;
+use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::startup::{Recovered, log_ports};
 use crate::authentication::LocalAccess;
 use crate::cluster::{Cluster, ClusterPorts, LocalNode, StoredMember};
-use crate::config::{ClusterConfig, Config};
+use crate::config::{ClusterConfig, Config, MemoryWatermark};
+use crate::limits::SAMPLE_INTERVAL;
 use crate::network::http::server::HttpServer;
 use crate::network::ports::{Ports, PortsTls, Service};
 use crate::node_log::log::OpenedLog;
@@ -21,6 +23,10 @@ use crate::node_log::recovery::RecoveredState;
 use crate::observability::follower_probes::{self, FollowerPages};
 use crate::observability::http::MetricsRouter;
 use crate::observability::metrics::Metrics;
+use crate::observability::statistics::node::NodeProbe;
+use crate::observability::statistics::resources::NodeResources;
+use crate::overload::alarms::memory::resident_bytes;
+use crate::overload::alarms::memory_limit::process_memory_limit;
 use crate::sync::Mutex;
 
 /// A node that copies the log of the cluster's leader.
@@ -79,6 +85,8 @@ impl Follower<'_> {
             ports.addresses(Service::Management),
             &self.config.data_dir,
         );
+        let watermark = self.config.memory.high_watermark;
+        let reports = report_resources(nodes.node.subscribe(), nodes.probe.clone(), watermark);
         let forwarder = nodes.forwarder(self.metrics);
         // Signals, probes and clients do not wait for the log, which blocks its own task.
         let copying = tokio::spawn(copy_log(self.config.clone(), self.settings, nodes, state));
@@ -86,6 +94,7 @@ impl Follower<'_> {
             led = AbortOnDropHandle::new(copying) => led??,
             never = ports.forward(&forwarder) => never,
             never = local_access => never,
+            never = reports => never,
         };
         Ok(Recovered {
             state,
@@ -119,6 +128,26 @@ async fn keep_local_access(
         }
     }
     pending().await
+}
+
+/// Reports memory and disk space to the leader, whose management API shows them.
+async fn report_resources(
+    node: watch::Receiver<Option<Arc<LocalNode>>>,
+    probe: Arc<OnceLock<NodeProbe>>,
+    watermark: MemoryWatermark,
+) -> ! {
+    loop {
+        sleep(SAMPLE_INTERVAL).await;
+        let (Some(node), Some(probe)) = (node.borrow().clone(), probe.get()) else {
+            continue;
+        };
+        let report = probe.read().await;
+        node.report_resources(NodeResources {
+            memory_used: resident_bytes().unwrap_or_default(),
+            memory_watermark: process_memory_limit().map_or(0, |limit| watermark.bytes(limit)),
+            ..NodeResources::of(&report)
+        });
+    }
 }
 
 /// Joins the cluster if necessary, copies the leader's log until this node leads, and replays the log into `state`.

@@ -9,6 +9,7 @@ pub(crate) mod exchange;
 pub(crate) mod history;
 pub(crate) mod node;
 mod rates;
+pub(crate) mod resources;
 mod sessions;
 mod watch;
 
