@@ -227,6 +227,15 @@ pub(crate) const HANDSHAKE_BYTES_PER_SECOND: u32 = 256;
 /// Connections of other nodes before their first frame. A TLS handshake can need some 30 KiB.
 pub(crate) const NODE_HANDSHAKES: usize = 512;
 
+/// Connections of proxies on one port that may wait for their PROXY protocol header.
+pub(crate) const PROXY_HEADERS: usize = 2_000;
+
+/// Maximum length of a PROXY protocol header. Cloud load balancers send about 100 bytes.
+pub(crate) const PROXY_HEADER_BYTES: usize = 2 << 10;
+
+/// Time for a PROXY protocol header. A proxy sends the header as soon as it has connected.
+pub(crate) const PROXY_HEADER_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Connections that a port accepts at once before its rate applies. It equals [`HANDSHAKES`].
 pub(crate) const ACCEPT_BURST: u32 = 2_000;
 

@@ -22,6 +22,7 @@ mod metrics;
 mod pika;
 mod pki;
 mod prometheus;
+mod proxies;
 mod publish_once;
 mod rabbitmq_commands;
 mod rejected_publishes;

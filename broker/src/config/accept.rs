@@ -23,6 +23,9 @@ pub struct AcceptConfig {
     /// Networks without the limit per source, for example those of proxies. Default: the loopback
     /// networks.
     pub unlimited_sources: Vec<Network>,
+    /// Networks of load balancers that begin each AMQP connection with a header of the PROXY protocol,
+    /// version 1 or 2. The broker then uses the client's address from the header. Default: none.
+    pub proxy_sources: Vec<Network>,
 }
 
 impl Default for AcceptConfig {
@@ -39,6 +42,7 @@ impl Default for AcceptConfig {
             // After its burst, one source fills at most 1,750 of the 2,000 places for connections without a login.
             per_second_and_source: 150,
             unlimited_sources: this_host.to_vec(),
+            proxy_sources: Vec::new(),
         }
     }
 }
@@ -72,6 +76,11 @@ impl Network {
             address,
             bits: longest(address),
         }
+    }
+
+    /// Returns whether the network contains all addresses of its IP version.
+    pub(crate) fn is_everything(&self) -> bool {
+        self.bits == 0
     }
 
     /// Returns whether the network contains an address.

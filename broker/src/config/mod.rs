@@ -34,7 +34,9 @@ mod traces;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use warren_core::limits::{FRAME_MAX, FRAME_MIN, MESSAGE_BYTES, MESSAGE_BYTES_MAX, MessageLimits};
+use warren_core::limits::{
+    FRAME_MAX, FRAME_MIN, HEARTBEAT_SECS, MESSAGE_BYTES, MESSAGE_BYTES_MAX, MessageLimits,
+};
 
 pub use accept::{AcceptConfig, Network};
 pub use authentication::{
@@ -72,6 +74,9 @@ pub struct Config {
     /// Maximum size of a message's headers in bytes, 4096 to 131072, which is the largest frame. A larger
     /// table closes its connection with 506. Default: 131072.
     pub max_header_bytes: usize,
+    /// Heartbeat interval that the broker proposes, in seconds. Clients may choose another one. 0 proposes no
+    /// heartbeats. Default: 60, as in RabbitMQ.
+    pub heartbeat_seconds: u16,
     /// File with definitions in RabbitMQ's export format, or a folder with such files. At each start, the
     /// broker creates the objects that are missing. Other objects stay. Default: none.
     pub definitions: Option<PathBuf>,
@@ -119,6 +124,7 @@ impl Default for Config {
             data_dir: PathBuf::from("warren-data"),
             max_message_bytes: MESSAGE_BYTES,
             max_header_bytes: FRAME_MAX as usize,
+            heartbeat_seconds: HEARTBEAT_SECS,
             definitions: None,
             listeners: ListenersConfig::default(),
             accept: AcceptConfig::default(),
@@ -156,12 +162,13 @@ impl Config {
             data_dir,
             max_message_bytes,
             max_header_bytes,
+            heartbeat_seconds: _,
             definitions: _,
             listeners: _,
             accept,
             tls,
             log,
-            management: _,
+            management,
             metrics: _,
             logging,
             memory: _,
@@ -193,6 +200,7 @@ impl Config {
             tls.check(invalid);
         }
         log.check(invalid);
+        management.check(invalid);
         logging.check(invalid);
         shutdown.check(invalid);
         default_variables.check(default_user.is_some(), invalid);

@@ -643,3 +643,19 @@ fn ambiguous_or_missing_credentials_of_the_default_user_are_refused() {
          WARREN_DEFAULT_USER: needs a password in WARREN_DEFAULT_PASS"
     );
 }
+
+#[test]
+fn path_prefix_is_a_plain_path_that_the_broker_does_not_use() {
+    for (prefix, is_valid) in [
+        ("/", true),
+        ("rabbitmq", true),
+        ("/api/mq/", true),
+        ("/api", false),
+        ("/a//b", false),
+        ("/a/../b", false),
+        ("/a?b", false),
+    ] {
+        let error = invalid_file(&format!("management.path_prefix = {prefix:?}"));
+        assert_eq!(error.is_empty(), is_valid, "{prefix}: {error}");
+    }
+}

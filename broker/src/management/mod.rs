@@ -56,9 +56,11 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::Body;
 use axum::http::{Request, Uri};
+use axum::response::{IntoResponse, Redirect};
 use axum::routing::on;
 use tower::Service;
 
+use crate::config::ManagementConfig;
 use crate::node::Shared;
 pub(crate) use cluster::cluster_name;
 use dispatch::Dispatcher;
@@ -103,17 +105,19 @@ fn routes() -> impl Iterator<Item = &'static Route> {
     all.iter().copied().flatten()
 }
 
-/// Returns the router of the API. `requests_per_second` is the limit of each user; 0 is unlimited.
-pub(crate) fn router(shared: Arc<Shared>, requests_per_second: u32) -> Router {
+/// Returns the router of the API and the web page.
+pub(crate) fn router(shared: Arc<Shared>, config: &ManagementConfig) -> Router {
     let page = page::router(&shared);
-    let dispatcher = Arc::new(Dispatcher::new(shared, requests_per_second));
+    let dispatcher = Arc::new(Dispatcher::new(shared, config.requests_per_second));
     let routes = router_by_path(&dispatcher).merge(page);
-    Router::new().fallback(move |mut request: Request<Body>| {
-        let mut routes = routes.clone();
-        async move {
-            trim_slashes(request.uri_mut());
-            routes.call(request).await
+    let prefix: Arc<str> = config.normalized_prefix().into();
+    Router::new().fallback(async move |mut request: Request<Body>| {
+        // The page has relative links, which need the slash.
+        if request.uri().path() == &*prefix && !prefix.is_empty() {
+            return Ok(Redirect::temporary(&format!("{prefix}/")).into_response());
         }
+        normalize_path(request.uri_mut(), &prefix);
+        routes.clone().call(request).await
     })
 }
 
@@ -127,10 +131,17 @@ fn router_by_path(dispatcher: &Arc<Dispatcher>) -> Router {
     router.fallback(async || ApiError::not_found())
 }
 
-/// Removes slashes at the end of the path, which some clients add.
-fn trim_slashes(uri: &mut Uri) {
-    let trimmed = uri.path().trim_end_matches('/');
-    if trimmed.len() == uri.path().len() || trimmed.is_empty() {
+/// Removes `prefix` from the path, and slashes at its end, which some clients add.
+///
+/// Paths without the prefix work too, because the broker's own commands and the operator use them.
+fn normalize_path(uri: &mut Uri, prefix: &str) {
+    let below = uri.path().strip_prefix(prefix);
+    let path = below.filter(|path| path.starts_with('/'));
+    let trimmed = match path.unwrap_or_else(|| uri.path()).trim_end_matches('/') {
+        "" => "/",
+        trimmed => trimmed,
+    };
+    if trimmed == uri.path() {
         return;
     }
     let query = uri

@@ -88,7 +88,11 @@ impl World {
         let node = Node::start(Sources::default(), config)
             .await
             .expect("it starts");
-        let router = super::router(Arc::clone(node.shared()), requests_per_second);
+        let management = crate::config::ManagementConfig {
+            requests_per_second,
+            ..Default::default()
+        };
+        let router = super::router(Arc::clone(node.shared()), &management);
         Self {
             node,
             router,

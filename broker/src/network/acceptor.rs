@@ -1,9 +1,10 @@
 //! Accepts TCP connections of a port within its rate limits.
 
+use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{debug, warn};
@@ -11,11 +12,12 @@ use tracing::{debug, warn};
 use crate::config::{AcceptConfig, Network};
 use crate::limits::{ACCEPT_BURST, ACCEPT_BURST_OF_SOURCE, ACCEPT_SOURCES};
 use crate::network::client::Client;
+use crate::network::proxy_protocol::{Proxied, Proxies};
 use crate::observability::metrics::Metrics;
 use crate::overload::rate_limiter::{KeyedRateLimiter, Rate};
 use crate::overload::source_network;
 
-/// The minimum time between two warnings about sources that connect too often.
+/// The minimum time between two warnings about dropped connections.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Accepts the connections of one port.
@@ -34,6 +36,7 @@ struct LimitedListener {
     listener: TcpListener,
     /// `None`: the port has no rate limits.
     limits: Option<AcceptLimits>,
+    proxies: Proxies,
     last_warning: Option<Instant>,
     metrics: Metrics,
 }
@@ -73,6 +76,7 @@ impl Acceptor {
         let listener = LimitedListener {
             listener,
             limits,
+            proxies: Proxies::default(),
             last_warning: None,
             metrics,
         };
@@ -80,6 +84,12 @@ impl Acceptor {
             listener,
             forwarded: None,
         }
+    }
+
+    /// Expects a header of the PROXY protocol on connections from these networks.
+    pub(crate) fn with_proxies(mut self, networks: &[Network]) -> Self {
+        self.listener.proxies = Proxies::new(networks);
+        self
     }
 
     /// Accepts forwarded connections, too.
@@ -111,52 +121,102 @@ impl Acceptor {
 impl LimitedListener {
     async fn accept(&mut self) -> Client {
         loop {
-            self.wait_for_rate().await;
-            match self.listener.accept().await {
-                Ok((stream, peer)) => {
-                    let now = Instant::now();
-                    let limits = self.limits.as_mut();
-                    if limits.is_some_and(|limits| !limits.admit(peer, now)) {
-                        self.record_refusal(peer, now);
-                        continue;
-                    }
-                    match Client::direct(stream, peer) {
-                        Ok(client) => return client,
-                        Err(error) => {
-                            debug!(%peer, %error, "the client closed the connection at once");
-                        }
-                    }
-                }
-                Err(error) => {
-                    // The process is probably out of file descriptors. Closing connections frees some.
-                    warn!(%error, "cannot accept a connection");
-                    sleep(Duration::from_millis(100)).await;
-                }
+            let client = tokio::select! {
+                // Complete headers come first, so that they cannot pile up.
+                biased;
+                Some(proxied) = self.proxies.next() => self.admit_proxied(proxied),
+                accepted = accept_at_rate(&self.listener, self.limits.as_ref()) => self.admit(accepted),
+            };
+            if let Some(client) = client {
+                return client;
             }
         }
     }
 
-    async fn wait_for_rate(&self) {
-        let Some(limits) = &self.limits else { return };
-        let next = limits.rate.next_event_at(limits.used_until);
-        // A timer takes a millisecond even if its time has passed.
-        if next > Instant::now() {
-            sleep_until(next).await;
+    /// Returns the client of a new connection. `None`: the connection is closed, or waits for the header of a proxy.
+    fn admit(&mut self, (stream, peer): (TcpStream, SocketAddr)) -> Option<Client> {
+        if !self.proxies.contains(peer.ip()) {
+            return self.admit_client(stream, peer);
         }
+        if self.proxies.add(stream, peer) {
+            self.metrics.accepting.shed.inc();
+        }
+        None
     }
 
-    fn record_refusal(&mut self, peer: SocketAddr, now: Instant) {
+    fn admit_proxied(&mut self, proxied: Proxied) -> Option<Client> {
+        let peer = proxied
+            .client
+            .inspect_err(|error| self.record_invalid_header(proxied.proxy, error));
+        self.admit_client(proxied.stream, peer.ok()?)
+    }
+
+    fn admit_client(&mut self, stream: TcpStream, peer: SocketAddr) -> Option<Client> {
+        let limits = self.limits.as_mut();
+        if limits.is_some_and(|limits| !limits.admit(peer, Instant::now())) {
+            self.record_refusal(peer);
+            return None;
+        }
+        Client::direct(stream, peer)
+            .inspect_err(|error| debug!(%peer, %error, "the client closed the connection at once"))
+            .ok()
+    }
+
+    fn record_refusal(&mut self, peer: SocketAddr) {
         self.metrics.accepting.refused_by_rate.inc();
         debug!(%peer, "connection closed: its source address exceeds accept.per_second_and_source");
-        let is_due = self
-            .last_warning
-            .is_none_or(|last| now.duration_since(last) >= WARNING_INTERVAL);
-        if is_due {
-            self.last_warning = Some(now);
+        if self.is_warning_due() {
             warn!(
                 %peer,
                 "a source address exceeds accept.per_second_and_source; its connections beyond the rate are closed"
             );
+        }
+    }
+
+    fn record_invalid_header(&mut self, peer: SocketAddr, error: &io::Error) {
+        // Health checks connect and close.
+        if !matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::TimedOut) {
+            return debug!(%peer, %error, "the proxy closed the connection before its header");
+        }
+        self.metrics.accepting.without_proxy_header.inc();
+        if self.is_warning_due() {
+            warn!(
+                %peer,
+                %error,
+                "connection closed: its PROXY protocol header is invalid or missing. Enable the protocol in the load balancer, or remove the address from accept.proxy_sources"
+            );
+        }
+    }
+
+    fn is_warning_due(&mut self) -> bool {
+        let is_due = self
+            .last_warning
+            .is_none_or(|last| last.elapsed() >= WARNING_INTERVAL);
+        if is_due {
+            self.last_warning = Some(Instant::now());
+        }
+        is_due
+    }
+}
+
+/// Accepts the next connection that the rate of the port allows.
+async fn accept_at_rate(
+    listener: &TcpListener,
+    limits: Option<&AcceptLimits>,
+) -> (TcpStream, SocketAddr) {
+    let next = limits.map(|limits| limits.rate.next_event_at(limits.used_until));
+    // A timer takes a millisecond even if its time has passed.
+    if let Some(next) = next.filter(|next| *next > Instant::now()) {
+        sleep_until(next).await;
+    }
+    loop {
+        match listener.accept().await {
+            Ok(accepted) => return accepted,
+            Err(error) => {
+                // The process is probably out of file descriptors. Closing connections frees some.
+                warn!(%error, "cannot accept a connection");
+                sleep(Duration::from_millis(100)).await;
+            }
         }
     }
 }
@@ -190,8 +250,7 @@ impl SourceLimits {
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::AsyncReadExt;
-    use tokio::net::TcpStream;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
 
@@ -255,6 +314,31 @@ mod tests {
             read = second.read_u8() => assert!(read.is_err(), "closed"),
         }
         drop(first);
+    }
+
+    #[tokio::test]
+    async fn proxied_client_beyond_its_rate_does_not_use_the_rate_of_the_port() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let server = listener.local_addr().expect("an address");
+        let metrics = Metrics::new().expect("names differ");
+        let mut listener = Acceptor::new(listener, &AcceptConfig::default(), metrics)
+            .with_proxies(&["127.0.0.1".parse().expect("a network")])
+            .listener;
+        let limits = listener.limits.as_mut().expect("limited");
+        let (used_until, later) = (
+            limits.used_until,
+            Instant::now() + Duration::from_secs(3_600),
+        );
+        while limits.sources.admit(address("192.0.2.1"), later) {}
+
+        let mut proxy = TcpStream::connect(server).await.expect("connected");
+        let header = b"PROXY TCP4 192.0.2.1 192.0.2.9 1 2\r\n";
+        proxy.write_all(header).await.expect("sent");
+        tokio::select! {
+            _ = listener.accept() => panic!("the source has used up its rate"),
+            read = proxy.read_u8() => assert!(read.is_err(), "closed"),
+        }
+        assert_eq!(listener.limits.expect("limited").used_until, used_until);
     }
 
     #[test]

@@ -14,6 +14,7 @@ pub(crate) mod local_user;
 pub(crate) mod node_handshakes;
 pub(crate) mod peer;
 pub(crate) mod ports;
+mod proxy_protocol;
 pub(crate) mod relay;
 pub(crate) mod socket;
 pub(crate) mod tls;

@@ -12,10 +12,10 @@ use rustix::net::sockopt::set_ipv6_v6only;
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinHandle;
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::cluster::Forwarder;
-use crate::config::{AcceptConfig, Config};
+use crate::config::{AcceptConfig, Config, ManagementConfig, Network};
 use crate::limits::LISTEN_BACKLOG;
 use crate::management;
 use crate::network::acceptor::Acceptor;
@@ -116,6 +116,16 @@ impl Ports {
     /// # Errors
     /// An address cannot be bound.
     pub(crate) fn bind(config: &Config, metrics: &Metrics) -> anyhow::Result<Self> {
+        if config
+            .accept
+            .proxy_sources
+            .iter()
+            .any(Network::is_everything)
+        {
+            warn!(
+                "accept.proxy_sources trusts PROXY protocol headers from all addresses, so a client that reaches the AMQP port directly can forge its address; list only the networks of your load balancers"
+            );
+        }
         let listeners = &config.listeners;
         let all = [
             (Service::Amqp, listeners.amqp.clone()),
@@ -152,6 +162,9 @@ impl Ports {
             // block them. The server always has a slot for a new connection, and a connection
             // without TLS is cheap.
             Service::Metrics => Acceptor::unlimited(listener, metrics.clone()),
+            Service::Amqp | Service::Amqps => {
+                Acceptor::new(listener, accept, metrics.clone()).with_proxies(&accept.proxy_sources)
+            }
             _ => Acceptor::new(listener, accept, metrics.clone()),
         };
         let forwarded = (is_first && !service.is_metrics()).then(|| self.clients.add(service));
@@ -210,10 +223,10 @@ impl Ports {
     pub(crate) fn serve(
         &mut self,
         tls: &PortsTls,
-        requests_per_second: u32,
+        config: &ManagementConfig,
         shared: &Arc<Shared>,
     ) -> Servers {
-        let management = management::router(shared.clone(), requests_per_second);
+        let management = management::router(shared.clone(), config);
         let mut servers = Servers {
             amqp: Vec::new(),
             http: Vec::new(),

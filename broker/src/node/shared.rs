@@ -48,6 +48,8 @@ pub(crate) struct Shared {
     pub(crate) statistics: Arc<Statistics>,
     /// Maximum sizes of a message.
     pub(crate) message_limits: MessageLimits,
+    /// Heartbeat interval that the node proposes to clients.
+    pub(crate) heartbeat_secs: u16,
     pub(crate) tasks: TaskTracker,
     pub(crate) last_connection: AtomicU64,
     /// Addresses whose consumers get no new messages.

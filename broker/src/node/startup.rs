@@ -211,8 +211,7 @@ impl Startup {
             }
             None => (None, self.ports.serve_metrics(&self.tls, &router)),
         };
-        let requests_per_second = self.config.management.requests_per_second;
-        let mut servers = self.ports.serve(&self.tls, requests_per_second, shared);
+        let mut servers = self.ports.serve(&self.tls, &self.config.management, shared);
         servers.http.extend(metrics_servers);
         (cluster, servers)
     }

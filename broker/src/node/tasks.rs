@@ -206,6 +206,7 @@ fn share(
         authentication,
         statistics: Arc::new(statistics),
         message_limits: config.message_limits(),
+        heartbeat_secs: config.heartbeat_seconds,
         tasks: TaskTracker::new(),
         last_connection: AtomicU64::new(0),
         drains: Drains::default(),

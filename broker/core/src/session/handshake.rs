@@ -13,7 +13,7 @@ use super::credentials::AuthenticatedUser;
 use super::sasl::{mechanisms, read_response};
 use super::{Capabilities, Notice, Origin, Session, SessionContext, SessionOutput, State, Waiting};
 use crate::error::Exception;
-use crate::limits::{CHANNEL_MAX, FRAME_MAX, FRAME_MIN, HEARTBEAT_SECS};
+use crate::limits::{CHANNEL_MAX, FRAME_MAX, FRAME_MIN};
 use crate::time::Instant;
 
 /// The frame that the client must send next.
@@ -168,7 +168,7 @@ impl Session {
         let tune = connection::Tune {
             channel_max: CHANNEL_MAX,
             frame_max: FRAME_MAX,
-            heartbeat: HEARTBEAT_SECS,
+            heartbeat: self.proposed_heartbeat_secs,
         };
         out.send(0, &ToClient::ConnectionTune(tune));
     }

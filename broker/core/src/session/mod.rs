@@ -73,8 +73,8 @@ pub use trace::{TraceContext, TraceEvent, TraceOutcome, TracedMessage};
 use crate::error::Exception;
 use crate::identity::{ConnectionId, ShardId};
 use crate::limits::{
-    DELIVERY_CREDIT_MESSAGES, FRAME_MAX_BEFORE_OPEN, HANDSHAKE_MILLIS, MessageLimits,
-    UNCONFIRMED_PUBLISHES,
+    DELIVERY_CREDIT_MESSAGES, FRAME_MAX_BEFORE_OPEN, HANDSHAKE_MILLIS, HEARTBEAT_SECS,
+    MessageLimits, UNCONFIRMED_PUBLISHES,
 };
 use crate::queue::Event;
 use crate::time::Instant;
@@ -184,6 +184,8 @@ pub struct Session {
     /// Bytes of incomplete messages on all channels.
     unfinished_bytes: u64,
     message_limits: MessageLimits,
+    /// Heartbeat interval in `connection.tune`, in seconds.
+    proposed_heartbeat_secs: u16,
     /// Unconfirmed publishes on all channels.
     unconfirmed: u64,
     /// Bytes of publishes that wait for `tx.commit` on all channels.
@@ -236,6 +238,7 @@ impl Session {
             last_serial: 0,
             unfinished_bytes: 0,
             message_limits: MessageLimits::default(),
+            proposed_heartbeat_secs: HEARTBEAT_SECS,
             unconfirmed: 0,
             uncommitted_bytes: 0,
             alarm: Alarm::default(),
@@ -268,6 +271,15 @@ impl Session {
     pub fn with_message_limits(self, message_limits: MessageLimits) -> Self {
         Self {
             message_limits,
+            ..self
+        }
+    }
+
+    /// Sets the heartbeat interval that the session proposes, in seconds. 0 proposes none. The client decides.
+    #[must_use]
+    pub fn with_heartbeat(self, proposed_heartbeat_secs: u16) -> Self {
+        Self {
+            proposed_heartbeat_secs,
             ..self
         }
     }

@@ -4,18 +4,19 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use toml::Value;
-use warren_core::limits::{CHANNEL_MAX, FRAME_MAX, HEARTBEAT_SECS, MESSAGE_BYTES_MAX};
+use warren_core::limits::{CHANNEL_MAX, FRAME_MAX, MESSAGE_BYTES_MAX};
 
 use super::{Converted, Entry, InvalidSettings, Origin, plugins, unsupported};
 
 /// Settings whose value has the same meaning in Warren.
-const SAME_VALUES: [(&str, &str); 6] = [
+const SAME_VALUES: [(&str, &str); 7] = [
     ("ssl_options.cacertfile", "tls.ca"),
     ("ssl_options.certfile", "tls.certificate"),
     ("ssl_options.keyfile", "tls.key"),
     ("load_definitions", "definitions"),
     ("management.load_definitions", "definitions"),
     ("definitions.local.path", "definitions"),
+    ("management.path_prefix", "management.path_prefix"),
 ];
 
 /// Settings that describe what Warren always does.
@@ -102,7 +103,7 @@ impl Converter<'_> {
             return Ok(true);
         }
         let known = self.add_port(entry)? || self.add_tls(entry)? || self.add_user(entry)?;
-        Ok(known || self.add_limit(entry)? || self.add_log(entry)?)
+        Ok(known || self.add_proxy(entry)? || self.add_limit(entry)? || self.add_log(entry)?)
     }
 
     fn set(&mut self, setting: &'static str, value: impl Into<Value>, entry: &Entry) {
@@ -122,6 +123,17 @@ impl Converter<'_> {
     fn value_of(&self, key: &str) -> Option<&str> {
         let entry = self.entries.iter().find(|entry| entry.key == key);
         entry.map(|entry| entry.value.as_str())
+    }
+
+    fn add_proxy(&mut self, entry: &Entry) -> Result<bool, String> {
+        if entry.key != "proxy_protocol" {
+            return Ok(false);
+        }
+        // RabbitMQ expects the header from all clients.
+        if boolean(&entry.value)? {
+            self.set("accept.proxy_sources", vec!["0.0.0.0/0", "::/0"], entry);
+        }
+        Ok(true)
     }
 
     fn add_port(&mut self, entry: &Entry) -> Result<bool, String> {
@@ -221,7 +233,11 @@ impl Converter<'_> {
             }
             "channel_max" => Ok(value == CHANNEL_MAX.to_string()),
             "frame_max" => Ok(value == FRAME_MAX.to_string()),
-            "heartbeat" => Ok(value == HEARTBEAT_SECS.to_string()),
+            "heartbeat" => {
+                let seconds: u16 = value.parse().map_err(|_| "seconds from 0 to 65535")?;
+                self.set("heartbeat_seconds", i64::from(seconds), entry);
+                Ok(true)
+            }
             _ => Ok(false),
         }
     }

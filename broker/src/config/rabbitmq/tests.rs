@@ -83,11 +83,11 @@ fn settings_of_rabbitmq_conf_apply() {
 
 #[test]
 fn unsupported_setting_is_reported_with_its_line_and_without_its_value() {
-    let text = "heartbeat = 30\nmqtt.default_pass = canary\nunheard_of = 1";
+    let text = "channel_max = 30\nmqtt.default_pass = canary\nunheard_of = 1";
     let (converted, invalid) = read_file("rabbitmq.conf", text, &[]);
     assert_eq!(invalid, "");
     let expected = [
-        "rabbitmq.conf:1: heartbeat does not apply: the broker proposes 60 seconds, and clients can choose a shorter interval",
+        "rabbitmq.conf:1: channel_max does not apply: a connection has at most 2047 channels",
         "rabbitmq.conf:2: mqtt.default_pass does not apply: the broker supports AMQP 0-9-1 only",
         "rabbitmq.conf:3: unheard_of does not apply: Warren does not have it; see docs/configuration.md",
     ];
@@ -112,26 +112,30 @@ fn settings_of_erlang_terms_apply() {
         %% comment
         [{rabbit, [{loopback_users, []}, {tcp_listeners, [5673, {"127.0.0.1", 5674}]},
                    {vm_memory_high_watermark, 0.4},
-                   {heartbeat, 10}]},
-         {rabbitmq_management, [{listener, [{port, 15673}]}, {load_definitions, "/d.json"}]}
+                   {channel_max, 10}, {heartbeat, 10}, {proxy_protocol, true}]},
+         {rabbitmq_management, [{listener, [{port, 15673}]}, {load_definitions, "/d.json"},
+                                {path_prefix, "/mq"}]}
         ].
     "#;
     let (converted, invalid) = read_file("rabbitmq.config", text, &[]);
     assert_eq!(invalid, "");
     let expected = [
+        "accept.proxy_sources = [\"0.0.0.0/0\", \"::/0\"]",
         "authentication.loopback_users = []",
         "definitions = \"/d.json\"",
+        "heartbeat_seconds = 10",
         "listeners.amqp = [\"[::]:5673\", \"127.0.0.1:5674\"]",
         "listeners.management = \"[::]:15673\"",
+        "management.path_prefix = \"/mq\"",
         "memory.high_watermark = 0.4",
     ];
     assert_eq!(settings(&converted), expected);
-    let [heartbeat] = &converted.unsupported[..] else {
+    let [unsupported] = &converted.unsupported[..] else {
         panic!("{:?}", converted.unsupported);
     };
     assert!(
-        heartbeat.starts_with("rabbitmq.config:5: heartbeat"),
-        "{heartbeat}"
+        unsupported.starts_with("rabbitmq.config:5: channel_max"),
+        "{unsupported}"
     );
     let (_, invalid) = read_file("rabbitmq.config", "[{rabbit,\n [}].", &[]);
     assert!(

@@ -6,10 +6,6 @@ use super::{Entry, Origin, plugins};
 /// Beginnings of keys. The first match applies.
 const REASONS: &[(&str, &str)] = &[
     ("missing_file", "the file does not exist"),
-    (
-        "heartbeat",
-        "the broker proposes 60 seconds, and clients can choose a shorter interval",
-    ),
     ("channel_max", "a connection has at most 2047 channels"),
     ("frame_max", "a frame has at most 131072 bytes"),
     ("max_message_size", "the limit is 134217728 bytes"),
@@ -63,10 +59,6 @@ const REASONS: &[(&str, &str)] = &[
         "passwords, tokens and certificates log in; see docs/authentication.md",
     ),
     ("management.oauth", TOKENS),
-    (
-        "management.path_prefix",
-        "let a reverse proxy remove the prefix",
-    ),
     (
         "management.ssl",
         "the certificates of `ssl_options` apply to all ports",
@@ -127,10 +119,6 @@ const REASONS: &[(&str, &str)] = &[
         "the setting `accept.per_second` limits new connections",
     ),
     ("handshake_timeout", "a client has 10 seconds to log in"),
-    (
-        "proxy_protocol",
-        "the broker does not read the PROXY protocol",
-    ),
     (
         "connection_max",
         "see the section [limits] in docs/configuration.md",

@@ -170,6 +170,7 @@ impl<S: ClientStream> Connection<S> {
             publishes: false,
             session: Session::new(facts.id, handshake.accepted)
                 .with_message_limits(shared.message_limits)
+                .with_heartbeat(shared.heartbeat_secs)
                 .with_tracing(shared.traces.as_ref().map(|traces| traces.one_in))
                 .with_certified_user(
                     facts

@@ -143,6 +143,8 @@ pub(crate) struct AcceptMetrics {
     pub(crate) refused_by_rate: IntCounter,
     /// Connections that were replaced by newer ones before their login.
     pub(crate) shed: IntCounter,
+    /// Connections of proxies without a valid header of the PROXY protocol.
+    pub(crate) without_proxy_header: IntCounter,
 }
 
 /// Exported and dropped trace spans.
@@ -372,6 +374,7 @@ impl AcceptMetrics {
         Ok(Self {
             refused_by_rate: dropped.with_label_values(&["source_rate"]),
             shed: dropped.with_label_values(&["half_open"]),
+            without_proxy_header: dropped.with_label_values(&["proxy_header"]),
         })
     }
 }
