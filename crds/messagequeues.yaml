@@ -1436,6 +1436,19 @@ spec:
                         minimum: 1.0
                         nullable: true
                         type: integer
+                      proxySources:
+                        description: |-
+                          Networks of load balancers that use the PROXY protocol, for example 10.1.0.0/24. AMQP
+                          connections from these networks must begin with its header. Default: none.
+                        items:
+                          maxLength: 64
+                          type: string
+                        maxItems: 64
+                        nullable: true
+                        type: array
+                        x-kubernetes-validations:
+                        - message: config.accept.proxySources must be networks, for example 10.1.0.0/24
+                          rule: self.all(network, isCIDR(network))
                       unlimitedSources:
                         description: "Networks without the limit per address, for example 10.0.0.0/8. Default: loopback addresses."
                         items:
@@ -1459,6 +1472,15 @@ spec:
                         nullable: true
                         type: boolean
                     type: object
+                  heartbeatSeconds:
+                    description: |-
+                      Heartbeat interval that the broker proposes to clients, in seconds. 0 proposes no heartbeats.
+                      Default: 60.
+                    format: int64
+                    maximum: 65535.0
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
                   limits:
                     description: >-
                       Limits for users and virtual hosts without a limit of their own, and numbers of
@@ -1612,6 +1634,21 @@ spec:
                     description: Management API.
                     nullable: true
                     properties:
+                      pathPrefix:
+                        description: |-
+                          Path prefix of the API and the web page behind an Ingress, for example /rabbitmq. Paths without
+                          the prefix still work.
+                          Default: none.
+                        maxLength: 128
+                        nullable: true
+                        type: string
+                        x-kubernetes-validations:
+                        - message: >-
+                            config.management.pathPrefix must be a path such as /rabbitmq, and not /api or
+                            /page
+                          rule: >-
+                            self.matches('^(/[A-Za-z0-9][A-Za-z0-9._~-]*)+$') && !(self in ['/api',
+                            '/page'])
                       requestsPerSecond:
                         description: "Requests per second of one user. The operator needs a few of them. Default: 1000."
                         format: int64
@@ -3200,6 +3237,16 @@ spec:
                     items:
                       description: A virtual host.
                       properties:
+                        defaultQueueType:
+                          description: |-
+                            Type of new queues that are durable, not auto-delete, and have no x-queue-type. Default: the
+                            operator does not change it, and a new virtual host has classic queues.
+                          enum:
+                          - classic
+                          - quorum
+                          - stream
+                          nullable: true
+                          type: string
                         description:
                           description: Description of the virtual host.
                           maxLength: 1024

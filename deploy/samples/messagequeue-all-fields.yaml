@@ -46,7 +46,8 @@ spec:
   config:                      # settings of docs/configuration.md; a change restarts the broker
     maxMessageBytes: 33554432
     maxHeaderBytes: 65536
-    accept: {perSecond: 500, perSecondAndSource: 50, unlimitedSources: [10.0.0.0/8]}
+    heartbeatSeconds: 30
+    accept: {perSecond: 500, perSecondAndSource: 50, unlimitedSources: [10.0.0.0/8], proxySources: [192.0.2.0/24]}
     cluster: {compression: true}
     limits:
       {topologyBytes: 134217728, userConnections: 1000, userChannels: 10000, vhostConnections: 5000, userBytesPerSecond: 104857600,
@@ -54,7 +55,7 @@ spec:
        vhostPolicies: 100, exchangeBindings: 10000}
     log: {segmentBytes: 67108864, checkpointBytes: 67108864}
     logging: {filter: "info,warren_broker=debug", format: json}
-    management: {requestsPerSecond: 500}
+    management: {requestsPerSecond: 500, pathPrefix: /rabbitmq}
     memory: {highWatermark: 0.5}
     shutdown: {graceSeconds: 40}
     telemetry:
@@ -118,7 +119,7 @@ spec:
   topology:
     deletionPolicy: Retain     # Delete deletes objects that you remove from these lists, but never a queue with messages
     vhosts:
-      - {name: shop, description: what customers buy, limits: {queues: 1000}}
+      - {name: shop, description: what customers buy, defaultQueueType: classic, limits: {queues: 1000}}
     exchanges:
       - {vhost: shop, name: events, type: topic, durable: true, autoDelete: false, internal: false, arguments: {alternate-exchange: amq.fanout}}
     queues:

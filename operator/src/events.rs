@@ -12,6 +12,7 @@ use tracing::warn;
 use crate::api::{MessageQueue, MessageQueueStatus};
 use crate::apply::Changes;
 use crate::declarations::sync::SyncReport;
+use crate::placement;
 use crate::scaling::tasks::ScaleChange;
 use crate::status::{CONSUMERS_READY, DEGRADED, PAUSED, READY, STOPPED, UPGRADE_PENDING, find};
 
@@ -41,6 +42,15 @@ pub fn for_status(previous: Option<&MessageQueueStatus>, next: &MessageQueueStat
     events.extend(transition.consumers_event());
     events.extend(transition.ready_event());
     events
+}
+
+/// The Event for a placement rule without effect. Each generation of a MessageQueue causes it once.
+pub fn for_placement(queue: &MessageQueue, next: &MessageQueueStatus) -> Option<Event> {
+    let previous = queue.status.as_ref();
+    if previous.is_some_and(|status| status.observed_generation == next.observed_generation) {
+        return None;
+    }
+    placement::warning(queue).map(|note| warning("PlacementSelectsNoBroker", &note))
 }
 
 /// Events for users and topology that were written or deleted in the broker.

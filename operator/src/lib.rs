@@ -30,6 +30,7 @@ pub mod managing_operator;
 pub mod metrics;
 pub mod names;
 pub mod observe;
+pub mod placement;
 pub mod platform;
 pub mod reconcile;
 pub mod replication;

@@ -596,6 +596,7 @@ fn status_events(
     status: &MessageQueueStatus,
 ) -> Vec<Event> {
     let mut events = events::for_status(queue.status.as_ref(), status);
+    events.extend(events::for_placement(queue, status));
     events.extend(events::for_declarations(
         &context.declarations.take_changes(queue),
     ));

@@ -194,6 +194,36 @@ async fn declared_objects_are_created_once_and_restored_after_deletion() -> Resu
 }
 
 #[tokio::test]
+async fn default_queue_type_applies_to_new_queues_and_reports_existing_ones() -> Result<()> {
+    let mut world = World::new()?;
+    let manual = json!({"description": "by hand", "tags": "a,b"});
+    let created = world.request_by_user(Method::PUT, "/api/vhosts/shop", manual);
+    created.await?;
+    let mut queues = vec![json!({"vhost": "shop", "name": "temporary", "autoDelete": true})];
+    let conflict = vec![("queue classic in shop", "Refused")];
+    for (kind, problems) in [("classic", vec![]), ("quorum", conflict)] {
+        queues.push(json!({"vhost": "shop", "name": kind}));
+        let vhost = json!({"name": "shop", "defaultQueueType": kind});
+        let declared = declared(json!([]), "", json!({"vhosts": [vhost], "queues": queues}))?;
+        assert_eq!(
+            reasons(&world.synchronize(&declared).await?.topology),
+            problems
+        );
+        let vhost = world.request_by_user(Method::GET, "/api/vhosts/shop", Value::Null);
+        let vhost = vhost.await?;
+        assert_eq!(vhost["default_queue_type"], kind);
+        assert_eq!(vhost["description"], "by hand");
+        assert_eq!(vhost["tags"], json!(["a", "b"]));
+    }
+    for kind in ["classic", "quorum"] {
+        let path = format!("/api/queues/shop/{kind}");
+        let queue = world.request_by_user(Method::GET, &path, Value::Null);
+        assert_eq!(queue.await?["type"], kind);
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn changed_objects_are_repaired_or_reported() -> Result<()> {
     let mut world = World::new()?;
     let declared = declared(json!([]), "", shop())?;

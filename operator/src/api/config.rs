@@ -25,6 +25,12 @@ pub struct BrokerConfig {
     #[schemars(range(min = 4_096, max = 131_072))]
     pub max_header_bytes: Option<i64>,
 
+    /// Heartbeat interval that the broker proposes to clients, in seconds. 0 proposes no heartbeats.
+    /// Default: 60.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 65_535))]
+    pub heartbeat_seconds: Option<i64>,
+
     /// Limits for new connections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub accept: Option<AcceptConfig>,
@@ -87,6 +93,15 @@ pub struct AcceptConfig {
         "config.accept.unlimitedSources must be networks, for example 10.0.0.0/8"
     ))]
     pub unlimited_sources: Option<Vec<String>>,
+
+    /// Networks of load balancers that use the PROXY protocol, for example 10.1.0.0/24. AMQP
+    /// connections from these networks must begin with its header. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 64), inner(length(max = 64)))]
+    #[x_kube(validation = Rule::new("self.all(network, isCIDR(network))").message(
+        "config.accept.proxySources must be networks, for example 10.1.0.0/24"
+    ))]
+    pub proxy_sources: Option<Vec<String>>,
 }
 
 /// Connections between the brokers of a MessageQueue with several replicas.
@@ -218,13 +233,23 @@ pub enum LogFormat {
 }
 
 /// Management API.
-#[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct ManagementConfig {
     /// Requests per second of one user. The operator needs a few of them. Default: 1000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 50, max = 1_000_000))]
     pub requests_per_second: Option<i64>,
+
+    /// Path prefix of the API and the web page behind an Ingress, for example /rabbitmq. Paths without
+    /// the prefix still work.
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 128))]
+    #[x_kube(validation = Rule::new("self.matches('^(/[A-Za-z0-9][A-Za-z0-9._~-]*)+$') && !(self in ['/api', '/page'])").message(
+        "config.management.pathPrefix must be a path such as /rabbitmq, and not /api or /page"
+    ))]
+    pub path_prefix: Option<String>,
 }
 
 /// Memory alarm.

@@ -81,9 +81,26 @@ pub struct Vhost {
     #[schemars(length(max = 1024))]
     pub description: String,
 
+    /// Type of queues without x-queue-type.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_queue_type: Option<DefaultQueueType>,
+
     /// Limits of the virtual host. Default: the operator does not change its limits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<VhostLimits>,
+}
+
+/// Type of new queues that are durable, not auto-delete, and have no x-queue-type. Default: the
+/// operator does not change it, and a new virtual host has classic queues.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+#[serde(rename_all = "lowercase")]
+pub enum DefaultQueueType {
+    /// A classic queue.
+    Classic,
+    /// A quorum queue.
+    Quorum,
+    /// A stream.
+    Stream,
 }
 
 /// An exchange.

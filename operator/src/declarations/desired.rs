@@ -81,7 +81,7 @@ impl DesiredState {
     pub fn topology(&self) -> Vec<Declaration> {
         let Topology {
             deletion_policy: _,
-            vhosts: _,
+            vhosts,
             exchanges,
             queues,
             bindings,
@@ -89,7 +89,7 @@ impl DesiredState {
         } = &self.topology;
         let mut declarations: Vec<_> = policies.iter().map(policy).collect();
         declarations.extend(exchanges.iter().map(exchange));
-        declarations.extend(queues.iter().map(queue));
+        declarations.extend(queues.iter().map(|declared| queue(declared, vhosts)));
         declarations.extend(bindings.iter().map(binding));
         declarations
     }
@@ -108,19 +108,17 @@ fn into_object(declaration: Declaration) -> BrokerObject {
     declaration.object
 }
 
-fn vhost(
-    Vhost {
-        name, description, ..
-    }: &Vhost,
-) -> Declaration {
-    // Without a description, any existing virtual host of this name is fine.
-    let body = if description.is_empty() {
-        json!({})
-    } else {
-        json!({"description": description})
-    };
+fn vhost(vhost: &Vhost) -> Declaration {
+    // Without these fields, any existing virtual host of this name is fine.
+    let mut body = json!({});
+    if !vhost.description.is_empty() {
+        body["description"] = json!(vhost.description);
+    }
+    if let Some(kind) = vhost.default_queue_type {
+        body["default_queue_type"] = json!(kind);
+    }
     Declaration {
-        object: BrokerObject::Vhost(name.clone()),
+        object: BrokerObject::Vhost(vhost.name.clone()),
         body,
     }
 }
@@ -158,7 +156,7 @@ fn exchange(exchange: &Exchange) -> Declaration {
     }
 }
 
-fn queue(queue: &Queue) -> Declaration {
+fn queue(queue: &Queue, vhosts: &[Vhost]) -> Declaration {
     let Queue {
         vhost,
         name,
@@ -166,6 +164,15 @@ fn queue(queue: &Queue) -> Declaration {
         auto_delete,
         arguments,
     } = queue;
+    // A changed default then changes the declaration, so a queue of another type is reported at once.
+    let mut arguments = arguments.clone();
+    let declared = vhosts.iter().find(|declared| declared.name == *vhost);
+    let default = declared.and_then(|declared| declared.default_queue_type);
+    // Quorum queues and streams are always durable and never auto-delete.
+    if let Some(kind) = default.filter(|_| *durable && !auto_delete) {
+        let argument = arguments.entry("x-queue-type".to_owned());
+        argument.or_insert_with(|| json!(kind));
+    }
     Declaration {
         object: BrokerObject::Queue(vhost.clone(), name.clone()),
         body: json!({"durable": durable, "auto_delete": auto_delete, "arguments": arguments}),

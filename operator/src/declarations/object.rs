@@ -76,7 +76,7 @@ impl BrokerObject {
     /// as the number of messages, are ignored.
     pub fn fields(&self) -> &'static str {
         match self {
-            Self::Vhost(_) => "description",
+            Self::Vhost(_) => "description,tags,default_queue_type",
             Self::User(_) => "tags,password_hash,hashing_algorithm",
             Self::Policy(..) => "pattern,apply-to,priority,definition",
             Self::Exchange(..) => "type,durable,auto_delete,internal,arguments",

@@ -112,6 +112,7 @@ data:
     -----END CERTIFICATE-----
   orders-0.toml: |
     data_dir = "/var/lib/warren"
+    heartbeat_seconds = 30
     max_header_bytes = 65536
     max_message_bytes = 33554432
 
@@ -143,6 +144,7 @@ data:
     [accept]
     per_second = 500
     per_second_and_source = 50
+    proxy_sources = ["192.0.2.0/24"]
     unlimited_sources = ["10.0.0.0/8"]
 
     [limits]
@@ -169,6 +171,7 @@ data:
     format = "json"
 
     [management]
+    path_prefix = "/rabbitmq"
     requests_per_second = 500
 
     [memory]
@@ -454,7 +457,7 @@ metadata:
   annotations:
     warrenmq.dev/operator: warren/warren
     warrenmq.dev/release: "0.1.0"
-    warrenmq.dev/request: 84d9716466f76d57
+    warrenmq.dev/request: 05b320e60889ef03
   labels:
     app.kubernetes.io/component: broker
     app.kubernetes.io/managed-by: warren-operator
@@ -483,7 +486,7 @@ spec:
     metadata:
       annotations:
         example.com/backup: "true"
-        warrenmq.dev/config-hash: a9fef2077aa7fd69
+        warrenmq.dev/config-hash: 370702263fae78e0
       labels:
         app.kubernetes.io/component: broker
         app.kubernetes.io/managed-by: warren-operator

@@ -172,7 +172,8 @@ impl Sync<'_> {
             BrokerObject::Binding { .. } => Method::POST,
             _ => Method::PUT,
         };
-        let answer = self.call(method, &object.path(), Some(body)).await?;
+        let request = request_body(declaration, found.as_ref());
+        let answer = self.call(method, &object.path(), Some(&request)).await?;
         let declared = if answer.status.is_success() {
             let current = self.read(object).await?;
             if current != found {
@@ -252,6 +253,20 @@ impl Sync<'_> {
             self.report.topology.push(problem);
         }
     }
+}
+
+/// Returns the body of the request that declares an object. `found`: its present fields.
+fn request_body(declaration: &Declaration, found: Option<&Value>) -> Value {
+    let mut body = declaration.body.clone();
+    // The broker resets each field of a virtual host that the request omits.
+    if let (BrokerObject::Vhost(_), Some(Value::Object(found)), Value::Object(body)) =
+        (&declaration.object, found, &mut body)
+    {
+        for (name, value) in found {
+            body.entry(name).or_insert_with(|| value.clone());
+        }
+    }
+    body
 }
 
 fn rejection_message(object: &BrokerObject, exists: bool, reason: &str) -> String {
