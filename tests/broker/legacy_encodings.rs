@@ -2,12 +2,14 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
-use warren_amqp::{BasicProperties, Header, Table, ToClient, ToServer, basic, content, queue};
+use warren_amqp::{
+    BasicProperties, Header, Table, TableBuilder, ToClient, ToServer, Value, basic, content, queue,
+};
 use warren_tests::harness::{Broker, Connection, HANG, Message, to_exchange, wait_until};
 
 use super::broker;
 use super::dead_letters::{confirmed, publish};
-use super::identity::administer;
+use super::identity::{administer, basic as basic_login, http_request};
 
 const KEY: &[u8] = b"menu.caf\xe9";
 
@@ -170,5 +172,47 @@ fn hash_exchange_distributes_binary_identifiers() -> Result<()> {
         publish_raw(&mut connection, to_exchange("hash", ""), &[4, 0, 1, byte])?;
     }
     ensure!(connection.get("a")?.is_some() && connection.get("b")?.is_some());
+    Ok(())
+}
+
+#[test]
+fn management_api_shows_binary_properties_with_replacement_characters() -> Result<()> {
+    let (_folder, broker) = broker()?;
+    let mut connection = Connection::with_channel(broker.address)?;
+    connection.declare_queues(["q"])?;
+    connection.confirm_select()?;
+    publish_raw(&mut connection, to_exchange("", "q"), PROPERTIES)?;
+    let body = r#"{"count": 1, "ackmode": "ack_requeue_true", "encoding": "auto"}"#;
+    let login = basic_login("guest", "guest");
+    let shown = http_request(
+        broker.management,
+        "POST /api/queues/%2F/q/get",
+        &login,
+        body,
+    )?;
+    let expected = "\"correlation_id\":\"\u{FFFD}\u{FFFD}\"";
+    ensure!(shown.contains(expected), "{shown}");
+    Ok(())
+}
+
+#[test]
+fn key_in_the_header_cc_matches_wildcards() -> Result<()> {
+    let (_folder, broker) = broker()?;
+    let mut connection = Connection::with_channel(broker.address)?;
+    connection.declare_queues(["q"])?;
+    bind(&mut connection, "q", "amq.topic", "menu.*")?;
+    let headers = TableBuilder::build(|table| {
+        table.array("CC", |keys| {
+            keys.push(Value::LongString(KEY));
+        });
+    });
+    let properties = BasicProperties {
+        headers: Some(Table::new(&headers)),
+        ..BasicProperties::default()
+    };
+    connection.confirm_select()?;
+    publish(&mut connection, to_exchange("amq.topic", ""), &properties)?;
+    confirmed(&mut connection)?;
+    ensure!(connection.get("q")?.is_some());
     Ok(())
 }

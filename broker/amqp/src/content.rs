@@ -9,11 +9,12 @@
 //! A broker forwards the payload unchanged and reads the few properties that it needs with
 //! [`Properties`]. [`BasicProperties`] decodes all of them.
 
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::error::{DecodeError, Result};
 use crate::limits::{FRAME_MIN_SIZE, FRAME_OVERHEAD, TableLimits};
-use crate::property_changes::between;
+use crate::property_changes::{between, read};
 use crate::table::Table;
 use crate::wire::{self, FRAME_BODY, FRAME_HEADER, Reader};
 
@@ -86,7 +87,7 @@ pub(crate) const EXPIRATION: u16 = 1 << 8;
 const MESSAGE_ID: u16 = 1 << 7;
 const TIMESTAMP: u16 = 1 << 6;
 const TYPE: u16 = 1 << 5;
-pub(crate) const USER_ID: u16 = 1 << 4;
+const USER_ID: u16 = 1 << 4;
 const APP_ID: u16 = 1 << 3;
 const CLUSTER_ID: u16 = 1 << 2;
 const NO_PROPERTY: u16 = 0b11;
@@ -174,6 +175,22 @@ impl<'a> Properties<'a> {
     /// Returns `user-id`. RabbitMQ requires that it is the connection's user.
     pub fn user_id(self) -> Result<Option<&'a str>> {
         self.find(USER_ID, Reader::shortstr)
+    }
+
+    /// Returns the encoded properties with the replacement character for invalid UTF-8, so that
+    /// [`BasicProperties::decode`] accepts them.
+    pub fn to_utf8_lossy(self) -> Result<Vec<u8>> {
+        let (mut flags, mut reader) = self.split()?;
+        let mut out = flags.to_be_bytes().to_vec();
+        while let Some(property) = take_first(&mut flags) {
+            if matches!(property, HEADERS | DELIVERY_MODE | PRIORITY | TIMESTAMP) {
+                out.extend_from_slice(read(&mut reader, property)?);
+            } else {
+                let text = reader.shortstr_bytes(property_name(property))?;
+                wire::put_shortstr(&mut out, &String::from_utf8_lossy(text));
+            }
+        }
+        Ok(out)
     }
 
     /// Validates the properties as RabbitMQ does for a publish, and returns those that a broker
@@ -441,8 +458,8 @@ pub fn encode_header(
 
 /// Appends the header frame of a message that a client publishes again.
 ///
-/// `headers` and `user-id` are those of `changed`. Any other property that `changed` lacks keeps its bytes, which
-/// may be invalid UTF-8.
+/// `headers` are those of `changed`. Any other property that `changed` lacks keeps its bytes, which may be invalid
+/// UTF-8. `drops_user` removes the original `user-id`.
 ///
 /// # Errors
 /// The properties of `original` are malformed.
@@ -450,13 +467,19 @@ pub fn encode_changed_header(
     channel: u16,
     original: &Header<'_>,
     changed: &BasicProperties<'_>,
+    drops_user: bool,
     out: &mut Vec<u8>,
 ) -> Result<()> {
     let mut payload = Vec::new();
     encode_header_payload(original.body_size, changed, &mut payload);
     let changed = Header::decode(&payload)?.properties;
     let mut merged = between(&payload, changed.as_bytes()).to_vec();
-    original.properties.merge(changed, &mut merged)?;
+    let dropped = if drops_user {
+        HEADERS | USER_ID
+    } else {
+        HEADERS
+    };
+    original.properties.merge(changed, dropped, &mut merged)?;
     encode_header_raw(channel, &merged, out);
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use crate::content::{EXPIRATION, HEADERS, Properties, REPLY_TO, USER_ID, skip, take_first};
+use crate::content::{EXPIRATION, HEADERS, Properties, REPLY_TO, skip, take_first};
 use crate::error::Result;
 use crate::table::Table;
 use crate::wire;
@@ -69,11 +69,11 @@ impl Properties<'_> {
         reader.finish()
     }
 
-    /// Appends the properties of `changed`, and own ones that it lacks, except `headers` and `user-id`.
-    pub(crate) fn merge(self, changed: Self, out: &mut Vec<u8>) -> Result<()> {
+    /// Appends the properties of `changed`, and own ones that it lacks, except those with the flags `dropped`.
+    pub(crate) fn merge(self, changed: Self, dropped: u16, out: &mut Vec<u8>) -> Result<()> {
         let (own_flags, mut own) = self.split()?;
         let (changed_flags, mut changed) = changed.split()?;
-        let flags = changed_flags | own_flags & !(HEADERS | USER_ID);
+        let flags = changed_flags | own_flags & !dropped;
         out.extend_from_slice(&flags.to_be_bytes());
         let mut rest = own_flags | changed_flags;
         while let Some(property) = take_first(&mut rest) {
@@ -89,7 +89,7 @@ impl Properties<'_> {
 }
 
 /// Returns the encoded properties with these flags.
-fn read<'a>(reader: &mut wire::Reader<'a>, flags: u16) -> Result<&'a [u8]> {
+pub(crate) fn read<'a>(reader: &mut wire::Reader<'a>, flags: u16) -> Result<&'a [u8]> {
     let before = reader.rest();
     skip(reader, flags)?;
     Ok(between(before, reader.rest()))

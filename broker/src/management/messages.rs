@@ -285,10 +285,9 @@ pub(super) fn to_json(got: &FetchedMessage, base64: bool, truncate: usize) -> Js
 
 /// Returns the properties that the message has.
 fn properties(header: &[u8]) -> Json {
-    let decoded = Header::decode(header)
-        .ok()
-        .and_then(|header| BasicProperties::decode(header.properties).ok());
-    let of = decoded.unwrap_or_default();
+    let encoded = Header::decode(header).and_then(|header| header.properties.to_utf8_lossy());
+    let encoded = encoded.unwrap_or_default();
+    let of = BasicProperties::decode(warren_amqp::Properties::new(&encoded)).unwrap_or_default();
     let fields = [
         ("content_type", of.content_type.map(Json::from)),
         ("content_encoding", of.content_encoding.map(Json::from)),

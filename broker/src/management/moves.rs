@@ -169,6 +169,6 @@ fn header_without(payload: &[u8], removed: &[&str]) -> Result<Vec<u8>, DecodeErr
         ..BasicProperties::default()
     };
     let mut frame = Vec::new();
-    content::encode_changed_header(CHANNEL, &original, &changed, &mut frame)?;
+    content::encode_changed_header(CHANNEL, &original, &changed, true, &mut frame)?;
     Ok(frame)
 }

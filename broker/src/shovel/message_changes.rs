@@ -58,7 +58,7 @@ impl MessageChanges {
         out: &mut Vec<u8>,
     ) -> Result<(), ClientError> {
         let header = Header::decode(payload)?;
-        let drops_user = self.removes_user && header.properties.user_id()?.is_some();
+        let drops_user = self.removes_user && header.properties.user_id() != Ok(None);
         let changes_headers = is_redelivered || self.adds_timestamp || self.forwarded.is_some();
         if !drops_user && !changes_headers && self.properties.is_none() {
             content::encode_header_raw(CHANNEL, payload, out);
@@ -66,7 +66,6 @@ impl MessageChanges {
         }
         let mut message = BasicProperties {
             headers: header.properties.headers()?,
-            user_id: header.properties.user_id()?.filter(|_| !drops_user),
             ..BasicProperties::default()
         };
         let headers = self.headers(message.headers.unwrap_or_default(), is_redelivered);
@@ -77,7 +76,7 @@ impl MessageChanges {
             message = properties.over(message);
         }
         Ok(content::encode_changed_header(
-            CHANNEL, &header, &message, out,
+            CHANNEL, &header, &message, drops_user, out,
         )?)
     }
 

@@ -107,7 +107,8 @@ impl<'a> OutgoingMessage<'a> {
         let headers = properties.headers().ok().flatten();
         let mut keys = self.routing_keys.iter().copied();
         let routing_key = routing_text(keys.next().unwrap_or_default());
-        let further_keys: Vec<_> = keys.filter_map(|key| str::from_utf8(key).ok()).collect();
+        let texts: Vec<_> = keys.map(routing_text).collect();
+        let further_keys: Vec<_> = texts.iter().map(|key| &**key).collect();
         let envelope = Envelope {
             exchange: &self.dead_letter_target.exchange,
             routing_key: &routing_key,
@@ -200,9 +201,12 @@ fn routing_keys<'a>(
     let arrays = names
         .iter()
         .filter_map(|name| headers.get(name).ok().flatten()?.as_array());
-    let further = arrays.flat_map(|array| array.iter().filter_map(|key| key.ok()?.as_str()));
+    let further = arrays.flatten().filter_map(|key| match key {
+        Ok(Value::LongString(key)) => Some(key),
+        _ => None,
+    });
     let all: Vec<_> = core::iter::once(message.routing_key())
-        .chain(further.map(str::as_bytes))
+        .chain(further)
         .collect();
     if message.is_dead_letter() && !before.newest_routing_keys().eq(all.iter().copied()) {
         return Vec::from([message.routing_key()]);

@@ -176,7 +176,7 @@ impl RouteCache {
     }
 
     /// Returns the queues for a message with several routing keys. The result is not cached.
-    /// Duplicate keys are ignored, and so are keys in `CC` and `BCC` that are not UTF-8.
+    /// Duplicate keys are ignored.
     ///
     /// # Errors
     /// Returns the errors of [`Self::find`]. The user needs the permission for each key.
@@ -192,9 +192,8 @@ impl RouteCache {
         let exchange = exchange_name(address.exchange)?;
         let routing_key = &*routing_text(address.routing_key);
         let mut seen = BTreeSet::from([routing_key]);
-        let further_keys = content
-            .further_keys()
-            .filter_map(|key| core::str::from_utf8(key).ok());
+        let texts: Vec<_> = content.further_keys().map(routing_text).collect();
+        let further_keys = texts.iter().map(|key| &**key);
         let further_keys: Vec<_> = further_keys.filter(|key| seen.insert(key)).collect();
         for routing_key in once(&routing_key).chain(&further_keys) {
             context.topology.may_publish(
