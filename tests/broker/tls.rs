@@ -5,7 +5,8 @@ use std::io::{ErrorKind, Read, Write};
 use anyhow::{Context, Result, ensure};
 use rcgen::{DnType, DnValue, SanType};
 use warren_amqp::frame::PROTOCOL_HEADER;
-use warren_tests::harness::{Broker, Connection, DataFolder};
+use warren_amqp::{Table, ToServer, connection};
+use warren_tests::harness::{Broker, Connection, DataFolder, HANG, wait_until};
 
 use super::definitions::with_guest;
 use super::identity::{basic, http_request};
@@ -356,4 +357,33 @@ fn failed_handshakes_are_logged_at_most_60_times_a_minute_for_each_source() -> R
         "{single} {together:?}"
     );
     Ok(())
+}
+
+#[test]
+fn required_certificate_login_refuses_passwords_of_amqp_clients() -> Result<()> {
+    let pki = Pki::new()?;
+    let folder = DataFolder::new()?;
+    let lines =
+        "client_certificates = \"optional\"\nlogin_from = \"common_name\"\nlogin_required = true";
+    let config = definitions(&folder)? + &pki.config(lines);
+    let broker = Broker::start_with_config(&folder, &config)?;
+    let alice = pki.authority.sign(|params| {
+        params.distinguished_name.push(DnType::CommonName, "alice");
+    })?;
+    pki.client(&broker, Some(&alice))?
+        .log_in_with("EXTERNAL", "", "/")?;
+
+    let mut client = Connection::raw(broker.address)?;
+    ensure!(client.greet()? == "EXTERNAL");
+    let start_ok = connection::StartOk {
+        client_properties: Table::EMPTY,
+        mechanism: "PLAIN",
+        response: b"\0guest\0guest",
+        locale: "en_US",
+    };
+    client.send(0, ToServer::ConnectionStartOk(start_ok))?;
+    client.wait_for_end()?;
+    wait_until(HANG, || Ok(broker.has_logged("tls.login_required")))?;
+    // This check uses an AMQP client inside the broker.
+    broker.api("/api/aliveness-test/%2F").map(drop)
 }

@@ -34,6 +34,9 @@ pub struct TlsConfig {
     /// The name in a client certificate that is the user's name (SASL EXTERNAL). Default: none, and
     /// certificates do not log in.
     pub login_from: Option<CertificateLogin>,
+    /// True if AMQP clients can log in only with their certificate, on all ports. Default: false.
+    #[serde(default)]
+    pub login_required: bool,
 }
 
 /// A version of TLS.
@@ -116,6 +119,12 @@ impl TlsConfig {
             let text = "needs tls.client_certificates or tls.https_client_certificates to be \
                         optional or required";
             invalid.add("tls.crl", text);
+        }
+        if self.login_required && self.login_from.is_none() {
+            invalid.add(
+                "tls.login_required",
+                "needs tls.login_from, or no AMQP client can log in",
+            );
         }
         if self.login_from.is_some() && *client_certificates == ClientCertificates::None {
             invalid.add(

@@ -171,8 +171,10 @@ async fn to_json(request: &ApiRequest) -> Json {
         disk_limit: disk.reserve,
         ..NodeResources::of(&report)
     });
-    let mechanisms = ["PLAIN", "AMQPLAIN"]
-        .map(|name| json!({"name": name, "description": format!("SASL {name}"), "enabled": true}));
+    let is_enabled = !shared.requires_certificate_login;
+    let mechanisms = ["PLAIN", "AMQPLAIN"].map(
+        |name| json!({"name": name, "description": format!("SASL {name}"), "enabled": is_enabled}),
+    );
     let alarms = shared.alarms.current();
     for (name, value) in [
         ("name", node::name().into()),

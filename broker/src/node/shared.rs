@@ -50,6 +50,8 @@ pub(crate) struct Shared {
     pub(crate) message_limits: MessageLimits,
     /// Heartbeat interval that the node proposes to clients.
     pub(crate) heartbeat_secs: u16,
+    /// True if AMQP clients can log in only with a certificate.
+    pub(crate) requires_certificate_login: bool,
     pub(crate) tasks: TaskTracker,
     pub(crate) last_connection: AtomicU64,
     /// Addresses whose consumers get no new messages.

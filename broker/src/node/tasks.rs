@@ -207,6 +207,7 @@ fn share(
         statistics: Arc::new(statistics),
         message_limits: config.message_limits(),
         heartbeat_secs: config.heartbeat_seconds,
+        requires_certificate_login: config.tls.as_ref().is_some_and(|tls| tls.login_required),
         tasks: TaskTracker::new(),
         last_connection: AtomicU64::new(0),
         drains: Drains::default(),

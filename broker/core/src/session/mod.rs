@@ -186,6 +186,8 @@ pub struct Session {
     message_limits: MessageLimits,
     /// Heartbeat interval in `connection.tune`, in seconds.
     proposed_heartbeat_secs: u16,
+    /// False if EXTERNAL is the only mechanism.
+    accepts_passwords: bool,
     /// Unconfirmed publishes on all channels.
     unconfirmed: u64,
     /// Bytes of publishes that wait for `tx.commit` on all channels.
@@ -239,6 +241,7 @@ impl Session {
             unfinished_bytes: 0,
             message_limits: MessageLimits::default(),
             proposed_heartbeat_secs: HEARTBEAT_SECS,
+            accepts_passwords: true,
             unconfirmed: 0,
             uncommitted_bytes: 0,
             alarm: Alarm::default(),
@@ -280,6 +283,15 @@ impl Session {
     pub fn with_heartbeat(self, proposed_heartbeat_secs: u16) -> Self {
         Self {
             proposed_heartbeat_secs,
+            ..self
+        }
+    }
+
+    /// Sets whether the session offers the mechanisms with a password or token. Default: true.
+    #[must_use]
+    pub fn with_passwords(self, accepts_passwords: bool) -> Self {
+        Self {
+            accepts_passwords,
             ..self
         }
     }

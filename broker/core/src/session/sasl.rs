@@ -10,11 +10,11 @@ use super::{Login, LoginRequest};
 use crate::Secret;
 
 /// Returns the mechanisms for `connection.start`.
-pub(super) fn mechanisms(is_certified: bool) -> &'static [u8] {
-    if is_certified {
-        b"PLAIN AMQPLAIN EXTERNAL"
-    } else {
-        b"PLAIN AMQPLAIN"
+pub(super) fn mechanisms(is_certified: bool, accepts_passwords: bool) -> &'static [u8] {
+    match (accepts_passwords, is_certified) {
+        (false, _) => b"EXTERNAL",
+        (true, true) => b"PLAIN AMQPLAIN EXTERNAL",
+        (true, false) => b"PLAIN AMQPLAIN",
     }
 }
 

@@ -20,7 +20,7 @@ const SAME_VALUES: [(&str, &str); 7] = [
 ];
 
 /// Settings that describe what Warren always does.
-const FIXED_VALUES: [(&str, &str); 17] = [
+const FIXED_VALUES: [(&str, &str); 18] = [
     ("auth_backends.1", "internal"),
     ("auth_backends.1", "rabbit_auth_backend_internal"),
     ("default_permissions.configure", ".*"),
@@ -36,6 +36,7 @@ const FIXED_VALUES: [(&str, &str); 17] = [
     ("management.listener.ssl", "false"),
     ("management_agent.disable_metrics_collector", "false"),
     ("prometheus.return_per_object_metrics", "false"),
+    ("ssl_cert_login_san_index", "0"),
     ("ssl_options.honor_cipher_order", "true"),
     ("ssl_options.versions.1", "tlsv1.2"),
 ];
@@ -48,6 +49,10 @@ const HTTP_PORTS: [(&str, &str, u16); 5] = [
     ("prometheus.tcp.", "listeners.metrics", 15692),
     ("prometheus.ssl.", "listeners.metrics_https", 15691),
 ];
+
+/// The valid values of `auth_mechanisms` if no client could log in with a certificate.
+const WITHOUT_CERTIFICATE_NAME: &str = "listed with PLAIN, or used with `ssl_options.verify = verify_peer` and the subject or the \
+                                        first alternative name of type dns, email or uri";
 
 /// The highest fraction of the memory limit for `memory.high_watermark`.
 const WATERMARK_MAX: f64 = 0.8;
@@ -103,6 +108,7 @@ impl Converter<'_> {
             return Ok(true);
         }
         let known = self.add_port(entry)? || self.add_tls(entry)? || self.add_user(entry)?;
+        let known = known || self.add_certificate_login(entry)?;
         Ok(known || self.add_proxy(entry)? || self.add_limit(entry)? || self.add_log(entry)?)
     }
 
@@ -183,14 +189,56 @@ impl Converter<'_> {
                 ("tls.min_version", if is_only { "1.3" } else { "1.2" })
             }
             ("ssl_options.versions.2", "tlsv1.2" | "tlsv1.3") => return Ok(true),
-            ("ssl_cert_login_from", "common_name") => ("tls.login_from", "common_name"),
-            ("ssl_cert_login_from", "distinguished_name") => {
-                ("tls.login_from", "distinguished_name")
-            }
             _ => return Ok(false),
         };
         self.set(setting, value, entry);
         Ok(true)
+    }
+
+    /// Adds a setting about logins with client certificates.
+    fn add_certificate_login(&mut self, entry: &Entry) -> Result<bool, String> {
+        let is_mechanism = entry.key.starts_with("auth_mechanisms");
+        let name = self.certificate_name().filter(|_| self.offers("EXTERNAL"));
+        match (entry.key.as_str(), entry.value.as_str()) {
+            (_, "PLAIN" | "AMQPLAIN") if is_mechanism => return Ok(true),
+            (_, "EXTERNAL") if is_mechanism => {
+                if !self.offers("PLAIN") && !self.offers("AMQPLAIN") {
+                    name.ok_or(WITHOUT_CERTIFICATE_NAME)?;
+                    self.set("tls.login_required", true, entry);
+                }
+            }
+            ("ssl_cert_login_from" | "ssl_cert_login_san_type", _) => {}
+            _ => return Ok(false),
+        }
+        Ok(name
+            .map(|name| self.set("tls.login_from", name, entry))
+            .is_some())
+    }
+
+    /// Returns whether `auth_mechanisms` lists the mechanism.
+    fn offers(&self, mechanism: &str) -> bool {
+        let mut entries = self.entries.iter();
+        entries.any(|entry| entry.key.starts_with("auth_mechanisms") && entry.value == mechanism)
+    }
+
+    /// Returns the value of `tls.login_from`. `None`: clients have no certificates, or Warren cannot read the name.
+    fn certificate_name(&self) -> Option<&'static str> {
+        let verifies = self.value_of("ssl_options.verify") == Some("verify_peer");
+        if !verifies && self.value_of("ssl_cert_login_from").is_none() {
+            return None;
+        }
+        let kind = self.value_of("ssl_cert_login_san_type").unwrap_or("dns");
+        // Another index would select another user than in RabbitMQ.
+        let is_first = matches!(self.value_of("ssl_cert_login_san_index"), None | Some("0"));
+        match (self.value_of("ssl_cert_login_from"), kind) {
+            (None | Some("distinguished_name"), _) => Some("distinguished_name"),
+            (Some("common_name"), _) => Some("common_name"),
+            (Some(from), _) if !from.starts_with("subject_alt") || !is_first => None,
+            (_, "dns") => Some("san_dns"),
+            (_, "email") => Some("san_email"),
+            (_, "uri") => Some("san_uri"),
+            _ => None,
+        }
     }
 
     fn add_user(&mut self, entry: &Entry) -> Result<bool, String> {

@@ -47,7 +47,7 @@ pub(super) fn parse_plugins(file: &File, invalid: &mut InvalidSettings) -> Vec<E
     settings.entries
 }
 
-/// Reads `-rabbit consumer_timeout 1000` as `consumer_timeout = 1000`.
+/// Reads `-rabbit consumer_timeout 1000` as `consumer_timeout = 1000`. Several settings can follow an application.
 pub(super) fn parse_arguments(arguments: &str, variable: &str) -> Vec<Entry> {
     let mut settings = Settings {
         origin: &|_| Origin::Variable(variable.to_owned()),
@@ -55,21 +55,36 @@ pub(super) fn parse_arguments(arguments: &str, variable: &str) -> Vec<Entry> {
     };
     // The variable of a Compose file can contain the escaped quotes of a shell.
     let arguments = arguments.replace("\\\"", "\"");
-    for argument in format!(" {arguments}").split(" -").skip(1) {
-        let mut words = argument.trim().splitn(3, ' ');
-        let application = words.next().unwrap_or_default();
-        let setting = words.next().zip(words.next());
-        match setting.filter(|_| application.starts_with("rabbit")) {
-            Some((name, value)) => {
-                let term = Parser::new(value).term(0);
-                let term = term.unwrap_or_else(|| Term::Text(value.to_owned()));
-                settings.add(&join(&prefix(application), name), &term, 1);
-            }
+    // Flags of the runtime, such as `+S 2:2`, also end the settings of an application.
+    let arguments = format!(" {arguments}").replace(char::is_whitespace, " ");
+    for argument in arguments.replace(" +", " -").split(" -").skip(1) {
+        let argument = argument.trim();
+        let (application, mut rest) = argument.split_once(' ').unwrap_or((argument, ""));
+        if !application.starts_with("rabbit") || !rest.contains(' ') {
             // The value may be a secret, as in `-setcookie`.
-            None => settings.push(format!("erlang.{application}"), "", 1),
+            settings.push(format!("erlang.{application}"), "", 1);
+            continue;
+        }
+        while let Some((name, value)) = rest.trim_start().split_once(' ') {
+            let (term, next) = first_term(value.trim_start());
+            settings.add(&join(&prefix(application), name), &term, 1);
+            rest = next;
         }
     }
     settings.entries
+}
+
+/// Returns the first value of a command line, and the text behind it. A word that is no term counts as text.
+fn first_term(text: &str) -> (Term, &str) {
+    let mut parser = Parser::new(text);
+    if let Some(term) = parser.term(0) {
+        let read = &text[..text.len() - parser.rest.len()];
+        if parser.rest.is_empty() || read.ends_with(' ') {
+            return (term, parser.rest);
+        }
+    }
+    let (word, rest) = text.split_once(' ').unwrap_or((text, ""));
+    (Term::Text(word.to_owned()), rest)
 }
 
 /// Returns the elements of the file's list.

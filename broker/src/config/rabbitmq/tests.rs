@@ -210,3 +210,60 @@ fn files_of_a_folder_apply_in_the_order_of_their_names() {
         [("default_vhost".into(), "b".into())]
     );
 }
+
+#[test]
+fn mechanisms_and_names_of_certificate_logins_apply() {
+    let san = "auth_mechanisms.1 = PLAIN\nauth_mechanisms.2 = EXTERNAL\nssl_cert_login_from = subject_alternative_name";
+    for (lines, name, is_required) in [
+        (
+            "auth_mechanisms.1 = EXTERNAL",
+            Some("distinguished_name"),
+            true,
+        ),
+        (
+            "auth_mechanisms.1 = EXTERNAL\nauth_mechanisms.2 = PLAIN\nssl_cert_login_from = common_name",
+            Some("common_name"),
+            false,
+        ),
+        (
+            "auth_mechanisms.1 = PLAIN\nssl_cert_login_from = common_name",
+            None,
+            false,
+        ),
+        (
+            "auth_mechanisms.1 = EXTERNAL\nauth_mechanisms.2 = ANONYMOUS",
+            Some("distinguished_name"),
+            true,
+        ),
+        (san, Some("san_dns"), false),
+        (
+            &format!("{san}\nssl_cert_login_san_type = uri"),
+            Some("san_uri"),
+            false,
+        ),
+        (&format!("{san}\nssl_cert_login_san_index = 1"), None, false),
+    ] {
+        let text = format!("ssl_options.verify = verify_peer\n{lines}");
+        let settings = settings(&read_file("rabbitmq.conf", &text, &[]).0);
+        let login = settings
+            .iter()
+            .find_map(|line| line.strip_prefix("tls.login_from = "));
+        assert_eq!(login.map(|name| name.trim_matches('"')), name, "{lines}");
+        let requires = settings
+            .iter()
+            .any(|line| line == "tls.login_required = true");
+        assert_eq!(requires, is_required, "{lines}");
+    }
+}
+
+#[test]
+fn each_setting_behind_an_application_applies_or_is_reported() {
+    let arguments = "-rabbit log_levels [{connection, error}] secret ab!cd max_message_size 536870912\n-rabbit heartbeat 5 +S 2:2";
+    let variables = [("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", arguments)];
+    let (converted, _) = read_file("rabbitmq.conf", "", &variables);
+    let expected = ["heartbeat_seconds = 5", "max_message_bytes = 134217728"];
+    assert_eq!(settings(&converted), expected);
+    let lines = converted.unsupported.join("\n");
+    assert!(lines.contains("max_message_size is lowered"), "{lines}");
+    assert!(!lines.contains("cd") && !lines.contains(":2"), "{lines}");
+}

@@ -47,7 +47,7 @@ const REASONS: &[(&str, &str)] = &[
     ),
     (
         "auth_mechanisms",
-        "the broker offers PLAIN, AMQPLAIN and, with `ssl_cert_login_from`, EXTERNAL",
+        "the broker offers PLAIN, AMQPLAIN and, with `ssl_options.verify = verify_peer`, EXTERNAL",
     ),
     ("auth_oauth2", TOKENS),
     (
@@ -83,7 +83,7 @@ const REASONS: &[(&str, &str)] = &[
     ),
     (
         "ssl_cert_login",
-        "set `tls.login_from`; see docs/configuration.md",
+        "it needs EXTERNAL in `auth_mechanisms`, and the subject or the first alternative name of type dns, email or uri",
     ),
     (
         "log.",
@@ -137,6 +137,13 @@ const REASONS: &[(&str, &str)] = &[
     ),
 ];
 
+/// Settings that apply with the highest value that the broker allows.
+const LOWERED: [&str; 3] = [
+    "max_message_size",
+    "vm_memory_high_watermark",
+    "vm_memory_high_watermark.relative",
+];
+
 const TOKENS: &str = "add a section [[authentication.issuers]]; see docs/authentication.md";
 const CLUSTER: &str =
     "add a section [cluster], or use a MessageQueue with replicas; see docs/cluster.md";
@@ -159,5 +166,9 @@ pub(super) fn describe(entry: &Entry) -> String {
         "Warren does not have it; see docs/configuration.md",
         |(_, reason)| reason,
     );
-    format!("{setting} does not apply: {reason}")
+    let effect = match LOWERED.contains(&key.as_str()) {
+        true => "is lowered",
+        false => "does not apply",
+    };
+    format!("{setting} {effect}: {reason}")
 }

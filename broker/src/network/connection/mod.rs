@@ -171,6 +171,8 @@ impl<S: ClientStream> Connection<S> {
             session: Session::new(facts.id, handshake.accepted)
                 .with_message_limits(shared.message_limits)
                 .with_heartbeat(shared.heartbeat_secs)
+                // The node's own clients, such as shovels, have no certificate.
+                .with_passwords(!shared.requires_certificate_login || facts.inside.is_some())
                 .with_tracing(shared.traces.as_ref().map(|traces| traces.one_in))
                 .with_certified_user(
                     facts

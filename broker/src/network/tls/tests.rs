@@ -58,6 +58,7 @@ impl Files {
             https_client_certificates: ClientCertificates::None,
             min_version: TlsVersion::default(),
             login_from: None,
+            login_required: false,
         }
     }
 }
