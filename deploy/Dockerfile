@@ -24,14 +24,16 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,targe
 RUN setcap cap_chown,cap_dac_override+ep /out/warren-volume
 # The broker's program understands the commands of RabbitMQ's programs if it is called by their names. Health checks run them
 # with /bin/sh, which is the same program and has no other commands.
-RUN for link in bin/sh opt/rabbitmq/sbin/rabbitmq-diagnostics opt/rabbitmq/sbin/rabbitmqctl usr/local/bin/docker-entrypoint.sh \
-        usr/sbin/rabbitmq-diagnostics usr/sbin/rabbitmq-plugins usr/sbin/rabbitmq-server usr/sbin/rabbitmqadmin usr/sbin/rabbitmqctl; do \
+RUN for link in bin/bash bin/sh opt/rabbitmq/sbin/rabbitmq-diagnostics opt/rabbitmq/sbin/rabbitmqctl usr/bin/env \
+        usr/local/bin/docker-entrypoint.sh usr/sbin/rabbitmq-diagnostics usr/sbin/rabbitmq-plugins usr/sbin/rabbitmq-server \
+        usr/sbin/rabbitmqadmin usr/sbin/rabbitmqctl; do \
         mkdir -p "/out/links/$(dirname "$link")" && ln -s /warren-broker "/out/links/$link"; \
     done
-# Dockerfiles for RabbitMQ's image contain `COPY --chown=rabbitmq:rabbitmq`.
-RUN mkdir /out/links/etc && \
-    echo rabbitmq:x:65532:65532::/:/bin/sh > /out/links/etc/passwd && \
-    echo rabbitmq:x:65532: > /out/links/etc/group
+# Dockerfiles for RabbitMQ's image contain `COPY --chown=rabbitmq:rabbitmq`, Compose files contain `user: root`, and scripts
+# export definitions to /tmp.
+RUN mkdir /out/links/etc && mkdir -m 1777 /out/links/tmp && \
+    printf '%s\n' root:x:0:0::/:/bin/sh rabbitmq:x:65532:65532::/:/bin/sh > /out/links/etc/passwd && \
+    printf '%s\n' root:x:0: rabbitmq:x:65532: > /out/links/etc/group
 
 FROM scratch AS operator
 COPY --from=build /out/warren-operator /warren-operator

@@ -74,7 +74,12 @@ impl Container {
             &capabilities,
             XattrFlags::empty(),
         )?;
-        for link in ["bin/sh", "usr/sbin/rabbitmq-diagnostics"] {
+        for link in [
+            "bin/sh",
+            "usr/sbin/rabbitmq-diagnostics",
+            "usr/sbin/rabbitmq-server",
+            "usr/sbin/rabbitmqctl",
+        ] {
             let link = root.path().join(link);
             std::fs::create_dir_all(link.parent().context("it is in a folder")?)?;
             symlink(&image.entrypoint[0], link)?;
@@ -294,5 +299,52 @@ fn broker_names_the_remedy_for_a_folder_of_root() -> Result<()> {
     ensure!(log.contains("/usr belongs to user 0"), "{log}");
     ensure!(log.contains("`chown -R 65532 FOLDER`"), "{log}");
     ensure!(log.contains("-v VOLUME:/data"), "{log}");
+    Ok(())
+}
+
+/// Creates a user when the broker has started.
+const ADD_USER: &str = "rabbitmqctl wait --timeout 60 $RABBITMQ_PID_FILE; rabbitmqctl add_user app secret 2>/dev/null; \
+                        rabbitmqctl set_permissions -p / app '.*' '.*' '.*'";
+
+#[test]
+fn start_command_creates_a_user_beside_the_broker() -> Result<()> {
+    // The last two scripts start the broker a second time, after they have written a file.
+    for (script, runs_on) in [
+        (format!("set -e\n({ADD_USER}) &\nrabbitmq-server $@"), true),
+        (
+            format!(
+                "rabbitmq-server & {ADD_USER}; rabbitmqctl stop; wait; echo done >/var/lib/warren/done; exec rabbitmq-server"
+            ),
+            false,
+        ),
+        (
+            format!(
+                "rabbitmq-server -detached; {ADD_USER}; rabbitmqctl stop; echo done >/var/lib/warren/done; rabbitmq-server"
+            ),
+            false,
+        ),
+    ] {
+        let container = Container::start(&[], &["sh", "-c", &script])?;
+        let done = container.root.path().join("var/lib/warren/done");
+        wait_until(HANG, || Ok(runs_on || done.exists())).context(script.clone())?;
+        let log_in = |address| Connection::open_as(address, "app", "secret", "/");
+        wait_until(HANG, || Ok(container.inside(log_in).is_ok())).context(script)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn script_file_runs_with_its_arguments() -> Result<()> {
+    let container = Container::start(&[], &[])?;
+    let script = "#!/bin/sh\n(false || echo $@) && rabbitmq-diagnostics -q ping\n";
+    std::fs::write(container.root.path().join("init.sh"), script)?;
+    std::fs::write(container.root.path().join("docker-entrypoint.sh"), script)?;
+    for command in [&["/init.sh"][..], &["bash", "/docker-entrypoint.sh"]] {
+        let output = container.exec(&[], &[command, &["a", "b"]].concat())?;
+        ensure!(output == "a b\nPing succeeded\n", "{command:?}: {output}");
+    }
+    let line = "export A=1; true & (echo $A; exit 3) & wait $! || echo failed";
+    let output = container.exec(&[], &["sh", "-c", line])?;
+    ensure!(output == "1\nfailed\n", "{output}");
     Ok(())
 }

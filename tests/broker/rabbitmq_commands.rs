@@ -222,3 +222,53 @@ fn program_called_rabbitmq_server_runs_a_broker() -> Result<()> {
     ensure!(errors.contains("nonsense: unknown setting"), "{errors}");
     Ok(())
 }
+
+#[test]
+fn topic_permissions_operator_policies_and_limits_are_set_and_cleared() -> Result<()> {
+    let host = Host::start()?;
+    host.output("rabbitmqctl add_user app secret")?;
+    for (set, clear, path) in [
+        (
+            "set_topic_permissions app amq.topic ^a ^b",
+            "clear_topic_permissions app amq.topic",
+            "topic-permissions",
+        ),
+        (
+            "set_topic_permissions app amq.topic ^a ^b",
+            "clear_topic_permissions app",
+            "topic-permissions",
+        ),
+        (
+            r#"set_operator_policy p ^q {"max-length":5}"#,
+            "clear_operator_policy p",
+            "operator-policies",
+        ),
+        (
+            r#"set_user_limits app {"max-channels":5}"#,
+            "clear_user_limits app all",
+            "user-limits",
+        ),
+    ] {
+        for (command, count) in [(set, 1), (clear, 0)] {
+            host.output(&format!("rabbitmqctl {command}"))?;
+            let listed = host.broker.api(&format!("/api/{path}"))?;
+            let is_listed = listed.as_array().map(Vec::len) == Some(count);
+            ensure!(is_listed, "{command}: {listed}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn all_connections_of_a_user_or_virtual_host_are_closed() -> Result<()> {
+    let host = Host::start()?;
+    for command in ["close_all_connections", "close_all_user_connections guest"] {
+        let mut client = Connection::open(host.broker.address)?;
+        let others = host.output("rabbitmqctl close_all_user_connections other never")?;
+        ensure!(others.ends_with("Closed 0 connections\n"), "{others}");
+        host.output(&format!("rabbitmqctl {command} maintenance"))?;
+        let (_, reason) = client.closed_with()?;
+        ensure!(reason.contains("maintenance"), "{reason}");
+    }
+    Ok(())
+}

@@ -32,10 +32,12 @@ const DOCKERFILE: &str = "deploy/Dockerfile";
 
 /// Links to the broker's program in its image. They have the names of programs in RabbitMQ's image, which health checks and start
 /// commands use.
-const LINKS: [&str; 9] = [
+const LINKS: [&str; 11] = [
+    "bin/bash",
     "bin/sh",
     "opt/rabbitmq/sbin/rabbitmq-diagnostics",
     "opt/rabbitmq/sbin/rabbitmqctl",
+    "usr/bin/env",
     "usr/local/bin/docker-entrypoint.sh",
     "usr/sbin/rabbitmq-diagnostics",
     "usr/sbin/rabbitmq-plugins",
@@ -44,10 +46,14 @@ const LINKS: [&str; 9] = [
     "usr/sbin/rabbitmqctl",
 ];
 
-/// `/etc/passwd` and `/etc/group` of the broker's image. Dockerfiles for RabbitMQ's image contain `COPY --chown=rabbitmq:rabbitmq`.
-const USERS: [(&str, &str); 2] = [
-    ("etc/passwd", "rabbitmq:x:65532:65532::/:/bin/sh\n"),
-    ("etc/group", "rabbitmq:x:65532:\n"),
+/// The lines of `/etc/passwd` and `/etc/group` in the broker's image. Dockerfiles for RabbitMQ's image contain
+/// `COPY --chown=rabbitmq:rabbitmq`, and Compose files contain `user: root`.
+const USERS: [(&str, [&str; 2]); 2] = [
+    (
+        "etc/passwd",
+        ["root:x:0:0::/:/bin/sh", "rabbitmq:x:65532:65532::/:/bin/sh"],
+    ),
+    ("etc/group", ["root:x:0:", "rabbitmq:x:65532:"]),
 ];
 
 /// Public CA certificates (Debian's package `ca-certificates`). The broker verifies token issuers
@@ -83,7 +89,7 @@ pub enum Profile {
     Dev,
     /// No optimisation and no debug information, for the fastest first build.
     Quick,
-    /// Settings of a release: optimised and small. The first build takes about 20 minutes on one
+    /// Settings of a release: optimised and small. The first build takes about 19 minutes on one
     /// processor.
     Release,
 }
@@ -165,8 +171,11 @@ impl BuiltImage {
                     .privileged_program(VOLUME, program, capabilities);
             }
             image.layer.folder("var/lib/rabbitmq", 0o755, USER);
-            for (path, text) in USERS {
-                image.layer.file(path, 0o644, text.into());
+            image.layer.folder("tmp", 0o1777, 0);
+            for (path, lines) in USERS {
+                image
+                    .layer
+                    .file(path, 0o644, (lines.join("\n") + "\n").into());
             }
             for link in LINKS {
                 image.layer.link(link, "/warren-broker");
@@ -288,8 +297,9 @@ mod tests {
         let words: Vec<_> = text.split_whitespace().collect();
         let line = format!("for link in {}; do", LINKS.join(" "));
         assert!(words.join(" ").contains(&line), "{line} is not in:\n{text}");
-        for (path, user) in USERS {
-            let line = format!("echo {} > /out/links/{path}", user.trim_end());
+        assert!(text.contains("mkdir -m 1777 /out/links/tmp"));
+        for (path, lines) in USERS {
+            let line = format!("printf '%s\\n' {} > /out/links/{path}", lines.join(" "));
             assert!(text.contains(&line), "{line} is not in:\n{text}");
         }
         assert!(text.contains("COPY --from=build /out/links /\n"));

@@ -39,6 +39,9 @@ const PLUGINS: &str = "rabbitmq-plugins";
 /// The name of the link for `warren-broker serve`.
 const SERVER: &str = "rabbitmq-server";
 
+/// The arguments of the shell for `rabbitmq-server -detached`.
+const DETACHED: [&str; 2] = ["-c", "rabbitmq-server &"];
+
 /// The start script of RabbitMQ's image, whose arguments are a program with its own arguments.
 const ENTRYPOINT: &str = "docker-entrypoint.sh";
 
@@ -84,7 +87,7 @@ enum ControlCommand {
 }
 
 /// Returns the arguments behind the name of the program, if a container runs another program than the image's own. As
-/// `command: rabbitmqctl status`, Compose starts `warren-broker rabbitmqctl status`.
+/// `command: rabbitmqctl status`, Compose starts `warren-broker rabbitmqctl status`. The shell runs a file named `*.sh`.
 pub(super) fn without_entrypoint(mut arguments: Vec<OsString>) -> Vec<OsString> {
     let is_program = |name: &str| {
         [PLUGINS, SERVER, admin::NAME, ENTRYPOINT].contains(&name)
@@ -93,10 +96,18 @@ pub(super) fn without_entrypoint(mut arguments: Vec<OsString>) -> Vec<OsString> 
     };
     let starts_program = |arguments: &[OsString]| {
         let command = arguments.get(1).and_then(|command| file_name(command));
-        command.is_some_and(is_program)
+        // The programs of the image are links. A file with such a name is the user's own script.
+        let is_file = |path: &OsString| Path::new(path).is_file() && !Path::new(path).is_symlink();
+        command
+            .is_some_and(|name| is_program(name) && !(name == ENTRYPOINT && is_file(&arguments[1])))
     };
     while starts_program(&arguments) {
         arguments.remove(0);
+    }
+    let name = |index: usize| arguments.get(index).and_then(|word| file_name(word));
+    let is_entrypoint = matches!(name(0), Some("warren-broker" | ENTRYPOINT));
+    if is_entrypoint && name(1).is_some_and(|name| name.ends_with(".sh")) {
+        arguments[0] = "sh".into();
     }
     arguments
 }
@@ -127,6 +138,9 @@ pub(super) fn run(arguments: &[OsString]) -> Option<ExitCode> {
             admin::run(&arguments.unwrap_or_default()).map_err(Failure::Command)
         }
         name if shell::NAMES.contains(&name) => return Some(ExitCode::from(shell::run(rest))),
+        SERVER if rest == ["-detached"] => {
+            return Some(ExitCode::from(shell::run(&DETACHED.map(OsString::from))));
+        }
         _ => return None,
     };
     let code = match result {

@@ -1,6 +1,7 @@
 //! The commands that change queues and close connections.
 
 use clap::{Args, Subcommand};
+use serde_json::Value;
 
 use super::exit_code;
 use super::formatter::plain;
@@ -24,6 +25,23 @@ pub(super) enum QueueCommand {
         /// The column `pid` of `list_connections`.
         pid: String,
         /// Reason for the client.
+        reason: String,
+    },
+    /// Close all connections to a virtual host.
+    #[command(name = "close_all_connections")]
+    CloseAll {
+        /// Reason for the clients.
+        reason: String,
+        /// Close the connections to all virtual hosts.
+        #[arg(long)]
+        global: bool,
+    },
+    /// Close all connections of a user.
+    #[command(name = "close_all_user_connections")]
+    CloseOfUser {
+        /// Name of the user.
+        user: String,
+        /// Reason for the clients.
         reason: String,
     },
 }
@@ -54,8 +72,34 @@ impl QueueCommand {
                 node.introduce(&format!("Closing connection {pid}, reason: {reason}..."))?;
                 found(node.close_connection(pid, reason)?)
             }
+            Self::CloseAll { reason, global } => {
+                node.check_vhost()?;
+                close_all(node, reason, |client| *global || client["vhost"] == vhost)
+            }
+            Self::CloseOfUser { user, reason } => {
+                close_all(node, reason, |client| client["user"] == **user)
+            }
         }
     }
+}
+
+fn close_all(
+    node: &Node,
+    reason: &str,
+    is_wanted: impl Fn(&Value) -> bool,
+) -> Result<(), CommandError> {
+    node.introduce(&format!("Closing connections, reason: {reason}..."))?;
+    let all = node.get("/api/connections?columns=name,user,vhost")?;
+    let mut closed = 0;
+    for client in all
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter(|it| is_wanted(it))
+    {
+        closed += usize::from(node.close_connection(&plain(&client["name"]), reason)?);
+    }
+    print(&format!("Closed {closed} connections"))
 }
 
 impl Deletion {

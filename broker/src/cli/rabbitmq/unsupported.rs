@@ -58,18 +58,6 @@ const REPLACEMENTS: &[(&[&str], &str)] = &[
         &["sync_queue", "cancel_sync_queue"],
         "all nodes of a cluster have the same queues",
     ),
-    (
-        &["close_all_connections", "close_all_user_connections"],
-        "`list_connections pid` and `close_connection` close one connection",
-    ),
-    (
-        &["set_topic_permissions", "clear_topic_permissions"],
-        "use the management API or `rabbitmqadmin`; see docs/management.md",
-    ),
-    (
-        &["set_operator_policy", "clear_operator_policy"],
-        "use the management API or `rabbitmqadmin`; see docs/management.md",
-    ),
 ];
 
 /// Returns the error for a command that Warren does not have. `known`: the names of all commands that it has.

@@ -17,6 +17,9 @@ const USER: &str = "/api/users/{}";
 /// The path of a user's permissions in a virtual host.
 const PERMISSIONS: &str = "/api/permissions/{}/{}";
 
+/// The path of a user's topic permissions in a virtual host.
+const TOPIC_PERMISSIONS: &str = "/api/topic-permissions/{}/{}";
+
 /// The path of a limit of a user.
 const LIMIT: &str = "/api/user-limits/{}/{}";
 
@@ -39,6 +42,19 @@ pub(super) struct Permissions {
     /// Pattern for the names of objects that the user may publish to.
     write: String,
     /// Pattern for the names of objects that the user may consume from.
+    read: String,
+}
+
+/// Patterns for the routing keys of a topic exchange.
+#[derive(Debug, Args)]
+pub(super) struct TopicPermissions {
+    /// Name of the user.
+    user: String,
+    /// Name of the exchange.
+    exchange: String,
+    /// Pattern for the routing keys that the user may publish with.
+    write: String,
+    /// Pattern for the routing keys that the user may bind with.
     read: String,
 }
 
@@ -101,6 +117,26 @@ pub(super) enum UserCommand {
         /// Name of the user.
         user: String,
     },
+    /// Set the permissions of a user for a topic exchange.
+    #[command(name = "set_topic_permissions")]
+    SetTopicPermissions(TopicPermissions),
+    /// Remove topic permissions of a user in a virtual host.
+    #[command(name = "clear_topic_permissions")]
+    ClearTopicPermissions {
+        /// Name of the user.
+        user: String,
+        /// Name of the exchange. Default: all exchanges.
+        exchange: Option<String>,
+    },
+    /// Remove limits of a user.
+    #[command(name = "clear_user_limits")]
+    ClearLimits {
+        /// Name of the user.
+        user: String,
+        /// The limit to remove.
+        #[arg(value_parser = ["max-connections", "max-channels", "all"])]
+        limit: String,
+    },
 }
 
 impl UserCommand {
@@ -127,6 +163,11 @@ impl UserCommand {
             Self::Authenticate(credentials) => authenticate(node, credentials),
             Self::SetTags { user, tags } => set_tags(node, user, tags),
             Self::SetLimits { user, limits } => set_limits(node, user, limits),
+            Self::ClearLimits { user, limit } => clear_limits(node, user, limit),
+            Self::SetTopicPermissions(permissions) => permissions.set(node),
+            Self::ClearTopicPermissions { user, exchange } => {
+                clear_topic_permissions(node, user, exchange.as_deref())
+            }
             Self::SetPermissions { user, permissions } => permissions.set(node, user),
             Self::ClearPermissions { user } => {
                 let vhost = node.vhost();
@@ -230,6 +271,48 @@ fn set_limits(node: &Node, user: &str, limits: &str) -> Result<(), CommandError>
         node.put(&limit, &json!({ "value": value }))?;
     }
     Ok(())
+}
+
+fn clear_limits(node: &Node, user: &str, limit: &str) -> Result<(), CommandError> {
+    node.introduce(&format!(
+        "Clearing \"{limit}\" limit for user \"{user}\" ..."
+    ))?;
+    find(node, user)?;
+    for name in ["max-connections", "max-channels"] {
+        if limit == "all" || limit == name {
+            node.delete(&path(LIMIT, &[user, name]))?;
+        }
+    }
+    Ok(())
+}
+
+impl TopicPermissions {
+    fn set(&self, node: &Node) -> Result<(), CommandError> {
+        let (vhost, user, exchange) = (node.vhost(), &self.user, &self.exchange);
+        node.introduce(&format!(
+            "Setting topic permissions on \"{exchange}\" for user \"{user}\" in vhost \"{vhost}\" ..."
+        ))?;
+        node.check_vhost()?;
+        find(node, user)?;
+        let body = json!({"exchange": exchange, "write": self.write, "read": self.read});
+        node.put(&path(TOPIC_PERMISSIONS, &[vhost, user]), &body)
+    }
+}
+
+fn clear_topic_permissions(
+    node: &Node,
+    user: &str,
+    exchange: Option<&str>,
+) -> Result<(), CommandError> {
+    let vhost = node.vhost();
+    node.introduce(&format!(
+        "Clearing topic permissions for user \"{user}\" in vhost \"{vhost}\" ..."
+    ))?;
+    node.check_vhost()?;
+    find(node, user)?;
+    let all = path(TOPIC_PERMISSIONS, &[vhost, user]);
+    let one = exchange.map(|exchange| path("/{}", &[exchange]));
+    node.delete(&(all + &one.unwrap_or_default())).map(drop)
 }
 
 impl Permissions {

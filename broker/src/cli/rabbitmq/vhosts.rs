@@ -9,6 +9,7 @@ use crate::cli::error::CommandError;
 
 const VHOST: &str = "/api/vhosts/{}";
 const POLICY: &str = "/api/policies/{}/{}";
+const OPERATOR_POLICY: &str = "/api/operator-policies/{}/{}";
 const LIMIT: &str = "/api/vhost-limits/{}/{}";
 
 #[derive(Debug, Subcommand)]
@@ -37,6 +38,15 @@ pub(super) enum VhostCommand {
     /// Delete a policy.
     #[command(name = "clear_policy")]
     ClearPolicy {
+        /// Name of the policy.
+        name: String,
+    },
+    /// Create or replace an operator policy, which limits the values of other policies.
+    #[command(name = "set_operator_policy")]
+    SetOperatorPolicy(Policy),
+    /// Delete an operator policy.
+    #[command(name = "clear_operator_policy")]
+    ClearOperatorPolicy {
         /// Name of the policy.
         name: String,
     },
@@ -96,18 +106,23 @@ impl VhostCommand {
                 node.introduce(&format!("Clearing vhost \"{vhost}\" limits ..."))?;
                 set_limits(node, &Map::new())
             }
-            Self::SetPolicy(policy) => policy.set(node),
-            Self::ClearPolicy { name } => {
-                let vhost = node.vhost();
-                node.introduce(&format!(
-                    "Clearing policy \"{name}\" on vhost \"{vhost}\" ..."
-                ))?;
-                match node.delete(&path(POLICY, &[vhost, name]))? {
-                    true => Ok(()),
-                    false => Err(refused(format!("Policy '{name}' does not exist"))),
-                }
-            }
+            Self::SetPolicy(policy) => policy.set(node, POLICY),
+            Self::SetOperatorPolicy(policy) => policy.set(node, OPERATOR_POLICY),
+            Self::ClearPolicy { name } => clear_policy(node, POLICY, name),
+            Self::ClearOperatorPolicy { name } => clear_policy(node, OPERATOR_POLICY, name),
         }
+    }
+}
+
+/// `template`: the path of a policy or of an operator policy.
+fn clear_policy(node: &Node, template: &str, name: &str) -> Result<(), CommandError> {
+    let vhost = node.vhost();
+    node.introduce(&format!(
+        "Clearing policy \"{name}\" on vhost \"{vhost}\" ..."
+    ))?;
+    match node.delete(&path(template, &[vhost, name]))? {
+        true => Ok(()),
+        false => Err(refused(format!("Policy '{name}' does not exist"))),
     }
 }
 
@@ -129,7 +144,8 @@ impl Vhost {
 }
 
 impl Policy {
-    fn set(&self, node: &Node) -> Result<(), CommandError> {
+    /// `template`: the path of a policy or of an operator policy.
+    fn set(&self, node: &Node, template: &str) -> Result<(), CommandError> {
         let Self {
             name,
             pattern,
@@ -149,7 +165,7 @@ impl Policy {
             "apply-to": apply_to,
         });
         node.check_vhost()?;
-        node.put(&path(POLICY, &[vhost, name]), &body)
+        node.put(&path(template, &[vhost, name]), &body)
     }
 }
 
