@@ -220,7 +220,10 @@ impl<'a> Table<'a> {
     }
 
     /// Validates the headers of a message. Their names may have any bytes, as in RabbitMQ.
-    pub(crate) fn validate_headers(self, limits: &TableLimits) -> Result<()> {
+    ///
+    /// # Errors
+    /// The first malformed entry or exceeded limit.
+    pub fn validate_headers(self, limits: &TableLimits) -> Result<()> {
         self.validate_entries(limits, |reader| Ok(reader.binary_entry()?.1))
     }
 

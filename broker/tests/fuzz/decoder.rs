@@ -1,12 +1,12 @@
 //! Checks the decoders of AMQP with any bytes. No decoder panics, and a decoded value encodes to the
 //! same bytes.
 
-use warren_amqp::content::Properties;
+use warren_amqp::content::{Properties, encode_changed_header};
 use warren_amqp::frame::decode_protocol_header;
 use warren_amqp::limits::{TABLE, TABLE_BEFORE_LOGIN};
 use warren_amqp::{
-    Array, BasicProperties, Frame, Header, Table, ToClient, ToServer, Value, decode_frame,
-    decode_whole_publish,
+    Array, BasicProperties, Frame, Header, Table, TableError, ToClient, ToServer, Value,
+    decode_frame, decode_whole_publish,
 };
 
 /// Decodes `bytes` as a stream, a method, a content header, a table and an array.
@@ -88,6 +88,15 @@ fn header(payload: &[u8]) {
         return;
     };
     properties(header.properties);
+    if let Ok(inspected) = header.properties.inspect(&TABLE) {
+        let unchanged = BasicProperties {
+            headers: inspected.headers,
+            ..BasicProperties::default()
+        };
+        let mut frame = Vec::new();
+        encode_changed_header(1, &header, &unchanged, false, &mut frame).expect("valid properties");
+        assert!(frame.ends_with(&[header.properties.as_bytes(), &[0xce]].concat()));
+    }
 }
 
 fn properties(properties: Properties<'_>) {
@@ -107,7 +116,16 @@ fn properties(properties: Properties<'_>) {
         decoded.encode(&mut again);
         assert_eq!(again, properties.as_bytes());
         let headers = decoded.headers.unwrap_or_default();
-        assert_eq!(valid.is_ok(), headers.validate(&TABLE).is_ok());
+        assert_eq!(valid.is_ok(), headers.validate_headers(&TABLE).is_ok());
+        // Headers differ from other tables only in their names.
+        let strict = headers.validate(&TABLE);
+        assert!(
+            strict == headers.validate_headers(&TABLE) || strict == Err(TableError::NameNotUtf8)
+        );
+    }
+    if valid.is_ok() {
+        let text = properties.to_utf8_lossy().expect("valid properties");
+        assert!(BasicProperties::decode(Properties::new(&text)).is_ok());
     }
 }
 
