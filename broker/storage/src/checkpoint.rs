@@ -429,6 +429,18 @@ mod tests {
             let combined = combine(&[first, second]);
             assert!(combined.as_ref() == Some(&intact), "byte {at}");
         }
+        for (flips, is_repaired) in [(2, true), (8, true), (9, false)] {
+            let mut copies = [intact.clone(), intact.clone()];
+            // All bits are in the last snapshot.
+            for flip in 0..2 * flips {
+                copies[flip % 2][intact.len() - 100 - 37 * flip] ^= 1 << (flip % 8);
+            }
+            let expected = is_repaired.then_some(&intact);
+            assert!(
+                combine(&copies).as_ref() == expected,
+                "{flips} bits in each copy"
+            );
+        }
         let damaged = vec![0; intact.len()];
         assert_eq!(combine(&[damaged.clone(), damaged]), None);
     }
