@@ -45,7 +45,7 @@ pub(crate) struct Field {
     pub(crate) name: String,
     /// Elementary type: `bit`, `octet`, `short`, `long`, `longlong`, `shortstr`, `longstr` or `table`.
     pub(crate) kind: String,
-    /// Whether a `shortstr` may be invalid UTF-8.
+    /// True for a `shortstr` that may be invalid UTF-8.
     pub(crate) is_binary: bool,
     doc: String,
 }

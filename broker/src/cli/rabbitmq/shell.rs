@@ -87,7 +87,7 @@ fn has_option(words: &[impl AsRef<str>], letter: char) -> bool {
 /// The state of a running script.
 struct Shell<'a> {
     arguments: &'a [&'a str],
-    /// Whether a failed command ends the script, unless `&&` or `||` follows it.
+    /// True after `set -e`. A failed command then ends the script, except before `&&` or `||`.
     ends_on_failure: bool,
     /// The commands before `&`.
     background: Vec<Child>,

@@ -74,7 +74,8 @@ pub(super) fn parse_arguments(arguments: &str, variable: &str) -> Vec<Entry> {
     settings.entries
 }
 
-/// Returns the first value of a command line, and the text behind it. A word that is no term counts as text.
+/// Returns the first value of a command line, and the text behind it. If the value is not an Erlang term, its first
+/// word is returned as text.
 fn first_term(text: &str) -> (Term, &str) {
     let mut parser = Parser::new(text);
     if let Some(term) = parser.term(0) {

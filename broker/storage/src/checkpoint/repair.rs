@@ -73,7 +73,8 @@ fn merge(first: &[u8], second: &[u8], crc: u32) -> Option<Vec<u8>> {
     }
     let mut merged = first.to_vec();
     let computed = crc32c::crc32c(first);
-    // A bit changes a CRC in the same way whatever the other bits are. Bit n of an index selects `bits[n]`.
+    // A CRC is linear, so the checksum of several flips is the XOR of their single changes.
+    // `checksums[choice]` is the checksum after flipping `bits[n]` for each bit n that is set in `choice`.
     let mut checksums = vec![computed];
     for &(index, mask) in &bits {
         merged[index] ^= mask;
