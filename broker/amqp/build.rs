@@ -64,7 +64,7 @@ impl Field {
     }
 
     /// Returns the name of the method of `wire::Reader` that reads the field.
-    fn wire_function(&self) -> &str {
+    fn reader_method(&self) -> &str {
         if self.is_binary {
             "shortstr_bytes"
         } else {
@@ -338,7 +338,7 @@ impl Method {
                     format!(
                         "let {} = reader.{}(\"{}\")?;",
                         first.ident(),
-                        first.wire_function(),
+                        first.reader_method(),
                         first.name
                     ),
                 ),
@@ -381,7 +381,10 @@ impl Method {
                     "longstr" | "table" if first.reserved() => {
                         "out.extend_from_slice(&[0; 4]);".to_owned()
                     }
-                    "shortstr" => format!("wire::put_{}(out, {value});", first.wire_function()),
+                    "shortstr" if first.is_binary => {
+                        format!("wire::put_binary_shortstr(out, {value});")
+                    }
+                    "shortstr" => format!("wire::put_shortstr(out, {value});"),
                     "longstr" => format!("wire::put_longstr(out, {value});"),
                     "table" => format!("wire::put_longstr(out, {value}.as_bytes());"),
                     "short" if first.reserved() => "out.extend_from_slice(&[0; 2]);".to_owned(),

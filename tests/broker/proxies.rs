@@ -1,8 +1,8 @@
 //! A broker behind a load balancer or a reverse proxy.
 
 use anyhow::{Result, ensure};
+use warren_amqp::ToClient;
 use warren_amqp::frame::PROTOCOL_HEADER;
-use warren_amqp::{Table, ToClient, ToServer, connection};
 use warren_tests::harness::{Broker, Connection, DataFolder, HANG, wait_until};
 
 use super::identity::{basic, http_request};
@@ -119,13 +119,7 @@ fn broker_proposes_the_configured_heartbeat() -> Result<()> {
     let (_folder, broker) = start("heartbeat_seconds = 17")?;
     let mut client = Connection::raw(broker.address)?;
     client.greet()?;
-    let start_ok = connection::StartOk {
-        client_properties: Table::EMPTY,
-        mechanism: "PLAIN",
-        response: b"\0guest\0guest",
-        locale: "en_US",
-    };
-    client.send(0, ToServer::ConnectionStartOk(start_ok))?;
+    super::send_password_of_guest(&mut client)?;
     client.expect(
         0,
         |method| matches!(method, ToClient::ConnectionTune(tune) if tune.heartbeat == 17),

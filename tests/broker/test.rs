@@ -56,6 +56,17 @@ fn broker() -> Result<(DataFolder, Broker)> {
     Ok((folder, broker))
 }
 
+/// Sends `connection.start-ok` with the mechanism PLAIN, even if the broker has not offered it.
+fn send_password_of_guest(client: &mut Connection) -> Result<()> {
+    let start_ok = connection::StartOk {
+        client_properties: Table::EMPTY,
+        mechanism: "PLAIN",
+        response: b"\0guest\0guest",
+        locale: "en_US",
+    };
+    Ok(client.send(0, ToServer::ConnectionStartOk(start_ok))?)
+}
+
 /// Declares durable queues over many connections, so that one log write stores many of them.
 fn declare_all(broker: &Broker, names: &[String]) -> Result<()> {
     const CONNECTIONS: usize = 50;

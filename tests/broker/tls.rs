@@ -5,7 +5,6 @@ use std::io::{ErrorKind, Read, Write};
 use anyhow::{Context, Result, ensure};
 use rcgen::{DnType, DnValue, SanType};
 use warren_amqp::frame::PROTOCOL_HEADER;
-use warren_amqp::{Table, ToServer, connection};
 use warren_tests::harness::{Broker, Connection, DataFolder, HANG, wait_until};
 
 use super::definitions::with_guest;
@@ -375,13 +374,7 @@ fn required_certificate_login_refuses_passwords_of_amqp_clients() -> Result<()> 
 
     let mut client = Connection::raw(broker.address)?;
     ensure!(client.greet()? == "EXTERNAL");
-    let start_ok = connection::StartOk {
-        client_properties: Table::EMPTY,
-        mechanism: "PLAIN",
-        response: b"\0guest\0guest",
-        locale: "en_US",
-    };
-    client.send(0, ToServer::ConnectionStartOk(start_ok))?;
+    super::send_password_of_guest(&mut client)?;
     client.wait_for_end()?;
     wait_until(HANG, || Ok(broker.has_logged("tls.login_required")))?;
     // This check uses an AMQP client inside the broker.

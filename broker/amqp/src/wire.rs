@@ -198,7 +198,7 @@ pub(crate) fn binary_shortstr(bytes: &[u8]) -> (u8, &[u8]) {
 }
 
 #[inline]
-pub(crate) fn put_shortstr_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+pub(crate) fn put_binary_shortstr(out: &mut Vec<u8>, bytes: &[u8]) {
     let (length, bytes) = binary_shortstr(bytes);
     out.push(length);
     out.extend_from_slice(bytes);

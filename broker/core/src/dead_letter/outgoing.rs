@@ -6,7 +6,7 @@ use warren_amqp::{Header, Properties, PropertyChanges, Table, TableBuilder, Valu
 
 use super::RouterContext;
 use super::target::DeadLetterTarget;
-use super::x_death::{XDeath, XDeathEntry};
+use super::x_death::{XDeath, XDeathEntry, routing_keys_in};
 use crate::command::Attributes;
 use crate::header;
 use crate::limits::DEAD_LETTER_DOUBLINGS;
@@ -201,10 +201,7 @@ fn routing_keys<'a>(
     let arrays = names
         .iter()
         .filter_map(|name| headers.get(name).ok().flatten()?.as_array());
-    let further = arrays.flatten().filter_map(|key| match key {
-        Ok(Value::LongString(key)) => Some(key),
-        _ => None,
-    });
+    let further = arrays.flat_map(routing_keys_in);
     let all: Vec<_> = core::iter::once(message.routing_key())
         .chain(further)
         .collect();

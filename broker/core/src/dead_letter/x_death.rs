@@ -110,6 +110,14 @@ impl XDeathEntry<'_> {
     }
 }
 
+/// Returns the routing keys in an array, such as the header `CC`. Other values than long strings are skipped.
+pub(super) fn routing_keys_in(array: Array<'_>) -> impl Iterator<Item = &[u8]> {
+    array.iter().filter_map(|key| match key {
+        Ok(Value::LongString(key)) => Some(key),
+        _ => None,
+    })
+}
+
 impl XDeath {
     /// Reads the array from the headers of a message.
     pub(super) fn of(headers: Table<'_>) -> Self {
@@ -149,10 +157,7 @@ impl XDeath {
             .iter()
             .next()
             .and_then(|death| death.get("routing-keys").ok().flatten()?.as_array());
-        keys.into_iter().flatten().filter_map(|key| match key {
-            Ok(Value::LongString(key)) => Some(key),
-            _ => None,
-        })
+        keys.into_iter().flat_map(routing_keys_in)
     }
 
     fn array(&self) -> Array<'_> {

@@ -23,6 +23,9 @@ const TOPIC_PERMISSIONS: &str = "/api/topic-permissions/{}/{}";
 /// The path of a limit of a user.
 const LIMIT: &str = "/api/user-limits/{}/{}";
 
+/// The limits of a user.
+const LIMIT_NAMES: [&str; 2] = ["max-connections", "max-channels"];
+
 /// A path that every user may read.
 const LOGIN: &str = "/api/openapi.json";
 
@@ -134,7 +137,7 @@ pub(super) enum UserCommand {
         /// Name of the user.
         user: String,
         /// The limit to remove.
-        #[arg(value_parser = ["max-connections", "max-channels", "all"])]
+        #[arg(value_parser = [LIMIT_NAMES[0], LIMIT_NAMES[1], "all"])]
         limit: String,
     },
 }
@@ -278,7 +281,7 @@ fn clear_limits(node: &Node, user: &str, limit: &str) -> Result<(), CommandError
         "Clearing \"{limit}\" limit for user \"{user}\" ..."
     ))?;
     find(node, user)?;
-    for name in ["max-connections", "max-channels"] {
+    for name in LIMIT_NAMES {
         if limit == "all" || limit == name {
             node.delete(&path(LIMIT, &[user, name]))?;
         }
