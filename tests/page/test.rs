@@ -414,7 +414,7 @@ fn shovel_moves_the_messages_of_a_queue() -> Result<()> {
 /// Writes the picture of the documentation if `WARREN_UPDATE` is set.
 #[test]
 fn overview_shows_the_urgent_queues_first() -> Result<()> {
-    const PICTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/management-page.png");
+    const PICTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/management-ui.png");
     let mut world = World::start()?;
     world.reject_orders()?;
     for queue in ["invoices", "labels", "payments"] {
