@@ -1,0 +1,45 @@
+# Each week, one pull request for each ecosystem.
+version: 2
+updates:
+  - package-ecosystem: cargo
+    # Each fuzz crate is a workspace with its own Cargo.lock.
+    directories:
+      - /
+      - /broker/amqp/fuzz
+      - /broker/core/fuzz
+      - /broker/storage/fuzz
+    schedule:
+      interval: weekly
+    groups:
+      cargo:
+        patterns: ["*"]
+
+  # Update tools/src/cluster/programs and tests/e2e/teams/health by hand: all their modules
+  # must agree on one version of Kubernetes.
+  - package-ecosystem: gomod
+    directories:
+      - /tests/faults/checker
+      - /tools/release/bundle-validator
+      - /tools/src/cluster/programs/cert-manager
+    schedule:
+      interval: weekly
+    groups:
+      go:
+        patterns: ["*"]
+
+  - package-ecosystem: github-actions
+    directory: /
+    schedule:
+      interval: weekly
+    groups:
+      actions:
+        patterns: ["*"]
+
+  # A new Rust image also needs its version in rust-toolchain.toml and in the Dockerfile's RUSTUP_TOOLCHAIN.
+  - package-ecosystem: docker
+    directory: /deploy
+    schedule:
+      interval: weekly
+    groups:
+      images:
+        patterns: ["*"]
