@@ -1,6 +1,6 @@
 # Thin recipes over cargo. `make help` lists them.
 
-SUITE := cargo run --quiet --bin suite --
+SUITE := cargo run --profile quick --package warren-suite --
 
 .DEFAULT_GOAL := help
 .PHONY: help demo test test-all check e2e faults overload differential fuzz soak night limits bench conformance management page cluster clean-cluster image chart crds release

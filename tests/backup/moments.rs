@@ -38,7 +38,7 @@ struct Model {
 
 #[test]
 fn restore_to_a_random_moment_has_the_queues_of_that_moment() -> Result<()> {
-    let seed = now();
+    let seed = warren_tools::sample::first_seed(1);
     check_moments(Random(seed)).with_context(|| format!("seed {seed}"))
 }
 

@@ -2,7 +2,6 @@
 
 use anyhow::Result;
 use warren_tools::cluster::{Cluster, Options, Provider, Source};
-use warren_tools::conda;
 use warren_tools::process::{HANG, wait_until};
 use warren_tools::release::workspace;
 
@@ -10,10 +9,6 @@ use crate::ClusterGuard;
 
 #[test]
 fn beta_policy_adds_the_sidecar() -> Result<()> {
-    if !conda::has_installer() || !rustix::process::geteuid().is_root() {
-        eprintln!("WARNING: Kubernetes 1.34 was not tested; this needs root and micromamba");
-        return Ok(());
-    }
     let name = format!("older-{}", std::process::id());
     let _guard = ClusterGuard(name.clone());
     Cluster::up(&Options {

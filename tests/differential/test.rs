@@ -23,7 +23,7 @@ use anyhow::{Result, ensure};
 use warren_storage::Random;
 use warren_tests::harness::{Broker, DataFolder};
 use warren_tools::rabbitmq::{Chroot, Server};
-use warren_tools::sample::sample_size;
+use warren_tools::sample::{first_seed, sample_size};
 
 use player::Player;
 use script::Step;
@@ -134,7 +134,7 @@ fn random_scripts_get_the_same_answers_as_from_rabbitmq() -> Result<()> {
             .ok()
             .and_then(|number| number.parse::<u64>().ok())
     };
-    let seed = number("WARREN_SEED").unwrap_or(SEED);
+    let seed = first_seed(SEED);
     let scripts = number("WARREN_SCRIPTS").unwrap_or_else(|| sample_size(SCRIPTS.0, SCRIPTS.1));
     println!("seed {seed}; to repeat: WARREN_SEED={seed} cargo test --test differential");
     let rabbitmq = Server::start(&Chroot::of_rabbitmq()?, CONFIG)?;

@@ -27,7 +27,6 @@ use warren_tools::installation::{self, CLUSTER_HANG, TIMEOUT, install, state_of}
 use warren_tools::process::wait_until;
 use warren_tools::release::{Profile, Release, workspace};
 use warren_tools::sample;
-use warren_tools::seaweedfs::SeaweedFs;
 
 use consumers::SampleSizes;
 use ledger::Ledger;
@@ -122,10 +121,6 @@ fn no_confirmed_message_is_lost_end_to_end() -> Result<()> {
             }
             anyhow::Ok(ledger)
         })?;
-        // Its five brokers and its S3 server need the processors for themselves.
-        if SeaweedFs::is_available() {
-            step("a backup is restored", || backup::check(cluster))?;
-        }
         // All MessageQueues share the chart's operator, so these steps run last.
         replace_chart(orders, release, &ledger)
     })
@@ -138,7 +133,6 @@ fn several_replicas() -> Result<()> {
 }
 
 #[test]
-#[ignore = "is a part of the test above"]
 fn backup_and_standby() -> Result<()> {
     with_cluster(|cluster, _| step("a backup is restored", || backup::check(cluster)))
 }

@@ -348,15 +348,8 @@ pub(crate) fn join(threads: Vec<JoinHandle<Result<()>>>) -> Result<()> {
     Ok(())
 }
 
-/// Returns the seed from `WARREN_SEED`, to repeat a run as far as threads and disks allow.
+/// Returns the seed of a test. It repeats the faults of a run; threads and disks decide their exact moments.
 pub(crate) fn start_seed() -> u64 {
-    let given = std::env::var("WARREN_SEED")
-        .ok()
-        .and_then(|seed| seed.parse().ok());
-    let now = std::time::SystemTime::now()
-        .duration_since(std::time::UNIX_EPOCH)
-        .unwrap_or_default();
-    given
-        .unwrap_or_else(|| u64::from(now.subsec_nanos()) + now.as_secs())
-        .max(1)
+    // The generator needs a state other than 0.
+    warren_tools::sample::first_seed(1).max(1)
 }

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use warren_storage::Random;
 use warren_tests::harness::{Broker, DataFolder, HANG, MemoryGroup, Settings, wait_until};
-use warren_tools::sample::sample_size;
+use warren_tools::sample::{first_seed, sample_size};
 
 use load::{Load, Tenant};
 use neighbour::Neighbour;
@@ -212,14 +212,8 @@ fn broker_survives_each_kind_of_load() -> Result<()> {
 
 #[test]
 fn broker_survives_combinations_of_load() -> Result<()> {
-    let seed = std::env::var("WARREN_SEED").ok();
-    let first = seed.as_deref().unwrap_or("1").parse()?;
-    let count = if seed.is_some() {
-        1
-    } else {
-        sample_size(3, 60)
-    };
-    for seed in first..first + count {
+    let first = first_seed(1);
+    for seed in first..first + sample_size(3, 60) {
         let mut random = Random(seed);
         let mut loads = Load::ALL.to_vec();
         while loads.len() > 3 {
@@ -234,14 +228,8 @@ fn broker_survives_combinations_of_load() -> Result<()> {
 
 #[test]
 fn tenant_spends_its_allowances_in_any_order() -> Result<()> {
-    let seed = std::env::var("WARREN_SEED").ok();
-    let first = seed.as_deref().unwrap_or("1").parse()?;
-    let count = if seed.is_some() {
-        1
-    } else {
-        sample_size(1, 20)
-    };
-    for seed in first..first + count {
+    let first = first_seed(1);
+    for seed in first..first + sample_size(1, 20) {
         let mut random = Random(seed);
         let mut loads = Load::LASTING.to_vec();
         for last in (1..loads.len()).rev() {

@@ -19,13 +19,10 @@ impl Coverage {
     }
 }
 
-/// Returns the seeds from 0 to `count`. `WARREN_SEED` sets the first one, and then alone selects only this one.
-/// `WARREN_SEEDS` sets another number of seeds.
+/// Returns `count` seeds from 0. `WARREN_SEED` sets another first seed, and `WARREN_SEEDS` another count.
 pub(crate) fn seeds(count: u64) -> Range<u64> {
-    let (first, wanted) = (variable("WARREN_SEED"), variable("WARREN_SEEDS"));
-    let count = if first.is_some() { 1 } else { count };
-    let first = first.unwrap_or(0);
-    first..first + wanted.unwrap_or(count)
+    let first = warren_tools::sample::first_seed(0);
+    first..first + variable("WARREN_SEEDS").unwrap_or(count)
 }
 
 /// Returns the number in an environment variable.
@@ -46,7 +43,7 @@ pub(crate) fn run_all(seeds: Range<u64>, name: &str, run: impl Fn(u64) -> Covera
         }
         let more = catch_unwind(AssertUnwindSafe(|| run(seed))).unwrap_or_else(|panic| {
             eprintln!(
-                "repeat with: WARREN_SEED={seed} cargo test -p warren-tests --test simulation {name}"
+                "repeat with: WARREN_SEED={seed} WARREN_SEEDS=1 cargo test -p warren-tests --test simulation {name}"
             );
             resume_unwind(panic)
         });

@@ -8,7 +8,7 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
 use warren_tools::cluster::{Cluster, DEFAULT_NAME, Options, Provider, Source};
-use warren_tools::programs::Programs;
+use warren_tools::programs::{Programs, cert_manager_definitions};
 
 /// A real Kubernetes for tests, the demo and benchmarks.
 #[derive(Parser)]
@@ -30,7 +30,7 @@ enum Action {
         /// Software that runs the nodes. The default is kind if it works.
         #[arg(long)]
         provider: Option<Provider>,
-        /// Origin of Kubernetes for the local provider. The default is the one that starts soonest.
+        /// Origin of Kubernetes for the local provider. The default is conda-forge if micromamba is installed.
         #[arg(long)]
         source: Option<Source>,
     },
@@ -61,8 +61,10 @@ enum Action {
     Kubeconfig,
     /// Print the address that serves NodePorts.
     NodeAddress,
-    /// Build missing programs of the local provider and print their folder.
+    /// Install or build the missing binaries of the local provider, and print their directory.
     Programs,
+    /// Build cert-manager's controller if it is missing. Print its path, and the directory of its CRDs.
+    CertManager,
 }
 
 fn main() -> Result<ExitCode> {
@@ -89,7 +91,11 @@ fn main() -> Result<ExitCode> {
         Action::Helm { arguments } => return client(&name, "helm", &arguments),
         Action::Kubeconfig => print(Cluster::connect(&name)?.kubeconfig().display())?,
         Action::NodeAddress => print(Cluster::connect(&name)?.node_address()?)?,
-        Action::Programs => print(Programs::cluster()?.bin().display())?,
+        Action::Programs => print(Source::preferred().programs()?.bin().display())?,
+        Action::CertManager => {
+            print(Programs::cert_manager()?.path("cert-manager").display())?;
+            print(cert_manager_definitions()?.display())?;
+        }
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -88,7 +88,6 @@ fn demonstrate(name: &str, start: Instant) -> Result<ScalingResult> {
     let cluster = step("Start Kubernetes, and compile Warren meanwhile", || {
         let cluster = Cluster::up(&Options {
             name: name.to_owned(),
-            source: None,
             ..Options::default()
         })?;
         let nodes = cluster.kubectl(&["get", "nodes", "--no-headers"])?;

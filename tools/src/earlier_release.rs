@@ -60,7 +60,6 @@ fn build(commit: &str, sources: &Path) -> Result<PathBuf> {
         Command::new("cargo")
             .args(["build", "--package", "warren-broker", "--bins"])
             .env("CARGO_TARGET_DIR", &target)
-            .env_remove("RUSTC_BOOTSTRAP")
             .current_dir(sources),
     )?;
     Ok(programs_folder(&target, "debug"))

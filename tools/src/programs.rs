@@ -3,9 +3,9 @@
 //! Each `go.mod` sets the versions. The name of the cache folder contains the version, so each
 //! checkout finds the programs that it needs.
 
-use std::fs::{File, TryLockError};
+use std::fs::File;
 use std::io::ErrorKind;
-use std::os::unix::fs::{MetadataExt, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -14,8 +14,9 @@ use anyhow::{Context, Result, bail};
 use sha2::{Digest, Sha256};
 use warren_images::hexadecimal;
 
+pub use crate::cache::{Lock, cache_folder};
 use crate::command::{find_installed, is_installed, output_of, tail};
-use crate::conda::CondaPackage;
+use crate::conda::{self, CondaPackage};
 
 /// A folder with built programs.
 #[derive(Debug, Clone)]
@@ -40,7 +41,7 @@ struct Module {
     principal: &'static str,
     /// Source files of the programs that belong to this package.
     sources: &'static [&'static str],
-    /// Minutes that two processors need to compile all programs.
+    /// Minutes that two CPUs need to compile all programs.
     minutes: u8,
 }
 
@@ -156,22 +157,7 @@ const KUBERNETES_PACKAGE: CondaPackage = CondaPackage {
     program: "kubectl",
 };
 
-const HELM_PACKAGE: CondaPackage = CondaPackage {
-    name: "kubernetes-helm",
-    version: "4.2.0",
-    program: "helm",
-};
-
 impl Programs {
-    /// Finds kubectl and helm in the cache, or builds them.
-    ///
-    /// # Errors
-    /// Go is missing, a module cannot be fetched or a program does not compile. The error contains
-    /// the end of the build log.
-    pub fn clients() -> Result<Self> {
-        Self::build(&KUBERNETES, &CLIENTS)
-    }
-
     /// Links to the kubectl and helm of this machine. Builds the missing ones.
     ///
     /// # Errors
@@ -197,19 +183,13 @@ impl Programs {
     }
 
     /// Finds all programs of the local cluster in the cache, or builds them in 10 to 15 minutes on
-    /// two processors.
+    /// two CPUs.
     ///
     /// # Errors
-    /// As for [`Self::clients`].
+    /// Go is missing, a module cannot be fetched or a binary does not compile. The error contains
+    /// the end of the build log.
     pub fn cluster() -> Result<Self> {
         Self::build(&KUBERNETES, &[&CLUSTER[..], &CLIENTS[..]].concat())
-    }
-
-    /// Returns whether [`Self::cluster`] has no program to compile.
-    pub fn is_cluster_compiled() -> bool {
-        let mut programs = CLUSTER.iter().chain(&CLIENTS);
-        let bin = KUBERNETES.bin();
-        bin.is_ok_and(|bin| programs.all(|program| bin.join(program.name).is_file()))
     }
 
     /// Installs Kubernetes and helm from conda-forge, unless the cache has them. Returns the folder of each.
@@ -217,15 +197,15 @@ impl Programs {
     /// # Errors
     /// See [`CondaPackage::install`].
     pub fn install_kubernetes() -> Result<[PathBuf; 2]> {
-        let programs = [KUBERNETES_PACKAGE.install()?, HELM_PACKAGE.install()?];
+        let programs = [KUBERNETES_PACKAGE.install()?, conda::HELM.install()?];
         Ok(programs.map(|program| program.with_file_name("")))
     }
 
     /// As [`Self::cluster`], with Kubernetes and helm from conda-forge. The other programs need three minutes on two
-    /// processors.
+    /// CPUs.
     ///
     /// # Errors
-    /// As for [`Self::clients`] and [`Self::install_kubernetes`].
+    /// As for [`Self::cluster`] and [`Self::install_kubernetes`].
     pub fn cluster_of_conda_forge() -> Result<Self> {
         let packages = Self::install_kubernetes()?;
         let in_package = |program: &Program| {
@@ -251,10 +231,10 @@ impl Programs {
     }
 
     /// Finds cert-manager's controller in the cache, or builds it in about four minutes on two
-    /// processors.
+    /// CPUs.
     ///
     /// # Errors
-    /// As for [`Self::clients`].
+    /// As for [`Self::cluster`].
     pub fn cert_manager() -> Result<Self> {
         Self::build(
             &CERT_MANAGER,
@@ -268,7 +248,7 @@ impl Programs {
     /// Finds `checker` in the cache, or builds it. It checks whether histories of queues are linearizable.
     ///
     /// # Errors
-    /// As for [`Self::clients`].
+    /// As for [`Self::cluster`].
     pub fn history_checker() -> Result<Self> {
         Self::build(
             &HISTORY_CHECKER,
@@ -279,10 +259,10 @@ impl Programs {
         )
     }
 
-    /// Finds `bundle-validator` in the cache, or builds it in about three minutes on two processors. It checks an OLM bundle.
+    /// Finds `bundle-validator` in the cache, or builds it in about three minutes on two CPUs. It checks an OLM bundle.
     ///
     /// # Errors
-    /// As for [`Self::clients`].
+    /// As for [`Self::cluster`].
     pub fn bundle_validator() -> Result<Self> {
         Self::build(
             &BUNDLE_VALIDATOR,
@@ -296,7 +276,7 @@ impl Programs {
     /// Finds `health` in the cache, or builds it. It prints the health of an object as Flux and Argo CD compute it.
     ///
     /// # Errors
-    /// As for [`Self::clients`].
+    /// As for [`Self::cluster`].
     pub fn health_checker() -> Result<Self> {
         Self::build(
             &HEALTH_CHECKER,
@@ -467,7 +447,7 @@ fn go_build(module: &Module, version: &str, bin: &Path, programs: &[Program]) ->
         .spawn()
         .context("cannot start go")?;
     eprintln!(
-        "compiling {names}: this takes up to {} minutes on two processor cores, and is done once",
+        "compiling {names}: this takes up to {} minutes on two CPUs, and is done once",
         module.minutes
     );
     if !wait_for_build(&mut go)? {
@@ -499,99 +479,6 @@ fn wait_for_build(go: &mut Child) -> Result<bool> {
             );
         }
         std::thread::sleep(Duration::from_millis(100));
-    }
-}
-
-/// The cache folder: `$WARREN_CACHE`, or `warren` in `$XDG_CACHE_HOME` or `~/.cache`.
-///
-/// # Errors
-/// None of the three variables is set, or nodes of the local cluster mount their own folder over
-/// it.
-pub fn cache_folder() -> Result<PathBuf> {
-    let variable = |name| {
-        std::env::var_os(name)
-            .filter(|value| !value.is_empty())
-            .map(PathBuf::from)
-    };
-    let folder = variable("WARREN_CACHE")
-        .or_else(|| Some(variable("XDG_CACHE_HOME")?.join("warren")))
-        .or_else(|| Some(variable("HOME")?.join(".cache/warren")))
-        .context("no place for the cache: set WARREN_CACHE to a folder")?;
-    for covered in [
-        "/run", "/var/run", "/var/lib", "/var/log", "/proc", "/sys", "/dev",
-    ] {
-        if folder.starts_with(covered) {
-            bail!(
-                "the cache cannot be in {covered}, where each node mounts a folder of its own: set WARREN_CACHE to another folder"
-            );
-        }
-    }
-    std::path::absolute(&folder).with_context(|| format!("find {}", folder.display()))
-}
-
-/// A lock on a file among all processes of the machine. Dropping the value releases it.
-#[derive(Debug)]
-pub struct Lock {
-    path: PathBuf,
-    file: File,
-}
-
-impl Lock {
-    /// Waits for the lock. Prints `reason` if another process holds it.
-    pub fn of(path: &Path, reason: &str) -> Result<Self> {
-        let failed = || format!("lock {}", path.display());
-        loop {
-            let lock = Self::open(path)?;
-            if lock.file.try_lock().is_err() {
-                eprintln!("waiting: {reason}");
-                lock.file.lock().with_context(failed)?;
-            }
-            if lock.is_current().with_context(failed)? {
-                return Ok(lock);
-            }
-        }
-    }
-
-    /// Returns the lock, or `None` if another process holds or removes it.
-    pub fn if_free(path: &Path) -> Result<Option<Self>> {
-        let failed = || format!("lock {}", path.display());
-        let lock = Self::open(path)?;
-        match lock.file.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Ok(None),
-            Err(TryLockError::Error(error)) => return Err(error).with_context(failed),
-        }
-        let is_current = lock.is_current().with_context(failed)?;
-        Ok(is_current.then_some(lock))
-    }
-
-    fn open(path: &Path) -> Result<Self> {
-        let failed = || format!("open the lock {}", path.display());
-        if let Some(folder) = path.parent() {
-            std::fs::create_dir_all(folder).with_context(failed)?;
-        }
-        let file = File::options()
-            .create(true)
-            .append(true)
-            .open(path)
-            .with_context(failed)?;
-        let path = path.to_owned();
-        Ok(Self { path, file })
-    }
-
-    /// Removes the file. The next process creates a new one.
-    pub fn remove(self) -> Result<()> {
-        std::fs::remove_file(&self.path).with_context(|| format!("remove {}", self.path.display()))
-    }
-
-    /// Returns whether the locked file still has its name. The previous holder may have removed it.
-    fn is_current(&self) -> std::io::Result<bool> {
-        let held = self.file.metadata()?;
-        match std::fs::metadata(&self.path) {
-            Ok(named) => Ok((held.dev(), held.ino()) == (named.dev(), named.ino())),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
-            Err(error) => Err(error),
-        }
     }
 }
 
@@ -632,37 +519,6 @@ mod tests {
         assert_eq!(file_name("k8s.io/kubernetes/cmd/kubelet"), "kubelet");
         assert_eq!(file_name("go.etcd.io/etcd/server/v3"), "server");
         assert_eq!(file_name("./coredns"), "coredns");
-    }
-
-    #[test]
-    fn lock_excludes_others_after_its_file_is_replaced() {
-        let path = std::env::temp_dir().join(format!("warren-lock-{}", std::process::id()));
-        let first = Lock::of(&path, "another test").unwrap();
-        let (entered, waiting) = (std::sync::atomic::AtomicU8::new(0), path.clone());
-        std::thread::scope(|scope| {
-            let enter = || {
-                let lock = Lock::of(&waiting, "the first holder").unwrap();
-                entered.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
-                lock.remove().unwrap();
-            };
-            let threads = [scope.spawn(enter), scope.spawn(enter)];
-            assert_eq!(entered.load(std::sync::atomic::Ordering::SeqCst), 0);
-            first.remove().unwrap();
-            threads
-                .into_iter()
-                .for_each(|thread| thread.join().unwrap());
-        });
-        assert_eq!(entered.into_inner(), 2);
-        assert!(!path.exists());
-    }
-
-    #[test]
-    fn lock_is_free_unless_another_holds_it() {
-        let path = std::env::temp_dir().join(format!("warren-free-{}", std::process::id()));
-        let first = Lock::if_free(&path).unwrap().unwrap();
-        assert!(Lock::if_free(&path).unwrap().is_none());
-        drop(first);
-        Lock::if_free(&path).unwrap().unwrap().remove().unwrap();
     }
 
     #[test]

@@ -11,7 +11,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use crate::command::tail;
-use crate::conda::CondaPackage;
+use crate::conda;
 use crate::process::{HANG, retry};
 use crate::reserved_port::ReservedPort;
 
@@ -23,12 +23,6 @@ pub const ACCESS_KEY: &str = "warren";
 
 /// The secret key of this user.
 pub const SECRET_KEY: &str = "secret-of-the-tests";
-
-const PACKAGE: CondaPackage = CondaPackage {
-    name: "seaweedfs",
-    version: "4.18",
-    program: "weed",
-};
 
 /// The servers in the process. Each has a port for HTTP and one for gRPC.
 const SERVERS: [&str; 4] = ["master", "volume", "filer", "s3"];
@@ -46,17 +40,6 @@ pub struct SeaweedFs {
 }
 
 impl SeaweedFs {
-    /// Returns whether this machine has the program or can install it. Otherwise prints a warning.
-    pub fn is_available() -> bool {
-        let is_available = PACKAGE.is_available();
-        if !is_available {
-            eprintln!(
-                "WARNING: backups in S3 were not tested; install micromamba, or put SeaweedFS's `weed` on the PATH"
-            );
-        }
-        is_available
-    }
-
     /// Starts the server on loopback addresses, and waits until it stores data.
     ///
     /// # Errors
@@ -65,7 +48,7 @@ impl SeaweedFs {
         let folder = TempDir::with_prefix("warren-s3-")?;
         let certificate = write_credentials(folder.path())?;
         let https = ReservedPort::new()?;
-        let mut command = Command::new(PACKAGE.install()?);
+        let mut command = Command::new(conda::SEAWEEDFS.install()?);
         command.current_dir(folder.path()).args(ARGUMENTS);
         command.arg(format!("-s3.port.https={}", https.address.port()));
         let mut ports = Vec::new();

@@ -1,7 +1,6 @@
 //! Simulation of certificate renewals over years, and of clients that verify them.
 
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use super::*;
 
@@ -511,7 +510,7 @@ fn some_event(lifetimes: impl Strategy<Value = Lifetimes>) -> impl Strategy<Valu
 proptest! {
     // Each run has the same cases, so that a failure comes from a change of the code.
     // PROPTEST_RNG_SEED and PROPTEST_CASES select others.
-    #![proptest_config(ProptestConfig { cases: 64, rng_seed: seed(), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
     fn clients_with_a_current_trust_bundle_always_connect(
@@ -530,13 +529,6 @@ proptest! {
         prop_assert!(!after.iter().any(|ca| before.contains(ca)), "nobody lives for ever");
         prop_assert!(after.len() <= 3);
     }
-}
-
-fn seed() -> RngSeed {
-    let given = std::env::var("PROPTEST_RNG_SEED")
-        .ok()
-        .and_then(|seed| seed.parse().ok());
-    RngSeed::Fixed(given.unwrap_or(1))
 }
 
 fn blocks_of(bundle: &str) -> Vec<&str> {

@@ -1,6 +1,9 @@
 //! The cluster of KUBECONFIG, and helpers for all tests.
 
+use std::fs::File;
 use std::future::Future;
+use std::io::{Read, Seek, Write};
+use std::path::Path;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -8,11 +11,10 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams, PostParams};
-use kube::core::{ApiResource, GroupVersionKind};
+use kube::core::GroupVersionKind;
 use kube::runtime::wait::{await_condition, conditions};
-use kube::{Api, Client, Config, ResourceExt};
+use kube::{Api, Client, Config, ResourceExt, discovery};
 use serde_json::{Value, json};
-use tokio::sync::OnceCell;
 use warren_operator::api::{MessageQueue, crds};
 
 /// Time limit for each wait for the cluster or the operator. A wait that exceeds it has hung.
@@ -23,18 +25,48 @@ pub(crate) const HANG: Duration = Duration::from_secs(180);
 
 /// A client with all rights, in a cluster with the definitions of all kinds.
 pub(crate) async fn administrator() -> Client {
-    // The API server needs a second of processor time to check the definition, even if it is unchanged.
-    static DEFINED: OnceCell<()> = OnceCell::const_new();
     let client = Client::try_default()
         .await
         .expect("KUBECONFIG names a cluster");
-    let definitions = || async {
+    // The API server needs a second of CPU time to check the definition, even if it is unchanged.
+    once_per_run("definitions", async {
         for definition in crds() {
             define(&client, "warren-tests", &definition).await;
         }
-    };
-    DEFINED.get_or_init(definitions).await;
+    })
+    .await;
     client
+}
+
+/// Waits for the lock `name` of this test binary, and holds it until the file is dropped.
+///
+/// The lock is a file, because nextest runs each test in a process of its own.
+pub(crate) fn lock(name: &str) -> File {
+    let name = format!("{}-{name}.lock", env!("CARGO_CRATE_NAME"));
+    let file = File::options()
+        .create(true)
+        .read(true)
+        .write(true)
+        .truncate(false)
+        .open(Path::new(env!("CARGO_TARGET_TMPDIR")).join(name))
+        .unwrap();
+    file.lock().unwrap();
+    file
+}
+
+/// Runs `setup` unless another test of the same run has completed it. Other tests wait meanwhile.
+pub(crate) async fn once_per_run(name: &str, setup: impl Future<Output = ()>) {
+    // With `cargo test`, all tests of a run share one process.
+    let run = std::env::var("NEXTEST_RUN_ID").unwrap_or_else(|_| std::process::id().to_string());
+    let mut file = lock(name);
+    let mut completed_run = String::new();
+    file.read_to_string(&mut completed_run).unwrap();
+    if completed_run != run {
+        setup.await;
+        file.set_len(0).unwrap();
+        file.rewind().unwrap();
+        file.write_all(run.as_bytes()).unwrap();
+    }
 }
 
 /// Applies a definition as this field manager, and waits until it is established. An earlier test may have just deleted
@@ -71,14 +103,11 @@ pub(crate) async fn define(client: &Client, manager: &str, definition: &CustomRe
 ///
 /// The future is in a box, because the stack of a test thread has little space left.
 pub(crate) fn operator_client(admin: &Client) -> BoxFuture<'_, Client> {
-    static INSTALLED: OnceCell<()> = OnceCell::const_new();
     Box::pin(async {
         let mut config = Config::infer().await.unwrap();
         config.auth_info.impersonate = Some("system:serviceaccount:warren:warren".into());
         let client = Client::try_from(config).unwrap();
-        INSTALLED
-            .get_or_init(|| install_rights(admin, &client))
-            .await;
+        once_per_run("rights", install_rights(admin, &client)).await;
         client
     })
 }
@@ -105,16 +134,33 @@ pub(crate) async fn install_from_chart(admin: &Client, kinds: &[&str]) {
             role.types == object.types && role.metadata.name == object.metadata.name
         };
         let object = roles.iter().find(is_same).unwrap_or(object);
-        let kind = GroupVersionKind::try_from(object.types.as_ref().unwrap()).unwrap();
-        if kinds.contains(&kind.kind.as_str()) {
-            let api: Api<DynamicObject> =
-                Api::all_with(admin.clone(), &ApiResource::from_gvk(&kind));
-            let parameters = PatchParams::apply("warren-tests").force();
-            api.patch(&object.name_any(), &parameters, &Patch::Apply(object))
-                .await
-                .unwrap();
+        if kinds.contains(&object.types.as_ref().unwrap().kind.as_str()) {
+            apply_in_served_version(admin, object.clone()).await;
         }
     }
+}
+
+/// Applies an object without a namespace in the most stable version that the API server has for its kind, as the chart
+/// does. Before Kubernetes 1.36, MutatingAdmissionPolicy has only a beta version. Returns the API of the kind.
+pub(crate) async fn apply_in_served_version(
+    admin: &Client,
+    mut object: DynamicObject,
+) -> Api<DynamicObject> {
+    let types = object.types.as_mut().unwrap();
+    let kind = GroupVersionKind::try_from(&*types).unwrap();
+    let group = discovery::group(admin, &kind.group).await.unwrap();
+    let (resource, _) = group
+        .resources_by_stability()
+        .into_iter()
+        .find(|(resource, _)| resource.kind == kind.kind)
+        .expect("the API server has the kind");
+    types.api_version.clone_from(&resource.api_version);
+    let api = Api::all_with(admin.clone(), &resource);
+    let parameters = PatchParams::apply("warren-tests").force();
+    api.patch(&object.name_any(), &parameters, &Patch::Apply(&object))
+        .await
+        .unwrap();
+    api
 }
 
 /// Waits until the API server applies all policies. It learns of them in the order in which they were written, so the

@@ -14,11 +14,13 @@ mod sidecar;
 mod stress;
 mod token_reviews;
 
-/// Held by a test that makes or removes kinds of objects, and by one that counts requests of its operator: kinds belong to the whole
-/// cluster, and each operator looks at new ones.
-static KINDS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+/// Takes the lock for a test that creates or removes kinds of objects, or counts the requests of its operator. Kinds belong to the
+/// whole cluster, and each operator looks at new ones.
+fn lock_kinds() -> std::fs::File {
+    cluster::lock("kinds")
+}
 
-/// Returns `quick`, or `full` if the environment has `WARREN_FULL_SAMPLES`, as `tools/src/sample.rs` describes.
+/// Returns `quick`, or `full` if the environment has `WARREN_FULL_SAMPLES`, as `tools/host/src/sample.rs` describes.
 fn sample_size(quick: usize, full: usize) -> usize {
     if std::env::var_os("WARREN_FULL_SAMPLES").is_some_and(|value| !value.is_empty()) {
         full

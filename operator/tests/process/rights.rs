@@ -139,7 +139,7 @@ async fn define_kind(admin: &Client, group: &str, plural: &str, kind: &str) -> S
 
 #[tokio::test]
 async fn operator_creates_only_objects_of_message_queues() {
-    let _kinds = crate::KINDS.lock().await;
+    let _kinds = crate::lock_kinds();
     let world = World::new("rights").await;
     let definitions = [
         define_kind(

@@ -1,16 +1,17 @@
-//! The sidecar that the chart's policies add to pods. It needs Kubernetes 1.36.
+//! The sidecar that the chart's policies add to pods.
 
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 use kube::api::{DeleteParams, DynamicObject, PostParams};
-use kube::core::{ApiResource, GroupVersionKind};
 use kube::{Api, Client};
 use serde_json::{Value, json};
-use tokio::sync::OnceCell;
 use warren_operator::names::QueueRef;
 use warren_operator::resources::config_map::CaConfigMap;
 use warren_operator::resources::owned::OwnedResource;
 
-use crate::cluster::{administrator, install_from_chart, make_namespace, remove_namespace, within};
+use crate::cluster::{
+    administrator, apply_in_served_version, install_from_chart, make_namespace, once_per_run,
+    remove_namespace, within,
+};
 
 const POLICY_API: &str = "admissionregistration.k8s.io";
 
@@ -22,7 +23,6 @@ struct World {
 
 impl World {
     async fn new(test: &str) -> Self {
-        static INSTALLED: OnceCell<()> = OnceCell::const_new();
         let admin = administrator().await;
         let world = Self {
             namespace: make_namespace(&admin, test).await,
@@ -33,7 +33,7 @@ impl World {
         let account: ServiceAccount = serde_json::from_value(account).unwrap();
         let accounts = Api::namespaced(world.admin.clone(), &world.namespace);
         accounts.create(&PostParams::default(), &account).await.ok();
-        INSTALLED.get_or_init(|| world.install_policies()).await;
+        once_per_run("policies", world.install_policies()).await;
         world
     }
 
@@ -238,11 +238,7 @@ async fn removed_restart_policy_of_the_sidecar_is_restored() {
         object["apiVersion"] = json!(format!("{POLICY_API}/v1"));
         object["metadata"] = json!({"name": name});
         let object: DynamicObject = serde_json::from_value(object).unwrap();
-        let kind = GroupVersionKind::try_from(object.types.as_ref().unwrap()).unwrap();
-        let api: Api<DynamicObject> =
-            Api::all_with(world.admin.clone(), &ApiResource::from_gvk(&kind));
-        api.create(&PostParams::default(), &object).await.unwrap();
-        created.push(api);
+        created.push(apply_in_served_version(&world.admin, object).await);
     }
     let pod = labelled("orders", json!({}));
     world

@@ -99,7 +99,7 @@ async fn await_idleness(proxy: &Proxy, seconds: usize) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn many_queues_take_little_memory_and_an_idle_operator_writes_and_lists_nothing() {
     // An operator that starts between kinds of another test would list them while it is idle.
-    let _kinds = crate::KINDS.lock().await;
+    let _kinds = crate::lock_kinds();
     let queues = sample_size(QUEUES.0, QUEUES.1);
     let admin = administrator().await;
     let namespace = make_namespace(&admin, "many").await;

@@ -252,9 +252,6 @@ fn compile(target: &Path, profile: Profile) -> Result<PathBuf> {
     cargo
         .arg("--target-dir")
         .arg(target)
-        // A test runner sets this variable for libtest. Build scripts of dependencies would run
-        // again.
-        .env_remove("RUSTC_BOOTSTRAP")
         .current_dir(workspace())
         .stdin(Stdio::null())
         .stderr(Stdio::piped());

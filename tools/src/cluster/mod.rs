@@ -9,7 +9,7 @@
 //! Pods can reach only the cluster and this machine.
 //!
 //! All files of a local cluster are in `cluster/<name>` of the
-//! [cache](crate::programs::cache_folder). Logs are `control/*.log` and `node-<number>/*.log`.
+//! [cache](crate::cache::cache_folder). Logs are `control/*.log` and `node-<number>/*.log`.
 //! Volumes are in `control/volumes`.
 
 mod cgroup;
@@ -51,7 +51,7 @@ pub struct Options {
     pub nodes: u8,
     /// The provider. `None` selects kind if it works.
     pub provider: Option<Provider>,
-    /// The origin of Kubernetes for the local provider. `None` selects the fastest. An existing cluster keeps its own.
+    /// The origin of Kubernetes for the local provider. `None` selects [`Source::preferred`]. An existing cluster keeps its own.
     pub source: Option<Source>,
 }
 
@@ -61,7 +61,7 @@ impl Default for Options {
             name: DEFAULT_NAME.to_owned(),
             nodes: 1,
             provider: None,
-            source: Some(Source::Compiled),
+            source: None,
         }
     }
 }
@@ -158,7 +158,7 @@ impl Cluster {
         // Building the programs takes minutes, and is useless on a machine that cannot run them.
         local::check_machine(options)?;
         let source = local::source_of(folder)?.or(options.source);
-        let source = source.unwrap_or_else(Source::fastest);
+        let source = source.unwrap_or_else(Source::preferred);
         let programs = source.programs()?;
         let running = LocalCluster::up(folder, options, source, &programs)?;
         Ok(Self::of(&options.name, programs, Running::Local(running)))

@@ -3,8 +3,8 @@
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
-use crate::conda;
 use crate::programs::Programs;
+use crate::{conda, sample};
 
 /// The origin of the Kubernetes programs and of helm.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
@@ -17,9 +17,12 @@ pub enum Source {
 }
 
 impl Source {
-    /// Returns the source with which a cluster starts soonest.
-    pub(super) fn fastest() -> Self {
-        if Programs::is_cluster_compiled() {
+    /// Returns the source for a cluster whose options name none.
+    ///
+    /// That is conda-forge if this machine can install from it. Runs with full samples compile Kubernetes, so that the
+    /// tests cover both versions.
+    pub fn preferred() -> Self {
+        if sample::is_full() {
             return Self::Compiled;
         }
         if !conda::has_installer() {
@@ -34,7 +37,10 @@ impl Source {
     }
 
     /// Returns the programs of a cluster. Installs or builds the missing ones.
-    pub(super) fn programs(self) -> Result<Programs> {
+    ///
+    /// # Errors
+    /// See [`Programs::cluster`] and [`Programs::cluster_of_conda_forge`].
+    pub fn programs(self) -> Result<Programs> {
         match self {
             Self::Compiled => Programs::cluster(),
             Self::CondaForge => Programs::cluster_of_conda_forge(),

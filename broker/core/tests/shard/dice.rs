@@ -1,7 +1,5 @@
 //! Random numbers of the runs, from one seed.
 
-use std::hash::{BuildHasher, RandomState};
-
 use proptest::test_runner::{Config, RngSeed};
 
 /// Random numbers from a seed (SplitMix64).
@@ -37,11 +35,11 @@ impl Dice {
     }
 }
 
-/// Returns `$WARREN_SEED` or a random seed, and prints it.
+/// Returns `$WARREN_SEED` or else a fixed seed, and prints it.
 pub(crate) fn seed() -> u64 {
     let seed = match std::env::var("WARREN_SEED") {
         Ok(seed) => seed.parse().expect("WARREN_SEED is a number"),
-        Err(_) => RandomState::new().hash_one(0_u8),
+        Err(_) => 1,
     };
     println!("WARREN_SEED={seed}");
     seed

@@ -73,7 +73,7 @@ fn killed_process_keeps_all_reported_records() {
         return append_until_killed(Path::new(&folder));
     }
     let folder = Scratch::new("killed_process");
-    let seed = u64::from(std::process::id());
+    let seed = crate::world::seeds(1).start;
     println!("seed {seed}");
     let mut random = Random(seed);
     let mut reported = 0;

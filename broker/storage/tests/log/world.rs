@@ -57,12 +57,13 @@ pub(crate) fn lead<D: Disk>(log: &mut Log<D>, term: u64) -> RecordId {
     log.last()
 }
 
-/// Returns the seeds 0 to `count`, or only the one in `WARREN_SEED`.
-pub(crate) fn seeds(count: u64) -> Vec<u64> {
-    match std::env::var("WARREN_SEED") {
-        Ok(seed) => vec![seed.parse().expect("WARREN_SEED is a number")],
-        Err(_) => (0..count).collect(),
-    }
+/// Returns `count` seeds, from 0 or from the one in `WARREN_SEED`.
+pub(crate) fn seeds(count: u64) -> std::ops::Range<u64> {
+    let first = match std::env::var("WARREN_SEED") {
+        Ok(seed) => seed.parse().expect("WARREN_SEED is a number"),
+        Err(_) => 0,
+    };
+    first..first + count
 }
 
 /// Runs a test for each seed. If it fails, prints the command that repeats the failure.

@@ -1,4 +1,4 @@
-//! Programs from conda-forge that Debian does not have.
+//! Ready-made tools from conda-forge that Debian does not have.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -6,8 +6,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
+use crate::cache::{Lock, cache_folder};
 use crate::command::{find_installed, is_installed, output_of};
-use crate::programs::{Lock, cache_folder};
 
 /// The programs that can install a package.
 const INSTALLERS: [&str; 3] = ["micromamba", "mamba", "conda"];
@@ -23,6 +23,20 @@ pub struct CondaPackage {
     pub program: &'static str,
 }
 
+/// Helm, for the tests of the chart and for local clusters.
+pub const HELM: CondaPackage = CondaPackage {
+    name: "kubernetes-helm",
+    version: "4.2.0",
+    program: "helm",
+};
+
+/// SeaweedFS, the S3 server for the tests of backups.
+pub const SEAWEEDFS: CondaPackage = CondaPackage {
+    name: "seaweedfs",
+    version: "4.18",
+    program: "weed",
+};
+
 /// Returns whether this machine has micromamba, mamba or conda.
 pub fn has_installer() -> bool {
     INSTALLERS.into_iter().any(is_installed)
@@ -31,6 +45,7 @@ pub fn has_installer() -> bool {
 impl CondaPackage {
     /// Returns whether this machine has the program or can install it.
     pub fn is_available(&self) -> bool {
+        // Without an installer, `install` only looks in the cache and on the `PATH`.
         has_installer() || self.install().is_ok()
     }
 

@@ -1,0 +1,78 @@
+//! The tools that the parts run. They are installed once, in the cache.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use warren_host::cache::{Lock, cache_folder};
+use warren_host::conda::CondaPackage;
+
+pub(crate) const DENY: CondaPackage = CondaPackage {
+    name: "cargo-deny",
+    version: "0.19.0",
+    program: "cargo-deny",
+};
+
+pub(crate) const LYCHEE: CondaPackage = CondaPackage {
+    name: "lychee",
+    version: "0.23.0",
+    program: "lychee",
+};
+
+pub(crate) const MDBOOK: CondaPackage = CondaPackage {
+    name: "mdbook",
+    version: "0.5.2",
+    program: "mdbook",
+};
+
+const NEXTEST: CondaPackage = CondaPackage {
+    name: "cargo-nextest",
+    version: "0.9.132",
+    program: "cargo-nextest",
+};
+
+/// Returns cargo-nextest. Every test needs it, so it is compiled if no ready-made binary is available.
+///
+/// # Errors
+/// The installation fails.
+pub(crate) fn nextest() -> Result<PathBuf> {
+    if NEXTEST.is_available() {
+        NEXTEST.install()
+    } else {
+        compile(NEXTEST.name, NEXTEST.version)
+    }
+}
+
+/// Returns the binary of the crate `name`, which cargo compiles unless the cache has it.
+///
+/// The build has no optimisations, because compiling them takes longer than they save.
+///
+/// # Errors
+/// The crate cannot be downloaded or compiled.
+pub(crate) fn compile(name: &str, version: &str) -> Result<PathBuf> {
+    let tools = cache_folder()?.join("tools");
+    let root = tools.join(format!("{name}-{version}"));
+    let reason = format!("another run compiles {name}");
+    let _lock = Lock::of(&tools.join(format!("{name}.lock")), &reason)?;
+    let binary = root.join("bin").join(name);
+    if binary.exists() {
+        return Ok(binary);
+    }
+    println!("compiling {name} {version}, because it is not installed; this is done once");
+    let build = root.join("build");
+    let status = Command::new("cargo")
+        .args(["install", name, "--version", version, "--locked", "--debug"])
+        .arg("--root")
+        .arg(&root)
+        .env("CARGO_TARGET_DIR", &build)
+        .env("CARGO_PROFILE_DEV_DEBUG", "false")
+        .status()
+        .context("start cargo install")?;
+    ensure!(
+        status.success(),
+        "cannot install {name} {version}: cargo install ended with {status}"
+    );
+    fs::remove_dir_all(&build).with_context(|| format!("remove {}", build.display()))?;
+    Ok(binary)
+}
