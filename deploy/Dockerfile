@@ -2,7 +2,7 @@
 #   docker build -f deploy/Dockerfile --target broker   -t warrenmq/broker:0.1.0 .
 #   docker build -f deploy/Dockerfile --target operator -t warrenmq/operator:0.1.0 .
 # `the --mount option requires BuildKit` means that the engine's old builder runs: set DOCKER_BUILDKIT=1, or install
-# the buildx plugin. The images contain no programs but Warren's static ones. The broker's image also contains the sidecar and the
+# the buildx plugin. The images contain no binaries but Warren's static ones. The broker's image also contains the sidecar and the
 # public CA certificates, which the broker needs to connect to token issuers. `make image` reads the settings of both images
 # from here.
 
@@ -20,10 +20,10 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,targe
        "target/$(rustc -vV | sed -n 's/^host: //p')/release/warren-sidecar" \
        "target/$(rustc -vV | sed -n 's/^host: //p')/release/warren-volume" \
        "target/$(rustc -vV | sed -n 's/^host: //p')/release/warren-operator" /out/
-# This program creates the data folder in a volume of another user. Without `allowPrivilegeEscalation`, it has no capabilities.
+# This binary creates the data directory in a volume of another user. Without `allowPrivilegeEscalation`, it has no capabilities.
 RUN setcap cap_chown,cap_dac_override+ep /out/warren-volume
-# The broker's program understands the commands of RabbitMQ's programs if it is called by their names. Health checks run them
-# with /bin/sh, which is the same program and has no other commands.
+# The broker's binary understands the commands of RabbitMQ's CLI tools if it is called by their names. Health checks run them
+# with /bin/sh, which is the same binary and has a few built-in commands.
 RUN for link in bin/bash bin/sh opt/rabbitmq/sbin/rabbitmq-diagnostics opt/rabbitmq/sbin/rabbitmqctl usr/bin/env \
         usr/local/bin/docker-entrypoint.sh usr/sbin/rabbitmq-diagnostics usr/sbin/rabbitmq-plugins usr/sbin/rabbitmq-server \
         usr/sbin/rabbitmqadmin usr/sbin/rabbitmqctl; do \
@@ -50,12 +50,12 @@ COPY --from=build /out/warren-broker /out/warren-sidecar /out/warren-volume /
 COPY --from=build /out/links /
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build --chown=65532:65532 /out/data /var/lib/warren
-# A new volume gets the owner of its folder.
+# A new volume gets the owner of its directory.
 COPY --from=build --chown=65532:65532 /out/data /var/lib/rabbitmq
 USER 65532:65532
 # The broker listens on all addresses, keeps its data in the volume, and accepts guest through a published port.
 ENV WARREN_DEFAULTS=container
-# The default folders and the root folder, so that `docker exec CONTAINER warren-broker queues` finds the program.
+# The default directories and the root directory, so that `docker exec CONTAINER warren-broker queues` finds the binary.
 ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/
 VOLUME /var/lib/warren
 EXPOSE 5672 15672 15692

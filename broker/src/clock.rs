@@ -10,7 +10,7 @@ use tracing::warn;
 
 use crate::limits::{CLOCK_INTERVAL, CLOCK_SYNC_TIME, CLOCK_TOLERANCE};
 
-/// The file in the data folder with the node's time, in milliseconds since the Unix epoch. It exists only
+/// The file in the data directory with the node's time, in milliseconds since the Unix epoch. It exists only
 /// while that is ahead of the wall clock.
 const CLOCK_FILE: &str = "clock";
 
@@ -226,7 +226,7 @@ mod tests {
 
     #[test]
     fn fast_clock_stays_ahead_after_a_restart() {
-        let folder = tempfile::tempdir().expect("a data folder");
+        let folder = tempfile::tempdir().expect("a data directory");
         let file = folder.path().join(CLOCK_FILE);
         assert!(
             Clock::start(folder.path())

@@ -509,14 +509,14 @@ pub(crate) const LIST_PART: usize = 200;
 /// Columns that a request to the management API may select. A request for more gets status 400.
 pub(crate) const COLUMNS: usize = 100;
 
-/// Concurrent readers of `/api/warren/figures`. Another one gets status 503. The operator needs one for each namespace
+/// Concurrent readers of `/api/warren/statistics`. Another one gets status 503. The operator needs one for each namespace
 /// with scaled consumers.
 pub(crate) const FIGURES_AT_ONCE: usize = 128;
 
-/// Queues that a reader of `/api/warren/figures` may select. A request for more gets status 400.
+/// Queues that a reader of `/api/warren/statistics` may select. A request for more gets status 400.
 pub(crate) const FIGURES_QUEUES: usize = 256;
 
-/// Time after which a response of `/api/warren/figures` ends. The reader has to log in again.
+/// Time after which a response of `/api/warren/statistics` ends. The reader has to log in again.
 pub(crate) const FIGURES_LIFETIME: Duration = Duration::from_secs(600);
 
 /// Pods and addresses that are drained at once. A request for another one gets status 503.

@@ -66,7 +66,7 @@ objects:
         variables.isCopiedCa
       message: the Warren operator may write only objects with the owner, the labels and the name of a MessageQueue's objects
 
-# Programs such as CoreDNS read ConfigMaps by name, so the operator writes only files that brokers read. Entries that a
+# Applications such as CoreDNS read ConfigMaps by name, so the operator writes only files that brokers read. Entries that a
 # person has added stay.
 config-maps:
   resources:
@@ -203,7 +203,7 @@ stateful-sets:
           has(volume.projected) || has(volume.configMap) || has(volume.secret) || has(volume.downwardAPI) || has(volume.emptyDir)) &&
         object.spec.?volumeClaimTemplates.orValue([]).all(claim,
           claim.metadata.name == 'data' && !has(claim.spec.volumeName) && !has(claim.spec.dataSource) && !has(claim.spec.dataSourceRef))
-      message: the Warren operator may not mount files of a node or volumes of other programs
+      message: the Warren operator may not mount files of a node or volumes of other workloads
     - expression: |-
         (variables.isBroker || variables.pod.?serviceAccountName.orValue('default') in ['', 'default']) &&
         !variables.pod.?automountServiceAccountToken.orValue(true) &&
@@ -227,7 +227,7 @@ adopted-claims:
         params.metadata.?labels.orValue({}).size() == 0 ||
         !params.metadata.name.matches('^data-' + object.metadata.name + '-[0-9]+$')
       message: >-
-        the StatefulSet would use a volume claim of another program; if the claim has messages of this MessageQueue,
+        the StatefulSet would use a volume claim of another workload; if the claim has messages of this MessageQueue,
         add the label warrenmq.dev/messagequeue with its name
 
 # The size, and owners that are removed so that a volume outlives its MessageQueue.
@@ -265,7 +265,7 @@ network-policies:
     - expression: "object.spec.podSelector.?matchLabels[?'app.kubernetes.io/name'].orValue('') == 'warren-broker'"
       message: the Warren operator may create only NetworkPolicies for brokers
 
-# Otherwise the drain of a node could wait forever for pods of other programs.
+# Otherwise the drain of a node could wait forever for pods of other workloads.
 disruption-budgets:
   resources:
     - {apiGroups: [policy], resources: [poddisruptionbudgets]}
@@ -289,7 +289,7 @@ service-monitors:
             endpoint.authorization.?credentials.?key.orValue('') == 'metrics-token'))
       message: the Warren operator may create only ServiceMonitors without credentials, except the broker's token for metrics
 
-# Routes to the web pages of brokers, for one host name. Filters could copy or redirect requests.
+# Routes to the management UIs of brokers, for one host name. Filters could copy or redirect requests.
 http-routes:
   resources:
     - {apiGroups: [gateway.networking.k8s.io], resources: [httproutes]}
@@ -300,7 +300,7 @@ http-routes:
         object.spec.parentRefs.all(parent, parent.kind == 'Gateway') &&
         object.spec.rules.all(rule, !has(rule.filters) && rule.backendRefs.all(backend,
           backend.kind == 'Service' && backend.name == object.metadata.name && !('namespace' in backend) && !has(backend.filters)))
-      message: the Warren operator may create only HTTPRoutes from a Gateway to the web page of a broker
+      message: the Warren operator may create only HTTPRoutes from a Gateway to the management UI of a broker
 
 backend-tls-policies:
   resources:
@@ -308,7 +308,7 @@ backend-tls-policies:
   operations: [CREATE, UPDATE]
   validations:
     - expression: object.spec.targetRefs.all(target, target.name == object.metadata.name)
-      message: the Warren operator may create only BackendTLSPolicies for the web page of a broker
+      message: the Warren operator may create only BackendTLSPolicies for the management UI of a broker
 
 # Certificates of servers, in a Secret of their own.
 certificates:

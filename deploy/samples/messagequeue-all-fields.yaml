@@ -22,13 +22,13 @@ spec:
     ipFamilyPolicy: PreferDualStack
     # loadBalancerClass and loadBalancerSourceRanges need type LoadBalancer
   management:
-    route:                     # the web page behind a Gateway; needs the chart's value rbac.routes
+    route:                     # the management UI behind a Gateway; needs the chart's value rbac.routes
       hostname: mq.example.com
       gateway: {name: internal, namespace: gateways, sectionName: https}
   tls:
     mode: Managed              # CertManager, Secret (with secretName) or Disabled
     # CertManager needs issuerRef: {name: corporate-ca, kind: ClusterIssuer, group: cert-manager.io}
-    plainPort: true            # port 5672 without encryption, for programs that cannot use TLS yet
+    plainPort: true            # port 5672 without encryption, for clients that cannot use TLS yet
     dnsNames: [mq.example.com]
     ipAddresses: [192.0.2.7]
     certificateDuration: 2160h # renewed after two thirds of this time
@@ -110,7 +110,7 @@ spec:
         caConfigMapRef: {name: corporate-ca, key: ca.crt}        # only if a private CA signed the issuer's certificate
         algorithms: [RS256, ES256]
         usernameClaims: [preferred_username, sub]
-        clientId: warren-page  # the management page logs in at the issuer as this client
+        clientId: warren-page  # the management UI logs in at the issuer as this client
         clientScope: openid orders.tag:management
         rights: Scopes         # User: the permissions of the user with the token's name
         additionalScopesKeys: [realm_access.roles]

@@ -39,7 +39,7 @@ const ANSWER_LENGTH_MAX: usize = 1 << 20;
 /// Limit for the reason of an error, in bytes.
 const REASON_LENGTH_MAX: usize = 512;
 
-const FIGURES_PATH: &str = "/api/warren/figures";
+const FIGURES_PATH: &str = "/api/warren/statistics";
 
 /// Address of a broker's management API, and the credentials for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,7 +74,7 @@ pub enum BrokerError {
     #[error("the broker interrupted its answer: {0}")]
     Interrupted(#[source] LinesCodecError),
     /// A line of figures cannot be decoded.
-    #[error("the broker's figures have a format that this release does not know: {0}")]
+    #[error("the broker's queue statistics have a format that this release does not know: {0}")]
     InvalidLine(#[source] serde_json::Error),
     /// The broker cannot serve the call now, for example because it is stopping or its volume is
     /// full.
@@ -607,7 +607,8 @@ mod tests {
                 Ok::<_, std::io::Error>(vec![b' '; 65_536])
             }))
         };
-        let router = axum::Router::new().route("/api/warren/figures", axum::routing::get(endless));
+        let router =
+            axum::Router::new().route("/api/warren/statistics", axum::routing::get(endless));
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let server = tokio::spawn(async move { axum::serve(listener, router).await });

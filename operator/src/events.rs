@@ -352,18 +352,18 @@ mod tests {
         };
         let fine = ("False", "AsExpected");
         let ready = with(("True", "AsExpected"), fine);
-        let silent = with(("False", "FiguresMissing"), fine);
+        let silent = with(("False", "StatisticsMissing"), fine);
         let warning = (
             EventType::Warning,
-            "FiguresMissing".into(),
-            "message of FiguresMissing".into(),
+            "StatisticsMissing".into(),
+            "message of StatisticsMissing".into(),
         );
         assert_eq!(events(Some(&ready), &silent), [warning]);
         assert_eq!(events(Some(&silent), &silent), []);
         let over = (
             EventType::Normal,
             "Recovered".into(),
-            "FiguresMissing is over".into(),
+            "StatisticsMissing is over".into(),
         );
         assert_eq!(events(Some(&silent), &ready), [over]);
         let first = status(("True", "Ready"), fine);

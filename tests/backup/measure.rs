@@ -65,7 +65,7 @@ fn measure_cost_and_restore() -> Result<()> {
     }
     let processor = (node.broker.processor_time()? - processor).as_secs_f64();
     eprintln!(
-        "backup of {gigabytes} GB: {:.1?}; for each GB {:.2} s of processor time and {:.0} requests; {} MB of memory; {}",
+        "backup of {gigabytes} GB: {:.1?}; for each GB {:.2} s of CPU time and {:.0} requests; {} MB of memory; {}",
         begin.elapsed(),
         processor / gigabytes,
         proxy.requests() as f64 / gigabytes,

@@ -1,4 +1,4 @@
-//! Backups of real broker processes, in a folder and in a real S3 server.
+//! Backups of real broker processes, in a directory and in a real S3 server.
 
 mod measure;
 mod moments;

@@ -49,12 +49,12 @@ impl Store {
         Ok(fs::write(self.folder.path().join(name), value)?)
     }
 
-    /// Returns the path of an object or folder of a `file://` backup.
+    /// Returns the path of an object or directory of a `file://` backup.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join("backup").join(name)
     }
 
-    /// Returns the objects in a folder of a `file://` backup, oldest first.
+    /// Returns the objects in a directory of a `file://` backup, oldest first.
     pub(crate) fn objects(&self, folder: &str) -> Result<Vec<PathBuf>> {
         let entries = fs::read_dir(self.path(folder))?;
         let mut paths: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
@@ -87,7 +87,7 @@ impl Store {
         Ok(serde_json::from_slice(&output.stdout)?)
     }
 
-    /// Restores a moment to a new folder. Returns the folder and the output of the command.
+    /// Restores a moment to a new directory. Returns the directory and the output of the command.
     pub(crate) fn restore(&self, time: Option<&str>) -> Result<(DataFolder, Value)> {
         let folder = DataFolder::new()?;
         let mut flags = vec!["--data-dir", text(folder.path())];

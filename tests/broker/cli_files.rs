@@ -86,7 +86,7 @@ fn config_check_reports_every_unusable_file() -> Result<()> {
     Ok(())
 }
 
-/// Permission bits of a folder and all files in it.
+/// Permission bits of a directory and all files in it.
 fn modes(folder: &Path) -> Result<Vec<(String, u32)>> {
     let mut modes = Vec::new();
     for entry in std::fs::read_dir(folder)? {
@@ -105,7 +105,7 @@ fn modes(folder: &Path) -> Result<Vec<(String, u32)>> {
 #[test]
 fn only_the_owner_may_read_data_files_also_of_older_versions() -> Result<()> {
     let folder = DataFolder::new()?;
-    for round in ["a new folder", "a folder that all users could read"] {
+    for round in ["a new directory", "a directory that all users could read"] {
         let broker = Broker::start(&folder)?;
         let mut client = Connection::with_channel(broker.address)?;
         client.confirm_select()?;

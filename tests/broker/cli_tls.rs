@@ -6,7 +6,7 @@ use warren_tests::harness::{Broker, DataFolder};
 use super::cli::run;
 use super::pki::{Authority, Identity};
 
-/// A folder for files of a test, and brokers that serve the management API over TLS.
+/// A directory for files of a test, and brokers that serve the management API over TLS.
 struct Files(DataFolder);
 
 impl Files {

@@ -1,4 +1,4 @@
-//! Figures of three nodes: memory and processor time without clients, and the time after which many clients work again
+//! Figures of three nodes: memory and CPU time without clients, and the time after which many clients work again
 //! when the leader was killed.
 
 use std::net::SocketAddr;
@@ -32,7 +32,7 @@ fn idle_nodes_of_a_cluster_use_at_most_32_mib() -> Result<()> {
     for node in 0..3 {
         let resident = cluster.node(node)?.resident_bytes()?;
         println!(
-            "{}: {} KiB resident, {:.1} ms of processor time in a second",
+            "{}: {} KiB resident, {:.1} ms of CPU time in a second",
             if node == leader { "leader" } else { "follower" },
             resident >> 10,
             (after[node] - before[node]).as_secs_f64() * 1e3 / elapsed.as_secs_f64()

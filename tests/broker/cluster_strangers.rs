@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use warren_tests::harness::Cluster;
 
-/// A user without rights to the data folders: `nobody` on most systems.
+/// A user without rights to the data directories: `nobody` on most systems.
 const STRANGER: u32 = 65_534;
 
 /// Asks the node for its state, as another node does before it forwards clients. Returns the answer.
@@ -37,6 +37,9 @@ fn other_users_of_the_machine_get_no_answer_from_a_node() -> Result<()> {
     let answer = ask_as(0, node)?;
     ensure!(answer.contains("belongs to generation"), "root: {answer:?}");
     let answer = ask_as(STRANGER, node)?;
-    ensure!(answer.is_empty(), "a stranger is told {answer:?}");
+    ensure!(
+        answer.is_empty(),
+        "an unauthenticated client receives {answer:?}"
+    );
     Ok(())
 }

@@ -22,7 +22,7 @@ use warren_tools::release::{VOLUME, VOLUME_CAPABILITIES, workspace};
 /// An address of the container that is not a loopback address. Clients that connect to it have it as their own.
 const ADDRESS: &str = "192.0.2.1";
 
-/// Prepares the network, the root folder `$1` and the volume `$VOLUME`, and runs the program as the user `$0`.
+/// Prepares the network, the root directory `$1` and the volume `$VOLUME`, and runs the program as the user `$0`.
 const START: &str = "if [ \"$VOLUME\" ]; then \
                          mkdir -p \"$1/$VOLUME\" && \
                          mount -t tmpfs -o uid=65532,gid=65532 tmpfs \"$1/$VOLUME\" && \
@@ -34,7 +34,7 @@ const START: &str = "if [ \"$VOLUME\" ]; then \
 
 /// A running container.
 struct Container {
-    /// The root folder with the volume.
+    /// The root directory with the volume.
     root: TempDir,
     image: Configuration,
     process: Child,
@@ -81,7 +81,7 @@ impl Container {
             "usr/sbin/rabbitmqctl",
         ] {
             let link = root.path().join(link);
-            std::fs::create_dir_all(link.parent().context("it is in a folder")?)?;
+            std::fs::create_dir_all(link.parent().context("it is in a directory")?)?;
             symlink(&image.entrypoint[0], link)?;
         }
         for volume in &image.volumes {
@@ -89,7 +89,7 @@ impl Container {
             std::fs::create_dir_all(&folder)?;
             chown(&folder, Some(owner), Some(owner))?;
         }
-        // `chroot` as the image's user has to pass the folder.
+        // `chroot` as the image's user has to pass the directory.
         chown(root.path(), Some(USER), Some(USER))?;
         let command: Vec<&str> = if arguments.is_empty() {
             image.command.iter().map(String::as_str).collect()
@@ -297,7 +297,7 @@ fn volume_of_root_keeps_the_messages() -> Result<()> {
 fn broker_names_the_remedy_for_a_folder_of_root() -> Result<()> {
     let log = Container::spawn(&[], &["serve", "--data-dir", "/usr"], USER)?.log()?;
     ensure!(log.contains("/usr belongs to user 0"), "{log}");
-    ensure!(log.contains("`chown -R 65532 FOLDER`"), "{log}");
+    ensure!(log.contains("`chown -R 65532 DIRECTORY`"), "{log}");
     ensure!(log.contains("-v VOLUME:/data"), "{log}");
     Ok(())
 }

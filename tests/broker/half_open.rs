@@ -135,7 +135,7 @@ fn connect_all(address: SocketAddr, count: usize, starts: &[Vec<u8>]) -> Result<
     (0..count).map(connect).collect()
 }
 
-/// Settings of a TLS port, with the folder of its files.
+/// Settings of a TLS port, with the directory of its files.
 fn with_tls() -> Result<(Volume, String)> {
     let server = Authority::new()?.sign(|_| ())?;
     let volume = Volume::new(&[("tls.crt", &server.certificate), ("tls.key", &server.key)])?;
@@ -200,7 +200,7 @@ const SAMPLES: usize = 300;
 
 /// Cost of [`SAMPLES`] requests of a client that has logged in.
 struct Service {
-    /// Processor time of the broker.
+    /// CPU time of the broker.
     work: Duration,
     /// 99th percentile of the latency, which also depends on the machine.
     wait: Duration,
@@ -239,7 +239,7 @@ fn greeted_half_open_connections(broker: &Broker) -> Result<Vec<TcpStream>> {
     Ok(half_open)
 }
 
-/// Prints the broker's processor time for requests, alone and beside the maximum of half-open
+/// Prints the broker's CPU time for requests, alone and beside the maximum of half-open
 /// connections. The two figures should be nearly equal.
 #[test]
 fn requests_cost_the_same_beside_thousands_of_half_open_connections() -> Result<()> {
@@ -275,7 +275,7 @@ fn requests_cost_the_same_beside_thousands_of_half_open_connections() -> Result<
             .context("rounds")
     };
     let (calm, held) = (least(&calm)?, least(&held)?);
-    println!("{SAMPLES} requests: {calm:?} of processor time alone, {held:?} beside them");
+    println!("{SAMPLES} requests: {calm:?} of CPU time alone, {held:?} beside them");
     Ok(())
 }
 

@@ -12,7 +12,7 @@ use super::cli::{CommandOutput, run};
 
 const BODY: &[u8] = b"canary-body-77";
 
-/// Inspects the log in the folder. Returns the output and its JSON.
+/// Inspects the log in the directory. Returns the output and its JSON.
 fn inspect(folder: &DataFolder) -> Result<(CommandOutput, Value)> {
     let path = folder.path().display().to_string();
     let arguments = ["log", "inspect", "--data-dir", &path, "--format", "json"];
@@ -73,7 +73,7 @@ fn log_of_a_stopped_node_is_sound_and_stays_unchanged() -> Result<()> {
     let path = folder.path().display().to_string();
     let text = run(&["log", "inspect", "--data-dir", &path], &[])?;
     let last = format!(
-        "wal-00000000 at {}, after record {} of term {}\ndamage  none\n",
+        "wal-00000000 at {}, after record {} of term {}\ndamage     none\n",
         end["offset"], end["index"], end["term"]
     );
     ensure!(
@@ -224,7 +224,7 @@ fn missing_log_has_its_own_exit_code() -> Result<()> {
         result.code == Some(3)
             && result
                 .errors
-                .contains("set --data-dir to the data folder of the node"),
+                .contains("set --data-dir to the data directory of the node"),
         "{:?} {}",
         result.code,
         result.errors
@@ -233,7 +233,7 @@ fn missing_log_has_its_own_exit_code() -> Result<()> {
     let result = run(&["log", "inspect"], &[("WARREN_DATA_DIR", &path)])?;
     ensure!(
         result.code == Some(0) && result.output.contains(&path),
-        "the folder from the settings is not used, or an empty log is reported as damaged: {}",
+        "the directory from the settings is not used, or an empty log is reported as damaged: {}",
         result.errors
     );
     Ok(())

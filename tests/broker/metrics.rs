@@ -27,7 +27,7 @@ const DETAILED: &str = "/metrics/detailed?family=queue_coarse_metrics&family=que
 /// An unreachable token issuer, which adds the metrics of issuers, and a cluster of one node, which adds those of
 /// members.
 const ALL_METRICS: &str = "[[authentication.issuers]]\nissuer = \"http://127.0.0.1:9\"\naudience = \"a\"\nallow_http_on_loopback = true\n\
-    [cluster]\nlisten = \"127.0.0.1:0\"\nfound = true\n";
+    [cluster]\nlisten = \"127.0.0.1:0\"\nbootstrap = true\n";
 
 /// Returns the body of a page.
 fn page(broker: &Broker, path: &str) -> Result<String> {

@@ -1,4 +1,4 @@
-//! Certificates that tests create, a folder that changes like a mounted Secret, and TLS clients.
+//! Certificates that tests create, a directory that changes like a mounted Secret, and TLS clients.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
@@ -153,7 +153,7 @@ fn sequence(elements: &[&[u8]]) -> Result<Vec<u8>> {
     Ok(Sequence::new(elements.concat().into()).to_der_vec()?)
 }
 
-/// A mounted Secret. Its files are links into a folder that Kubernetes replaces atomically.
+/// A mounted Secret. Its files are links into a directory that Kubernetes replaces atomically.
 pub(super) struct Volume {
     folder: TempDir,
     versions: AtomicU64,

@@ -90,7 +90,8 @@ impl Programs {
     /// # Errors
     /// Prometheus ends, or does not answer for a minute.
     pub(crate) fn serve(&self, target: &str, paths: &[&str]) -> Result<Server> {
-        let folder = TempDir::with_prefix("prometheus-").context("make a folder for Prometheus")?;
+        let folder =
+            TempDir::with_prefix("prometheus-").context("make a directory for Prometheus")?;
         let config = folder.path().join("prometheus.yml");
         std::fs::write(&config, configuration(target, paths))
             .context("write Prometheus' configuration")?;
@@ -188,7 +189,7 @@ fn configuration(target: &str, paths: &[&str]) -> String {
 }
 
 fn fetch(folder: &Path) -> Result<()> {
-    std::fs::create_dir_all(folder).context("make a folder for Prometheus")?;
+    std::fs::create_dir_all(folder).context("make a directory for Prometheus")?;
     let apt_get = AptGet::update()?;
     output_of(
         apt_get

@@ -11,7 +11,7 @@ use warren_tests::harness::{Broker, Connection, DataFolder, HANG, to_queue, wait
 
 use super::cli::CommandOutput;
 
-/// A broker, and a folder with links to its program.
+/// A broker, and a directory with links to its program.
 struct Host {
     broker: Broker,
     data: DataFolder,
@@ -208,7 +208,7 @@ fn objects_are_listed_and_changed_as_in_rabbitmq() -> Result<()> {
     host.failure("rabbitmqctl list_queues nonsense", 64)?;
     host.failure("rabbitmqctl list_queue", 64)?;
     let errors = host.failure("rabbitmqctl reset", 70)?;
-    ensure!(errors.contains("delete its data folder"), "{errors}");
+    ensure!(errors.contains("delete its data directory"), "{errors}");
     host.output("rabbitmq-plugins enable --offline rabbitmq_management rabbitmq_prometheus")?;
     host.failure("rabbitmq-plugins enable rabbitmq_mqtt", 69)?;
     Ok(())

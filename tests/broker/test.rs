@@ -653,7 +653,7 @@ fn error_names_a_port_in_use() -> Result<()> {
     let errors = failure(&[&arguments[..], &[other.path().as_os_str()]].concat())?;
     ensure!(
         errors.contains(&format!("cannot listen on {address}"))
-            && errors.contains("another program"),
+            && errors.contains("another process"),
         "{errors}"
     );
     Ok(())

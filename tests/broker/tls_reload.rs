@@ -336,7 +336,7 @@ fn clients_get_the_old_or_the_new_certificate_during_a_change() -> Result<()> {
                 "an unknown certificate"
             );
             handshakes += 1;
-            // Files change every ten seconds, so more handshakes would only use processor time.
+            // Files change every ten seconds, so more handshakes would only use CPU time.
             thread::sleep(Duration::from_millis(5));
         }
         println!("{handshakes} handshakes while files changed twice");

@@ -254,7 +254,7 @@ fn percentile(times: &mut [Duration], percent: usize) -> Duration {
 }
 
 #[test]
-#[ignore = "a measurement; set WARREN_BROKER to an optimised program"]
+#[ignore = "a measurement; set WARREN_BROKER to an optimised binary"]
 fn measure_confirms_beside_the_flood_of_a_neighbour() -> Result<()> {
     for (limit, value, rounds) in [
         (RATE, 1 << 20, 11),

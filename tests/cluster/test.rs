@@ -107,7 +107,7 @@ fn node_containers(cluster: &str) -> Vec<String> {
     names.lines().map(str::to_owned).collect()
 }
 
-/// Traces of the cluster outside its folder: containers, processes that use its files, mounts,
+/// Traces of the cluster outside its directory: containers, processes that use its files, mounts,
 /// control groups, interfaces.
 fn traces(name: &str, node: Ipv4Addr) -> Result<Vec<String>> {
     let folder = cache_folder()?

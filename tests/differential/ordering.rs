@@ -32,7 +32,7 @@ struct Load {
 }
 
 #[test]
-#[ignore = "a measurement; set WARREN_BROKER to an optimised program"]
+#[ignore = "a measurement; set WARREN_BROKER to an optimised binary"]
 fn measure_ordering_keys() -> Result<()> {
     for (has_hot_key, prefetch) in [(false, 1), (false, 100), (true, 1), (true, 100)] {
         let load = Load {

@@ -417,7 +417,7 @@ impl<'a> Jobs<'a> {
             .map(|operator| self.running_operator(operator)?.block_traffic_to(&brokers))
             .collect::<Result<Vec<_>>>()?;
         for group in &*groups {
-            self.wait_for_reason(group.workers.name, "FiguresMissing")?;
+            self.wait_for_reason(group.workers.name, "StatisticsMissing")?;
         }
         groups
             .iter_mut()

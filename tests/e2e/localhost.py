@@ -27,7 +27,7 @@ while "stop" not in received:
     published += 1
     channel.basic_publish("", "jobs", f"local-{published}", persistent, mandatory=True)
     print(f"confirmed local-{published}", flush=True)
-    # At full speed, the program would use the processor that the next broker needs.
+    # At full speed, the program would use the CPU that the next broker needs.
     connection.process_data_events(time_limit=0.005)
 while len(received) <= published:
     connection.process_data_events(time_limit=1)

@@ -351,7 +351,7 @@ fn becomes_ready(orders: Orders<'_>) -> Result<()> {
         "orders.shop.svc:5671",
     ];
     let mut table = String::new();
-    // A broker without processor time misses probes, and is not ready for a moment.
+    // A broker without CPU time misses probes, and is not ready for a moment.
     wait_until(CLUSTER_HANG, || {
         table = orders.kubectl(&["get", "mq"])?;
         let rows: Vec<Vec<&str>> = table

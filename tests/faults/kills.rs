@@ -20,7 +20,7 @@ const PROGRESS: u64 = 100;
 
 /// Small limits, so that the broker writes many segments and checkpoints between two kills.
 pub(crate) const CONFIG: &str = "[log]\nsegment_bytes = 262144\ncheckpoint_bytes = 524288\n";
-/// Limit of the data folder: some segments, the same number for a long backlog, and spare ones. All
+/// Limit of the data directory: some segments, the same number for a long backlog, and spare ones. All
 /// written data would take many times as much.
 const FOLDER_BYTES: u64 = 64 << 20;
 
@@ -63,11 +63,11 @@ fn kills_under_mixed_load_lose_no_confirmed_message() -> Result<()> {
     let verdict = load.stop(broker.address)?;
     ensure!(verdict.is_good(), "{verdict:?}");
     println!(
-        "{verdict}; {kills} kills in {:.1} s; folder at most {} KiB, slowest start {slowest:?}",
+        "{verdict}; {kills} kills in {:.1} s; directory at most {} KiB, slowest start {slowest:?}",
         start.elapsed().as_secs_f64(),
         most >> 10,
     );
-    ensure!(most <= FOLDER_BYTES, "the folder occupied {most} bytes");
+    ensure!(most <= FOLDER_BYTES, "the directory occupied {most} bytes");
     queues_stay_empty(broker, &folder)
 }
 

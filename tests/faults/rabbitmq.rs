@@ -72,7 +72,7 @@ impl Drop for Cluster {
     }
 }
 
-/// A folder for the user of RabbitMQ.
+/// A directory for the user of RabbitMQ.
 fn folder() -> Result<TempDir> {
     let folder = tempfile::tempdir()?;
     std::fs::set_permissions(folder.path(), Permissions::from_mode(0o777))?;

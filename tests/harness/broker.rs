@@ -27,7 +27,7 @@ use warren_tools::release::{Profile, Release};
 /// Status line of a successful request to [`Broker::http`].
 pub const HTTP_OK: &str = "HTTP/1.1 200 OK";
 
-/// A data folder that is removed with the value. Several brokers may use it in turn.
+/// A data directory that is removed with the value. Several brokers may use it in turn.
 #[derive(Debug)]
 pub struct DataFolder {
     folder: TempDir,
@@ -40,7 +40,7 @@ pub struct DataFolder {
 /// Settings of a broker that differ from the defaults.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Settings<'a> {
-    /// Text of the configuration file, without data folder and ports.
+    /// Text of the configuration file, without data directory and ports.
     pub config: &'a str,
     /// Log filter. Empty selects the default.
     pub log: &'a str,
@@ -86,12 +86,12 @@ impl Drop for SlowDisk {
 }
 
 impl DataFolder {
-    /// An empty folder.
+    /// An empty directory.
     ///
     /// # Errors
-    /// The folder cannot be created.
+    /// The directory cannot be created.
     pub fn new() -> Result<Self> {
-        let folder = TempDir::with_prefix("warren-").context("make a data folder")?;
+        let folder = TempDir::with_prefix("warren-").context("make a data directory")?;
         Ok(Self {
             folder,
             is_volume: false,
@@ -127,10 +127,10 @@ impl DataFolder {
     /// [volume](Self::on_disk) must have been killed.
     ///
     /// # Errors
-    /// The folder is not a volume on the disk.
+    /// The directory is not a volume on the disk.
     pub fn after_power_cut(&self) -> Result<Self> {
         install_missing(&[("xfs_io", "xfsprogs")])?;
-        let image = self.image.as_ref().context("the folder has no image")?;
+        let image = self.image.as_ref().context("the directory has no image")?;
         // Without a volume, the next command would stop the file system of this machine.
         output_of(Command::new("mountpoint").arg(self.path()))?;
         let request = ["-x", "-c", "shutdown"];
@@ -157,7 +157,7 @@ impl DataFolder {
             .map(drop)
     }
 
-    /// Copies the folder of a stopped broker, like a snapshot of its volume.
+    /// Copies the directory of a stopped broker, like a snapshot of its volume.
     ///
     /// # Errors
     /// The files cannot be copied.
@@ -168,12 +168,12 @@ impl DataFolder {
         Ok(copy)
     }
 
-    /// Path of the folder.
+    /// Path of the directory.
     pub fn path(&self) -> &Path {
         self.folder.path()
     }
 
-    /// Replaces the configuration file of the folder's broker atomically, as Kubernetes does. Returns its path.
+    /// Replaces the configuration file of the directory's broker atomically, as Kubernetes does. Returns its path.
     ///
     /// # Errors
     /// The file cannot be written.
@@ -187,10 +187,10 @@ impl DataFolder {
         Ok(file)
     }
 
-    /// Bytes that the folder's files occupy on disk.
+    /// Bytes that the directory's files occupy on disk.
     ///
     /// # Errors
-    /// The folder cannot be read.
+    /// The directory cannot be read.
     pub fn occupied_bytes(&self) -> Result<u64> {
         fn of(folder: &Path) -> std::io::Result<u64> {
             fs::read_dir(folder)?.try_fold(0, |sum, entry| {
@@ -208,7 +208,7 @@ impl DataFolder {
             use std::os::unix::fs::MetadataExt;
             fs::metadata(file).map_or(0, |metadata| metadata.blocks() * 512)
         }
-        of(self.path()).context("measure the data folder")
+        of(self.path()).context("measure the data directory")
     }
 }
 
@@ -281,7 +281,7 @@ impl Broker {
         })
     }
 
-    /// [`Self::start`] with a configuration file, without data folder and ports.
+    /// [`Self::start`] with a configuration file, without data directory and ports.
     ///
     /// # Errors
     /// As for [`Self::start`].
@@ -485,7 +485,7 @@ impl Broker {
         Ok(kibibytes * 1024)
     }
 
-    /// Processor time of all threads in nanosecond resolution, finer than that of `times`.
+    /// CPU time of all threads in nanosecond resolution, finer than that of `times`.
     ///
     /// # Errors
     /// The kernel offers no statistics (proc_pid_schedstat: the first number of each thread, in

@@ -25,7 +25,7 @@ pub struct Cluster {
     network: Option<Network>,
 }
 
-/// A place for a broker. It keeps its data folder and its addresses when the broker starts again.
+/// A place for a broker. It keeps its data directory and its addresses when the broker starts again.
 #[derive(Debug)]
 struct Node {
     folder: DataFolder,
@@ -55,7 +55,7 @@ impl Cluster {
         Self::start_on(folders.collect::<Result<_>>()?, config, keys)
     }
 
-    /// [`Self::start_with`] a node on each of these data folders.
+    /// [`Self::start_with`] a node on each of these data directories.
     ///
     /// # Errors
     /// As for [`Self::start`].
@@ -79,7 +79,7 @@ impl Cluster {
         Self::start_on_with_network(folders.collect::<Result<_>>()?, config, keys)
     }
 
-    /// [`Self::start_with_network`] a node on each of these data folders.
+    /// [`Self::start_with_network`] a node on each of these data directories.
     ///
     /// # Errors
     /// As for [`Self::start`].
@@ -169,7 +169,7 @@ impl Cluster {
         broker.with_context(|| format!("node {node} is stopped"))
     }
 
-    /// Returns the data folder of a node.
+    /// Returns the data directory of a node.
     pub fn folder(&self, node: usize) -> &DataFolder {
         &self.nodes[node].folder
     }
@@ -186,16 +186,16 @@ impl Cluster {
     /// Removes the data of a stopped node, which then joins the cluster as a new one.
     ///
     /// # Errors
-    /// The folder cannot be replaced.
+    /// The directory cannot be replaced.
     pub fn empty_folder(&mut self, node: usize) -> Result<()> {
         let node = &mut self.nodes[node];
         node.folder = DataFolder::new()?;
         // It would otherwise create a second cluster.
-        node.config = node.config.replace("found = true", "found = false");
+        node.config = node.config.replace("bootstrap = true", "bootstrap = false");
         Ok(())
     }
 
-    /// Replaces the data folder of a stopped node, like a volume that is restored from a snapshot.
+    /// Replaces the data directory of a stopped node, like a volume that is restored from a snapshot.
     pub fn replace_folder(&mut self, node: usize, folder: DataFolder) {
         self.nodes[node].folder = folder;
     }
@@ -364,10 +364,10 @@ impl Node {
 /// The configuration of a member. `addresses` are those under which it reaches all nodes; its own one is at index `node`.
 /// The first node can create the cluster.
 fn member_config(node: usize, addresses: &[SocketAddr], config: &str, keys: &str) -> String {
-    let (listen, found) = (addresses[node].to_string(), node == 0);
+    let (listen, bootstrap) = (addresses[node].to_string(), node == 0);
     let nodes: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
     format!(
-        "{config}\n[cluster]\nlisten = {listen:?}\nnodes = {nodes:?}\nfound = {found}\n{keys}\n"
+        "{config}\n[cluster]\nlisten = {listen:?}\nnodes = {nodes:?}\nbootstrap = {bootstrap}\n{keys}\n"
     )
 }
 

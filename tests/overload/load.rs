@@ -1,4 +1,4 @@
-//! Kinds of load. Each fills memory or uses processor time without regard to others.
+//! Kinds of load. Each fills memory or uses CPU time without regard to others.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

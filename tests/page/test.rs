@@ -39,7 +39,7 @@ impl World {
         Self::log_in_to(DataFolder::new()?, config)
     }
 
-    /// [`Self::start_with`] on the broker of this folder.
+    /// [`Self::start_with`] on the broker of this directory.
     fn log_in_to(folder: DataFolder, config: &str) -> Result<Self> {
         let world = Self::start_in(folder, config)?;
         world.log_in("guest")?;

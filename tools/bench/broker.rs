@@ -1,5 +1,5 @@
-//! Starts the compared brokers and clusters one at a time, with the same processors, the same port and an
-//! empty folder.
+//! Starts the compared brokers and clusters one at a time, with the same CPUs, the same port and an
+//! empty directory.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -37,18 +37,18 @@ pub(crate) enum Product {
     LavinMq,
 }
 
-/// Paths of the brokers, and their processors.
+/// Paths of the brokers, and their CPUs.
 #[derive(Debug)]
 pub(crate) struct Installation {
     /// Warren's program.
     pub(crate) warren: PathBuf,
-    /// RabbitMQ's root folder.
+    /// RabbitMQ's root directory.
     pub(crate) rabbitmq: Chroot,
     /// LavinMQ's program.
     pub(crate) lavinmq: Option<PathBuf>,
-    /// Parent of the data folders.
+    /// Parent of the data directories.
     pub(crate) data: PathBuf,
-    /// Processors of broker and load.
+    /// CPUs of broker and load.
     pub(crate) cores: Cores,
 }
 
@@ -74,7 +74,7 @@ pub(crate) struct Broker {
 }
 
 impl Installation {
-    /// Folder of the certificates for TLS.
+    /// Directory of the certificates for TLS.
     pub(crate) fn certificates(&self) -> PathBuf {
         self.data.join("certificates")
     }
@@ -109,7 +109,7 @@ impl Broker {
     pub(crate) const ADDRESS: SocketAddr =
         SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 5672);
 
-    /// Starts a broker for the scenarios of a group, on an empty folder.
+    /// Starts a broker for the scenarios of a group, on an empty directory.
     ///
     /// # Errors
     /// The broker does not open its port within a minute.
@@ -172,7 +172,7 @@ impl Broker {
             command
                 .stderr(output.try_clone()?)
                 .spawn()
-                .context("start a program")
+                .context("start a process")
         };
         let servers = self.group.servers();
         let ports = ClusterPorts {
@@ -293,7 +293,7 @@ impl Broker {
 
 impl Drop for Broker {
     fn drop(&mut self) {
-        // The broker may have ended already. The next start empties a remaining folder.
+        // The broker may have ended already. The next start empties a remaining directory.
         self.end().ok();
         if !self.data.as_os_str().is_empty() {
             std::fs::remove_dir_all(&self.data).ok();
@@ -301,7 +301,7 @@ impl Drop for Broker {
     }
 }
 
-/// Runs a command on the processors of the broker.
+/// Runs a command on the CPUs of the broker.
 fn pinned(installation: &Installation, command: &Command) -> Command {
     let mut pinned = Command::new("taskset");
     pinned.args(installation.cores.of_broker());
@@ -330,7 +330,7 @@ fn warren(installation: &Installation, group: Group, data: &Path, server: u16) -
             .collect();
         set(format!("cluster.nodes={nodes:?}"));
         set(format!("cluster.listen={}", address(5680)));
-        set(format!("cluster.found={}", server == 0));
+        set(format!("cluster.bootstrap={}", server == 0));
     }
     let mut command = pinned(installation, &command);
     command

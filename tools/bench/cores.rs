@@ -1,34 +1,34 @@
-//! Assignment of processors to the broker and the load.
+//! Assignment of CPUs to the broker and the load.
 
 use anyhow::{Context, Result};
 use clap::ValueEnum;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
-/// Distribution of the machine's processors.
+/// Distribution of the machine's CPUs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Sharing {
     /// Half for the broker and half for the load, so that neither slows the other.
     Split,
-    /// All processors for both.
+    /// All CPUs for both.
     Shared,
 }
 
-/// Processor numbers.
+/// CPU numbers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Cores {
-    /// Processors of the broker.
+    /// CPUs of the broker.
     pub(crate) broker: Vec<usize>,
-    /// Processors of the load generator.
+    /// CPUs of the load generator.
     pub(crate) load: Vec<usize>,
 }
 
 impl Cores {
-    /// Distributes the processors that this process may use.
+    /// Distributes the CPUs that this process may use.
     ///
     /// # Errors
     /// The kernel does not report them.
     pub(crate) fn shared_out(sharing: Sharing) -> Result<Self> {
-        let set = sched_getaffinity(None).context("read the allowed processors")?;
+        let set = sched_getaffinity(None).context("read the allowed CPUs")?;
         let all: Vec<usize> = (0..CpuSet::MAX_CPU)
             .filter(|core| set.is_set(*core))
             .collect();
@@ -58,12 +58,12 @@ impl Cores {
     }
 }
 
-/// Pins this thread, and the threads and processes that it starts later, to these processors.
+/// Pins this thread, and the threads and processes that it starts later, to these CPUs.
 ///
 /// # Errors
-/// The processors do not exist.
+/// The CPUs do not exist.
 pub(crate) fn stay_on(cores: &[usize]) -> Result<()> {
     let mut set = CpuSet::new();
     cores.iter().for_each(|core| set.set(*core));
-    sched_setaffinity(None, &set).with_context(|| format!("stay on processors {cores:?}"))
+    sched_setaffinity(None, &set).with_context(|| format!("stay on CPUs {cores:?}"))
 }

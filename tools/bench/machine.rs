@@ -16,7 +16,7 @@ use crate::broker::Installation;
 pub(crate) struct Machine {
     /// Date and time, UTC.
     pub(crate) date: String,
-    /// Number and model of the processors.
+    /// Number and model of the CPUs.
     pub(crate) processor: String,
     /// Memory in gigabytes.
     pub(crate) memory: f64,
@@ -24,7 +24,7 @@ pub(crate) struct Machine {
     pub(crate) kernel: String,
     /// File system of the data.
     pub(crate) file_system: String,
-    /// Processors of the broker and of the load.
+    /// CPUs of the broker and of the load.
     pub(crate) cores: String,
     /// Commit of this checkout, and whether it has changes.
     pub(crate) commit: String,
@@ -60,7 +60,7 @@ impl Machine {
             )
             .map(|text| text.trim().to_owned())
         };
-        let cpuinfo = std::fs::read_to_string("/proc/cpuinfo").context("read the processors")?;
+        let cpuinfo = std::fs::read_to_string("/proc/cpuinfo").context("read the CPUs")?;
         let name = |line: &str| {
             Some(
                 line.strip_prefix("model name")?

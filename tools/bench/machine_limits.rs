@@ -27,21 +27,21 @@ const COPY_LEN: usize = 32 << 20;
 /// Limits of the machine.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub(crate) struct Limits {
-    /// Bytes per second over one loopback TCP connection, from the load's processors to the
+    /// Bytes per second over one loopback TCP connection, from the load's CPUs to the
     /// broker's.
     pub(crate) loopback: f64,
     /// Median of a round trip of 64 bytes over loopback, in microseconds.
     pub(crate) round_trip: f64,
     /// Time of a write of 1 KiB with fdatasync.
     pub(crate) sync_1k: SyncTime,
-    /// The same at the rate of the load. A processor needs time to leave its idle state, so a single write takes
+    /// The same at the rate of the load. A CPU needs time to leave its idle state, so a single write takes
     /// longer than one of many.
     pub(crate) sync_at_rate: SyncTime,
     /// Time of a write of 16 KiB with fdatasync.
     pub(crate) sync_16k: SyncTime,
     /// Time of a write of 200 KiB with fdatasync.
     pub(crate) sync_200k: SyncTime,
-    /// Bytes per second that one processor copies in memory.
+    /// Bytes per second that one CPU copies in memory.
     pub(crate) copy: f64,
 }
 

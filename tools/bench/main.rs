@@ -46,7 +46,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Compare Warren with RabbitMQ. Needs root. Installs and builds missing programs the first
+    /// Compare Warren with RabbitMQ. Needs root. Installs and builds missing tools the first
     /// time.
     Run(RunArguments),
     /// Run a load on a running broker and print its rate. A lost, duplicate or disordered message
@@ -57,7 +57,7 @@ enum Command {
 
 const EXAMPLES: &str = "Examples:
   bench load --port 5672
-        transient 16-octet messages, one producer, one consumer, as fast as it goes
+        transient 16-byte messages, one producer, one consumer, as fast as it goes
   bench load --port 5672 --size 1024 --persistent --window 200 --ack 100 --prefetch 400
         each message logged and confirmed; at most 200 wait for their confirm
   bench load --port 5672 --size 1024 --persistent --window 200 --rate 2000 --ack 100 --prefetch 400
@@ -66,14 +66,14 @@ const EXAMPLES: &str = "Examples:
   bench load --port 5672 --producers 0 --count 1000000 --ack 100 --prefetch 400
         a backlog, and its drain
 
-Pin the broker and this program to cores of their own (`taskset -c 0`, `taskset -c 1`), and use a release build of both.";
+Pin the broker and the load generator to cores of their own (`taskset -c 0`, `taskset -c 1`), and use a release build of both.";
 
 #[derive(Args)]
 struct RunArguments {
     /// Run only the loads on one queue, three times, in under six minutes.
     #[arg(long)]
     quick: bool,
-    /// Test this program itself: run each kind of load on Warren for a second.
+    /// Test the benchmark itself: run each kind of load on Warren for a second.
     #[arg(long, conflicts_with_all = ["quick", "only", "repeats", "publish"])]
     smoke_test: bool,
     /// Run only scenarios with these names, or whose names contain these texts.
@@ -85,13 +85,13 @@ struct RunArguments {
     /// Measure only Warren.
     #[arg(long)]
     alone: bool,
-    /// Distribution of the processors.
+    /// Distribution of the CPUs.
     #[arg(long, value_enum, default_value = "split")]
     cores: Sharing,
-    /// Path of Warren's program. The default is a release build of this checkout.
+    /// Path of Warren's binary. The default is a release build of this checkout.
     #[arg(long)]
     warren: Option<PathBuf>,
-    /// Folder for results, and for the brokers' data during the run.
+    /// Directory for results, and for the brokers' data during the run.
     #[arg(long, default_value_os_t = target_folder().join("bench"))]
     results: PathBuf,
     /// Write docs/benchmarks.md and its chart.
@@ -104,10 +104,10 @@ struct LoadArguments {
     /// Port of the broker on this machine.
     #[arg(long, default_value_t = 5672)]
     port: u16,
-    /// Process number of the broker, to print its processor time for each message.
+    /// Process number of the broker, to print its CPU time for each message.
     #[arg(long)]
     pid: Option<u32>,
-    /// Data folder of the broker, to print the bytes that its disk wrote for each message.
+    /// Data directory of the broker, to print the bytes that its disk wrote for each message.
     #[arg(long)]
     data: Option<PathBuf>,
     /// Print the results as JSON.
@@ -137,7 +137,7 @@ fn run(arguments: &RunArguments) -> Result<ExitCode> {
     let version = perf_test
         .as_ref()
         .map(|perf_test| perf_test.version.clone());
-    std::fs::create_dir_all(&installation.data).context("create the data folder")?;
+    std::fs::create_dir_all(&installation.data).context("create the data directory")?;
     let machine = Machine::describe(&installation, version)?;
     let mut products = vec![Product::Warren];
     if !arguments.alone && !arguments.smoke_test {
@@ -289,7 +289,7 @@ fn load(arguments: &LoadArguments) -> Result<()> {
     write!(out, "{}", describe(&outcome))?;
     if let [begin, end] = edges[..] {
         let used = (end - begin) * 1e6 / (outcome.rate() * outcome.seconds);
-        writeln!(out, "broker     {used:.2} µs of processor time per message")?;
+        writeln!(out, "broker     {used:.2} µs of CPU time per message")?;
     }
     if let Some((before, after)) = before.zip(written()?) {
         let each = after.saturating_sub(before) as f64 / outcome.verified as f64;

@@ -12,7 +12,7 @@ use warren_tools::release::workspace;
 
 use crate::load::{Latency, Load, Outcome, QueueType};
 
-/// Folder of the `pom.xml` with PerfTest's version.
+/// Directory of the `pom.xml` with PerfTest's version.
 const POM: &str = "tools/bench/perf-test";
 /// Factor of the warm-up, because the Java virtual machine first has to compile its code.
 const WARM_UP_FACTOR: f64 = 4.0;
@@ -20,7 +20,7 @@ const WARM_UP_FACTOR: f64 = 4.0;
 /// An installation of PerfTest.
 #[derive(Debug, Clone)]
 pub(crate) struct PerfTest {
-    /// Folder of the jars.
+    /// Directory of the jars.
     folder: PathBuf,
     /// Version.
     pub(crate) version: String,

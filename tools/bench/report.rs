@@ -154,15 +154,15 @@ Written by `make bench PUBLISH=1`; not edited. All numbers of this page come fro
 | --- | --- |
 | date | {date} UTC |
 | machine | {processor}, {memory:.0} GB, Linux {kernel}, data on {file_system} |
-| processors | {cores} |
-| Warren | commit {commit}, program {program} |
+| CPUs | {cores} |
+| Warren | commit {commit}, binary {program} |
 | RabbitMQ | {rabbitmq}; its defaults and `+sbwt none` |
 | LavinMQ | {lavinmq} |
 | PerfTest | {judge} |
 
 ## How to read it
 
-Each broker runs alone, with an empty folder on the same file system, the same processors and the same network namespace. Numbers are
+Each broker runs alone, with an empty directory on the same file system, the same CPUs and the same network namespace. Numbers are
 medians of the repeats, with minimum and maximum in parentheses. \"Times better\" compares the medians: above 1, Warren is better.
 Persistent messages go to quorum queues in RabbitMQ, because its classic queues confirm before the data is on disk. All brokers get the
 same queue arguments. \"Window\" is the maximum number of unconfirmed messages.
@@ -174,12 +174,12 @@ same queue arguments. \"Window\" is the maximum number of unconfirmed messages.
 - latencies: one write of 1 KiB with its `fdatasync`, at the same rate
 - bytes written: the body
 
-\"Bytes written\" is the disk's own counter. It includes the journal of the file system and the writes of other programs.
+\"Bytes written\" is the disk's own counter. It includes the journal of the file system and the writes of other processes.
 
 \"Our generator\" is `bench load`. It uses one thread for each connection, encodes its frames once, and checks that every message arrives.
-PerfTest is RabbitMQ's load generator. With small messages it needs more processor time than the broker, which limits the results.
+PerfTest is RabbitMQ's load generator. With small messages it needs more CPU time than the broker, which limits the results.
 
-[Warren's sidecar](kubernetes/sidecar.md) shares the processors of the load, because it runs in the pod of the client. It connects to the
+[Warren's sidecar](kubernetes/sidecar.md) shares the CPUs of the load, because it runs in the pod of the client. It connects to the
 broker over TLS. The direct connections beside it have no TLS.
 
 {}
@@ -251,7 +251,7 @@ fn heading(group: Group) -> &'static str {
         Group::Connections => "Many idle connections (10,000 to Warren, 2,000 to the others)",
         Group::Queues => "Many idle durable queues (50,000 in Warren, 2,000 in the others)",
         Group::Cluster => {
-            "Three servers with the same messages, on the same processors (sums of processor time and written bytes)"
+            "Three servers with the same messages, on the same CPUs (sums of CPU time and written bytes)"
         }
         Group::Sidecar => "Warren's sidecar, beside direct connections to the same broker",
     }

@@ -24,9 +24,9 @@ pub(crate) enum Metric {
     DeliveryP50,
     /// 99th percentile of the time from sending to delivery, in microseconds.
     DeliveryP99,
-    /// Processor time of the broker for each message, in microseconds.
+    /// CPU time of the broker for each message, in microseconds.
     Processor,
-    /// Processor time of the sidecar for each message, in microseconds.
+    /// CPU time of the sidecar for each message, in microseconds.
     SidecarProcessor,
     /// Difference of the medians of the delivery latency with and without a sidecar, in
     /// microseconds.
@@ -114,7 +114,7 @@ impl Metric {
             Self::Start => "start, ms",
             Self::Restart => "restart, ms",
             Self::Resident => "resident, MB",
-            Self::Anonymous => "resident without program file, MB",
+            Self::Anonymous => "resident without binary, MB",
             Self::PerThing => "bytes each",
         }
     }

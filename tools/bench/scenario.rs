@@ -10,7 +10,7 @@ pub(crate) struct Scenario {
     pub(crate) name: &'static str,
     /// Title for readers.
     pub(crate) title: &'static str,
-    /// Scenarios of a group share a broker, which starts with an empty folder.
+    /// Scenarios of a group share a broker, which starts with an empty directory.
     pub(crate) group: Group,
     /// Work of the scenario.
     pub(crate) work: Work,

@@ -11,7 +11,7 @@ use rustix::param::clock_ticks_per_second;
 /// Bytes of a sector in the kernel's statistics, independent of the disk's sector size.
 const SECTOR_LEN: u64 = 512;
 
-/// The disk of a folder.
+/// The disk of a directory.
 ///
 /// Only the disk's counters are exact. Those of a process count dirtied memory, which is up to a
 /// megabyte for one byte if the file system uses large folios.
@@ -25,10 +25,13 @@ impl Disk {
     /// Finds the disk of `folder`. Returns `None` for file systems in memory or on several disks.
     ///
     /// # Errors
-    /// The folder does not exist.
+    /// The directory does not exist.
     pub(crate) fn under(folder: &Path) -> Result<Option<Self>> {
         let file = File::open(folder).with_context(|| format!("open {}", folder.display()))?;
-        let device = file.metadata().context("find the disk of a folder")?.dev();
+        let device = file
+            .metadata()
+            .context("find the disk of a directory")?
+            .dev();
         let counters = PathBuf::from(format!(
             "/sys/dev/block/{}:{}/stat",
             major(device),
@@ -56,7 +59,7 @@ impl Disk {
     }
 }
 
-/// Seconds of processor time that these processes have used together, in user and kernel mode.
+/// Seconds of CPU time that these processes have used together, in user and kernel mode.
 ///
 /// # Errors
 /// A process does not exist.
@@ -64,17 +67,14 @@ pub(crate) fn processor_times(pids: &[u32]) -> Result<f64> {
     pids.iter().map(|pid| processor_time(*pid)).sum()
 }
 
-/// Seconds of processor time that a process has used, in user and kernel mode.
+/// Seconds of CPU time that a process has used, in user and kernel mode.
 ///
 /// # Errors
 /// The process does not exist.
 pub(crate) fn processor_time(pid: u32) -> Result<f64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))
-        .context("read the processor time of a process")?;
-    Ok(
-        ticks(&stat).context("a process has processor times")? as f64
-            / clock_ticks_per_second() as f64,
-    )
+        .context("read the CPU time of a process")?;
+    Ok(ticks(&stat).context("a process has CPU times")? as f64 / clock_ticks_per_second() as f64)
 }
 
 /// Resident memory of a process in bytes.

@@ -17,7 +17,7 @@ const INTRODUCTION: &str = "\
 
 Written by `make conformance PUBLISH=1`; not edited. All numbers of this page come from one run.
 
-Each suite tests Warren with a client of another project. It runs the tests in the client's package. If there are none, it runs a program
+Each suite tests Warren with a client of another project. It runs the tests in the client's package. If there are none, it runs an application
 of this repository that uses the client. Each suite has a new broker in its own network namespace. Versions are pinned, and packages come
 from their registries.
 

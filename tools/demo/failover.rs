@@ -62,7 +62,7 @@ fn delete_leader(
         received: received.count(),
     };
     let summary = format!(
-        "the program connected again, and its longest wait for a confirm was {:.1} s\n\
+        "the client reconnected, and its longest wait for a confirm was {:.1} s\n\
          {sent} messages confirmed, {} lost\n{}",
         observed.longest_wait.as_secs_f64(),
         sent - counts.received,

@@ -22,7 +22,7 @@ use warren_tools::image::pika;
 use warren_tools::installation::{install, wait_until_ready};
 use warren_tools::release::{BuiltImage, Profile, Release, workspace};
 
-/// Show Warren at work: a Kubernetes cluster, the operator, a MessageQueue, and Python programs
+/// Show Warren at work: a Kubernetes cluster, the operator, a MessageQueue, and Python clients
 /// that use it.
 #[derive(Parser)]
 struct Arguments {
@@ -83,7 +83,7 @@ fn cluster_command(name: &str) -> String {
 }
 
 fn demonstrate(name: &str, start: Instant) -> Result<ScalingResult> {
-    // Downloads and linking leave processors idle, so the images are built while Kubernetes is.
+    // Downloads and linking leave CPUs idle, so the images are built while Kubernetes is.
     let release = thread::spawn(|| Release::build(Profile::Quick));
     let cluster = step("Start Kubernetes, and compile Warren meanwhile", || {
         let cluster = Cluster::up(&Options {
@@ -206,7 +206,7 @@ fn use_localhost(cluster: &Cluster) -> Result<MessageCounts> {
         sidecar,
     };
     let title = format!(
-        "The same programs use localhost, in pods with the label warrenmq.dev/connect: {QUEUE}"
+        "The same applications use localhost, in pods with the label warrenmq.dev/connect: {QUEUE}"
     );
     step(&title, || {
         let counts = run_producer_and_consumer(location)?;
@@ -270,7 +270,7 @@ fn print_next_steps(cluster: &Cluster, metrics: &str, elapsed: Duration) {
     println!(
         "
 Kubernetes now runs the Warren operator. For the MessageQueue {QUEUE}, the operator created a broker, a volume, a Service and
-a user. Programs for RabbitMQ used the broker unchanged, and the operator scaled their Deployment with the backlog.
+a user. Applications written for RabbitMQ used the broker unchanged, and the operator scaled their Deployment with the backlog.
 With three replicas, the queue survived the loss of its leader. The demo took {:.0} s.
 
 Try next, after these two lines:

@@ -28,13 +28,13 @@ enum Command {
         #[arg(long)]
         out: PathBuf,
     },
-    /// Build an image of any static program.
+    /// Build an image of any static binary.
     Program(Program),
 }
 
 #[derive(Args)]
 struct Program {
-    /// Static program, which becomes the entrypoint.
+    /// Static binary, which becomes the entrypoint.
     #[arg(long)]
     binary: PathBuf,
     /// Repository and tag, such as warrenmq/broker:0.1.0.
@@ -43,7 +43,7 @@ struct Program {
     /// Archive to write.
     #[arg(long)]
     out: PathBuf,
-    /// First arguments of the program.
+    /// First arguments of the binary.
     #[arg(long = "argument", value_name = "WORD", allow_hyphen_values = true)]
     arguments: Vec<String>,
     /// Environment variables.

@@ -149,7 +149,7 @@ const NOT_HERE: &[Exception] = &[
     },
     Exception {
         case: "overview.require_definition_json_extension",
-        reason: "of RabbitMQ's web page",
+        reason: "of RabbitMQ's management UI",
     },
     Exception {
         case: "overview.sample_retention_policies",

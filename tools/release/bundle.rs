@@ -33,13 +33,13 @@ const VALUES: [&str; 6] = [
 
 /// Writes `image-bundle-<version>.tar` for the images in `images`, after a check by the validators of the Operator Framework.
 pub(crate) fn write(images: &str, dist: &Path) -> Result<()> {
-    let temporary = tempfile::tempdir().context("create a folder for the bundle")?;
-    // The validator skips hidden folders.
+    let temporary = tempfile::tempdir().context("create a directory for the bundle")?;
+    // The validator skips hidden directories.
     let folder = temporary.path().join("bundle");
     let mut layer = Layer::default();
     for (path, text) in files(&rendered_chart(dist)?, images)? {
         let file = folder.join(&path);
-        fs::create_dir_all(file.parent().context("a file is in a folder")?)?;
+        fs::create_dir_all(file.parent().context("a file is in a directory")?)?;
         fs::write(&file, &text).with_context(|| format!("write {}", file.display()))?;
         layer.file(&path, 0o644, text.into_bytes());
     }

@@ -11,7 +11,7 @@ use warren_tools::release::workspace;
 
 /// Packages the chart. Its default images are those of the registry and path `images`.
 pub(crate) fn package(images: &str, dist: &Path) -> Result<()> {
-    let folder = tempfile::tempdir().context("create a folder for the chart")?;
+    let folder = tempfile::tempdir().context("create a directory for the chart")?;
     let mut copy = Command::new("cp");
     copy.arg("--recursive")
         .arg(workspace().join("charts/warren"))

@@ -36,7 +36,7 @@ spec:
   shortDescription: Show and repair Warren message queues
   description: |
     Lists queues, reads and moves messages, explains backlogs and the number of
-    consumers, and opens the web page of a MessageQueue. It needs no password.
+    consumers, and opens the management UI of a MessageQueue. It needs no password.
   platforms:
 "
     )

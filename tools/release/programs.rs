@@ -38,7 +38,7 @@ pub(crate) fn missing(architecture: Architecture) -> Result<Option<String>> {
     Ok((!is_installed(ARM64_COMPILER)).then_some(reason))
 }
 
-/// Compiles both programs and returns their folder. This takes about 25 minutes on one processor core.
+/// Compiles both programs and returns their directory. This takes about 25 minutes on one CPU core.
 pub(crate) fn compile(architecture: Architecture) -> Result<PathBuf> {
     let (target, triple) = (target_folder(), triple(architecture));
     let status = Command::new("cargo")
@@ -49,7 +49,7 @@ pub(crate) fn compile(architecture: Architecture) -> Result<PathBuf> {
         .env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", linker())
         .current_dir(workspace())
         .status()?;
-    ensure!(status.success(), "the programs for {triple} do not compile");
+    ensure!(status.success(), "the binaries for {triple} do not compile");
     Ok(target.join(triple).join("release"))
 }
 

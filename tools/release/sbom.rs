@@ -127,7 +127,7 @@ fn linked<'a>(resolve: &'a Resolve, root: &'a str) -> BTreeMap<&'a str, BTreeSet
 }
 
 impl Package {
-    /// Identifies the package in the document. The id of cargo would name a folder of this machine.
+    /// Identifies the package in the document. The id of cargo would name a directory of this machine.
     fn reference(&self) -> String {
         format!("{}@{}", self.name, self.version)
     }

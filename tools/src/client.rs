@@ -235,7 +235,7 @@ impl<'a> Client<'a> {
                 .with_context(|| format!("read what {} prints", self.name)),
             Err(RecvTimeoutError::Disconnected) => Ok(None),
             Err(RecvTimeoutError::Timeout) => bail!(
-                "the program {} prints no line for {} s{}",
+                "the client {} prints no line for {} s{}",
                 self.name,
                 CLUSTER_HANG.as_secs(),
                 self.pod.as_ref().map(Pod::describe).unwrap_or_default()
@@ -248,7 +248,7 @@ impl<'a> Client<'a> {
     /// # Errors
     /// The lines cannot be read.
     pub fn kill(mut self) -> Result<Vec<String>> {
-        self.process.kill().context("kill a program")?;
+        self.process.kill().context("kill a client")?;
         std::iter::from_fn(|| self.next_line().transpose()).collect()
     }
 
@@ -263,12 +263,12 @@ impl<'a> Client<'a> {
         }
         let succeeded = match &self.pod {
             Some(pod) => pod.exit_code()? == "0",
-            None => self.process.wait().context("wait for a program")?.success(),
+            None => self.process.wait().context("wait for a client")?.success(),
         };
         let last = &lines[lines.len().saturating_sub(20)..];
         ensure!(
             succeeded,
-            "the program {} failed; its output:\n    {}",
+            "the client {} failed; its output:\n    {}",
             self.name,
             last.join("\n    ")
         );

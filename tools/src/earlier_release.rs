@@ -12,7 +12,7 @@ use crate::programs::{Lock, cache_folder};
 use crate::release::{BuiltImage, programs_folder, workspace};
 
 /// Builds the image `earlier/broker` from `commit`, or finds it in the cache. The first build takes about ten minutes on
-/// two processors.
+/// two CPUs.
 ///
 /// # Errors
 /// The repository does not contain the commit, or its broker does not compile.
@@ -25,7 +25,7 @@ pub fn broker_image(commit: &str) -> Result<PathBuf> {
     )?;
     if !archive.exists() {
         eprintln!("building the broker of commit {commit}");
-        let sources = TempDir::new_in(&folder).context("make a folder for the sources")?;
+        let sources = TempDir::new_in(&folder).context("make a directory for the sources")?;
         let programs = build(commit, sources.path())
             .with_context(|| format!("build the broker of commit {commit}"))?;
         let written = folder.join("new.tar");
@@ -41,7 +41,7 @@ pub fn broker_image(commit: &str) -> Result<PathBuf> {
     Ok(archive)
 }
 
-/// Returns the folder of the programs.
+/// Returns the directory of the programs.
 fn build(commit: &str, sources: &Path) -> Result<PathBuf> {
     let packed = sources.join("sources.tar");
     let git = |arguments: &[&str]| {

@@ -1,4 +1,4 @@
-//! RabbitMQ from Debian's newest packages, installed in a chroot folder and not on the machine.
+//! RabbitMQ from Debian's newest packages, installed in a chroot directory and not on the machine.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -21,24 +21,24 @@ use crate::reserved_port::ReservedPort;
 /// Pause between connection attempts while RabbitMQ starts.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Debian release with the newest RabbitMQ. The name of the cache folder contains it. Remove the folder to
+/// Debian release with the newest RabbitMQ. The name of the cache directory contains it. Remove the directory to
 /// install newer packages.
 const RELEASE: &str = "sid";
 
 /// Debian release with RabbitMQ 3.10.
 const OLD_RELEASE: &str = "bookworm";
 
-/// A root folder with a RabbitMQ server.
+/// A root directory with a RabbitMQ server.
 #[derive(Debug, Clone)]
 pub struct Chroot {
-    /// Path of the folder.
+    /// Path of the directory.
     pub root: PathBuf,
     /// Versions of RabbitMQ and Erlang.
     pub version: String,
 }
 
 impl Chroot {
-    /// Finds the folder in the cache, or installs RabbitMQ in about four minutes.
+    /// Finds the directory in the cache, or installs RabbitMQ in about four minutes.
     ///
     /// # Errors
     /// The machine does not run Debian or Ubuntu, or packages cannot be fetched or installed.
@@ -69,7 +69,7 @@ impl Chroot {
             let unfinished = root.with_extension("unfinished");
             if unfinished.exists() {
                 std::fs::remove_dir_all(&unfinished)
-                    .context("remove the folder of an unfinished installation")?;
+                    .context("remove the directory of an unfinished installation")?;
             }
             install(release, &unfinished)?;
             std::fs::rename(&unfinished, &root).context("keep RabbitMQ")?;
@@ -88,10 +88,10 @@ impl Chroot {
         })
     }
 
-    /// A command that runs RabbitMQ on the folder `data`, with the `rabbitmq.conf` there.
+    /// A command that runs RabbitMQ on the directory `data`, with the `rabbitmq.conf` there.
     /// `variables` are `NAME=value`.
     ///
-    /// Busy waiting is off, because it would count as use of the processor. Ending the command ends
+    /// Busy waiting is off, because it would count as use of the CPU. Ending the command ends
     /// its namespaces, with all mounts and helper processes.
     #[must_use]
     pub fn server(&self, data: &Path, variables: &[String]) -> Command {
@@ -163,7 +163,7 @@ impl Chroot {
         command
     }
 
-    /// Writes the configuration of a server of a cluster into its folder, and returns the command that runs
+    /// Writes the configuration of a server of a cluster into its directory, and returns the command that runs
     /// it. All durable queues of the cluster are quorum queues, because no others are replicated.
     ///
     /// # Errors
@@ -213,16 +213,16 @@ pub struct Server {
     _management: Option<ReservedPort>,
 }
 
-/// Creates a folder that RabbitMQ's user can write.
+/// Creates a directory that RabbitMQ's user can write.
 fn data_folder() -> Result<TempDir> {
-    let folder = tempfile::tempdir().context("make a folder for RabbitMQ's data")?;
+    let folder = tempfile::tempdir().context("make a directory for RabbitMQ's data")?;
     std::fs::set_permissions(folder.path(), PermissionsExt::from_mode(0o777))
-        .context("open the data folder")?;
+        .context("open the data directory")?;
     Ok(folder)
 }
 
 impl Server {
-    /// Starts RabbitMQ on an empty folder and waits until it answers. `config` is added to
+    /// Starts RabbitMQ on an empty directory and waits until it answers. `config` is added to
     /// `rabbitmq.conf`.
     ///
     /// # Errors
@@ -322,7 +322,7 @@ impl Server {
     }
 }
 
-/// The file with the output of a server, in its data folder.
+/// The file with the output of a server, in its data directory.
 const OUTPUT: &str = "output";
 
 impl Drop for Server {
@@ -334,16 +334,16 @@ impl Drop for Server {
 }
 
 fn install(release: &str, root: &Path) -> Result<()> {
-    std::fs::create_dir_all(root).context("make a folder for RabbitMQ")?;
+    std::fs::create_dir_all(root).context("make a directory for RabbitMQ")?;
     output_of(
         Command::new("debootstrap")
             .args(["--variant=minbase", release])
             .arg(root)
             .args(mirror()?),
     )?;
-    // RabbitMQ's user needs access to the folder, and no package may start its service.
+    // RabbitMQ's user needs access to the directory, and no package may start its service.
     std::fs::set_permissions(root, PermissionsExt::from_mode(0o755))
-        .context("open the folder of RabbitMQ")?;
+        .context("open the directory of RabbitMQ")?;
     let policy = root.join("usr/sbin/policy-rc.d");
     std::fs::write(&policy, "#!/bin/sh\nexit 101\n").context("forbid services")?;
     std::fs::set_permissions(&policy, PermissionsExt::from_mode(0o755))

@@ -82,7 +82,7 @@ impl SeaweedFs {
         (format!("https://{}", self.https.address), &self.certificate)
     }
 
-    /// Creates the bucket as a folder of the filer. The first write through S3 then waits for up to 15 s after the start.
+    /// Creates the bucket as a directory of the filer. The first write through S3 then waits for up to 15 s after the start.
     fn create_bucket(&self) -> Result<()> {
         put(
             self.ports[2][0].address,
@@ -140,7 +140,7 @@ impl Drop for SeaweedFs {
         // Both calls fail only if the process has ended already.
         self.process.kill().ok();
         self.process.wait().ok();
-        // No flag moves these sockets to the folder.
+        // No flag moves these sockets to the directory.
         for (server, [_, grpc]) in SERVERS.iter().zip(&self.ports) {
             let port = grpc.address.port();
             fs::remove_file(format!("/tmp/seaweedfs-{server}-grpc-{port}.sock")).ok();

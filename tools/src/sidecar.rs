@@ -21,7 +21,7 @@ pub struct Sidecar {
 impl Sidecar {
     /// Starts a sidecar that logs in as `guest` to the broker at `localhost:5671`.
     ///
-    /// The program is in the folder of `broker`, the program of the broker. `certificates` contains
+    /// The program is in the directory of `broker`, the program of the broker. `certificates` contains
     /// the CA of the broker. The sidecar's password and log are in `scratch`.
     ///
     /// # Errors

@@ -10,7 +10,7 @@ use std::process::{Command, Output};
 
 use tempfile::TempDir;
 
-/// A machine: a folder with the only programs on the search path, and a cache.
+/// A machine: a directory with the only programs on the search path, and a cache.
 struct Machine(TempDir);
 
 impl Machine {
@@ -41,7 +41,7 @@ impl Machine {
             .unwrap()
     }
 
-    /// The recorded calls, with `CACHE` in place of the cache folder.
+    /// The recorded calls, with `CACHE` in place of the cache directory.
     fn calls(&self) -> Vec<String> {
         let cache = self.path().join("cache").display().to_string();
         let calls = std::fs::read_to_string(self.path().join("calls")).unwrap();

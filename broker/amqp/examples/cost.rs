@@ -1,7 +1,10 @@
 //! Measures the time for decoding and encoding a message in nanoseconds: `cargo run --release -p
 //! warren-amqp --example cost`.
 
-#![expect(clippy::print_stdout, reason = "the figures are the program's result")]
+#![expect(
+    clippy::print_stdout,
+    reason = "the measurements are the example's result"
+)]
 
 use std::hint::black_box;
 use std::time::Instant;

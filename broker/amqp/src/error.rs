@@ -170,7 +170,7 @@ pub enum DecodeError {
         field: &'static str,
     },
     /// Bytes follow the last field of the payload.
-    #[error("cannot decode {what}: {count} octets after the last field")]
+    #[error("cannot decode {what}: {count} bytes after the last field")]
     TrailingBytes {
         /// The method, such as `basic.publish`, or `content header`.
         what: &'static str,

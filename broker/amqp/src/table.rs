@@ -138,7 +138,7 @@ pub enum TableError {
         limit: usize,
     },
     /// The table is longer than [`TableLimits::bytes`].
-    #[error("field table: {size} octets, more than {limit}")]
+    #[error("field table: {size} bytes, more than {limit}")]
     TooLarge {
         /// Length of the table in bytes.
         size: usize,

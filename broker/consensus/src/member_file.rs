@@ -110,9 +110,9 @@ pub struct Membership {
     pub current: Members,
     /// The members before that record.
     pub previous: Members,
-    /// The record with the current members. Index 0: the founding of the cluster.
+    /// The record with the current members. Index 0: the bootstrap of the cluster.
     pub changed_by: RecordId,
-    /// The record with the previous members. Index 0: the founding of the cluster.
+    /// The record with the previous members. Index 0: the bootstrap of the cluster.
     #[serde(default)]
     pub previous_changed_by: RecordId,
 }
@@ -193,12 +193,12 @@ pub enum MemberFileError {
     /// Both slots are damaged.
     #[error(
         "both copies in the member file are damaged, so the node's vote is unknown. Remove this node from the cluster \
-         and start it with an empty data folder"
+         and start it with an empty data directory"
     )]
     Damaged,
     /// Another version of this program wrote the file.
     #[error(
-        "the member file has format version {0}, but this program supports version {VERSION}. Start a newer version"
+        "the member file has format version {0}, but this binary supports version {VERSION}. Start a newer version"
     )]
     Version(u32),
 }
@@ -220,7 +220,7 @@ impl MemberFile {
         }
     }
 
-    /// Founds a cluster with this node as its only voter. Call this once in the life of a cluster.
+    /// Bootstraps a cluster with this node as its only voter. Call this once in the life of a cluster.
     pub fn found(&mut self, cluster: u128) {
         self.cluster = cluster;
         self.may_lead_alone = true;

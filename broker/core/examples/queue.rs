@@ -1,6 +1,6 @@
 //! Measures a shard without log and sockets: `cargo run --release -p warren-core --example queue`.
 //!
-//! The example prints the processor time for each message in the fastest round, which other programs
+//! The example prints the CPU time for each message in the fastest round, which other programs
 //! disturbed least. It does not include the encoding of publishes, which is the session's work.
 
 #![expect(clippy::print_stdout, reason = "a measurement is for reading")]
@@ -102,7 +102,7 @@ fn per_message(started: u64, messages: u64) -> f64 {
     (processor_nanos() - started) as f64 / messages as f64
 }
 
-/// Returns the processor time of this thread in nanoseconds.
+/// Returns the CPU time of this thread in nanoseconds.
 fn processor_nanos() -> u64 {
     let statistics = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     statistics
@@ -135,7 +135,7 @@ impl BodyReader for OneMessage {
 
 struct World {
     shard: Shard,
-    /// Copies of one batch. With a single copy, the processor's cache would always contain it.
+    /// Copies of one batch. With a single copy, the CPU's cache would always contain it.
     batches: Vec<Bytes>,
     logged: bool,
     bodies: OneMessage,

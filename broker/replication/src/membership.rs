@@ -1,6 +1,6 @@
 //! Decides how the members of the cluster change next.
 //!
-//! The leader changes one member at a time, and each change is a record in the log. A new node has an empty data folder, and
+//! The leader changes one member at a time, and each change is a record in the log. A new node has an empty data directory, and
 //! asks the others for membership. The leader adds it as a learner, which copies the log and does not count for majorities.
 //! When the learner has nearly all records, it becomes a voter.
 

@@ -41,7 +41,7 @@ impl Connection {
     /// Closes the program's connection with a reason.
     pub(crate) fn refuse_program(&mut self, refusal: &Refusal, out: &mut Output) {
         out.notices.push(alloc::format!(
-            "closing the connection of the program: {}",
+            "closing the connection of the application: {}",
             refusal.text
         ));
         let text = refusal.reply_text();
@@ -68,7 +68,7 @@ impl Connection {
             BrokerState::Open => {
                 let close = connection::Close {
                     reply_code: ReplyCode::ReplySuccess.code(),
-                    reply_text: "the program has closed its connection",
+                    reply_text: "the application has closed its connection",
                     class_id: 0,
                     method_id: 0,
                 };
@@ -76,7 +76,7 @@ impl Connection {
                 self.broker = BrokerState::Closing;
             }
             BrokerState::Start | BrokerState::Tune | BrokerState::OpenOk => {
-                out.close_broker = Some("the program has left".into());
+                out.close_broker = Some("the application has left".into());
             }
         }
     }
@@ -104,7 +104,7 @@ impl Connection {
     /// Drops the last publishes of a program that has ended, because the broker does not accept them.
     pub(crate) fn drop_publishes(&mut self, refusal: &Refusal, out: &mut Output) {
         out.notices.push(alloc::format!(
-            "the broker refuses the last publishes of a program: {}",
+            "the broker refuses the last publishes of an application: {}",
             refusal.text
         ));
         for channel in core::mem::take(&mut self.channels).into_values() {

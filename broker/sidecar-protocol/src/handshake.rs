@@ -38,7 +38,7 @@ impl Connection {
             }
             Err(_) => {
                 out.notices.push(
-                    "the program does not speak AMQP 0-9-1 on this port; TLS is not needed here"
+                    "the application does not speak AMQP 0-9-1 on this port; TLS is not needed here"
                         .into(),
                 );
                 out.program.end().extend_from_slice(&PROTOCOL_HEADER);

@@ -34,7 +34,7 @@ impl Connection {
         if self.deadline.is_some_and(|deadline| deadline <= now) {
             self.deadline = None;
             out.notices
-                .push("the program has not answered in time".into());
+                .push("the application has not answered in time".into());
             self.program = ProgramState::Closed;
         }
         if self.open_deadline().is_some_and(|deadline| deadline <= now) {
@@ -45,7 +45,7 @@ impl Connection {
         }
         if self.turn_deadline().is_some_and(|deadline| deadline <= now) {
             out.notices.push(
-                "the program has not finished a message in time, and others wait for its memory"
+                "the application has not finished a message in time, and others wait for its memory"
                     .into(),
             );
             self.program_left(out);
@@ -108,7 +108,7 @@ impl Connection {
         }
         if self.now.saturating_sub(self.program_read) > 3 * interval {
             out.notices
-                .push("the program has sent no heartbeat in time".into());
+                .push("the application has sent no heartbeat in time".into());
             self.program_left(out);
         }
     }

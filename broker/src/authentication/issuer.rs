@@ -115,7 +115,7 @@ impl Issuer {
         loop {
             let wait = match self.fetch_keys().await {
                 Ok(keys) => {
-                    debug!(issuer, "the issuer's keys are here");
+                    debug!(issuer, "fetched the issuer's keys");
                     self.set_keys(keys);
                     self.refreshed_at.set(unix_seconds());
                     KEYS_REFRESH

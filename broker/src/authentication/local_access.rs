@@ -1,6 +1,6 @@
 //! Access to the management API for commands on the broker's own host, without a password.
 //!
-//! At each start, the broker writes a new token into its data folder. Only the broker's own user and root can
+//! At each start, the broker writes a new token into its data directory. Only the broker's own user and root can
 //! read the file, and the broker accepts the token only from its own host. A copy of the volume is therefore
 //! useless to other hosts. In a cluster, the leader creates the token for the hosts of all nodes.
 
@@ -17,7 +17,7 @@ use warren_core::Secret;
 use super::hashing::constant_time_eq;
 use crate::random::random;
 
-/// The file in the data folder.
+/// The file in the data directory.
 const FILE: &str = "local-access.json";
 
 /// The name of local commands in the audit log.
@@ -82,7 +82,7 @@ impl LocalAccess {
         }
     }
 
-    /// Reads the file of the broker that uses this data folder.
+    /// Reads the file of the broker that uses this data directory.
     ///
     /// # Errors
     /// No broker has written the file, or this user cannot read it.
@@ -94,7 +94,7 @@ impl LocalAccess {
     /// Writes the file, or logs that this is not possible.
     pub(crate) fn offer(&self, data_dir: &Path) {
         if let Err(error) = self.write(data_dir) {
-            warn!(%error, "commands on this host need a user name and a password, because the data folder takes no token for them");
+            warn!(%error, "commands on this host need a user name and a password, because the token for them cannot be written to the data directory");
         }
     }
 
@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn file_is_readable_by_its_owner_only() {
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir().expect("a directory");
         assert!(LocalAccess::read(folder.path()).is_err());
         let token = LocalToken::new(address("127.0.0.1"));
         for _ in 0..2 {

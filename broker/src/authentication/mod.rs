@@ -433,7 +433,7 @@ impl Authenticator {
 
     /// Asks the metadata task to replace a weak hash. If that fails, the next login asks again.
     fn store_hash(&self, user: &str, rehashed: RehashedPassword) {
-        info!(user, "the password gets a better hash");
+        info!(user, "rehashing the password with a stronger algorithm");
         let rehash = Administration::RehashPassword {
             user: user.to_owned(),
             old: rehashed.old,

@@ -131,7 +131,7 @@ mod tests {
 
     #[tokio::test]
     async fn each_read_returns_the_present_content() {
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let paths = ["name", "password"].map(|name| folder.path().join(name));
         let [name, password] = paths.clone().map(SecretFile::Required);
         let later = folder.path().join("later");
@@ -167,7 +167,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn unresponsive_volume_blocks_one_thread() {
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let path = folder.path().join("pipe");
         // Reading a pipe blocks until another process writes.
         mknodat(CWD, &path, FileType::Fifo, Mode::RWXU, 0).expect("a pipe");

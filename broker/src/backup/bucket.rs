@@ -14,13 +14,13 @@ use super::Location;
 use super::manifest::{Manifest, PART_BYTES, Part};
 use crate::random::random;
 
-/// Folder of the manifests.
+/// Directory of the manifests.
 pub(super) const MANIFESTS: &str = "manifests";
 
-/// Folder of the parts.
+/// Directory of the parts.
 pub(super) const PARTS: &str = "parts";
 
-/// Folder with the time of the last scheduled verification.
+/// Directory with the time of the last scheduled verification.
 pub(super) const VERIFIED: &str = "verified";
 
 /// Bytes at the start of a part that show whether compression is worth its time.
@@ -56,7 +56,7 @@ impl Bucket {
         Self { reads, ..self }
     }
 
-    /// Lists the objects of a folder in any order. Skips those that Warren has not written.
+    /// Lists the objects of a directory in any order. Skips those that Warren has not written.
     pub(super) fn list(&self, folder: &str) -> BoxStream<'static, anyhow::Result<Listed>> {
         self.listed(self.store.list(Some(&Path::from(folder))))
     }
@@ -178,7 +178,7 @@ impl Bucket {
         Ok(())
     }
 
-    /// Deletes objects of a folder in any order.
+    /// Deletes objects of a directory in any order.
     pub(super) async fn delete(&self, folder: &str, names: &[String]) -> anyhow::Result<()> {
         let paths: Vec<_> = names.iter().map(|name| Ok(path(folder, name))).collect();
         let mut results = self

@@ -20,7 +20,7 @@ use object_store::{ObjectStore, RetryConfig};
 use super::http::Connector;
 use crate::network::https_client::Authorities;
 
-/// The files that a folder with credentials can have. Other settings of `object_store` name files of this host, and the
+/// The files that a directory with credentials can have. Other settings of `object_store` name files of this host, and the
 /// owner of a Secret must not send those to a server.
 const SETTINGS: [&str; 21] = [
     "AWS_ACCESS_KEY_ID",
@@ -72,10 +72,10 @@ const KEYS: [(&[&str], Option<&str>); 5] = [
     (&["AZURE_STORAGE_SAS_TOKEN"], Some("sas_token")),
 ];
 
-/// The contents of the files in a folder with credentials, by name.
+/// The contents of the files in a directory with credentials, by name.
 type Settings = BTreeMap<&'static str, String>;
 
-/// The file in a folder with credentials that has the CAs of the store.
+/// The file in a directory with credentials that has the CAs of the store.
 const CA_FILE: &str = "ca.crt";
 
 /// The place of a backup.
@@ -83,7 +83,7 @@ const CA_FILE: &str = "ca.crt";
 pub struct Location {
     /// `s3://bucket/path`, `gs://bucket/path`, `az://container/path` or `file:///path`.
     pub url: String,
-    /// Folder with a file for each setting of the store, such as `AWS_ACCESS_KEY_ID`. The files take precedence over
+    /// Directory with a file for each setting of the store, such as `AWS_ACCESS_KEY_ID`. The files take precedence over
     /// environment variables with these names.
     pub credentials: Option<PathBuf>,
 }
@@ -137,12 +137,12 @@ impl<'a> Target<'a> {
 }
 
 impl Location {
-    /// Creates the folder of a `file://` URL.
+    /// Creates the directory of a `file://` URL.
     pub(super) fn create(&self) -> anyhow::Result<()> {
         if let Ok(Target::Folder(folder)) = Target::parse(&self.url) {
             let mut builder = DirBuilder::new();
             let created = builder.recursive(true).mode(0o700).create(folder);
-            created.with_context(|| format!("cannot create the folder {}", folder.display()))?;
+            created.with_context(|| format!("cannot create the directory {}", folder.display()))?;
         }
         Ok(())
     }
@@ -152,7 +152,7 @@ impl Location {
         match Target::parse(&self.url).map_err(|reason| anyhow!("the URL {reason}"))? {
             Target::Folder(folder) => {
                 let store = LocalFileSystem::new_with_prefix(folder)
-                    .with_context(|| format!("cannot open the folder {}", folder.display()))?;
+                    .with_context(|| format!("cannot open the directory {}", folder.display()))?;
                 Ok(Arc::new(store.with_fsync(true)))
             }
             Target::Bucket {

@@ -1,7 +1,7 @@
 //! Continuous backup of the log to an object store, restore to a moment, and a standby in another region.
 //!
 //! ```text
-//! log ─▶ archiver ─▶ bucket: parts, then a manifest ─▶ catalog ─▶ restored folder ─▶ a new cluster
+//! log ─▶ archiver ─▶ bucket: parts, then a manifest ─▶ catalog ─▶ restored directory ─▶ a new cluster
 //!                       ▲                                 └─▶ verify
 //!                  maintenance
 //! ```
@@ -13,8 +13,8 @@
 //! - `status`: the state that the archiver shares with the node;
 //! - `archiver` and `upload`: copy committed records to the bucket;
 //! - `maintenance`: deletes old objects, and verifies the backup on a schedule;
-//! - `verify`: reads a backup without a data folder;
-//! - `restore` and `standby`: fill an empty data folder, once or continuously;
+//! - `verify`: reads a backup without a data directory;
+//! - `restore` and `standby`: fill an empty data directory, once or continuously;
 //! - `parameters`: the state of a restore, a demotion or a refused backup that all nodes of a cluster need.
 
 mod archiver;

@@ -31,7 +31,7 @@ const DEMOTED: &str = "warren_demoted";
 /// The parameter of a cluster whose log differs from its backup. Its nodes may delete the segment that proves it.
 const DIVERGED: &str = "warren_backup_diverged";
 
-/// The file in the data folder with [`Restored`], until the log has it.
+/// The file in the data directory with [`Restored`], until the log has it.
 const RESTORED_FILE: &str = "restored.json";
 
 /// Reason why the shovels of a restored cluster do not run.
@@ -67,7 +67,7 @@ impl Restored {
     }
 }
 
-/// Writes the origin of a restored data folder to the log, at its first start.
+/// Writes the origin of a restored data directory to the log, at its first start.
 ///
 /// # Errors
 /// The parameters cannot be stored, so that the shovels would start.

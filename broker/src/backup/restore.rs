@@ -1,4 +1,4 @@
-//! Fills an empty data folder from a backup, and makes it the folder of a new cluster.
+//! Fills an empty data directory from a backup, and makes it the directory of a new cluster.
 //!
 //! ```text
 //! restoring/     the files of the log; the name of a checkpoint contains its id
@@ -6,7 +6,7 @@
 //! replacement/   both of these for a moment that shares no files with them, until a standby has downloaded it
 //! ```
 //!
-//! The folder `restoring` gets the name `log` last. So no broker opens half a log, and a restore can continue after a crash.
+//! The directory `restoring` gets the name `log` last. So no broker opens half a log, and a restore can continue after a crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -45,11 +45,11 @@ const MEMORY_PER_DOWNLOAD: u64 = 64 << 20;
 
 const DOWNLOADS_MAX: u64 = 8;
 
-/// Restores the last moment up to `time`, or the latest one, to a data folder without a log. Needs a runtime with several
+/// Restores the last moment up to `time`, or the latest one, to a data directory without a log. Needs a runtime with several
 /// threads.
 ///
 /// # Errors
-/// The folder has a log, or the backup has no such moment, cannot be read, or is damaged.
+/// The directory has a log, or the backup has no such moment, cannot be read, or is damaged.
 pub async fn restore(
     location: &Location,
     time: Option<u64>,
@@ -57,7 +57,7 @@ pub async fn restore(
 ) -> anyhow::Result<Verified> {
     ensure!(
         !has_data(data_dir),
-        "{} is the data folder of a broker, and a restore never replaces messages. Choose an empty folder",
+        "{} is the data directory of a broker, and a restore never replaces messages. Choose an empty directory",
         data_dir.display()
     );
     let bucket = Bucket::open(location)?;
@@ -70,22 +70,22 @@ pub async fn restore(
     })
 }
 
-/// Returns whether a data folder belongs to a cluster.
+/// Returns whether a data directory belongs to a cluster.
 pub(super) fn has_data(data_dir: &Path) -> bool {
     let is_member = data_dir.join("members").exists() && !is_unfinished(data_dir);
     is_member || data_dir.join("log").exists()
 }
 
-/// Returns whether a restore has begun in a data folder.
+/// Returns whether a restore has begun in a data directory.
 pub(super) fn is_unfinished(data_dir: &Path) -> bool {
     data_dir.join(STAGING_FOLDER).exists() && !data_dir.join("log").exists()
 }
 
-/// A data folder during a restore. No other process can open it meanwhile.
+/// A data directory during a restore. No other process can open it meanwhile.
 pub(super) struct RestoredFolder {
     data_dir: PathBuf,
     disk: FileDisk,
-    /// `None`: the folder has no complete moment.
+    /// `None`: the directory has no complete moment.
     state: Option<State>,
     /// Objects that were written to the files since the last complete moment.
     written: BTreeSet<String>,
@@ -129,12 +129,12 @@ impl RestoredFolder {
         Ok(folder)
     }
 
-    /// Returns the moment for which the folder has all files.
+    /// Returns the moment for which the directory has all files.
     pub(super) fn moment(&self) -> Option<Moment> {
         self.state.as_ref().map(|state| state.moment)
     }
 
-    /// Returns the cluster whose files the folder has.
+    /// Returns the cluster whose files the directory has.
     pub(super) fn cluster(&self) -> Option<&str> {
         self.state.as_ref().map(|state| state.cluster.as_str())
     }
@@ -172,7 +172,7 @@ impl RestoredFolder {
         self.adopt_replacement()
     }
 
-    /// Moves the files of a complete replacement to this folder. Can be repeated after a crash or an error.
+    /// Moves the files of a complete replacement to this directory. Can be repeated after a crash or an error.
     fn adopt_replacement(&mut self) -> anyhow::Result<()> {
         let folder = self.data_dir.join(REPLACEMENT_FOLDER);
         let Some(state) = State::read(&folder)? else {
@@ -201,7 +201,7 @@ impl RestoredFolder {
         Ok(())
     }
 
-    /// Downloads the bytes of `point` that the folder lacks. After an error, the folder still has its last moment, unless
+    /// Downloads the bytes of `point` that the directory lacks. After an error, the directory still has its last moment, unless
     /// `point` does not continue that one.
     pub(super) async fn download(
         &mut self,
@@ -251,7 +251,8 @@ impl RestoredFolder {
             .buffer_unordered(concurrency as usize);
         while let Some(downloaded) = downloads.try_next().await? {
             let (download, bytes) = downloaded?;
-            block_in_place(|| download.write(&bytes)).context("cannot write to the data folder")?;
+            block_in_place(|| download.write(&bytes))
+                .context("cannot write to the data directory")?;
             self.written.insert(download.part.object);
         }
         block_in_place(|| files.iter().try_for_each(|file| file.sync_data()))?;
@@ -322,7 +323,7 @@ impl RestoredFolder {
 }
 
 impl State {
-    /// Returns the state in a data folder, or `None` if it has no complete moment.
+    /// Returns the state in a data directory, or `None` if it has no complete moment.
     fn read(data_dir: &Path) -> anyhow::Result<Option<Self>> {
         let path = data_dir.join(STATE_FILE);
         match fs::read(&path) {
@@ -390,7 +391,7 @@ impl Download {
     }
 }
 
-/// Replaces a file in a folder durably and at once.
+/// Replaces a file in a directory durably and at once.
 pub(super) fn replace_file(folder: &Path, name: &str, content: &[u8]) -> anyhow::Result<()> {
     let (path, unfinished) = (folder.join(name), folder.join(format!("{name}.new")));
     fs::write(&unfinished, content)

@@ -1,4 +1,4 @@
-//! A broker that fills its empty data folder from a backup before it serves clients. A standby does so until its promotion.
+//! A broker that fills its empty data directory from a backup before it serves clients. A standby does so until its promotion.
 //!
 //! Only the metrics port is open meanwhile:
 //!
@@ -49,26 +49,29 @@ const FORCED_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of failures in a row after which a forced promotion continues with the moment that it has.
 const FORCED_ATTEMPTS: u32 = 3;
 
-/// Returns the section `[restore]` if this node has to fill its data folder.
+/// Returns the section `[restore]` if this node has to fill its data directory.
 ///
 /// # Errors
-/// The configuration and the data folder contradict each other.
+/// The configuration and the data directory contradict each other.
 pub(crate) fn needed(config: &Config) -> anyhow::Result<Option<&RestoreConfig>> {
     let (data_dir, shown) = (&config.data_dir, config.data_dir.display());
     let Some(restore) = &config.restore else {
         ensure!(
             !is_unfinished(data_dir),
             "{shown} contains an unfinished restore or the data of a standby. Configure the section [restore] again, or \
-             delete the folder"
+             delete the directory"
         );
         return Ok(None);
     };
     // The other nodes copy the log from the one that creates the cluster. They have a member file before that.
-    let founds = config.cluster.as_ref().is_none_or(|cluster| cluster.found);
+    let founds = config
+        .cluster
+        .as_ref()
+        .is_none_or(|cluster| cluster.bootstrap);
     if has_data(data_dir) && (founds || data_dir.join("log").exists()) {
         ensure!(
             !restore.is_waiting(),
-            "restore.standby is true, but {shown} is the data folder of a broker. A standby needs an empty folder"
+            "restore.standby is true, but {shown} is the data directory of a broker. A standby needs an empty directory"
         );
         return Ok(None);
     }
@@ -115,10 +118,10 @@ impl Standby {
         server::limit_bodies(router, 0)
     }
 
-    /// Returns when the data folder has the log of a new cluster. Tries again while the backup cannot be read.
+    /// Returns when the data directory has the log of a new cluster. Tries again while the backup cannot be read.
     ///
     /// # Errors
-    /// The data folder cannot be changed.
+    /// The data directory cannot be changed.
     pub(crate) async fn run(&self, data_dir: &std::path::Path) -> anyhow::Result<()> {
         let mut folder = RestoredFolder::open(data_dir)?;
         self.report(&folder);

@@ -1,4 +1,4 @@
-//! Reads a backup as the folder of a log, without any space on a disk.
+//! Reads a backup as the directory of a log, without any space on a disk.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, ErrorKind, IoSlice};

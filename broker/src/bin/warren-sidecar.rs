@@ -14,7 +14,7 @@ use warren_broker::sidecar::Flags;
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 
-/// Let programs of a pod use a MessageQueue as `localhost:5672`, without password and certificate.
+/// Let the applications of a pod use a MessageQueue as `localhost:5672`, without password and certificate.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Cli {

@@ -1,8 +1,8 @@
-//! The `warren-volume` program, which creates the broker's data folder in a container's volume of another user.
+//! The `warren-volume` program, which creates the broker's data directory in a container's volume of another user.
 //!
-//! Docker creates a missing folder of the host for root, and a volume of RabbitMQ belongs to user 999. The broker runs as neither.
+//! Docker creates a missing directory of the host for root, and a volume of RabbitMQ belongs to user 999. The broker runs as neither.
 //! The container image gives this program the capabilities `CAP_CHOWN` and `CAP_DAC_OVERRIDE`, and the broker runs it if it cannot
-//! create the folder. With `allowPrivilegeEscalation: false` or `no-new-privileges`, the kernel ignores the capabilities.
+//! create the directory. With `allowPrivilegeEscalation: false` or `no-new-privileges`, the kernel ignores the capabilities.
 
 use std::env;
 use std::io::{self, ErrorKind};
@@ -16,7 +16,7 @@ use warren_broker::config::container_data_dirs;
 
 fn main() -> ExitCode {
     let folder = env::args_os().nth(1).unwrap_or_default();
-    // The broker may be under the control of an attacker, so the program changes no other folder.
+    // The broker may be under the control of an attacker, so the program changes no other directory.
     let known = container_data_dirs().find(|known| *known == folder);
     match known.map(|folder| create(folder.as_ref())) {
         Some(Ok(())) => ExitCode::SUCCESS,
@@ -24,10 +24,10 @@ fn main() -> ExitCode {
     }
 }
 
-/// Creates the folder, or takes an empty one over, for the user that runs this program.
+/// Creates the directory, or takes an empty one over, for the user that runs this program.
 ///
-/// That user may own the folder above, and replace parts of the path by links at any moment. So the program follows no links,
-/// and changes the owner of the folder that it has opened.
+/// That user may own the directory above, and replace parts of the path by links at any moment. So the program follows no links,
+/// and changes the owner of the directory that it has opened.
 fn create(folder: &Path) -> io::Result<()> {
     let (Some(parent), Some(name)) = (folder.parent(), folder.file_name()) else {
         return Err(ErrorKind::InvalidInput.into());

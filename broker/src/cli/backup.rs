@@ -44,12 +44,12 @@ pub(super) enum Backup {
     List(Source),
     /// Download a moment, verify all checksums, and count its queues and messages. Needs no disk space.
     Verify(Moment),
-    /// Fill an empty data folder with a moment. The broker that starts there is a new cluster.
+    /// Fill an empty data directory with a moment. The broker that starts there is a new cluster.
     Restore {
         #[command(flatten)]
         moment: Moment,
-        /// The empty data folder.
-        #[arg(long, value_name = "FOLDER")]
+        /// The empty data directory.
+        #[arg(long, value_name = "DIRECTORY")]
         data_dir: PathBuf,
     },
     /// Start the shovels and the migration of a restored node. Do this when the original broker no longer runs.
@@ -62,8 +62,8 @@ pub(super) enum Backup {
 pub(super) struct Source {
     /// The destination of the backup: s3://bucket/path, gs://bucket/path, az://container/path or file:///path.
     url: String,
-    /// Folder with a file for each setting of the store, such as AWS_ACCESS_KEY_ID. Default: environment variables.
-    #[arg(long, value_name = "FOLDER")]
+    /// Directory with a file for each setting of the store, such as AWS_ACCESS_KEY_ID. Default: environment variables.
+    #[arg(long, value_name = "DIRECTORY")]
     credentials: Option<PathBuf>,
     #[command(flatten)]
     output: OutputFlags,

@@ -16,7 +16,7 @@ Use this command only if most nodes of the cluster are lost forever, so that the
 the remaining node whose log ends last (`warren-broker log inspect`), while no node runs. Confirmed messages that only the \
 lost nodes had are gone.
 
-All other nodes must start with empty data folders afterwards.
+All other nodes must start with empty data directories afterwards.
 
 Example:
   warren-broker cluster recover --data-dir /var/lib/warren --accept-loss";
@@ -175,10 +175,10 @@ impl Recover {
             .and_then(|folder| warren_broker::recover_cluster(&folder));
         recovered.map_err(|error| {
             let what = "the cluster cannot be recovered";
-            let hint = "stop the node, and name its data folder with --data-dir";
+            let hint = "stop the node, and name its data directory with --data-dir";
             CommandError::new(what, 1, format!("{error:#}"), hint)
         })?;
-        let text = "this node is the only member of the cluster now; start the other nodes with empty data folders\n";
+        let text = "this node is the only member of the cluster now; start the other nodes with empty data directories\n";
         Ok(stdout::print(text.as_bytes())?)
     }
 }

@@ -1,4 +1,4 @@
-//! The flags that name a node's data folder.
+//! The flags that name a node's data directory.
 
 use std::path::{Path, PathBuf};
 
@@ -8,33 +8,33 @@ use warren_broker::{Config, LocalAccess};
 
 #[derive(Debug, Args)]
 pub(super) struct DataFolder {
-    /// TOML file with settings, for the data folder.
+    /// TOML file with settings, for the data directory.
     #[arg(long, value_name = "FILE", env = FILE_VARIABLE)]
     config: Option<PathBuf>,
-    /// Data folder of the node. Default: the folder in the settings.
-    #[arg(long, value_name = "FOLDER")]
+    /// Data directory of the node. Default: the directory in the settings.
+    #[arg(long, value_name = "DIRECTORY")]
     data_dir: Option<PathBuf>,
 }
 
 impl DataFolder {
-    /// Returns the folder in the settings, for commands without these flags.
+    /// Returns the directory in the settings, for commands without these flags.
     pub(super) fn from_settings() -> Self {
         let mut folder = Self {
             config: std::env::var_os(FILE_VARIABLE).map(PathBuf::from),
             data_dir: None,
         };
-        // Another node on the default port must not answer for the node in a folder that the settings name.
+        // Another node on the default port must not answer for the node in a directory that the settings name.
         let is_named = |path: &PathBuf| *path != Config::default().data_dir;
         folder.data_dir = folder.path().ok().filter(is_named);
         folder
     }
 
-    /// Returns the folder of `--data-dir`.
+    /// Returns the directory of `--data-dir`.
     pub(super) fn named(&self) -> Option<&Path> {
         self.data_dir.as_deref()
     }
 
-    /// Returns the folder of `--data-dir` or of the settings.
+    /// Returns the directory of `--data-dir` or of the settings.
     pub(super) fn path(&self) -> Result<PathBuf, ConfigError> {
         if let Some(folder) = &self.data_dir {
             return Ok(folder.clone());
@@ -47,9 +47,9 @@ impl DataFolder {
         Ok(Settings::load(&sources)?.config.data_dir)
     }
 
-    /// Returns the token for the node that runs in the folder. `None`: this user cannot read a token there.
+    /// Returns the token for the node that runs in the directory. `None`: this user cannot read a token there.
     ///
-    /// Without flags, this also looks in the data folder of the container image. Pods get their settings by
+    /// Without flags, this also looks in the data directory of the container image. Pods get their settings by
     /// an argument of `serve`, which `kubectl exec` does not repeat.
     pub(super) fn local_access(&self) -> Result<Option<LocalAccess>, ConfigError> {
         let configured = LocalAccess::read(&self.path()?).ok();

@@ -23,7 +23,7 @@ pub(super) enum Definitions {
     /// List the entries of a file that an empty node would skip. Needs no running node. Exits with 1 if an entry is invalid.
     #[command(after_help = "Example:\n  warren-broker definitions check definitions.json")]
     Check {
-        /// File in RabbitMQ's export format, or a folder with such files; - is standard input.
+        /// File in RabbitMQ's export format, or a directory with such files; - is standard input.
         file: PathBuf,
     },
     /// Print all objects, users and permissions in RabbitMQ's export format. Users have password hashes.

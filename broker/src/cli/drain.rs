@@ -51,13 +51,13 @@ impl Drain {
             let left = deadline.saturating_duration_since(Instant::now());
             let held = self.begin(left.as_secs().max(1))?;
             if held == 0 {
-                let text = "the consumers hold no messages, and their programs can stop\n";
+                let text = "the consumers hold no messages, and their applications can stop\n";
                 return Ok(stdout::print(text.as_bytes())?);
             }
             if left.is_zero() {
                 let what = "the consumers have not finished";
                 let reason = format!("unacknowledged messages after {} s: {held}", self.seconds);
-                let hint = "choose more --seconds, or stop the programs: other consumers then get the messages again";
+                let hint = "choose more --seconds, or stop the applications: other consumers then get the messages again";
                 return Err(CommandError::new(what, TIMEOUT, reason, hint).into());
             }
             sleep(INTERVAL.min(left));

@@ -71,12 +71,12 @@ enum Command {
     TakeService(TakeService),
     /// Stop deliveries to the consumers of a pod, and wait until they hold no messages.
     Drain(Drain),
-    /// Print the number of pods of each consumer, and the figures behind it.
+    /// Print the number of pods of each consumer, and the statistics behind it.
     ExplainScale {
         /// Name of the MessageQueue.
         name: String,
     },
-    /// Open the web page of the broker, logged in.
+    /// Open the management UI of the broker, logged in.
     Ui(Ui),
     /// Print completions for a shell.
     Completions {
@@ -195,7 +195,7 @@ impl Plugin {
     }
 }
 
-const MISSING: &str = "cannot start kubectl; install it, or add its folder to PATH";
+const MISSING: &str = "cannot start kubectl; install it, or add its directory to PATH";
 
 impl Kubectl {
     /// A call of kubectl with the flags of the user.
@@ -264,7 +264,7 @@ impl Kubectl {
         })
     }
 
-    /// Forwards a port to the web page until the user ends the command.
+    /// Forwards a port to the management UI until the user ends the command.
     fn open_page(&self, ui: &Ui) -> anyhow::Result<ExitCode> {
         let token = self
             .exec(&ui.name, false)
@@ -295,7 +295,7 @@ impl Kubectl {
         if ui.print || !open_browser(&url) {
             stdout::print(format!("{url}\n").as_bytes())?;
         }
-        eprintln!("the page is available until you end this command");
+        eprintln!("the management UI is available until you end this command");
         // kubectl writes a line for each connection.
         io::copy(&mut output, &mut io::sink())?;
         Ok(exit_code(forward.wait()?))

@@ -62,7 +62,7 @@ impl Inspect {
             return Ok(());
         }
         let why = format!("{} places are damaged or missing", found.fault_count);
-        let hint = "copy the data folder, then start the node: it repairs the log, or continues without the damaged records";
+        let hint = "copy the data directory, then start the node: it repairs the log, or continues without the damaged records";
         Err(CommandError::new("the log is damaged", 1, why, hint).into())
     }
 }
@@ -70,7 +70,8 @@ impl Inspect {
 fn missing(folder: &Path, error: &io::Error) -> CommandError {
     let why = format!("cannot read the log in {}: {error}", folder.display());
     if error.kind() == io::ErrorKind::NotFound {
-        let hint = "set --data-dir to the data folder of the node, which contains the folder `log`";
+        let hint =
+            "set --data-dir to the data directory of the node, which contains the directory `log`";
         return CommandError::new(WHAT, 3, why, hint);
     }
     CommandError::new(WHAT, 5, why, "run the command as the user of the node")
@@ -97,7 +98,7 @@ fn text(folder: &Path, found: &Inspection) -> String {
         count => count.to_string(),
     };
     let mut text = format!(
-        "folder  {}\nend     {end}\ndamage  {damage}\n",
+        "directory  {}\nend        {end}\ndamage     {damage}\n",
         folder.display()
     );
     for fault in &found.faults {
@@ -135,7 +136,7 @@ fn report_json(folder: &Path, found: &Inspection) -> Value {
     json!({
         "apiVersion": "warren/v1",
         "log": {
-            "folder": folder.display().to_string(),
+            "directory": folder.display().to_string(),
             "sound": found.fault_count == 0,
             "tail": tail,
             "fault_count": found.fault_count,

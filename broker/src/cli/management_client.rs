@@ -24,14 +24,14 @@ const DEFAULT_URL: &str = "http://127.0.0.1:15672";
 
 /// The flags for the management API.
 ///
-/// Without a URL and a user, the command uses the token in the data folder of the node on this host.
+/// Without a URL and a user, the command uses the token in the data directory of the node on this host.
 #[derive(Debug, Args)]
 pub(super) struct ManagementClient {
     /// URL of the management API. Default: the node on this host.
     // A text, because clap prints values that it cannot parse, and this one may contain a password.
     #[arg(long, value_name = "URL", help_heading = "Connection")]
     url: Option<String>,
-    /// User name. Default: none for the node on this host if you can read its data folder, otherwise guest.
+    /// User name. Default: none for the node on this host if you can read its data directory, otherwise guest.
     #[arg(long, value_name = "NAME", help_heading = "Connection")]
     user: Option<String>,
     /// File with the user's password; - is standard input. Default: the password `guest`.

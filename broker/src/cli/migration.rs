@@ -13,8 +13,8 @@ use super::output::{Format, OutputFlags, table};
 use super::stdout;
 
 pub(super) const EXAMPLES: &str = "\
-Programs work on both brokers meanwhile. Let consumers switch first, and publishers later. The messages of a queue move as soon \
-as no program consumes them at the old broker.
+Clients work on both brokers meanwhile. Let consumers switch first, and publishers later. The messages of a queue move as soon \
+as no client consumes them at the old broker.
 
 Example:
   warren-broker migration begin http://old-rabbitmq:15672 --source-user admin --source-password-file admin.txt
@@ -30,7 +30,7 @@ const ADMINISTRATOR: &str = "administrator";
 pub(super) enum Migration {
     /// Import the definitions of a running RabbitMQ, and move its messages to this node until `migration end`.
     Begin(Begin),
-    /// Print the progress of each queue. Exits with 1 until the old broker has neither messages nor programs.
+    /// Print the progress of each queue. Exits with 1 until the old broker has neither messages nor clients.
     Status(Status),
     /// Stop moving messages, and forget the password of the old broker.
     End {
@@ -129,9 +129,9 @@ impl Status {
             (Format::Text, Some(queues)) => {
                 let columns = ["vhost", "name", "state", "messages", "reason"];
                 let queues = table(&columns, queues);
-                let programs = &migration["programs"];
+                let clients = &migration["clients"];
                 let source = migration["source"].as_str().unwrap_or_default();
-                format!("{queues}\nprograms at {source}: {programs}\n")
+                format!("{queues}\nclients at {source}: {clients}\n")
             }
             _ => format!("{migration:#}\n"),
         };
@@ -141,9 +141,9 @@ impl Status {
         }
         let reason = match &migration["problem"] {
             Value::String(problem) => problem.as_str(),
-            _ => "the old broker still has messages or programs",
+            _ => "the old broker still has messages or clients",
         };
-        let hint = "let the other programs connect to this node, and ask again";
+        let hint = "let the other clients connect to this node, and ask again";
         Err(CommandError::new("the migration is not complete", 1, reason, hint).into())
     }
 }

@@ -47,7 +47,7 @@ enum Command {
     /// Run a broker. Without flags, it keeps its data in ./warren-data and accepts `guest` from this host only.
     #[command(after_help = serve::EXAMPLES)]
     Serve(SettingsFlags),
-    /// Let programs of a pod use a MessageQueue as `localhost:5672`, without password and certificate.
+    /// Let the applications of a pod use a MessageQueue as `localhost:5672`, without password and certificate.
     #[command(after_help = "Example:\n  warren-broker sidecar --upstream orders.shop.svc:5671")]
     Sidecar(sidecar::Flags),
     /// Check or print the settings.

@@ -23,7 +23,7 @@ Examples:
   warren-broker move orders --type quorum --argument x-max-length=100000
 
 With --type or --argument, the queue keeps its name, bindings and messages. Its consumers first get the old messages, and then \
-basic.cancel: they have to subscribe again, as after a deletion. Programs that declare the queue need the new arguments. New messages \
+basic.cancel: they have to subscribe again, as after a deletion. Applications that declare the queue need the new arguments. New messages \
 overtake old ones that no consumer takes; if the order matters, stop the publishers first.
 
 With --all and --to, a shovel in the broker moves the messages. It goes on if you interrupt the command.";
@@ -61,7 +61,7 @@ pub(super) struct Move {
     /// Give the queue another argument, such as x-max-length=5. The value null removes it.
     #[arg(long = "argument", value_name = "NAME=VALUE", conflicts_with_all = ["destination", "count", "all", "to"])]
     arguments: Vec<String>,
-    /// Confirm that no program publishes to the queue. Required if it has an ordering key or a single active consumer.
+    /// Confirm that no client publishes to the queue. Required if it has an ordering key or a single active consumer.
     #[arg(long)]
     publishers_are_stopped: bool,
     #[command(flatten)]

@@ -110,7 +110,7 @@ fn report_rabbitmq_data(data_dir: &Path) {
     });
     if let Some(data) = folders.next() {
         warn!(
-            folder = %data.path().display(),
+            directory = %data.path().display(),
             "the volume contains messages and definitions of RabbitMQ. This broker does not read or change them. To move them, \
              see docs/migrating-from-rabbitmq.md"
         );
@@ -168,5 +168,5 @@ fn restart(variables: &[(&str, &str)]) -> anyhow::Error {
         .args(arguments)
         .envs(variables.iter().copied())
         .exec();
-    anyhow::Error::new(error).context("cannot start the program again")
+    anyhow::Error::new(error).context("cannot restart the broker process")
 }

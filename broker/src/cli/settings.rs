@@ -12,8 +12,8 @@ pub(super) struct SettingsFlags {
     /// TOML file with settings; variables and flags override it. Default: no file.
     #[arg(long, value_name = "FILE", env = FILE_VARIABLE)]
     config: Option<PathBuf>,
-    /// Data folder. The broker creates it. Default: ./warren-data.
-    #[arg(long, value_name = "FOLDER")]
+    /// Data directory. The broker creates it. Default: ./warren-data.
+    #[arg(long, value_name = "DIRECTORY")]
     data_dir: Option<String>,
     /// JSON file with definitions in RabbitMQ's export format. Default: none.
     #[arg(long, value_name = "FILE")]

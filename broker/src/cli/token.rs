@@ -17,12 +17,12 @@ pub(super) struct Token {
 }
 
 impl Token {
-    /// Prints the token that the node has written into its data folder.
+    /// Prints the token that the node has written into its data directory.
     pub(super) fn run(&self) -> anyhow::Result<()> {
         let access = self.data_folder.local_access()?.ok_or_else(|| {
             let what = "the token cannot be read";
             let reason = "no running node is accessible on this host";
-            let hint = "start the node, run the command as the node's user or root, or name the folder with --data-dir";
+            let hint = "start the node, run the command as the node's user or root, or name the directory with --data-dir";
             CommandError::new(what, 6, reason, hint)
         })?;
         Ok(stdout::print(format!("{}\n", access.token).as_bytes())?)

@@ -99,7 +99,7 @@ impl Follower {
     pub(super) async fn end(self) -> anyhow::Result<Log<FileDisk>> {
         let (sender, log) = oneshot::channel();
         let _ = self.work.send(Work::End(sender)).await;
-        log.await.context("the thread of the log has ended")
+        log.await.context("the log thread has ended")
     }
 }
 

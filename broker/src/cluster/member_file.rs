@@ -1,4 +1,4 @@
-//! The member file in the data folder. [`MemberFile`] describes its format.
+//! The member file in the data directory. [`MemberFile`] describes its format.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};

@@ -6,7 +6,7 @@
 //! files. A node without others leads at once, and its own disk is the majority.
 //!
 //! Modules, in reading order:
-//! - [`member_file`] and [`stored_member`]: the node's vote and the members, in the data folder.
+//! - [`member_file`] and [`stored_member`]: the node's vote and the members, in the data directory.
 //! - [`joining`]: makes a new node a member.
 //! - [`take_over`]: copies the leader's log until this node leads.
 //! - [`local_node`]: the state that the tasks of these modules share.
@@ -131,7 +131,7 @@ impl Cluster {
 
 /// The error if the process has to start again, because this node has lost its leadership or has to copy another log.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
-#[error("this node has to start again")]
+#[error("this node has to restart")]
 pub struct MustRestart;
 
 #[cfg(test)]

@@ -10,15 +10,15 @@ use super::member_file::StoredMemberFile;
 
 const INCOMPLETE: &str = "this node has only a part of the log; choose another one";
 
-/// Makes the node with this data folder the only member of its cluster, which begins a new generation. Nodes of
+/// Makes the node with this data directory the only member of its cluster, which begins a new generation. Nodes of
 /// the old generation cannot connect any more.
 ///
 /// # Errors
-/// The node runs, has no cluster or an incomplete log, or the folder does not accept changes.
+/// The node runs, has no cluster or an incomplete log, or the directory does not accept changes.
 pub fn recover_cluster(data_dir: &Path) -> anyhow::Result<()> {
     ensure!(
         data_dir.join("members").exists(),
-        "{} is no data folder of a node",
+        "{} is not the data directory of a node",
         data_dir.display()
     );
     let (stored, mut content) = StoredMemberFile::open(data_dir, false)?;
@@ -47,7 +47,7 @@ pub fn recover_cluster(data_dir: &Path) -> anyhow::Result<()> {
         .context("the members are unknown now; run this command again")
 }
 
-/// Makes the node with this data folder the only member of a new cluster. Its log comes from another cluster, and ends
+/// Makes the node with this data directory the only member of a new cluster. Its log comes from another cluster, and ends
 /// with the record `last`.
 pub(crate) fn found_with_log(data_dir: &Path, cluster: u128, last: RecordId) -> anyhow::Result<()> {
     let (stored, mut content) = StoredMemberFile::replace(data_dir, Some(cluster))?;

@@ -20,7 +20,7 @@ pub(crate) struct StoredMember {
 }
 
 impl StoredMember {
-    /// Reads the member file. `founds`: whether a node with an empty data folder creates a cluster. `has_others`: whether
+    /// Reads the member file. `founds`: whether a node with an empty data directory creates a cluster. `has_others`: whether
     /// the configuration lists other nodes.
     ///
     /// # Errors

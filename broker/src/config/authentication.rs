@@ -81,10 +81,10 @@ pub struct IssuerConfig {
     /// Scopes that stand for other scopes, with their prefix. Default: none.
     #[serde(default)]
     pub scope_aliases: BTreeMap<String, Vec<String>>,
-    /// Client of the issuer for the web page, which then offers a login with this issuer. It needs no secret.
+    /// Client of the issuer for the management UI, which then offers a login with this issuer. It needs no secret.
     /// Default: none.
     pub client_id: Option<String>,
-    /// Scopes that the web page requests, separated by spaces. Default: `openid`.
+    /// Scopes that the management UI requests, separated by spaces. Default: `openid`.
     #[serde(default = "default_client_scope")]
     pub client_scope: String,
     /// Read keys over plain HTTP from loopback addresses, for tests. Default: false.

@@ -16,7 +16,7 @@ const PERIOD_MAX: u64 = 3_650 * 86_400;
 pub struct BackupConfig {
     /// `s3://bucket/path`, `gs://bucket/path`, `az://container/path` or `file:///path`. Only one cluster can write there.
     pub destination: String,
-    /// Folder with a file for each setting of the store, such as `AWS_ACCESS_KEY_ID`. Default: environment variables
+    /// Directory with a file for each setting of the store, such as `AWS_ACCESS_KEY_ID`. Default: environment variables
     /// with these names, or the identity of the machine.
     pub credentials: Option<PathBuf>,
     /// Seconds within which a confirmed message is in the backup, 1 to 3600. Default: 10.
@@ -29,7 +29,7 @@ pub struct BackupConfig {
     pub verify_seconds: Option<u64>,
 }
 
-/// A backup that fills an empty data folder. It has no effect on a folder with a log.
+/// A backup that fills an empty data directory. It has no effect on a directory with a log.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct RestoreConfig {

@@ -15,10 +15,10 @@ pub struct ClusterConfig {
     pub listen: SocketAddr,
     /// Names and ports of all nodes, such as `orders-0.orders-nodes:5680`. The list may contain this node.
     pub nodes: Vec<String>,
-    /// True to create a new cluster if the data folder is empty. Set it on one node, and only at its first start.
+    /// True to bootstrap a new cluster if the data directory is empty. Set it on one node, and only at its first start.
     /// Other nodes join the cluster. Default: false.
-    pub found: bool,
-    /// True to receive the leader's records compressed with LZ4. This saves traffic between zones, and needs processor
+    pub bootstrap: bool,
+    /// True to receive the leader's records compressed with LZ4. This saves traffic between zones, and needs CPU
     /// time on both nodes. Default: false.
     pub compression: bool,
     /// Certificate of this node for connections between nodes, followed by its intermediate certificates. Required
@@ -35,7 +35,7 @@ impl Default for ClusterConfig {
         Self {
             listen: (Ipv4Addr::LOCALHOST, 5680).into(),
             nodes: Vec::new(),
-            found: false,
+            bootstrap: false,
             compression: false,
             certificate: None,
             key: None,

@@ -22,7 +22,7 @@ pub(super) enum Defaults {
 /// The volume of the container image.
 pub const CONTAINER_DATA_DIR: &str = "/var/lib/warren";
 
-/// Volumes of containers that were written for RabbitMQ's image, and the broker's folder there, beside the data of RabbitMQ.
+/// Volumes of containers that were written for RabbitMQ's image, and the broker's directory there, beside the data of RabbitMQ.
 const RABBITMQ_VOLUMES: [(&str, &str); 2] = [
     (
         "/var/lib/rabbitmq/mnesia",
@@ -68,13 +68,13 @@ impl Defaults {
     }
 }
 
-/// Returns the data folders that a container can have by default.
+/// Returns the data directories that a container can have by default.
 pub fn container_data_dirs() -> impl Iterator<Item = &'static str> {
     let of_rabbitmq = RABBITMQ_VOLUMES.iter().map(|(_, data_dir)| *data_dir);
     of_rabbitmq.chain([CONTAINER_DATA_DIR])
 }
 
-/// Returns the data folder for a container with these mounts, in the format of `/proc/self/mountinfo` (man 5 proc).
+/// Returns the data directory for a container with these mounts, in the format of `/proc/self/mountinfo` (man 5 proc).
 fn container_data_dir(mounts: &str) -> &'static str {
     let is_volume = |path| {
         mounts

@@ -11,7 +11,7 @@ pub struct ManagementConfig {
     /// Requests per second of one user. Further requests get 429. 0 removes the limit. Default: 1000, which
     /// is more than tools such as Terraform need.
     pub requests_per_second: u32,
-    /// Path prefix of the API and the web page behind a reverse proxy, such as `/rabbitmq`. Default: empty.
+    /// Path prefix of the API and the management UI behind a reverse proxy, such as `/rabbitmq`. Default: empty.
     pub path_prefix: String,
 }
 

@@ -66,7 +66,7 @@ pub use traces::{TelemetryConfig, TracesConfig};
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
-    /// Data folder. The broker creates it. Default: `warren-data` in the working directory.
+    /// Data directory. The broker creates it. Default: `warren-data` in the working directory.
     pub data_dir: PathBuf,
     /// Maximum size of a message body in bytes, 1 to 134217728 (128 MiB). A larger message closes its
     /// channel with 406. Default: 16777216 (16 MiB), as in RabbitMQ.
@@ -77,7 +77,7 @@ pub struct Config {
     /// Heartbeat interval that the broker proposes, in seconds. Clients may choose another one. 0 proposes no
     /// heartbeats. Default: 60, as in RabbitMQ.
     pub heartbeat_seconds: u16,
-    /// File with definitions in RabbitMQ's export format, or a folder with such files. At each start, the
+    /// File with definitions in RabbitMQ's export format, or a directory with such files. At each start, the
     /// broker creates the objects that are missing. Other objects stay. Default: none.
     pub definitions: Option<PathBuf>,
     /// Addresses to listen on.
@@ -114,7 +114,7 @@ pub struct Config {
     pub cluster: Option<ClusterConfig>,
     /// The continuous backup. Default: none.
     pub backup: Option<BackupConfig>,
-    /// The backup that fills an empty data folder. Default: none.
+    /// The backup that fills an empty data directory. Default: none.
     pub restore: Option<RestoreConfig>,
 }
 

@@ -24,7 +24,7 @@ pub(crate) struct ReloadedSettings {
     pub(crate) cluster: watch::Receiver<ClusterConfig>,
     /// True if the file has a section `[cluster]`.
     pub(crate) has_cluster: watch::Receiver<bool>,
-    /// The section `[restore]`, which has no effect after the data folder is filled.
+    /// The section `[restore]`, which has no effect after the data directory is filled.
     pub(crate) restore: watch::Receiver<Option<RestoreConfig>>,
 }
 
@@ -207,12 +207,12 @@ fn sections_that_differ(one: &Config, other: &Config) -> Vec<String> {
         .collect()
 }
 
-/// Returns all settings except `cluster.found`. It is removed after the first start of a cluster, which needs no
+/// Returns all settings except `cluster.bootstrap`. It is removed after the first start of a cluster, which needs no
 /// restart.
 fn restart_settings(config: &Config) -> Table {
     let mut settings = Table::try_from(config).unwrap_or_default();
     if let Some(cluster) = settings.get_mut("cluster").and_then(Value::as_table_mut) {
-        cluster.remove("found");
+        cluster.remove("bootstrap");
     }
     settings
 }
@@ -263,11 +263,11 @@ mod tests {
     use super::*;
 
     /// The settings of a member, which the watcher applies one after the other.
-    fn member(port: u16, found: bool, node: &str) -> Config {
+    fn member(port: u16, bootstrap: bool, node: &str) -> Config {
         Config {
             cluster: Some(ClusterConfig {
                 listen: ([127, 0, 0, 1], port).into(),
-                found,
+                bootstrap,
                 nodes: vec![node.to_owned()],
                 ..ClusterConfig::default()
             }),

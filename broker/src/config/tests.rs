@@ -14,7 +14,7 @@ fn load(
     variables: &[(&str, &str)],
     flags: &[(&str, &str)],
 ) -> Result<Settings, ConfigError> {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let file = folder.path().join("warren.toml");
     std::fs::write(&file, text).expect("written");
     let flag = |(key, value): &(&str, &str)| Flag {
@@ -33,7 +33,7 @@ fn load(
     })
 }
 
-/// Returns the error message without the folder of the file, or an empty text.
+/// Returns the error message without the directory of the file, or an empty text.
 fn invalid_settings(result: Result<Settings, ConfigError>) -> String {
     let error = result
         .err()

@@ -19,7 +19,7 @@ pub fn check(bytes: &[u8]) -> Result<Vec<Skipped>, DefinitionsError> {
     read(bytes, None).map(apply_to_empty_node)
 }
 
-/// Returns the entries of a file, or of all files in a folder, that an empty node would skip.
+/// Returns the entries of a file, or of all files in a directory, that an empty node would skip.
 ///
 /// # Errors
 /// A file cannot be read, is too large, or is not a JSON object.

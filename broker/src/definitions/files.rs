@@ -1,4 +1,4 @@
-//! Definitions files, and folders of them.
+//! Definitions files, and directories of them.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ impl DefinitionsFileError {
     }
 }
 
-/// Reads a definitions file, or all files of a folder in the order of their names.
+/// Reads a definitions file, or all files of a directory in the order of their names.
 ///
 /// # Errors
 /// A file cannot be read, is too large, or is not a JSON object.
@@ -44,7 +44,7 @@ pub(crate) fn load(path: &Path) -> Result<Definitions, DefinitionsFileError> {
     Ok(all)
 }
 
-/// Returns the files of a folder. Kubernetes keeps the versions of a mounted ConfigMap in hidden subfolders.
+/// Returns the files of a directory. Kubernetes keeps the versions of a mounted ConfigMap in hidden subfolders.
 fn files_of(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in folder.read_dir()? {

@@ -106,7 +106,7 @@ pub enum DefinitionsError {
     Read(std::io::Error),
     /// The file is too large.
     #[error(
-        "the file is larger than {0} bytes, the limit for this memory; divide it into several files of a folder"
+        "the file is larger than {0} bytes, the limit for this memory; divide it into several files of a directory"
     )]
     TooLarge(u64),
     /// The document is not a JSON object.

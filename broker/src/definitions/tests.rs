@@ -419,7 +419,7 @@ fn existing_queue_with_other_arguments_stays() {
 
 #[test]
 fn file_is_read_up_to_its_maximum_size() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let path = folder.path().join("definitions.json");
     let error = load(&path).expect_err("not there yet").to_string();
     assert!(
@@ -449,7 +449,7 @@ fn file_is_read_up_to_its_maximum_size() {
 
 #[test]
 fn files_of_a_folder_apply_in_the_order_of_their_names() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let write =
         |name: &str, text: &str| std::fs::write(folder.path().join(name), text).expect(name);
     write(
@@ -460,7 +460,7 @@ fn files_of_a_folder_apply_in_the_order_of_their_names() {
         {"user": "bob", "vhost": "/", "configure": "", "write": "", "read": ".*"},
         {"user": "eve", "vhost": "/", "configure": "", "write": "", "read": ".*"}]}"#;
     write("02-permissions.json", permissions);
-    std::fs::create_dir(folder.path().join("..2026_01_01")).expect("a folder");
+    std::fs::create_dir(folder.path().join("..2026_01_01")).expect("a directory");
     write(".definitions.json.swp", "no JSON");
     let skipped = check_files(folder.path()).expect("valid");
     let skipped: Vec<_> = skipped.iter().map(ToString::to_string).collect();

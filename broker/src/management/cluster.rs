@@ -61,7 +61,7 @@ pub(super) const ROUTES: &[Route] = &[
         "/api/extensions",
         Access::Management,
         ResponseSize::Fixed,
-        "The extensions of the web page: always empty.",
+        "The extensions of the management UI: always empty.",
         Sync(nothing),
     ),
     get(

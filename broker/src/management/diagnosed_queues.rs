@@ -1,4 +1,4 @@
-//! Queues with their diagnosis, for the web page and for programs that explain a backlog.
+//! Queues with their diagnosis, for the management UI and for programs that explain a backlog.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, HashMap};

@@ -276,9 +276,9 @@ impl Diagnosis {
             Self::BusyKeys => {
                 "Make the work on these keys faster, or use a finer key. More consumers do not help."
             }
-            Self::NoConsumers => "Start a consumer, or check why its program has disconnected.",
+            Self::NoConsumers => "Start a consumer, or check why its application has disconnected.",
             Self::NoAcknowledgements => {
-                "The program may hang: check its log. If you close its connection, the messages return to the queue."
+                "The application may hang: check its log. If you close its connection, the messages return to the queue."
             }
             Self::Requeues => {
                 "Read the first message and check why its consumers return it. A delivery limit would make it a dead letter."

@@ -27,7 +27,7 @@ use crate::node::Shared;
 use crate::observability::statistics::QueueReport;
 
 pub(super) const ROUTES: &[Route] = &[get(
-    "/api/warren/figures",
+    "/api/warren/statistics",
     Access::Monitoring,
     ResponseSize::Fixed,
     "Stream the backlog and counters of the queues `queue=<vhost>/<name>`: one JSON line for each change.",
@@ -124,7 +124,7 @@ async fn figures(request: ApiRequest) -> ApiResult {
     let permit = Arc::clone(&request.figure_readers)
         .try_acquire_owned()
         .map_err(|_| {
-            let reason = "too many clients read figures; disconnect one of them first";
+            let reason = "too many clients read queue statistics; disconnect one of them first";
             ApiError::new(axum::http::StatusCode::SERVICE_UNAVAILABLE, "busy", reason)
         })?;
     let (sender, mut lines) = mpsc::channel(LINES);

@@ -83,7 +83,7 @@ async fn remove(request: ApiRequest) -> ApiResult {
     let text = request.parameter("node");
     let node = text.parse().map(NodeId).map_err(|_| {
         ApiError::bad_request(format!(
-            "{text} is no number of a node; see GET /api/warren/members"
+            "{text} is not a node id; see GET /api/warren/members"
         ))
     })?;
     match leader.remove_member(node).await {

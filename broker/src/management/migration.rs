@@ -73,7 +73,7 @@ fn show(request: &ApiRequest) -> ApiResult {
         "managed_by": settings.managed_by,
         "complete": is_complete,
         "problem": report.problem,
-        "programs": report.programs,
+        "clients": report.clients,
         "queues": queues.collect::<Vec<Json>>(),
     })))
 }

@@ -1,4 +1,4 @@
-//! The management HTTP API under `/api`, with RabbitMQ's paths, fields and status codes, and the web page that uses it.
+//! The management HTTP API under `/api`, with RabbitMQ's paths, fields and status codes, and the management UI that uses it.
 //!
 //! Each kind of object has a file with its routes and handlers, and [`routes`] lists them all. [`Dispatcher`] authenticates
 //! a request and checks its limits. Handlers read from a snapshot of the topology, or ask the metadata task for a change in
@@ -105,7 +105,7 @@ fn routes() -> impl Iterator<Item = &'static Route> {
     all.iter().copied().flatten()
 }
 
-/// Returns the router of the API and the web page.
+/// Returns the router of the API and the management UI.
 pub(crate) fn router(shared: Arc<Shared>, config: &ManagementConfig) -> Router {
     let page = page::router(&shared);
     let dispatcher = Arc::new(Dispatcher::new(shared, config.requests_per_second));

@@ -1,4 +1,4 @@
-//! The login to the web page with a token issuer. The page itself sends the requests of OAuth 2 (RFC 6749 section 4.1).
+//! The login to the management UI with a token issuer. The page itself sends the requests of OAuth 2 (RFC 6749 section 4.1).
 
 use axum::http::Uri;
 use serde_json::{Value as Json, json};

@@ -1,4 +1,4 @@
-//! The report about consumers that the operator of Kubernetes scales. The web page shows it.
+//! The report about consumers that the operator of Kubernetes scales. The management UI shows it.
 
 use serde::Deserialize;
 use serde_json::{Value as Json, json};

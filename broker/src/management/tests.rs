@@ -70,9 +70,9 @@ impl World {
         Self::start_with(requests_per_second, |_| Config::default()).await
     }
 
-    /// Starts a node with settings from `config`, which can write files into a folder.
+    /// Starts a node with settings from `config`, which can write files into a directory.
     async fn start_with(requests_per_second: u32, config: impl FnOnce(&Path) -> Config) -> Self {
-        let folder = tempfile::tempdir().expect("a folder for the data");
+        let folder = tempfile::tempdir().expect("a directory for the data");
         let free: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
         let listeners = ListenersConfig {
             amqp: vec![free],

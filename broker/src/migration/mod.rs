@@ -1,4 +1,4 @@
-//! Moves all queues of a running RabbitMQ to this broker, while programs work on both.
+//! Moves all queues of a running RabbitMQ to this broker, while clients work on both.
 //!
 //! [`crate::management`] imports the definitions when a migration begins. [`run_migration`] then compares the queues of both
 //! brokers every few seconds, and starts and stops a move for each of them: [`plan`] has the rules, [`source`] reads the other
@@ -35,7 +35,7 @@ use source::SourceQueue;
 /// Time between two polls of the source. RabbitMQ updates its numbers every five seconds.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// Polls in a row at which the source must be empty. Its counts may not include the last messages of a program that has gone.
+/// Polls in a row at which the source must be empty. Its counts may not include the last messages of a client that has gone.
 const EMPTY_POLLS: u32 = 3;
 
 /// The migration of this node.
@@ -47,10 +47,10 @@ pub(crate) struct Migration(Mutex<Option<Report>>);
 pub(crate) struct Report {
     /// Why the source could not be read the last time.
     pub(crate) problem: Option<String>,
-    /// Programs that are connected to the source.
-    pub(crate) programs: usize,
+    /// Clients that are connected to the source.
+    pub(crate) clients: usize,
     pub(crate) queues: Vec<QueueProgress>,
-    /// Polls in a row at which the source had neither messages nor programs.
+    /// Polls in a row at which the source had neither messages nor clients.
     empty_polls: u32,
 }
 
@@ -65,14 +65,14 @@ pub(crate) struct QueueProgress {
 }
 
 impl Report {
-    /// Returns whether the source has neither messages nor programs, so that it can be removed.
+    /// Returns whether the source has neither messages nor clients, so that it can be removed.
     pub(crate) fn is_complete(&self) -> bool {
         self.empty_polls >= EMPTY_POLLS
     }
 
     fn is_empty(&self) -> bool {
         let is_drained = |queue: &QueueProgress| queue.progress == Progress::Drained;
-        self.problem.is_none() && self.programs == 0 && self.queues.iter().all(is_drained)
+        self.problem.is_none() && self.clients == 0 && self.queues.iter().all(is_drained)
     }
 }
 
@@ -169,7 +169,7 @@ async fn update_moves(
     source: &Source,
     work: &mut Work,
 ) -> Result<Report, String> {
-    let programs = source.programs().await?;
+    let clients = source.clients().await?;
     let queues = source.queues().await?;
     declare_missing(shared, source, &queues, &mut work.undeclarable).await?;
     let topology = shared.topology.load_full();
@@ -183,7 +183,7 @@ async fn update_moves(
         .filter(|it| it.current.is_some())
         .count();
     let mut report = Report {
-        programs,
+        clients,
         ..Report::default()
     };
     for queue in queues {
@@ -247,7 +247,7 @@ fn move_id(migration: u64, queue: &SourceQueue) -> u128 {
     bytes.fold(0, |id, byte| id << 8 | u128::from(*byte))
 }
 
-/// Declares queues that programs have created at the source since the migration has begun, with their exchanges, bindings and virtual hosts.
+/// Declares queues that clients have created at the source since the migration has begun, with their exchanges, bindings and virtual hosts.
 async fn declare_missing(
     shared: &Shared,
     source: &Source,

@@ -38,7 +38,7 @@ pub(super) struct SourceQueue {
     pub(super) kind: String,
     /// Ready and unacknowledged messages. For a stream, all messages in it. `None`: the source has not counted them yet.
     pub(super) messages: Option<u64>,
-    /// True if a program consumes the queue. Moves do not count.
+    /// True if a client consumes the queue. Moves do not count.
     #[serde(skip)]
     pub(super) is_consumed: bool,
     pub(super) exclusive: bool,
@@ -102,7 +102,7 @@ impl Source {
         self.get("/api/definitions").await
     }
 
-    /// Returns the queues that can move. Programs declare exclusive queues and those with generated names again.
+    /// Returns the queues that can move. Clients declare exclusive queues and those with generated names again.
     pub(super) async fn queues(&self) -> Result<Vec<SourceQueue>, String> {
         let path = "/api/queues?columns=vhost,name,type,messages,exclusive,auto_delete";
         let mut queues: Vec<SourceQueue> = self.read(path).await?;
@@ -120,8 +120,8 @@ impl Source {
         Ok(queues)
     }
 
-    /// Returns the number of programs that are connected to the source.
-    pub(super) async fn programs(&self) -> Result<usize, String> {
+    /// Returns the number of clients that are connected to the source.
+    pub(super) async fn clients(&self) -> Result<usize, String> {
         let path = "/api/connections?columns=client_properties";
         let connections: Vec<ClientConnection> = self.read(path).await?;
         let is_own = |connection: &ClientConnection| {
@@ -134,7 +134,7 @@ impl Source {
     /// Returns the address of the source's AMQP port. It has TLS exactly if the management API has.
     pub(crate) async fn amqp_uri(&self) -> Result<String, String> {
         let overview: Overview = self.read("/api/overview").await?;
-        let uri: Uri = self.address.parse().map_err(|_| "it is no URL")?;
+        let uri: Uri = self.address.parse().map_err(|_| "it is not a URL")?;
         let host = uri.host().unwrap_or_default();
         let (protocol, scheme) = match uri.scheme_str() {
             Some("https") => ("amqp/ssl", "amqps"),

@@ -340,7 +340,7 @@ fn configured_authorities(path: &Path) -> Result<RootCertStore, HttpsError> {
         std::fs::metadata(path).map(|file| if file.is_file() { file.len() } else { u64::MAX });
     match size {
         Ok(size) if size > AUTHORITIES_BYTES => {
-            let reason = format!("it is no file with at most {AUTHORITIES_BYTES} bytes");
+            let reason = format!("it is not a file of at most {AUTHORITIES_BYTES} bytes");
             return Err(unusable_authorities(path, reason));
         }
         _ => {}
@@ -419,7 +419,7 @@ mod tests {
 
     #[test]
     fn invalid_certificate_is_an_error_in_a_configured_file_and_skipped_in_a_system_file() {
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let path = folder.path().join("authorities.pem");
         let key = rcgen::KeyPair::generate().expect("a key");
         let good = rcgen::CertificateParams::default()

@@ -42,7 +42,7 @@ pub(crate) struct NodeHandshake {
 }
 
 impl NodeHandshakes {
-    /// Waits for a free place. If there is none, the source with the most connections loses its oldest one, so that a stranger
+    /// Waits for a free place. If there is none, the source with the most connections loses its oldest one, so that an unauthenticated client
     /// cannot keep other nodes away.
     pub(crate) async fn wait_for_place(&self) {
         while self.0.sources.lock().must_wait() {

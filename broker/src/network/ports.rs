@@ -296,7 +296,7 @@ pub(crate) fn bind_socket(address: SocketAddr) -> std::io::Result<TcpSocket> {
 pub(crate) fn cannot_listen(address: SocketAddr, error: std::io::Error) -> anyhow::Error {
     let advice = match error.kind() {
         ErrorKind::AddrInUse => {
-            "another program uses this port; stop the program or configure another port"
+            "another process uses this port; stop that process or configure another port"
         }
         ErrorKind::PermissionDenied => {
             "this process may not use ports below 1024; configure another port"

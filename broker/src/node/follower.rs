@@ -157,7 +157,7 @@ async fn copy_log(
     nodes: ClusterPorts,
     mut state: RecoveredState,
 ) -> anyhow::Result<(Cluster, OpenedLog, RecoveredState)> {
-    let founds = settings.borrow().found;
+    let founds = settings.borrow().bootstrap;
     let has_others = settings.borrow().nodes.len() > 1;
     let member = StoredMember::open(&config.data_dir, founds, has_others)?;
     let member = member.join(&settings, &nodes).await?;

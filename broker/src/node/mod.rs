@@ -41,7 +41,7 @@ pub struct Node {
     servers: Servers,
     /// The maximum time for a shutdown.
     grace: Duration,
-    /// The data folder, which has a token for commands on this host.
+    /// The data directory, which has a token for commands on this host.
     data_dir: PathBuf,
     tls: PortsTls,
     /// The task that reloads certificates. `None`: there are none.
@@ -64,7 +64,7 @@ impl Node {
     /// settings may change.
     ///
     /// # Errors
-    /// The definitions are invalid, the data folder is in use or damaged, or an address cannot be
+    /// The definitions are invalid, the data directory is in use or damaged, or an address cannot be
     /// bound.
     pub async fn start(sources: Sources, config: Config) -> anyhow::Result<Self> {
         let definitions = read_definitions(&config);
@@ -89,9 +89,9 @@ impl Node {
     pub async fn restart_requested(&self) {
         tokio::select! {
             () = self.hand_over_requested() => {}
-            () = demotion_changed(&self.shared) => info!("a demotion begins or ends; this node starts again"),
+            () = demotion_changed(&self.shared) => info!("a demotion begins or ends; this node restarts"),
             () = self.cluster_section_changed() => {
-                info!("the configuration file adds or removes the section [cluster]; this node starts again");
+                info!("the configuration file adds or removes the section [cluster]; this node restarts");
             }
         }
     }

@@ -83,7 +83,7 @@ pub(crate) struct Shared {
     pub(crate) publish_volumes: PublishVolumes,
     /// The limits of stored and published bytes of virtual hosts.
     pub(crate) quotas: Arc<VhostQuotas>,
-    /// The processor time of expensive routes.
+    /// The CPU time of expensive routes.
     pub(crate) routing_budget: RoutingBudget,
     /// Partly received messages and open transactions of all connections.
     pub(crate) input_memory: InputMemory,

@@ -78,10 +78,10 @@ impl Startup {
         })
     }
 
-    /// Fills an empty data folder from a backup, if the configuration has one.
+    /// Fills an empty data directory from a backup, if the configuration has one.
     ///
     /// # Errors
-    /// [`MustRestart`] when the folder is filled, or when the section `[restore]` has changed.
+    /// [`MustRestart`] when the directory is filled, or when the section `[restore]` has changed.
     pub(super) async fn restore(mut self) -> anyhow::Result<Self> {
         let Some(restore) = standby::needed(&self.config)? else {
             return Ok(self);
@@ -106,7 +106,10 @@ impl Startup {
         let state = RecoveredState::empty(limits, config.cluster.is_some());
         if config.cluster.is_none() {
             return recover_alone(config, state).with_context(|| {
-                format!("cannot open the data folder {}", config.data_dir.display())
+                format!(
+                    "cannot open the data directory {}",
+                    config.data_dir.display()
+                )
             });
         }
         let follower = Follower {

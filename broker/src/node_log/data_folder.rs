@@ -1,4 +1,4 @@
-//! The data folder, which contains the log and the member file.
+//! The data directory, which contains the log and the member file.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -10,17 +10,17 @@ use anyhow::anyhow;
 use rustix::fs::{Access, access};
 use rustix::process::geteuid;
 
-/// The program of the container image that creates the data folder in a volume of another user.
+/// The program of the container image that creates the data directory in a volume of another user.
 const VOLUME_PROGRAM: &str = "/warren-volume";
 
-/// Creates the data folder if it is missing.
+/// Creates the data directory if it is missing.
 ///
 /// # Errors
-/// The folder cannot be created, or this process cannot write to it. The error names both users and the remedy.
+/// The directory cannot be created, or this process cannot write to it. The error names both users and the remedy.
 pub(crate) fn create(folder: &Path) -> anyhow::Result<()> {
     let mut created = create_writable(folder);
     let is_denied = |error: &io::Error| error.kind() == ErrorKind::PermissionDenied;
-    // Docker creates a missing folder of `-v` for root.
+    // Docker creates a missing directory of `-v` for root.
     if created.as_ref().is_err_and(is_denied) && run_volume_program(folder) {
         created = create_writable(folder);
     }
@@ -28,18 +28,18 @@ pub(crate) fn create(folder: &Path) -> anyhow::Result<()> {
         if is_denied(&error) {
             return anyhow!(ownership_advice(folder));
         }
-        let text = format!("cannot create the data folder {}", folder.display());
+        let text = format!("cannot create the data directory {}", folder.display());
         anyhow::Error::new(error).context(text)
     })
 }
 
-/// Creates the folder, and checks that this process can write to it.
+/// Creates the directory, and checks that this process can write to it.
 fn create_writable(folder: &Path) -> io::Result<()> {
     fs::create_dir_all(folder)?;
     Ok(access(folder, Access::WRITE_OK | Access::EXEC_OK)?)
 }
 
-/// Returns whether the program exists and has created the folder.
+/// Returns whether the program exists and has created the directory.
 fn run_volume_program(folder: &Path) -> bool {
     let status = Command::new(VOLUME_PROGRAM).arg(folder).status();
     status.is_ok_and(|status| status.success())
@@ -51,8 +51,8 @@ fn ownership_advice(folder: &Path) -> String {
     let owner = existing.find_map(|(path, metadata)| Some((path, metadata.ok()?.uid())));
     let (path, owner) = owner.unwrap_or((folder, 0));
     format!(
-        "the broker runs as user {user} and cannot write to the data folder {}, because {} belongs to user {owner}. \
-         For a folder of the host, run `chown -R {user} FOLDER`. \
+        "the broker runs as user {user} and cannot write to the data directory {}, because {} belongs to user {owner}. \
+         For a directory of the host, run `chown -R {user} DIRECTORY`. \
          For a named volume, run `docker run --rm -v VOLUME:/data busybox chown -R {user} /data`",
         folder.display(),
         path.display(),

@@ -108,7 +108,7 @@ pub(crate) struct OpenedLog {
     pub(crate) repair: LogRepair,
 }
 
-/// Opens the log of the cluster in the data folder, and replays it into `replay`. `accepts_loss`: opens the
+/// Opens the log of the cluster in the data directory, and replays it into `replay`. `accepts_loss`: opens the
 /// log without damaged records, instead of failing.
 pub(crate) fn open(
     config: &Config,
@@ -149,7 +149,7 @@ pub(crate) fn replay_files(
     Ok(log.last())
 }
 
-/// Locks the folder of the log, and returns the settings of the log for its volume.
+/// Locks the directory of the log, and returns the settings of the log for its volume.
 pub(crate) fn volume(
     config: &Config,
     cluster_id: u128,
@@ -158,7 +158,7 @@ pub(crate) fn volume(
     let disk = FileDisk::open(&folder)?;
     if !disk.is_private().unwrap_or(true) {
         let folder = folder.display();
-        warn!(%folder, "other users may read the messages in the log folder: its permissions cannot be changed, because another user owns it or the volume has no permissions");
+        warn!(directory = %folder, "other users may read the messages in the log directory: its permissions cannot be changed, because another user owns it or the volume has no permissions");
     }
     let volume = disk
         .space()

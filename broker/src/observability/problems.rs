@@ -35,7 +35,7 @@ pub(crate) enum ProblemKind {
     BackupUnverified,
     /// The backup lacks a manifest of its window, or has moments in the future.
     BackupWindowBroken,
-    /// A node cannot fill its data folder from a backup.
+    /// A node cannot fill its data directory from a backup.
     RestoreFailed,
 }
 

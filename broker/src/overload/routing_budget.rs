@@ -1,4 +1,4 @@
-//! Limits the processor time that expensive routes of one user need.
+//! Limits the CPU time that expensive routes of one user need.
 //!
 //! Messages to exchanges with many bindings can take milliseconds, in which their thread serves no other
 //! connection. After such messages, the user's next ones wait, so that all of them together use at most
@@ -29,7 +29,7 @@ pub(crate) struct RoutingTurn {
 }
 
 impl RoutingTurn {
-    /// Returns the processor time of the session, and for many copies also that of their queues.
+    /// Returns the CPU time of the session, and for many copies also that of their queues.
     fn processor_time(self) -> Duration {
         if self.copies < LARGE_FAN_OUT {
             return self.time;

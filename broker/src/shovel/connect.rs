@@ -182,7 +182,7 @@ async fn open_stream(server: &Server) -> Result<Box<dyn Stream>, String> {
         return Ok(Box::new(stream));
     };
     let name = ServerName::try_from(server.tls_name.clone())
-        .map_err(|_| format!("'{}' is no host name", server.tls_name))?;
+        .map_err(|_| format!("'{}' is not a valid host name", server.tls_name))?;
     let permit = AUTHORITY_READS.acquire().await;
     let config = blocking::run_with_permit(permit, move || tls_config(&authorities)).await;
     let config = config

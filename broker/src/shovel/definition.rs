@@ -21,7 +21,7 @@ const PREFETCH: u16 = 1_000;
 /// Pause before a shovel connects again, as in RabbitMQ.
 const RECONNECT_DELAY: f64 = 5.0;
 
-/// Shorter pauses would use much processor time and space in the log.
+/// Shorter pauses would use much CPU time and space in the log.
 const RECONNECT_DELAY_MIN: Duration = Duration::from_secs(1);
 
 /// The settings of a shovel.

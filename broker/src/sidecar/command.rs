@@ -21,7 +21,7 @@ pub struct Flags {
     /// Exit with 0 if a sidecar accepts connections, and with 1 otherwise.
     #[arg(long)]
     ready: bool,
-    /// Address for programs; can be repeated. Default: 127.0.0.1:5672 and [::1]:5672.
+    /// Address for applications; can be repeated. Default: 127.0.0.1:5672 and [::1]:5672.
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = socket_address)]
     listen: Vec<SocketAddr>,
     /// File with the pod's ServiceAccount token.
@@ -38,14 +38,14 @@ pub struct Flags {
     /// PEM file with the CA of the MessageQueue.
     #[arg(long, value_name = "FILE", default_value = "/run/warren/ca.crt")]
     ca: PathBuf,
-    /// Virtual host of programs that open the default one.
+    /// Virtual host of applications that open the default one.
     #[arg(long, value_name = "NAME", default_value = "/")]
     vhost: String,
-    /// Time for the broker to accept a program, in seconds. Then the program gets an error.
+    /// Time for the broker to accept an application, in seconds. Then the application gets an error.
     #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
     accept_timeout: u32,
-    /// Memory for publishes that the broker has not confirmed, and for messages that programs have not read, in MiB each.
-    /// When it is full, programs wait.
+    /// Memory for publishes that the broker has not confirmed, and for messages that applications have not read, in MiB each.
+    /// When it is full, applications wait.
     #[arg(long, value_name = "MIB", default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..))]
     buffer: u16,
     /// Maximum size of a message in MiB. A larger one closes its channel.
@@ -106,10 +106,10 @@ impl Flags {
     }
 }
 
-/// Runs the sidecar. After SIGTERM or Ctrl-C it waits for its programs, and a further Ctrl-C ends it at
+/// Runs the sidecar. After SIGTERM or Ctrl-C it waits for its applications, and a further Ctrl-C ends it at
 /// once.
 ///
-/// Kubernetes sends SIGTERM after the programs have ended, and SIGKILL after the pod's grace period.
+/// Kubernetes sends SIGTERM after the applications have ended, and SIGKILL after the pod's grace period.
 async fn serve(options: Options) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;

@@ -130,7 +130,7 @@ async fn run(options: Options, stop: impl Future<Output = ()>) -> io::Result<()>
     }
     info!(
         connections = relays.len(),
-        "stopping after the programs have ended and the broker has confirmed their publishes"
+        "stopping after the applications have ended and the broker has confirmed their publishes"
     );
     relays.close();
     stopping.send_replace(true);
@@ -146,7 +146,7 @@ async fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
     for address in addresses {
         match TcpListener::bind(address).await {
             Ok(listener) => {
-                info!(address = %listener.local_addr()?, "accepting programs");
+                info!(address = %listener.local_addr()?, "accepting applications");
                 listeners.push(listener);
             }
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {

@@ -223,7 +223,7 @@ impl Relay {
                 program.is_held = !connection.reads_program(output);
             }
             SocketEvent::Lost(error) => {
-                debug!(%error, "the program has closed its socket");
+                debug!(%error, "the application has closed its socket");
                 self.program = None;
                 self.output.program.clear();
                 self.connection.program_left(&mut self.output);

@@ -82,7 +82,7 @@ impl Upstream {
             .trim_end_matches(']')
             .to_owned();
         let name = ServerName::try_from(host)
-            .map_err(|_| format!("{address} is no host name with a port"))?;
+            .map_err(|_| format!("{address} is not a host name with a port"))?;
         let token = self.token.read().await?;
         let config = self.tls_config().await?;
         let stream = TcpStream::connect(&**address)

@@ -1,8 +1,8 @@
 //! Measures group commit on a disk, with different numbers of records in flight, and compares it
 //! with `fdatasync` alone. Also measures the latency of single records without their sync.
 //!
-//! Run it with `cargo run --release -p warren-storage --example group_commit [FOLDER]`. The default
-//! is a folder in the target directory, which it deletes afterwards. Each figure is the best of
+//! Run it with `cargo run --release -p warren-storage --example group_commit [DIRECTORY]`. The default
+//! is a directory in the target directory, which it deletes afterwards. Each figure is the best of
 //! three rounds of two seconds, because other users of the disk can only make it slower. The last
 //! column shows all rounds.
 
@@ -83,9 +83,9 @@ fn measure(folder: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Measures the time for opening an empty folder, and for opening it again.
+/// Measures the time for opening an empty directory, and for opening it again.
 fn opening(folder: &Path) -> anyhow::Result<()> {
-    for description in ["an empty folder", "it again"] {
+    for description in ["an empty directory", "it again"] {
         let begun = Instant::now();
         let log = Log::open(
             FileDisk::open(folder.join("open"))?,
@@ -256,7 +256,7 @@ fn print_rounds(len: usize, in_flight: usize, mut rounds: Vec<Figures>) {
     );
 }
 
-#[expect(clippy::disallowed_methods, reason = "the example's own folder")]
+#[expect(clippy::disallowed_methods, reason = "the example's own directory")]
 fn remove(folder: &Path) -> anyhow::Result<()> {
     std::fs::remove_dir_all(folder).with_context(|| format!("cannot remove {}", folder.display()))
 }

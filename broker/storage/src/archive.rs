@@ -106,7 +106,7 @@ impl<D: Disk> Retention<D> {
 pub fn change_owner<D: Disk>(disk: &D, cluster_id: u128) -> Result<(), OpenError> {
     let names = disk
         .list()
-        .map_err(LogError::io("list the files of", "the log folder"))?;
+        .map_err(LogError::io("list the files of", "the log directory"))?;
     for seq in sequence_numbers(&names) {
         let (header, file) = read_header(disk, seq)?;
         // Version 1 has no owner.

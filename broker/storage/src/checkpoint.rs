@@ -1,7 +1,7 @@
 //! The checkpoint, which allows the log to delete older segments, and its file format.
 //!
 //! The log writes a new checkpoint as `checkpoint.new`, syncs it, renames it to `checkpoint` and
-//! syncs the folder. So the file `checkpoint` was always synced completely. If it is damaged and has
+//! syncs the directory. So the file `checkpoint` was always synced completely. If it is damaged and has
 //! no second copy, opening the log fails. All integers are little-endian.
 //!
 //! ```text
@@ -57,7 +57,7 @@ mod repair;
 pub(crate) use reader::{CheckpointReader, RestoredCheckpoint, read};
 pub(crate) use repair::combine;
 
-/// Name of the checkpoint file in the log folder.
+/// Name of the checkpoint file in the log directory.
 pub const FILE_NAME: &str = "checkpoint";
 
 /// Name of the checkpoint file while it is being written.

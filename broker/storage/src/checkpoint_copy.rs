@@ -13,7 +13,7 @@ use crate::disk::{Disk, is_no_space, write_synced};
 use crate::log::LogError;
 use crate::recovery::OpenError;
 
-/// Name of the copy in the log folder.
+/// Name of the copy in the log directory.
 pub(crate) const COPY_NAME: &str = "checkpoint.copy";
 
 /// Number of bytes that are copied between two syncs.

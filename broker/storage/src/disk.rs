@@ -1,5 +1,5 @@
 //! The file operations of the log: the traits [`Files`] and [`Disk`], and two implementations for
-//! real folders. [`FileDisk`] reads and writes, and [`ReadOnlyFolder`] only reads.
+//! real directories. [`FileDisk`] reads and writes, and [`ReadOnlyFolder`] only reads.
 //!
 //! No other module of this package accesses the file system. Tests use
 //! [`FaultyDisk`](crate::faulty::FaultyDisk), which simulates power cuts.
@@ -15,12 +15,12 @@ use rustix::io::{Errno, ReadWriteFlags};
 #[expect(clippy::disallowed_types, reason = "only this module opens files")]
 type File = std::fs::File;
 
-/// A folder of files with read access.
+/// A directory of files with read access.
 pub trait Files: Send + Sync + 'static {
     /// An open file, which is closed when it is dropped.
     type File: Send + Sync + 'static;
 
-    /// Returns the names of all files in the folder, in no particular order.
+    /// Returns the names of all files in the directory, in no particular order.
     fn list(&self) -> io::Result<Vec<String>>;
 
     /// Opens an existing file.
@@ -33,7 +33,7 @@ pub trait Files: Send + Sync + 'static {
     fn read_at(&self, file: &Self::File, buf: &mut [u8], offset: u64) -> io::Result<()>;
 }
 
-/// A folder of files with read and write access. `open` opens files for writing, too.
+/// A directory of files with read and write access. `open` opens files for writing, too.
 ///
 /// Durability follows POSIX. Written bytes are durable after [`sync_data`](Self::sync_data) of
 /// their file. Created, renamed and removed names are durable after [`sync_dir`](Self::sync_dir).
@@ -78,7 +78,7 @@ pub trait Disk: Files {
     /// Makes all earlier creates, renames and removes durable.
     fn sync_dir(&self) -> io::Result<()>;
 
-    /// Returns the space on the folder's volume.
+    /// Returns the space on the directory's volume.
     fn space(&self) -> io::Result<Space>;
 }
 
@@ -110,34 +110,34 @@ pub fn is_no_space(error: &io::Error) -> bool {
     )
 }
 
-/// Errors from opening a folder.
+/// Errors from opening a directory.
 #[derive(Debug, thiserror::Error)]
 pub enum FolderError {
-    /// Another process, or another log in this process, has locked the folder.
+    /// Another process, or another log in this process, has locked the directory.
     #[error(
-        "the data folder {} is in use by another broker. Two brokers would corrupt a shared folder. \
-         Stop the other broker, or configure another data folder for this one", path.display()
+        "the data directory {} is in use by another broker. Two brokers would corrupt a shared directory. \
+         Stop the other broker, or configure another data directory for this one", path.display()
     )]
     InUse {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
     },
-    /// The folder cannot be created, opened or locked.
-    #[error("cannot {action} {}: {source}. The broker needs a writable data folder", path.display())]
+    /// The directory cannot be created, opened or locked.
+    #[error("cannot {action} {}: {source}. The broker needs a writable data directory", path.display())]
     Io {
         /// The operation that failed.
         action: &'static str,
-        /// The folder or file of the operation.
+        /// The directory or file of the operation.
         path: PathBuf,
         /// The operating system's error.
         source: io::Error,
     },
 }
 
-/// A real folder. It holds a lock (`flock` on the file `lock`) until it is dropped. The kernel
+/// A real directory. It holds a lock (`flock` on the file `lock`) until it is dropped. The kernel
 /// releases the lock when the process ends.
 ///
-/// The folder contains messages, so only its owner may read the files. [`open`](Self::open) removes
+/// The directory contains messages, so only its owner may read the files. [`open`](Self::open) removes
 /// other users' permissions from existing files that the process owns.
 #[derive(Debug)]
 pub struct FileDisk {
@@ -147,7 +147,7 @@ pub struct FileDisk {
 }
 
 impl FileDisk {
-    /// Creates the folder and its parents if they are missing, and locks it.
+    /// Creates the directory and its parents if they are missing, and locks it.
     pub fn open(path: impl Into<PathBuf>) -> Result<Self, FolderError> {
         let path = path.into();
         create_folder(&path)?;
@@ -160,7 +160,7 @@ impl FileDisk {
             restrict_permissions(&path.join(name), user);
         }
         restrict_permissions(&path, user);
-        let folder = File::open(&path).map_err(folder_error("open the folder", &path))?;
+        let folder = File::open(&path).map_err(folder_error("open the directory", &path))?;
         Ok(Self {
             path,
             folder,
@@ -168,15 +168,15 @@ impl FileDisk {
         })
     }
 
-    /// Path of the folder.
+    /// Path of the directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Returns whether only the owner has access to the folder.
+    /// Returns whether only the owner has access to the directory.
     ///
     /// # Errors
-    /// The file system does not report the folder's permissions.
+    /// The file system does not report the directory's permissions.
     pub fn is_private(&self) -> io::Result<bool> {
         let mode = self.folder.metadata()?.mode();
         Ok(mode & GROUP_AND_OTHERS == 0)
@@ -213,8 +213,11 @@ fn private_mode(owner: u32, mode: u32, user: u32) -> Option<u32> {
     Some(permissions & !GROUP_AND_OTHERS)
 }
 
-/// Creates the folder and syncs its parents, so that the folder's name survives a power cut.
-#[expect(clippy::disallowed_types, reason = "only this module creates folders")]
+/// Creates the directory and syncs its parents, so that the directory's name survives a power cut.
+#[expect(
+    clippy::disallowed_types,
+    reason = "only this module creates directories"
+)]
 fn create_folder(path: &Path) -> Result<(), FolderError> {
     let missing: Vec<&Path> = path
         .ancestors()
@@ -224,7 +227,7 @@ fn create_folder(path: &Path) -> Result<(), FolderError> {
         .recursive(true)
         .mode(0o700)
         .create(path)
-        .map_err(folder_error("create the folder", path))?;
+        .map_err(folder_error("create the directory", path))?;
     for folder in missing {
         if let Some(parent) = folder.parent() {
             sync_folder(parent)?;
@@ -233,7 +236,7 @@ fn create_folder(path: &Path) -> Result<(), FolderError> {
     Ok(())
 }
 
-/// Syncs a folder. The empty path is the current folder.
+/// Syncs a directory. The empty path is the current directory.
 fn sync_folder(path: &Path) -> Result<(), FolderError> {
     let mut path = path;
     if path.as_os_str().is_empty() {
@@ -241,7 +244,7 @@ fn sync_folder(path: &Path) -> Result<(), FolderError> {
     }
     File::open(path)
         .and_then(|folder| folder.sync_all())
-        .map_err(folder_error("sync the folder", path))
+        .map_err(folder_error("sync the directory", path))
 }
 
 fn lock(folder: &Path) -> Result<File, FolderError> {
@@ -271,18 +274,18 @@ fn folder_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> 
     }
 }
 
-/// A real folder with read access only. It takes no lock and opens no file for writing, so it can
-/// be used while a broker runs in the folder.
+/// A real directory with read access only. It takes no lock and opens no file for writing, so it can
+/// be used while a broker runs in the directory.
 #[derive(Debug)]
 pub struct ReadOnlyFolder {
     path: PathBuf,
 }
 
 impl ReadOnlyFolder {
-    /// Opens an existing folder.
+    /// Opens an existing directory.
     ///
     /// # Errors
-    /// The path does not exist, is not a folder, or is not readable.
+    /// The path does not exist, is not a directory, or is not readable.
     pub fn open(path: impl Into<PathBuf>) -> io::Result<Self> {
         let folder = Self { path: path.into() };
         folder.list()?;
@@ -310,7 +313,10 @@ impl Files for ReadOnlyFolder {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "only this module lists folders")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "only this module lists directories"
+)]
 fn list(folder: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in std::fs::read_dir(folder)? {
@@ -483,7 +489,7 @@ mod tests {
         for (owner, mode, expected) in [
             (7, 0o100_644, Some(0o600)),
             (7, 0o040_755, Some(0o700)),
-            // Kubernetes leaves this mode on a folder after it has assigned the volume to a group.
+            // Kubernetes leaves this mode on a directory after it has assigned the volume to a group.
             (7, 0o042_770, Some(0o2700)),
             (7, 0o100_601, Some(0o600)),
             (7, 0o100_600, None),

@@ -53,7 +53,7 @@ struct State {
     inodes: Vec<Arc<Inode>>,
     names: BTreeMap<String, usize>,
     durable_names: BTreeMap<String, usize>,
-    /// Changes of names since the last sync of the folder.
+    /// Changes of names since the last sync of the directory.
     unsynced_names: Vec<NameChange>,
     faults: Faults,
     history: History,

@@ -1,4 +1,4 @@
-//! The log folder: open segments, which the log and its readers share, and spare files for new
+//! The log directory: open segments, which the log and its readers share, and spare files for new
 //! segments.
 
 use std::collections::BTreeMap;
@@ -173,12 +173,12 @@ const FILL_PAUSE: u32 = 3;
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
 impl<D: Disk> Folder<D> {
-    /// Lists the folder, deletes unfinished files and keeps up to [`SPARES_MAX`] spare files. Also
+    /// Lists the directory, deletes unfinished files and keeps up to [`SPARES_MAX`] spare files. Also
     /// returns the names of all files that it found.
     pub(crate) fn open(disk: D, options: &Options) -> Result<(Self, Vec<String>), LogError> {
         let mut names = disk
             .list()
-            .map_err(LogError::io("list the files of", "the log folder"))?;
+            .map_err(LogError::io("list the files of", "the log directory"))?;
         names.sort_unstable();
         let mut spares = Spares::default();
         for name in &names {
@@ -286,7 +286,7 @@ impl<D: Disk> Folder<D> {
     }
 
     /// Creates a durable, empty segment from a spare file or a new file. The file gets its `wal`
-    /// name last, so that every `wal` file has a complete header. If there is no space, the folder
+    /// name last, so that every `wal` file has a complete header. If there is no space, the directory
     /// does not change.
     pub(crate) fn create_segment(
         &self,
@@ -315,7 +315,7 @@ impl<D: Disk> Folder<D> {
     pub(crate) fn sync_name(&self, name: &str) -> Result<(), LogError> {
         self.disk
             .sync_dir()
-            .map_err(LogError::io("sync the folder of", name))
+            .map_err(LogError::io("sync the directory of", name))
     }
 
     /// Removes a file. The caller may have to make this durable.
@@ -529,7 +529,7 @@ impl<D: Disk> Folder<D> {
         for segment in deleted {
             self.recycle_or_delete(segment)?;
         }
-        // The folder needs no sync. If a crash restores the name of a deleted segment, the next
+        // The directory needs no sync. If a crash restores the name of a deleted segment, the next
         // start ignores that file, because the checkpoint does not list it.
         Ok(count)
     }
@@ -552,7 +552,7 @@ impl<D: Disk> Folder<D> {
     }
 
     /// Replaces a segment's file by a copy of its first `end` bytes. The rest of the copy has
-    /// zeros. If there is no space, the folder does not change.
+    /// zeros. If there is no space, the directory does not change.
     pub(crate) fn shorten_segment(
         &self,
         segment: &Segment<D::File>,
@@ -693,7 +693,7 @@ mod tests {
 
     const LEN: u32 = 8192;
 
-    /// A folder with segments 0 to 4.
+    /// A directory with segments 0 to 4.
     fn folder_with_five_segments() -> Folder<FaultyDisk> {
         let options = Options {
             segment_len: LEN,

@@ -1,4 +1,4 @@
-//! Read-only inspection of a log folder: where it ends, and whether it is complete and undamaged.
+//! Read-only inspection of a log directory: where it ends, and whether it is complete and undamaged.
 //!
 //! The inspection applies the rules of [recovery](crate::recovery). Where recovery fails, the
 //! inspection adds a [`Fault`] and continues after it. It also verifies the checksums of records
@@ -32,7 +32,7 @@ pub const FAULTS_MAX: usize = 1_000;
 /// Maximum number of attempts to list the files while the broker writes checkpoints.
 const LISTINGS_MAX: usize = 8;
 
-/// Result of inspecting a log folder.
+/// Result of inspecting a log directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Inspection {
     /// End of the log, if the last segment could be read.
@@ -69,7 +69,7 @@ pub struct Fault {
 /// Inspects the log in `files`.
 ///
 /// # Errors
-/// A newer version wrote the folder, or the folder is not readable. Damage is not an error; see
+/// A newer version wrote the directory, or the directory is not readable. Damage is not an error; see
 /// [`Inspection::faults`].
 pub fn inspect<F: Files>(files: &F) -> Result<Inspection, OpenError> {
     let mut inspector = Inspector {
@@ -151,7 +151,7 @@ impl<'a, F: Files> Inspector<'a, F> {
         let names = self
             .files
             .list()
-            .map_err(LogError::io("list the files of", "the log folder"))?;
+            .map_err(LogError::io("list the files of", "the log directory"))?;
         Ok(Listing {
             checkpoint,
             sequence: sequence_numbers(&names),

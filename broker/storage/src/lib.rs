@@ -7,10 +7,10 @@
 //! itself, so each message body is written once.
 //!
 //! Modules, in reading order:
-//! - [`disk`]: the file operations that the log uses, and a real folder;
+//! - [`disk`]: the file operations that the log uses, and a real directory;
 //! - [`segment`]: the file format;
 //! - [`log`]: append, sync, and start the next segment. A follower copies and cuts its log;
-//! - [`recovery`]: reading the folder after a crash;
+//! - [`recovery`]: reading the directory after a crash;
 //! - [`reader`]: reading payloads by [`Position`], from any thread;
 //! - [`piece`]: reading records for a follower, which copies them with [`Log::append_copy`];
 //! - [`writer`]: the log thread with its bounded queue and its completions;
@@ -20,7 +20,7 @@
 //! - `archive`: reading the files for a backup, and giving restored ones to a new cluster;
 //! - [`retention`]: writing checkpoints, installing those of the leader, and deleting segments;
 //! - [`damage`]: repairing records whose bytes have changed on the disk;
-//! - [`inspection`]: read-only inspection of a folder;
+//! - [`inspection`]: read-only inspection of a directory;
 //! - [`faulty`]: an in-memory disk that simulates power cuts and errors, for the tests of this and
 //!   other packages;
 //! - `random`: a seeded random number generator for tests and for the epochs of segments.

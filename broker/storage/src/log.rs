@@ -33,7 +33,7 @@ pub const MAX_SEGMENT_LEN: u32 = 1 << 30;
 /// Settings of a log. Existing files keep their lengths.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Id of the cluster that owns the data. Opening the folder of another cluster fails.
+    /// Id of the cluster that owns the data. Opening the directory of another cluster fails.
     pub cluster_id: u128,
     /// Length of a segment in bytes: a multiple of 4096, at most [`MAX_SEGMENT_LEN`]. Default 64
     /// MiB. A record that does not fit gets a longer segment.
@@ -58,7 +58,7 @@ pub struct Options {
     /// Confirms the repair of a flipped bit in a payload. By default, the checksum is sufficient.
     pub is_valid: CheckPayload,
     /// Seed of the segments' epochs. Default: random. A fixed seed makes the files of a test
-    /// reproducible. Never use the same seed twice with one folder.
+    /// reproducible. Never use the same seed twice with one directory.
     pub epoch_seed: u64,
 }
 
@@ -237,7 +237,7 @@ pub enum LogError {
     },
     /// The log has used all 2^32 segment numbers.
     #[error(
-        "the log has used all 2^32 segment numbers. Start the broker with a new, empty data folder and republish the messages"
+        "the log has used all 2^32 segment numbers. Start the broker with a new, empty data directory and republish the messages"
     )]
     NumbersUsedUp,
     /// An earlier call failed and returned the cause.
@@ -287,7 +287,7 @@ pub struct Log<D: Disk> {
 }
 
 impl<D: Disk> Log<D> {
-    /// Opens the log in a folder, or creates one in an empty folder.
+    /// Opens the log in a directory, or creates one in an empty directory.
     ///
     /// Calls `visit` with the snapshots of the last checkpoint, and then with every record after
     /// the checkpoint, in the order of appending. Use them only if this function returns `Ok`,

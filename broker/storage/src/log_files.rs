@@ -35,7 +35,7 @@ enum Source<F> {
 }
 
 impl<D: Disk> LogFile<D> {
-    /// Returns the name of the file in the log folder.
+    /// Returns the name of the file in the log directory.
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -145,7 +145,7 @@ pub fn receive_file(
     mut bytes: impl Read,
 ) -> io::Result<()> {
     if !is_log_file(name) || used > len {
-        let reason = format!("{name:?} with {used} of {len} bytes is no file of a log");
+        let reason = format!("{name:?} with {used} of {len} bytes is not a log file");
         return Err(io::Error::new(ErrorKind::InvalidData, reason));
     }
     let file = disk.create(name, len)?;

@@ -46,7 +46,7 @@ pub enum ReadError {
     /// The checksum does not match the bytes on the disk.
     #[error(
         "{} is damaged at byte {}: the record does not match its checksum. The disk returned different bytes than \
-         were written. Copy the data folder, then restore a backup", file_name(position.segment), position.offset
+         were written. Copy the data directory, then restore a backup", file_name(position.segment), position.offset
     )]
     Corrupt {
         /// The requested position.

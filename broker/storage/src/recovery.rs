@@ -1,4 +1,4 @@
-//! Reads the log folder when the log is opened, also after a crash.
+//! Reads the log directory when the log is opened, also after a crash.
 //!
 //! Recovery reads the [`checkpoint`] first, if there is one. It was synced before it got its name,
 //! so a crash cannot damage it. On a node without others, a second copy replaces a damaged
@@ -26,7 +26,7 @@
 //! the rest of a segment, or whole segments.
 //!
 //! After a process was killed, its last writes and file names may be only in the page cache. So
-//! recovery syncs the folder and the last segment before it succeeds.
+//! recovery syncs the directory and the last segment before it succeeds.
 //!
 //! Recovery cannot detect damage in the last synced batch if the power failed before the log wrote
 //! another record. [`Log::mark`](crate::Log::mark) writes such a record when the log is idle.
@@ -91,8 +91,8 @@ pub enum OpenError {
     /// Synced data is damaged or missing.
     #[error(
         "the log is damaged: {file} at byte {offset}: {reason}. This data was synced, so a crash cannot explain the \
-         damage, and starting without it would lose confirmed messages. Copy the data folder, then restore a backup. \
-         With an empty folder the broker starts without messages"
+         damage, and starting without it would lose confirmed messages. Copy the data directory, then restore a backup. \
+         With an empty directory the broker starts without messages"
     )]
     Corrupt {
         /// The damaged file.
@@ -102,7 +102,7 @@ pub enum OpenError {
         /// Description of the damage.
         reason: String,
     },
-    /// The folder belongs to another cluster.
+    /// The directory belongs to another cluster.
     #[error(
         "{file} belongs to cluster {found:032x}, and this node to cluster {expected:032x}: either the wrong volume is \
          mounted, or the member file beside the log was replaced"
@@ -115,9 +115,9 @@ pub enum OpenError {
         /// Owner in the options.
         expected: u128,
     },
-    /// A newer version of this program wrote the folder.
+    /// A newer version of this program wrote the directory.
     #[error(
-        "{file} was written by a newer version of this program ({reason}): start that version, or a newer one"
+        "{file} was written by a newer version of Warren ({reason}): start that version, or a newer one"
     )]
     Newer {
         /// The unsupported file.
@@ -144,7 +144,7 @@ const ORIGIN: LogPoint = LogPoint {
     offset: SEGMENT_HEADER_LEN,
 };
 
-/// The opened log: its folder and the end of its last segment.
+/// The opened log: its directory and the end of its last segment.
 pub(crate) struct RecoveredLog<D: Disk> {
     pub(crate) folder: Folder<D>,
     /// The last segment.
@@ -167,7 +167,7 @@ pub(crate) fn recover<D: Disk>(
     folder
         .disk
         .sync_dir()
-        .map_err(LogError::io("sync", "the log folder"))?;
+        .map_err(LogError::io("sync", "the log directory"))?;
     let sequence = sequence_numbers(&names);
     let has = |file| names.iter().any(|name| name == file);
     if has(COPY_NAME) && !options.accepts_loss {

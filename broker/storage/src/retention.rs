@@ -2,7 +2,7 @@
 //!
 //! The order of the steps protects the data. A new checkpoint is written and synced before it
 //! replaces the old one, and the rename is synced before any segment is deleted. So after a crash
-//! the folder has one complete checkpoint and all segments that it needs. Some obsolete segments
+//! the directory has one complete checkpoint and all segments that it needs. Some obsolete segments
 //! may remain, which the next start deletes.
 
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! The file format of the log.
 //!
-//! A log is a folder of segment files `wal-<seq>` and a [`checkpoint`](crate::checkpoint). `seq`
+//! A log is a directory of segment files `wal-<seq>` and a [`checkpoint`](crate::checkpoint). `seq`
 //! has eight hexadecimal digits and counts up. The log may have deleted any segment before the
 //! checkpoint. All segments after it exist, or all from segment 0 if there is no checkpoint.
 //! `spare-<n>-<len>` are prepared files for new segments; `new-<n>` and `checkpoint.new` are
@@ -238,7 +238,7 @@ pub(crate) enum HeaderError {
     #[error("its header's checksum does not match")]
     Checksum,
     #[error(
-        "it was written in format version {0}, but this program supports version {SEGMENT_VERSION}"
+        "it was written in format version {0}, but this binary supports version {SEGMENT_VERSION}"
     )]
     Version(u32),
     #[error("its header contains the invalid segment length {0}")]

@@ -634,7 +634,7 @@ impl SegmentPreparer {
 }
 
 impl Drop for SegmentPreparer {
-    /// Waits for the thread to end, because it holds the folder's lock. The folder can then be
+    /// Waits for the thread to end, because it holds the directory's lock. The directory can then be
     /// opened again.
     fn drop(&mut self) {
         drop(self.requests.take());

@@ -1010,14 +1010,14 @@ spec:
                           type: object
                         clientId:
                           description: |-
-                            Client of the issuer for the web page, which then offers a login with this issuer. It needs
+                            Client of the issuer for the management UI, which then offers a login with this issuer. It needs
                             no secret.
                           maxLength: 256
                           minLength: 1
                           nullable: true
                           type: string
                         clientScope:
-                          description: "Scopes that the web page requests, separated by spaces. Default: openid."
+                          description: "Scopes that the management UI requests, separated by spaces. Default: openid."
                           maxLength: 1024
                           minLength: 1
                           nullable: true
@@ -1468,7 +1468,7 @@ spec:
                     properties:
                       compression:
                         description: |-
-                          True to compress the records that brokers copy. This saves traffic between zones, and needs processor time.
+                          True to compress the records that brokers copy. This saves traffic between zones, and needs CPU time.
                           Default: false.
                         nullable: true
                         type: boolean
@@ -1637,7 +1637,7 @@ spec:
                     properties:
                       pathPrefix:
                         description: |-
-                          Path prefix of the API and the web page behind an Ingress, for example /rabbitmq. Paths without
+                          Path prefix of the API and the management UI behind an Ingress, for example /rabbitmq. Paths without
                           the prefix still work.
                           Default: none.
                         maxLength: 128
@@ -1998,7 +1998,7 @@ spec:
                 maxItems: 32
                 type: array
               management:
-                description: Access to the web page and the management API from outside the cluster.
+                description: Access to the management UI and the management API from outside the cluster.
                 nullable: true
                 properties:
                   route:
@@ -2006,7 +2006,7 @@ spec:
                     nullable: true
                     properties:
                       gateway:
-                        description: Gateway that serves the page. It must allow routes from this namespace.
+                        description: Gateway that serves the management UI. It must allow routes from this namespace.
                         properties:
                           name:
                             description: Name of the Gateway.
@@ -2031,7 +2031,7 @@ spec:
                         - name
                         type: object
                       hostname:
-                        description: Host name of the page, for example mq.example.com.
+                        description: Host name of the management UI, for example mq.example.com.
                         maxLength: 253
                         pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                         type: string
@@ -2950,7 +2950,7 @@ spec:
                     type: string
                   plainPort:
                     description: |-
-                      Port 5672 without encryption beside 5671, for programs that cannot use TLS yet. Their passwords can
+                      Port 5672 without encryption beside 5671, for clients that cannot use TLS yet. Their passwords can
                       be read on the network. Default: false.
                     type: boolean
                   secretName:
@@ -3503,7 +3503,7 @@ spec:
                   specification. PublishersBlocked: an alarm of the broker blocks publishers. TLSReady: connections are encrypted with the
                   specified certificate. UsersReady and TopologyReady: the broker matches spec.auth and
                   spec.topology. ConsumersReady: the broker reports the load of all consumers, and their
-                  targets can be scaled. CutOver: the source of spec.migrateFrom has neither messages nor programs. Paused: the annotation warrenmq.dev/paused stops all changes.
+                  targets can be scaled. CutOver: the source of spec.migrateFrom has neither messages nor clients. Paused: the annotation warrenmq.dev/paused stops all changes.
                   UpgradePending: the broker pods come from another release of the operator. BackupReady: the broker
                   uploads new messages to spec.backup. Restored: the broker began with spec.restore or spec.standbyOf.
                 items:
@@ -3601,7 +3601,7 @@ spec:
                       description: |-
                         Reason for the desired number: Idle, Depth, Backlog, Load, Unacked, Measuring, MinReplicas,
                         MaxReplicas, DownstreamSaturated, SingleActiveConsumer, Gathering, Stabilizing,
-                        Draining, RollingOut or CoolingDown. Problems have a message: FiguresMissing, QueueMissing,
+                        Draining, RollingOut or CoolingDown. Problems have a message: StatisticsMissing, QueueMissing,
                         StreamQueue, TargetMissing, TargetTaken, TargetContested, ConsumersMissing or ScaleRefused.
                       type: string
                     wantedReplicas:
@@ -3656,9 +3656,9 @@ spec:
                 description: Progress of `spec.migrateFrom`.
                 nullable: true
                 properties:
-                  programs:
+                  clients:
                     default: 0
-                    description: Number of programs that are connected to the source.
+                    description: Number of clients that are connected to the source.
                     format: int64
                     type: integer
                   queues:
@@ -3680,7 +3680,7 @@ spec:
                           type: string
                         state:
                           description: |-
-                            waiting: programs still consume from the source. moving: its messages move. drained: the source
+                            waiting: clients still consume from the source. moving: its messages move. drained: the source
                             has no messages. failed: see the reason; the broker tries again.
                           type: string
                         vhost:

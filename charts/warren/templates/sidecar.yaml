@@ -129,7 +129,7 @@ spec:
   policyName: {{ $name }}
 ---
 {{- end }}
-# Refuses pods that would start without the sidecar, because their programs could not connect.
+# Refuses pods that would start without the sidecar, because their applications could not connect.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -151,7 +151,7 @@ spec:
         "use a name from `kubectl get messagequeues --namespace " + request.namespace + "`, or NAME.NAMESPACE for a shared one"
     - expression: "!object.spec.?hostNetwork.orValue(false)"
       message: >-
-        a pod with hostNetwork cannot have the Warren sidecar, because other programs of the node could use its login;
+        a pod with hostNetwork cannot have the Warren sidecar, because other processes on the node could use its login;
         remove hostNetwork, or remove the label warrenmq.dev/connect and connect to the MessageQueue directly
     - expression: |-
         object.spec.?initContainers.orValue([]).exists(container,

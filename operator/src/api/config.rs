@@ -108,7 +108,7 @@ pub struct AcceptConfig {
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterConfig {
-    /// True to compress the records that brokers copy. This saves traffic between zones, and needs processor time.
+    /// True to compress the records that brokers copy. This saves traffic between zones, and needs CPU time.
     /// Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compression: Option<bool>,
@@ -241,7 +241,7 @@ pub struct ManagementConfig {
     #[schemars(range(min = 50, max = 1_000_000))]
     pub requests_per_second: Option<i64>,
 
-    /// Path prefix of the API and the web page behind an Ingress, for example /rabbitmq. Paths without
+    /// Path prefix of the API and the management UI behind an Ingress, for example /rabbitmq. Paths without
     /// the prefix still work.
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -160,7 +160,7 @@ pub struct ConsumerStatus {
 
     /// Reason for the desired number: Idle, Depth, Backlog, Load, Unacked, Measuring, MinReplicas,
     /// MaxReplicas, DownstreamSaturated, SingleActiveConsumer, Gathering, Stabilizing,
-    /// Draining, RollingOut or CoolingDown. Problems have a message: FiguresMissing, QueueMissing,
+    /// Draining, RollingOut or CoolingDown. Problems have a message: StatisticsMissing, QueueMissing,
     /// StreamQueue, TargetMissing, TargetTaken, TargetContested, ConsumersMissing or ScaleRefused.
     pub reason: String,
 

@@ -78,13 +78,13 @@ pub struct Issuer {
     #[schemars(extend("maxProperties" = 64))]
     pub scope_aliases: BTreeMap<String, Vec<String>>,
 
-    /// Client of the issuer for the web page, which then offers a login with this issuer. It needs
+    /// Client of the issuer for the management UI, which then offers a login with this issuer. It needs
     /// no secret.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 256))]
     pub client_id: Option<String>,
 
-    /// Scopes that the web page requests, separated by spaces. Default: openid.
+    /// Scopes that the management UI requests, separated by spaces. Default: openid.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub client_scope: Option<String>,

@@ -1,9 +1,9 @@
-//! `spec.management`: access to the broker's web page and management API from outside the cluster.
+//! `spec.management`: access to the broker's management UI and management API from outside the cluster.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Access to the web page and the management API.
+/// Access to the management UI and the management API.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Management {
     /// Route from a Gateway of the Gateway API. Default: none.
@@ -11,17 +11,17 @@ pub struct Management {
     pub route: Option<ManagementRoute>,
 }
 
-/// An HTTPRoute to the web page. The Gateway verifies the certificate of the broker.
+/// An HTTPRoute to the management UI. The Gateway verifies the certificate of the broker.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct ManagementRoute {
-    /// Host name of the page, for example mq.example.com.
+    /// Host name of the management UI, for example mq.example.com.
     #[schemars(
         length(max = 253),
         pattern("^[a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*$")
     )]
     pub hostname: String,
 
-    /// Gateway that serves the page. It must allow routes from this namespace.
+    /// Gateway that serves the management UI. It must allow routes from this namespace.
     pub gateway: GatewayRef,
 }
 

@@ -148,7 +148,7 @@ pub struct MessageQueueSpec {
     #[serde(default)]
     pub service: Service,
 
-    /// Access to the web page and the management API from outside the cluster.
+    /// Access to the management UI and the management API from outside the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub management: Option<Management>,
 
@@ -277,7 +277,7 @@ impl MessageQueueSpec {
         self.allowed_namespaces.is_some()
     }
 
-    /// The route to the web page, if there is one.
+    /// The route to the management UI, if there is one.
     pub fn management_route(&self) -> Option<&ManagementRoute> {
         self.management.as_ref()?.route.as_ref()
     }
@@ -646,7 +646,7 @@ pub struct MessageQueueStatus {
     /// specification. PublishersBlocked: an alarm of the broker blocks publishers. TLSReady: connections are encrypted with the
     /// specified certificate. UsersReady and TopologyReady: the broker matches spec.auth and
     /// spec.topology. ConsumersReady: the broker reports the load of all consumers, and their
-    /// targets can be scaled. CutOver: the source of spec.migrateFrom has neither messages nor programs. Paused: the annotation warrenmq.dev/paused stops all changes.
+    /// targets can be scaled. CutOver: the source of spec.migrateFrom has neither messages nor clients. Paused: the annotation warrenmq.dev/paused stops all changes.
     /// UpgradePending: the broker pods come from another release of the operator. BackupReady: the broker
     /// uploads new messages to spec.backup. Restored: the broker began with spec.restore or spec.standbyOf.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

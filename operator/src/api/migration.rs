@@ -9,9 +9,9 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A running RabbitMQ whose queues move to this broker. Programs can work on both meanwhile. The operator
+/// A running RabbitMQ whose queues move to this broker. Clients can work on both meanwhile. The operator
 /// imports users, permissions, policies, exchanges, queues and bindings. The messages of a queue move as
-/// soon as no program consumes them at the source.
+/// soon as no client consumes them at the source.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct MigrateFrom {
@@ -41,9 +41,9 @@ pub struct SecretRef {
 /// Progress of `spec.migrateFrom`.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct MigrationStatus {
-    /// Number of programs that are connected to the source.
+    /// Number of clients that are connected to the source.
     #[serde(default)]
-    pub programs: i64,
+    pub clients: i64,
 
     /// Queues of the source, unfinished ones first. At most 256.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -59,7 +59,7 @@ pub struct MigratedQueue {
     /// Name of the queue.
     pub name: String,
 
-    /// waiting: programs still consume from the source. moving: its messages move. drained: the source
+    /// waiting: clients still consume from the source. moving: its messages move. drained: the source
     /// has no messages. failed: see the reason; the broker tries again.
     pub state: String,
 

@@ -42,7 +42,7 @@ pub struct Tls {
     #[serde(default)]
     pub mode: TlsMode,
 
-    /// Port 5672 without encryption beside 5671, for programs that cannot use TLS yet. Their passwords can
+    /// Port 5672 without encryption beside 5671, for clients that cannot use TLS yet. Their passwords can
     /// be read on the network. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub plain_port: bool,

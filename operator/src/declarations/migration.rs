@@ -26,7 +26,7 @@ const QUEUES_MAX: usize = 256;
 pub struct MigrationReport {
     /// Progress of all queues.
     pub status: MigrationStatus,
-    /// True if the source has neither messages nor programs.
+    /// True if the source has neither messages nor clients.
     pub is_complete: bool,
     /// Reason why the migration does not begin, or why the source cannot be read.
     pub problem: Option<String>,
@@ -111,7 +111,7 @@ fn succeeded(answer: Answer) -> Result<Answer, BrokerError> {
 struct Migration {
     complete: bool,
     problem: Option<String>,
-    programs: i64,
+    clients: i64,
     queues: Vec<MigratedQueue>,
 }
 
@@ -122,7 +122,7 @@ fn report(migration: Migration) -> MigrationReport {
     queues.truncate(QUEUES_MAX);
     MigrationReport {
         status: MigrationStatus {
-            programs: migration.programs,
+            clients: migration.clients,
             queues,
         },
         is_complete: migration.complete,
@@ -175,7 +175,7 @@ mod tests {
     fn unfinished_queues_come_first() {
         let queue = |name: &str, state: &str| json!({"vhost": "/", "name": name, "state": state, "messages": 1});
         let answer = json!({
-            "complete": false, "problem": null, "programs": 2,
+            "complete": false, "problem": null, "clients": 2,
             "queues": [queue("a", "drained"), queue("b", "waiting"), queue("c", "moving")]
         });
         let report = report(serde_json::from_value(answer).unwrap());

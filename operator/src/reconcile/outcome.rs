@@ -63,7 +63,7 @@ pub enum ReconcileError {
     /// The objects for Prometheus cannot be written.
     #[error(transparent)]
     Monitoring(ApplyError),
-    /// The route to the web page cannot be written.
+    /// The route to the management UI cannot be written.
     #[error(transparent)]
     Route(ApplyError),
     /// The status cannot be written.

@@ -79,10 +79,10 @@ impl OwnedResource for BrokerConfigMap {
 }
 
 /// Setting of a broker that joins a cluster.
-const JOINS: &str = "\nfound = false\n";
+const JOINS: &str = "\nbootstrap = false\n";
 
 /// Setting of a broker that creates a cluster if its volume is empty.
-const FOUNDS: &str = "\nfound = true\n";
+const BOOTSTRAPS: &str = "\nbootstrap = true\n";
 
 /// Name of the configuration file of one broker.
 pub(super) fn node_file(pod: &str) -> String {
@@ -97,7 +97,7 @@ fn node_files(plan: &Plan, file: &str) -> BTreeMap<String, String> {
     let mut files = BTreeMap::new();
     for ordinal in 0..replication.map_or(1, |it| it.replicas) {
         let content = match ordinal {
-            0 if creates_cluster => file.replacen(JOINS, FOUNDS, 1),
+            0 if creates_cluster => file.replacen(JOINS, BOOTSTRAPS, 1),
             _ => file.to_owned(),
         };
         files.insert(node_file(&plan.queue.pod(ordinal)), content);
@@ -301,7 +301,7 @@ pub(super) struct UserFile<'p> {
     section: &'static str,
     /// Name of the setting.
     setting: &'static str,
-    /// Path below the folder of the configuration file.
+    /// Path below the directory of the configuration file.
     pub(super) path: &'static str,
     /// Entry of a ConfigMap with the contents.
     pub(super) source: &'p ConfigMapKey,

@@ -117,11 +117,11 @@ owned_resources! {
     service_monitor: BrokerServiceMonitor,
     /// Alerts for Prometheus.
     prometheus_rule: BrokerPrometheusRule,
-    /// Service of the web page, if `spec.management.route` is set.
+    /// Service of the management UI, if `spec.management.route` is set.
     management_service: ManagementService,
     /// Verification of the brokers by the Gateway of that route.
     management_tls_policy: ManagementTlsPolicy,
-    /// Route from the Gateway to the web page.
+    /// Route from the Gateway to the management UI.
     management_route: ManagementHttpRoute,
 }
 
@@ -160,7 +160,7 @@ mod paths {
     pub(super) const NODES_FOLDER: &str = "/etc/warren-nodes";
     /// Below [`CONFIG_FOLDER`].
     pub(super) const DEFAULT_USER_FOLDER: &str = "default-user";
-    /// Kubernetes clients read the token of their pod from this folder.
+    /// Kubernetes clients read the token of their pod from this directory.
     pub(super) const ACCOUNT_FOLDER: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 }
 

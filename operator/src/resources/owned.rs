@@ -82,7 +82,7 @@ pub enum Stage {
     /// Scraping and alerts. A foreign object of the same name is left as it is, because brokers
     /// serve clients without them.
     Monitoring,
-    /// The route to the web page. Brokers serve clients without it.
+    /// The route to the management UI. Brokers serve clients without it.
     Route,
 }
 

@@ -1,4 +1,4 @@
-//! The objects of `spec.management.route`: a Service for the web page, an HTTPRoute to it, and the
+//! The objects of `spec.management.route`: a Service for the management UI, an HTTPRoute to it, and the
 //! policy with which the Gateway verifies the broker.
 
 use k8s_openapi::api::core::v1::{Service, ServiceSpec};

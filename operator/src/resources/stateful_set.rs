@@ -350,7 +350,7 @@ fn read_only_mount(name: &str, path: &str) -> VolumeMount {
     }
 }
 
-/// One folder with the configuration file, the files that it refers to, and a file for each entry of
+/// One directory with the configuration file, the files that it refers to, and a file for each entry of
 /// the default user.
 fn config_volume(plan: &Plan) -> Volume {
     let config = VolumeProjection {

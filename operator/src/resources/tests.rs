@@ -234,7 +234,7 @@ fn only_the_first_broker_creates_the_cluster_and_only_once() {
     let mut plan = plan_of(REPLICAS);
     let founders = |plan: &Plan| -> Vec<String> {
         let files = config_files(plan).into_iter();
-        let founders = files.filter(|(_, file)| file.contains("\nfound = true\n"));
+        let founders = files.filter(|(_, file)| file.contains("\nbootstrap = true\n"));
         founders.map(|(name, _)| name).collect()
     };
     assert_eq!(founders(&plan), ["orders-0.toml"]);

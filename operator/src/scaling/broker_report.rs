@@ -1,4 +1,4 @@
-//! Reports the numbers of pods to the broker, whose web page shows them.
+//! Reports the numbers of pods to the broker, whose management UI shows them.
 
 use std::convert::Infallible;
 use std::time::Duration;

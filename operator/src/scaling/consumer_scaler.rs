@@ -313,7 +313,7 @@ impl ConsumerScaler {
             let report = Report::new(&load.demand, current, desired, self.clock.now_ms());
             (report, load.error.clone())
         };
-        let is_missing = desired.reason == Reason::FiguresMissing;
+        let is_missing = desired.reason == Reason::StatisticsMissing;
         let now = Instant::now();
         let is_new = self
             .published

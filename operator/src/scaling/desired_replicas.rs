@@ -273,13 +273,13 @@ impl Demand {
     ) -> DesiredReplicas {
         self.current = current;
         let figures = match &self.latest {
-            _ if self.has_expired(now_ms) => return keep(current, rule, Reason::FiguresMissing),
+            _ if self.has_expired(now_ms) => return keep(current, rule, Reason::StatisticsMissing),
             Some(QueueState::Exists(figures)) if figures.stream => {
                 return keep(current, rule, Reason::StreamQueue);
             }
             Some(QueueState::Exists(figures)) => figures,
             Some(QueueState::Missing) => return keep(current, rule, Reason::QueueMissing),
-            None => return keep(current, rule, Reason::FiguresMissing),
+            None => return keep(current, rule, Reason::StatisticsMissing),
         };
         if current > rule.max_replicas {
             return DesiredReplicas::new(rule.max_replicas, Reason::MaxReplicas);

@@ -210,7 +210,7 @@ impl Listener {
                 Err(error) => error.to_string(),
             };
             let delay = self.retry.failed(Instant::now());
-            warn!(object = %self.queue, error, ?delay, "cannot read the figures of queues; trying again after the delay");
+            warn!(object = %self.queue, error, ?delay, "cannot read queue statistics; trying again after the delay");
             for scaler in self.scalers.values() {
                 scaler.load.lock().error = Some(error.clone());
             }

@@ -266,7 +266,7 @@ mod tests {
             &consumer("c"),
             Report {
                 current: None,
-                ..report(3, Reason::FiguresMissing, None)
+                ..report(3, Reason::StatisticsMissing, None)
             },
         );
         let names = lines(&metrics)

@@ -37,7 +37,7 @@ pub enum Reason {
     /// The queue is empty, but not for `cooldown` yet.
     CoolingDown,
     /// The broker sends no figures.
-    FiguresMissing,
+    StatisticsMissing,
     /// The queue does not exist.
     QueueMissing,
     /// The queue is a stream. It keeps consumed messages, so it has no backlog.
@@ -57,7 +57,7 @@ pub enum Reason {
 impl Reason {
     /// Problems that a user must solve. Each has a message.
     pub const PROBLEMS: [Self; 8] = [
-        Self::FiguresMissing,
+        Self::StatisticsMissing,
         Self::QueueMissing,
         Self::StreamQueue,
         Self::TargetMissing,
@@ -91,7 +91,7 @@ impl Reason {
             Self::Draining => "Draining",
             Self::RollingOut => "RollingOut",
             Self::CoolingDown => "CoolingDown",
-            Self::FiguresMissing => "FiguresMissing",
+            Self::StatisticsMissing => "StatisticsMissing",
             Self::QueueMissing => "QueueMissing",
             Self::StreamQueue => "StreamQueue",
             Self::TargetMissing => "TargetMissing",

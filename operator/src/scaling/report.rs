@@ -152,9 +152,9 @@ pub(super) fn message(consumer: &Consumer, reason: Reason, detail: Option<&str>)
         .map(|detail| format!(": {detail}"))
         .unwrap_or_default();
     let mut message = match reason {
-        Reason::FiguresMissing => {
+        Reason::StatisticsMissing => {
             format!(
-                "the broker sends no figures of queue {queue}, so the number of pods stays the same{detail}"
+                "the broker sends no statistics for queue {queue}, so the number of pods stays the same{detail}"
             )
         }
         Reason::QueueMissing => format!(
@@ -242,7 +242,7 @@ mod tests {
         let silent = Report {
             traffic: None,
             current: None,
-            ..report(3, Reason::FiguresMissing, 0)
+            ..report(3, Reason::StatisticsMissing, 0)
         }
         .status("c", None);
         assert_eq!(
@@ -282,7 +282,12 @@ mod tests {
             queue.starts_with("queue q does not exist in virtual host /: declare it"),
             "{queue}"
         );
-        let silent = message(&consumer, Reason::FiguresMissing, Some(&"ü".repeat(1_000))).unwrap();
+        let silent = message(
+            &consumer,
+            Reason::StatisticsMissing,
+            Some(&"ü".repeat(1_000)),
+        )
+        .unwrap();
         assert!(
             (MESSAGE_LENGTH_MAX - 1..=MESSAGE_LENGTH_MAX).contains(&silent.len()),
             "a character has two bytes"

@@ -35,7 +35,7 @@ pub(super) fn problem(input: &StatusInput<'_>) -> Option<Problem> {
     let first = problems(&input.consumers).into_iter().next()?;
     let reason = Reason::PROBLEMS
         .into_iter()
-        .filter(|reason| *reason != Reason::FiguresMissing)
+        .filter(|reason| *reason != Reason::StatisticsMissing)
         .map(Reason::as_str)
         .find(|reason| *reason == first.reason)?;
     Some(Problem {
@@ -47,7 +47,7 @@ pub(super) fn problem(input: &StatusInput<'_>) -> Option<Problem> {
 /// Problems of all consumers, with missing figures last.
 fn problems(consumers: &[ConsumerStatus]) -> Vec<ObjectProblem> {
     let mut problems: Vec<ObjectProblem> = consumers.iter().filter_map(problem_of).collect();
-    problems.sort_by_key(|problem| problem.reason == Reason::FiguresMissing.as_str());
+    problems.sort_by_key(|problem| problem.reason == Reason::StatisticsMissing.as_str());
     problems
 }
 
@@ -101,7 +101,7 @@ mod tests {
             ("True", "AsExpected", None)
         );
         let (condition, problem) = evaluate(vec![
-            status("FiguresMissing", Some("silence")),
+            status("StatisticsMissing", Some("silence")),
             status("TargetMissing", Some("none")),
         ]);
         let [is_ready, reason, message] = condition.unwrap();
@@ -117,10 +117,10 @@ mod tests {
 
     #[test]
     fn missing_figures_do_not_degrade_the_message_queue() {
-        let (condition, problem) = evaluate(vec![status("FiguresMissing", Some("silence"))]);
+        let (condition, problem) = evaluate(vec![status("StatisticsMissing", Some("silence"))]);
         assert_eq!(
             (condition.unwrap()[1].as_str(), problem),
-            ("FiguresMissing", None)
+            ("StatisticsMissing", None)
         );
     }
 }

@@ -24,10 +24,10 @@ pub(super) fn condition(input: &StatusInput<'_>) -> Option<Condition> {
         return Some(input.condition(CUT_OVER, false, "SourceUnusable", problem));
     }
     if report.is_complete {
-        let message = "the source has neither messages nor programs. Remove spec.migrateFrom, and delete the source";
+        let message = "the source has neither messages nor clients. Remove spec.migrateFrom, and delete the source";
         return Some(input.condition(CUT_OVER, true, "Complete", message));
     }
-    let message = "the source still has messages or programs: see status.migration";
+    let message = "the source still has messages or clients: see status.migration";
     Some(input.condition(CUT_OVER, false, "Migrating", message))
 }
 

@@ -61,7 +61,7 @@ pub const TOPOLOGY_READY: &str = "TopologyReady";
 /// Absent without consumers.
 pub const CONSUMERS_READY: &str = "ConsumersReady";
 
-/// Condition type: the source of a migration has neither messages nor programs. Absent without a migration.
+/// Condition type: the source of a migration has neither messages nor clients. Absent without a migration.
 pub const CUT_OVER: &str = "CutOver";
 
 /// Condition type: the broker uploads new messages. Absent without a backup.

@@ -32,7 +32,7 @@ pub(super) async fn copy(
     match found.map_err(failed)? {
         Some(found) if !is_managed(&found) => {
             return Err(format!(
-                "ConfigMap {name} belongs to another program: delete it, so that the operator can write the CA certificates there"
+                "ConfigMap {name} is not managed by Warren: delete it, so that the operator can write the CA certificates there"
             ));
         }
         Some(found) if contains(&found, &desired) => return Ok(()),

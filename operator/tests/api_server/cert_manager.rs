@@ -1,5 +1,5 @@
 //! Certificates from cert-manager, whose controller runs beside the operator. CERT_MANAGER names
-//! its program, and CERT_MANAGER_CRDS the folder with its definitions.
+//! its program, and CERT_MANAGER_CRDS the directory with its definitions.
 
 use std::path::PathBuf;
 use std::process::{Child, Command};

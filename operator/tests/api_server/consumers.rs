@@ -52,7 +52,7 @@ impl Broker {
         };
         let reported = said.reported.clone();
         let router = axum::Router::new()
-            .route("/api/warren/figures", get(tell))
+            .route("/api/warren/statistics", get(tell))
             .route("/api/warren/scaling", put(receive_report))
             .route("/api/warren/drains", get(|| async { "[]" }))
             .route(
@@ -217,7 +217,7 @@ async fn pods_are_requested_at_once_and_kept_while_figures_are_missing() {
 
     fleet.broker.server.abort();
     drop(fleet.broker.figures.send_replace(Value::Null));
-    let status = fleet.until_reason("FiguresMissing").await;
+    let status = fleet.until_reason("StatisticsMissing").await;
     assert_eq!((status.current_replicas, status.wanted_replicas), (3, 3));
     assert_eq!(fleet.replicas().await, Some(3));
     fleet.world.end().await;

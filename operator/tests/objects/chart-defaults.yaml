@@ -568,7 +568,7 @@ spec:
         resources: ["statefulsets"]
         operations: ["CREATE"]
   validations:
-    - message: "the StatefulSet would use a volume claim of another program; if the claim has messages of this MessageQueue, add the label warrenmq.dev/messagequeue with its name"
+    - message: "the StatefulSet would use a volume claim of another workload; if the claim has messages of this MessageQueue, add the label warrenmq.dev/messagequeue with its name"
       expression: |-
         params.metadata.?labels.orValue({}).size() == 0 ||
         !params.metadata.name.matches('^data-' + object.metadata.name + '-[0-9]+$')
@@ -597,7 +597,7 @@ spec:
         resources: ["backendtlspolicies"]
         operations: ["CREATE","UPDATE"]
   validations:
-    - message: "the Warren operator may create only BackendTLSPolicies for the web page of a broker"
+    - message: "the Warren operator may create only BackendTLSPolicies for the management UI of a broker"
       expression: |-
         object.spec.targetRefs.all(target, target.name == object.metadata.name)
 ---
@@ -755,7 +755,7 @@ spec:
         resources: ["httproutes"]
         operations: ["CREATE","UPDATE"]
   validations:
-    - message: "the Warren operator may create only HTTPRoutes from a Gateway to the web page of a broker"
+    - message: "the Warren operator may create only HTTPRoutes from a Gateway to the management UI of a broker"
       expression: |-
         object.spec.?hostnames.orValue([]).size() == 1 && !object.spec.hostnames[0].startsWith('*') &&
         object.spec.parentRefs.all(parent, parent.kind == 'Gateway') &&
@@ -1135,7 +1135,7 @@ spec:
             probe.?httpGet.?host.orValue('') == '' && probe.?tcpSocket.?host.orValue('') == '') &&
           [container.?lifecycle.?postStart, container.?lifecycle.?preStop].all(hook,
             hook.?httpGet.?host.orValue('') == '' && hook.?tcpSocket.?host.orValue('') == ''))
-    - message: "the Warren operator may not mount files of a node or volumes of other programs"
+    - message: "the Warren operator may not mount files of a node or volumes of other workloads"
       expression: |-
         variables.volumes.all(volume,
           has(volume.projected) || has(volume.configMap) || has(volume.secret) || has(volume.downwardAPI) || has(volume.emptyDir)) &&
@@ -1150,7 +1150,7 @@ spec:
           has(source.serviceAccountToken) && variables.isBroker))
 ---
 # Source: warren/templates/sidecar.yaml
-# Refuses pods that would start without the sidecar, because their programs could not connect.
+# Refuses pods that would start without the sidecar, because their applications could not connect.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -1185,7 +1185,7 @@ spec:
         "use a name from `kubectl get messagequeues --namespace " + request.namespace + "`, or NAME.NAMESPACE for a shared one"
     - expression: "!object.spec.?hostNetwork.orValue(false)"
       message: >-
-        a pod with hostNetwork cannot have the Warren sidecar, because other programs of the node could use its login;
+        a pod with hostNetwork cannot have the Warren sidecar, because other processes on the node could use its login;
         remove hostNetwork, or remove the label warrenmq.dev/connect and connect to the MessageQueue directly
     - expression: |-
         object.spec.?initContainers.orValue([]).exists(container,

@@ -144,7 +144,7 @@ data:
     [cluster]
     listen = "0.0.0.0:5680"
     nodes = ["orders-0.orders-nodes.default.svc:5680", "orders-1.orders-nodes.default.svc:5680", "orders-2.orders-nodes.default.svc:5680"]
-    found = true
+    bootstrap = true
     certificate = "/etc/warren-nodes/tls.crt"
     key = "/etc/warren-nodes/tls.key"
     ca = "/etc/warren-nodes/ca.crt"
@@ -172,7 +172,7 @@ data:
     [cluster]
     listen = "0.0.0.0:5680"
     nodes = ["orders-0.orders-nodes.default.svc:5680", "orders-1.orders-nodes.default.svc:5680", "orders-2.orders-nodes.default.svc:5680"]
-    found = false
+    bootstrap = false
     certificate = "/etc/warren-nodes/tls.crt"
     key = "/etc/warren-nodes/tls.key"
     ca = "/etc/warren-nodes/ca.crt"
@@ -200,7 +200,7 @@ data:
     [cluster]
     listen = "0.0.0.0:5680"
     nodes = ["orders-0.orders-nodes.default.svc:5680", "orders-1.orders-nodes.default.svc:5680", "orders-2.orders-nodes.default.svc:5680"]
-    found = false
+    bootstrap = false
     certificate = "/etc/warren-nodes/tls.crt"
     key = "/etc/warren-nodes/tls.key"
     ca = "/etc/warren-nodes/ca.crt"

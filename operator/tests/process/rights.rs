@@ -240,14 +240,21 @@ fn forbidden_objects() -> Vec<(Value, Changes, &'static str)> {
     };
     let route = |field, value| {
         let route = object("HTTPRoute", "orders-management");
-        (route, vec![(field, value)], "to the web page of a broker")
+        (
+            route,
+            vec![(field, value)],
+            "to the management UI of a broker",
+        )
     };
     let token = json!({"serviceAccountToken": {"path": "token"}});
     let (node, privileges) = (
         "the network or the processes of their node",
         "without privileges",
     );
-    let (volumes, accounts) = ("volumes of other programs", "a token of the ServiceAccount");
+    let (volumes, accounts) = (
+        "volumes of other workloads",
+        "a token of the ServiceAccount",
+    );
     vec![
         secret(vec![
             ("/type", json!("kubernetes.io/service-account-token")),
@@ -263,7 +270,7 @@ fn forbidden_objects() -> Vec<(Value, Changes, &'static str)> {
         (
             object("BackendTLSPolicy", "orders-management"),
             vec![("/spec/targetRefs/0/name", json!("database"))],
-            "BackendTLSPolicies for the web page",
+            "BackendTLSPolicies for the management UI",
         ),
         secret(vec![("/type", json!("bootstrap.kubernetes.io/token"))]),
         pod(vec![("/spec/template/spec/hostNetwork", json!(true))], node),
@@ -472,7 +479,7 @@ async fn operator_uses_no_volumes_of_other_stateful_sets() {
         while create().await.is_ok() {
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
-        assert_refused(name, create().await, "a volume claim of another program");
+        assert_refused(name, create().await, "a volume claim of another workload");
         let owners = json!({"metadata": {"ownerReferences": []}});
         let result = world.as_operator::<PersistentVolumeClaim>();
         let result = result

@@ -13,7 +13,7 @@ use super::fill_queue;
 const MESSAGES: u64 = 500_000;
 
 #[test]
-#[ignore = "a measurement; set WARREN_BROKER to an optimised program"]
+#[ignore = "a measurement; set WARREN_BROKER to an optimised binary"]
 fn measure_one_shovel() -> Result<()> {
     let folder = DataFolder::new()?;
     measure("Warren", Broker::start(&folder)?.address, "quorum")?;

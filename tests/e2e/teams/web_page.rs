@@ -1,4 +1,4 @@
-//! People log in with OAuth on the web page behind Traefik, and see only the virtual hosts of their tokens.
+//! People log in with OAuth on the management UI behind Traefik, and see only the virtual hosts of their tokens.
 
 use std::fs::File;
 use std::process::{Child, Command, Stdio};

@@ -3,7 +3,7 @@
 //!
 //! `broker/replication` makes the decisions, as in the broker. The files here perform the tasks of `broker/src/cluster/`,
 //! step by step:
-//! - [`process`]: a node, from its start until it leads. Its folder has the member file, copies and repairs of the log;
+//! - [`process`]: a node, from its start until it leads. Its directory has the member file, copies and repairs of the log;
 //! - [`follower`], [`links`]: copies of the log;
 //! - [`membership`]: nodes that join and leave;
 //! - [`network`]: connections that delay, lose and break;

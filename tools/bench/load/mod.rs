@@ -1,4 +1,4 @@
-//! A load generator that sends many messages with little processor time.
+//! A load generator that sends many messages with little CPU time.
 //!
 //! Each producer and each consumer is a thread with its own connection. Producers send frames that
 //! were encoded once, in large writes. Consumers read only frame headers and the stamp in each

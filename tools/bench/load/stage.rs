@@ -38,7 +38,7 @@ impl Stage {
     }
 
     /// Waits until `messages` more can be in flight, or the load is over. Producers wait in turn: if they
-    /// polled, hundreds of them would leave no processor time to consumers.
+    /// polled, hundreds of them would leave no CPU time to consumers.
     pub(super) fn wait_for_capacity(&self, messages: u64) {
         if let Some(capacity) = &self.capacity {
             let permits = capacity.acquire_many((messages * self.factor) as u32);

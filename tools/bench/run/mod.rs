@@ -1,5 +1,5 @@
 //! Runs the scenarios repeatedly and alternates the brokers. Each broker starts with an empty
-//! folder.
+//! directory.
 
 mod sidecar;
 
@@ -88,10 +88,10 @@ struct ScenarioRun {
 }
 
 impl Bench {
-    /// Prepares a run, and pins this process to the processors of the load.
+    /// Prepares a run, and pins this process to the CPUs of the load.
     ///
     /// # Errors
-    /// The data folder cannot be created, or the processors do not exist.
+    /// The data directory cannot be created, or the CPUs do not exist.
     pub(crate) fn new(
         installation: Installation,
         perf_test: Option<PerfTest>,
@@ -99,7 +99,8 @@ impl Bench {
         products: Vec<Product>,
         repeats: Repeats,
     ) -> Result<Self> {
-        std::fs::create_dir_all(installation.certificates()).context("create the data folder")?;
+        std::fs::create_dir_all(installation.certificates())
+            .context("create the data directory")?;
         certificates::write(&installation.certificates())?;
         let sync_file = SyncFile::new(&installation.data)?;
         let disk = Disk::under(&installation.data)?;
@@ -175,7 +176,7 @@ impl Bench {
             };
             match self.measure(&scenario_run, running) {
                 Ok(running) => broker = Some(running),
-                // The next broker starts with an empty folder, so a failure has no later effect.
+                // The next broker starts with an empty directory, so a failure has no later effect.
                 Err(error) => {
                     let failure = format!(
                         "{} {} (repeat {repeat}): {error:#}",
@@ -469,7 +470,7 @@ impl ScenarioRun {
     }
 }
 
-/// Runs a load on the broker or sidecar at `address`. Also returns the processor time of these processes
+/// Runs a load on the broker or sidecar at `address`. Also returns the CPU time of these processes
 /// for each message, in microseconds.
 fn load_with_processor_time(
     address: SocketAddr,

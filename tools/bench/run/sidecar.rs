@@ -73,7 +73,7 @@ impl Bench {
         Ok(())
     }
 
-    /// Runs a load through a new sidecar and measures the sidecar's processor time.
+    /// Runs a load through a new sidecar and measures the sidecar's CPU time.
     fn load_sidecar(&mut self, scenario_run: &ScenarioRun, load: &Load) -> Result<Outcome> {
         let sidecar = self.start_sidecar()?;
         let (outcome, each) = load_with_processor_time(ADDRESS, load, &[sidecar.pid()])?;
@@ -81,7 +81,7 @@ impl Bench {
         Ok(outcome)
     }
 
-    /// Starts a sidecar on the processors of the load, because it runs in the client's pod.
+    /// Starts a sidecar on the CPUs of the load, because it runs in the client's pod.
     fn start_sidecar(&self) -> Result<Sidecar> {
         let installation = &self.installation;
         let mut sidecar = Sidecar::start(

@@ -47,7 +47,7 @@ fn install(installation: &Installation<'_>) -> Result<()> {
 
 fn run(run: &Run<'_>) -> Result<Vec<Case>> {
     let certificates = run.folder.join("source/t/certs");
-    std::fs::create_dir_all(&certificates).context("make a folder for certificates")?;
+    std::fs::create_dir_all(&certificates).context("make a directory for certificates")?;
     let copy = |from: &str, to: &str| {
         std::fs::copy(run.certificates.join(from), certificates.join(to))
             .with_context(|| format!("copy {from}"))

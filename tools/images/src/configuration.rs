@@ -19,7 +19,7 @@ pub struct Configuration {
     pub command: Vec<String>,
     /// Environment variables, `NAME=value`.
     pub env: Vec<String>,
-    /// Folders that are volumes.
+    /// Directories that are volumes.
     pub volumes: Vec<String>,
     /// Ports that the program listens on.
     pub ports: Vec<u16>,

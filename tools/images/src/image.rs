@@ -17,7 +17,7 @@ pub const USER: u32 = 65532;
 pub struct Image {
     /// Repository and tag, such as `warrenmq/broker:0.1.0`.
     pub name: String,
-    /// Processor architecture.
+    /// CPU architecture.
     pub architecture: Architecture,
     /// Settings of a container.
     pub configuration: Configuration,
@@ -25,7 +25,7 @@ pub struct Image {
     pub layer: Layer,
 }
 
-/// A processor architecture with the name that Go and OCI use.
+/// A CPU architecture with the name that Go and OCI use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Architecture {
     /// x86-64.
@@ -75,7 +75,7 @@ impl Image {
         Ok(image)
     }
 
-    /// An image for this machine with the files in `root` and a folder `/tmp`. It runs as [`USER`].
+    /// An image for this machine with the files in `root` and a directory `/tmp`. It runs as [`USER`].
     ///
     /// # Errors
     /// The files cannot be read, or this machine is neither x86-64 nor AArch64.
@@ -100,7 +100,7 @@ impl Image {
         let program =
             std::fs::read(binary).with_context(|| format!("read {}", binary.display()))?;
         if needs_loader(&program)
-            .with_context(|| format!("{} is no 64-bit ELF program", binary.display()))?
+            .with_context(|| format!("{} is not a 64-bit ELF binary", binary.display()))?
         {
             bail!(
                 "{} is dynamically linked and cannot run in an empty image: build it without RUSTFLAGS, or add the flags in .cargo/config.toml to them",

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use tar::{Builder, EntryType, Header};
 
-/// Files, folders and links by path, without a leading slash.
+/// Files, directories and links by path, without a leading slash.
 #[derive(Debug, Default)]
 pub struct Layer {
     entries: BTreeMap<PathBuf, Entry>,
@@ -38,7 +38,7 @@ enum Contents {
 }
 
 impl Layer {
-    /// Adds a file with the permissions `mode`. Missing parent folders are readable by all users.
+    /// Adds a file with the permissions `mode`. Missing parent directories are readable by all users.
     pub fn file(&mut self, path: &str, mode: u32, contents: Vec<u8>) {
         self.insert(
             PathBuf::from(path),
@@ -67,7 +67,7 @@ impl Layer {
         self.insert(PathBuf::from(path), Entry::Link { target });
     }
 
-    /// Adds an empty folder with the permissions `mode` and the user and group `owner`.
+    /// Adds an empty directory with the permissions `mode` and the user and group `owner`.
     pub fn folder(&mut self, path: &str, mode: u32, owner: u32) {
         self.insert(PathBuf::from(path), Entry::Folder { mode, owner });
     }
@@ -89,7 +89,7 @@ impl Layer {
     /// Adds the tree below `root`, which must not change until the layer is written.
     ///
     /// # Errors
-    /// A folder cannot be read.
+    /// A directory cannot be read.
     pub fn tree(&mut self, root: &Path) -> Result<()> {
         self.tree_below(root, Path::new(""))
     }

@@ -8,7 +8,7 @@ use warren_images::release::{Profile, Release};
 fn main() -> Result<()> {
     ensure!(
         std::env::args_os().len() == 1,
-        "this program has no arguments; it builds the images into target/images"
+        "this command takes no arguments; it builds the images into target/images"
     );
     let Release { broker, operator } = Release::build(Profile::Release)?;
     for image in [broker, operator] {

@@ -21,7 +21,7 @@ const OPERATOR: &str = "warren-operator";
 /// Name of the sidecar's program, which cargo builds with the broker.
 pub const SIDECAR: &str = "warren-sidecar";
 
-/// Name of the program that creates the data folder in a volume of another user.
+/// Name of the program that creates the data directory in a volume of another user.
 pub const VOLUME: &str = "warren-volume";
 
 /// `CAP_CHOWN` and `CAP_DAC_OVERRIDE`, which [`VOLUME`] needs.
@@ -90,12 +90,12 @@ pub enum Profile {
     /// No optimisation and no debug information, for the fastest first build.
     Quick,
     /// Settings of a release: optimised and small. The first build takes about 19 minutes on one
-    /// processor.
+    /// CPU.
     Release,
 }
 
 impl Release {
-    /// Builds outdated programs and writes the archives to `images` in cargo's target folder.
+    /// Builds outdated programs and writes the archives to `images` in cargo's target directory.
     ///
     /// # Errors
     /// A program does not compile, or an archive cannot be written. The error contains cargo's
@@ -141,7 +141,7 @@ impl BuiltImage {
 
     /// Writes the image `<repository>/<part>:<version>` to `archive`.
     ///
-    /// `part` is `broker` or `operator`, and `programs` is the folder with `warren-<part>` for this architecture.
+    /// `part` is `broker` or `operator`, and `programs` is the directory with `warren-<part>` for this architecture.
     ///
     /// # Errors
     /// The program is missing or not static, or the archive cannot be written.
@@ -209,15 +209,15 @@ pub fn workspace() -> PathBuf {
         .to_owned()
 }
 
-/// cargo's target folder, which may be outside the checkout.
+/// cargo's target directory, which may be outside the checkout.
 pub fn target_folder() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| workspace().join("target"), PathBuf::from)
 }
 
 /// Builds the two programs with cargo and prints the packages that it compiles. Returns their
-/// folder.
+/// directory.
 ///
-/// A test runner that has compiled the programs sets `WARREN_PROGRAMS` to their folder.
+/// A test runner that has compiled the programs sets `WARREN_PROGRAMS` to their directory.
 fn compile(target: &Path, profile: Profile) -> Result<PathBuf> {
     if let (Profile::Dev, Some(folder)) = (profile, std::env::var_os("WARREN_PROGRAMS")) {
         return Ok(folder.into());
@@ -271,12 +271,12 @@ fn compile(target: &Path, profile: Profile) -> Result<PathBuf> {
         }
     }
     if !cargo.wait().context("wait for cargo")?.success() {
-        bail!("the programs of the images do not compile:{errors}");
+        bail!("the binaries of the images do not compile:{errors}");
     }
     Ok(programs_folder(target, folder))
 }
 
-/// Returns the folder of the programs that cargo has built with `profile`. cargo adds a folder for the target that the
+/// Returns the directory of the programs that cargo has built with `profile`. cargo adds a directory for the target that the
 /// checkout's cargo configuration names.
 pub fn programs_folder(target: &Path, profile: &str) -> PathBuf {
     let triple = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);

@@ -1,4 +1,4 @@
-# Addons of a local cluster: DNS for Services, volumes, and the permissions of the two programs that
+# Addons of a local cluster: DNS for Services, volumes, and the permissions of the two components that
 # provide them. `local.rs` replaces the words in braces.
 apiVersion: v1
 kind: Service

@@ -108,7 +108,7 @@ fn missing_controllers(offered: &str) -> Vec<&'static str> {
         .collect()
 }
 
-/// Version 1: copies the allowed processors and memory nodes, because a new group has none.
+/// Version 1: copies the allowed CPUs and memory nodes, because a new group has none.
 fn copy_cpuset(parent: &Path, group: &Path) -> Result<()> {
     for file in ["cpuset.cpus", "cpuset.mems"] {
         let (from, to) = (parent.join(file), group.join(file));
@@ -120,7 +120,7 @@ fn copy_cpuset(parent: &Path, group: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Gives a group ten times the usual share of the processors, in both versions. All pods would otherwise have to
+/// Gives a group ten times the usual share of the CPUs, in both versions. All pods would otherwise have to
 /// share the part of a single process of this machine, such as one compiler.
 fn raise_share(group: &Path) -> Result<()> {
     for (file, share) in [("cpu.shares", "10240"), ("cpu.weight", "1000")] {

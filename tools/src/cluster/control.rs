@@ -12,7 +12,7 @@ use super::pki::{Pki, Subject};
 use crate::process::{HANG, wait_until};
 use crate::programs::Programs;
 
-/// Name of the control plane's folder in the folder of a cluster.
+/// Name of the control plane's directory in the directory of a cluster.
 pub(super) const FOLDER: &str = "control";
 
 /// Programs of a cluster without nodes.
@@ -70,7 +70,7 @@ impl ControlPlane<'_> {
         wait_until(HANG, || {
             self.namespace.check("etcd")?;
             self.namespace.check("kube-apiserver")?;
-            // Checking the port is cheap. Starting kubectl takes processor time from the API
+            // Checking the port is cheap. Starting kubectl takes CPU time from the API
             // server.
             let is_open = TcpStream::connect((self.plan.control(), 6443)).is_ok();
             Ok(is_open && kubectl(&["get", "--raw", "/readyz"]).is_ok())
@@ -95,7 +95,7 @@ impl ControlPlane<'_> {
 
         let kubeconfig = self.kubeconfig("provisioner", "provisioner")?;
         let volumes = self.folder.join("volumes");
-        std::fs::create_dir_all(&volumes).context("create the folder of the volumes")?;
+        std::fs::create_dir_all(&volumes).context("create the directory of the volumes")?;
         self.spawn(
             "provisioner",
             vec![

@@ -52,7 +52,7 @@ impl KindCluster {
         Ok(cluster)
     }
 
-    /// Connects to the running cluster with this folder and name.
+    /// Connects to the running cluster with this directory and name.
     pub(super) fn connect(folder: &Path, name: &str) -> Result<Self> {
         let cluster = Self {
             name: kind_name(name),
@@ -126,8 +126,8 @@ impl KindCluster {
 
 const KUBECONFIG: &str = "kind.kubeconfig";
 
-/// Removes the cluster with this folder or name, if there is one. A cluster that a user has created with `deploy/kind.yaml` has no
-/// folder.
+/// Removes the cluster with this directory or name, if there is one. A cluster that a user has created with `deploy/kind.yaml` has no
+/// directory.
 pub(super) fn down(folder: &Path, name: &str) -> Result<()> {
     let name = kind_name(name);
     let has_folder = exists(folder);

@@ -1,9 +1,9 @@
 //! The provider without a container engine, which runs each part of Kubernetes as a process of this
 //! machine.
 //!
-//! See [`super::network`] for the network. One folder of the cache contains all files of a cluster:
+//! See [`super::network`] for the network. One directory of the cache contains all files of a cluster:
 //! keys, logs, the nodes' `/var/lib`, and volumes. [`down`] also finds its namespaces, interface
-//! and control groups through this folder.
+//! and control groups through this directory.
 
 use std::path::{Path, PathBuf};
 
@@ -49,7 +49,7 @@ pub(super) struct LocalCluster {
 /// Maximum of nodes in a local cluster.
 pub(super) const NODES_MAX: u8 = 9;
 
-/// File with the [`State`] in the folder of the cluster.
+/// File with the [`State`] in the directory of the cluster.
 const STATE: &str = "local.json";
 
 /// Programs that the machine needs besides the built ones, with their Debian packages.
@@ -160,7 +160,7 @@ impl LocalCluster {
     fn claim(folder: &Path, options: &Options, source: Source) -> Result<Self> {
         let clusters = folder
             .parent()
-            .context("the folder of a cluster is in the cache")?;
+            .context("the directory of a cluster is in the cache")?;
         let _lock = Lock::of(
             &clusters.join("addresses.lock"),
             "another cluster chooses its addresses",
@@ -310,7 +310,7 @@ impl LocalCluster {
     }
 }
 
-/// Stops the cluster in `folder` and removes the folder. Does nothing if there is no cluster.
+/// Stops the cluster in `folder` and removes the directory. Does nothing if there is no cluster.
 pub(super) fn down(folder: &Path, name: &str) -> Result<()> {
     if !exists(folder) {
         return Ok(());

@@ -206,7 +206,7 @@ impl Cluster {
         &self.kubeconfig
     }
 
-    /// The folder with kubectl and helm.
+    /// The directory with kubectl and helm.
     pub fn bin(&self) -> &Path {
         self.programs.bin()
     }
@@ -336,7 +336,7 @@ fn client(programs: &Programs, name: &str, kubeconfig: &Path) -> Command {
     command
 }
 
-/// The provider of the cluster in this folder, if there is one.
+/// The provider of the cluster in this directory, if there is one.
 fn provider_of(folder: &Path) -> Option<Provider> {
     if local::exists(folder) {
         Some(Provider::Local)

@@ -16,7 +16,7 @@ use crate::process::{HANG, ProcessId, wait_until};
 /// A running group.
 #[derive(Debug)]
 pub(super) struct Namespace {
-    /// Folder of the logs and of `holder`, the stat line of the process that started the group.
+    /// Directory of the logs and of `holder`, the stat line of the process that started the group.
     folder: PathBuf,
     /// First process of the group.
     init: ProcessId,
@@ -117,7 +117,7 @@ impl Namespace {
         // All programs are written in Go. With more memory, they collect garbage less often.
         const SCRIPT: &str = r#"log=$1 record=$2; shift 2
             GOGC=400 PATH="${1%/*}:$PATH" "$@" > "$log" 2>&1 < /dev/null & echo $! > "$record""#;
-        let name = program.file_name().context("a program has a name")?;
+        let name = program.file_name().context("a binary has a name")?;
         let (log, record) = (
             self.folder.join(name).with_extension("log"),
             self.record_of(Path::new(name)),

@@ -70,7 +70,7 @@ impl Node<'_> {
         self.mount_folders()?;
         self.pretend_kernel_settings()?;
         std::fs::create_dir_all(self.folder.join("cni"))
-            .context("create the folder of the network configuration")?;
+            .context("create the directory of the network configuration")?;
         self.write("cni/10-pods.conflist", &self.cni_config().to_string())?;
         let config = self.write("containerd.toml", &self.containerd_config()?)?;
         self.spawn(
@@ -132,7 +132,7 @@ impl Node<'_> {
         self.spawn("kube-proxy", vec![format!("--config={}", config.display())])
     }
 
-    /// Mounts the node's own folders over fixed paths below `/run`, `/var/lib` and `/var/log`.
+    /// Mounts the node's own directories over fixed paths below `/run`, `/var/lib` and `/var/log`.
     fn mount_folders(&self) -> Result<()> {
         self.namespace
             .run(&["mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", "/run"])?;

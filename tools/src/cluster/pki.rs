@@ -13,7 +13,7 @@ use rcgen::{
 };
 use serde_json::json;
 
-/// The folder with the files, and the CAs.
+/// The directory with the files, and the CAs.
 pub(super) struct Pki {
     folder: PathBuf,
     ca: Authority,
@@ -46,7 +46,7 @@ impl Pki {
         Ok(pki)
     }
 
-    /// Path of a file in this folder.
+    /// Path of a file in this directory.
     pub(super) fn path(&self, file: &str) -> PathBuf {
         self.folder.join(file)
     }

@@ -9,7 +9,7 @@ use crate::{conda, sample};
 /// The origin of the Kubernetes programs and of helm.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 pub enum Source {
-    /// Kubernetes 1.36, compiled with Go. The first start takes 10 to 15 minutes on two processors.
+    /// Kubernetes 1.36, compiled with Go. The first start takes 10 to 15 minutes on two CPUs.
     #[default]
     Compiled,
     /// Kubernetes 1.34 from conda-forge. Needs micromamba, mamba or conda.

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail};
 use crate::command::output_of;
 use crate::packages::{AptGet, install_missing};
 
-/// Downloads packages with their dependencies and unpacks them into the folder `root`, which becomes
+/// Downloads packages with their dependencies and unpacks them into the directory `root`, which becomes
 /// the root of an image.
 ///
 /// Needs root and apt-get. Packages that this machine has installed are downloaded too.

@@ -47,7 +47,7 @@ pub struct Broker {
 }
 
 impl Broker {
-    /// Starts a broker on an empty folder in `scratch` and waits until it accepts connections.
+    /// Starts a broker on an empty directory in `scratch` and waits until it accepts connections.
     ///
     /// # Errors
     /// The broker does not open its ports. The error contains the end of its log.
@@ -59,7 +59,7 @@ impl Broker {
         manages: bool,
     ) -> Result<Self> {
         let (data, log) = (scratch.join("data"), scratch.join("broker.log"));
-        std::fs::create_dir_all(&data).context("make a data folder")?;
+        std::fs::create_dir_all(&data).context("make a data directory")?;
         // The mount belongs to the mount namespace of this run and ends with it.
         output_of(
             Command::new("mount")
@@ -186,7 +186,7 @@ listeners.management = "127.0.0.3:15672"
 listeners.management_https = ["127.0.0.3:15671"]
 cluster.listen = "127.0.0.3:5680"
 cluster.nodes = ["127.0.0.3:5680", "127.0.0.4:5680"]
-cluster.found = true"#;
+cluster.bootstrap = true"#;
 
 /// Ports and cluster of the other node.
 const FOLLOWER: &str = r#"

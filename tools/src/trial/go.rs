@@ -10,7 +10,7 @@ use super::suite::{Installation, put};
 use crate::command::output_of;
 use crate::packages::install_missing;
 
-/// Copies `module`, a path with its version, into the folder `source`, because Go's module cache is
+/// Copies `module`, a path with its version, into the directory `source`, because Go's module cache is
 /// read-only.
 ///
 /// # Errors
@@ -27,7 +27,7 @@ pub fn source(installation: &Installation<'_>, module: &str) -> Result<PathBuf> 
     let described: Value = serde_json::from_str(&described).context("read the output of go")?;
     let module = described["Dir"]
         .as_str()
-        .context("go reports no folder for the module")?;
+        .context("go reports no directory for the module")?;
     output_of(
         Command::new("cp")
             .args(["--recursive", "--no-preserve=mode", module])

@@ -50,9 +50,9 @@ pub struct Trial {
     pub suite: String,
     /// The tested broker.
     pub product: Product,
-    /// Path of Warren's program.
+    /// Path of Warren's binary.
     pub program: PathBuf,
-    /// Folder for logs and results.
+    /// Directory for logs and results.
     pub results: PathBuf,
     /// Whether to run only the part for `make test`.
     pub is_quick: bool,
@@ -121,13 +121,13 @@ impl Trial {
         let log = self.results.join(format!("{}.log", suite.name));
         let output = File::create(&log).with_context(|| format!("create {}", log.display()))?;
         let scratch =
-            TempDir::with_prefix("warren-conformance-").context("make a scratch folder")?;
+            TempDir::with_prefix("warren-conformance-").context("make a scratch directory")?;
         let inner_run = InnerRun {
             trial: self.clone(),
             folder: folder.to_owned(),
             scratch: scratch.path().to_owned(),
         };
-        let this = std::env::current_exe().context("find this program")?;
+        let this = std::env::current_exe().context("find this binary")?;
         let mut inside = sandbox::inside(this.as_os_str())
             .env(VARIABLE, serde_json::to_string(&inner_run)?)
             .stdin(Stdio::null())

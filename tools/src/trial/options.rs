@@ -26,13 +26,13 @@ pub(super) struct SuiteOptions {
     /// The tested broker.
     #[arg(long, value_enum, default_value = "warren")]
     pub(super) broker: Product,
-    /// Path of Warren's program. The default is a release build of this checkout.
+    /// Path of Warren's binary. The default is a release build of this checkout.
     #[arg(long, env = "WARREN_BROKER")]
     pub(super) warren: Option<PathBuf>,
     /// Number of suites that run at the same time.
     #[arg(long, default_value_t = 1)]
     pub(super) jobs: usize,
-    /// Folder for logs and results. The default is in cargo's target folder.
+    /// Directory for logs and results. The default is in cargo's target directory.
     #[arg(long)]
     pub(super) results: Option<PathBuf>,
 }
@@ -44,7 +44,7 @@ impl SuiteOptions {
         self.only.is_empty() && !self.quick && self.broker == Product::Warren
     }
 
-    /// Folder for logs and results of the program `name`.
+    /// Directory for logs and results of the program `name`.
     #[must_use]
     pub(super) fn results_folder(&self, name: &str) -> PathBuf {
         self.results
@@ -81,7 +81,7 @@ impl SuiteOptions {
         let suites = self.choose(all)?;
         install_missing(&[("ip", "iproute2"), ("unshare", "util-linux")])?;
         let results = self.results_folder(name);
-        std::fs::create_dir_all(&results).context("create the results folder")?;
+        std::fs::create_dir_all(&results).context("create the results directory")?;
         let program = match (self.broker, &self.warren) {
             (Product::Rabbitmq, _) => PathBuf::new(),
             (_, None) => Release::broker_program(Profile::Dev)?,

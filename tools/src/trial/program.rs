@@ -16,7 +16,7 @@ use crate::sandbox;
 /// A program that runs suites and writes a page about their results.
 #[derive(Debug, Clone, Copy)]
 pub struct SuiteProgram {
-    /// Name of the program, of its recipe in the Makefile, and of its results folder.
+    /// Name of the program, of its recipe in the Makefile, and of its results directory.
     pub name: &'static str,
     /// All suites. The longest come first, for parallel runs.
     pub suites: &'static [Suite],
@@ -95,7 +95,7 @@ impl SuiteProgram {
         Ok(ExitCode::SUCCESS)
     }
 
-    /// Writes the page to the results folder, and to `docs` if it is to be published. Returns
+    /// Writes the page to the results directory, and to `docs` if it is to be published. Returns
     /// whether the end of the published page is up to date.
     fn write_page(&self, report: &Report, arguments: &Arguments) -> Result<bool> {
         let appendix = (self.appendix)(&report.outcomes);

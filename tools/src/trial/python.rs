@@ -32,7 +32,7 @@ pub fn environment(installation: &Installation<'_>, packages: &[&str]) -> Result
     .map(drop)
 }
 
-/// Unpacks the source distribution `<name>==<version>`, which has the tests, into the folder
+/// Unpacks the source distribution `<name>==<version>`, which has the tests, into the directory
 /// `source`.
 ///
 /// # Errors

@@ -10,7 +10,7 @@ use super::case::Case;
 use super::suite::{Exception, Installation, Run};
 use crate::command::output_of;
 
-/// Copies the crate `name` into the folder `source`.
+/// Copies the crate `name` into the directory `source`.
 ///
 /// # Errors
 /// The crate cannot be downloaded or copied.
@@ -120,7 +120,7 @@ pub const SETTINGS: &[&str] = &[
     "profile.test.debug=false",
 ];
 
-/// A cargo command with a target folder beside the sources.
+/// A cargo command with a target directory beside the sources.
 ///
 /// The command does not inherit cargo's variables about this package, because some build scripts
 /// depend on them and would recompile everything for each checkout.

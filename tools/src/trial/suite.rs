@@ -62,7 +62,7 @@ pub struct Exception {
 /// The installation of a suite.
 #[derive(Debug)]
 pub struct Installation<'a> {
-    /// The suite's folder in the cache.
+    /// The suite's directory in the cache.
     pub folder: &'a Path,
     /// Version of the [`Suite`].
     pub version: &'a str,
@@ -71,17 +71,17 @@ pub struct Installation<'a> {
 /// A run of a suite.
 #[derive(Debug)]
 pub struct Run<'a> {
-    /// Folder of the installation.
+    /// Directory of the installation.
     pub folder: &'a Path,
-    /// An empty folder.
+    /// An empty directory.
     pub scratch: &'a Path,
     /// The tested broker.
     pub product: Product,
-    /// Folder for logs and results.
+    /// Directory for logs and results.
     pub results: &'a Path,
-    /// Folder of the broker's `data` and `broker.log`.
+    /// Directory of the broker's `data` and `broker.log`.
     pub broker: &'a Path,
-    /// Folder of the TLS certificates in [`super::certificates`].
+    /// Directory of the TLS certificates in [`super::certificates`].
     pub certificates: &'a Path,
     /// Whether to run only the part for `make test`.
     pub is_quick: bool,
@@ -100,7 +100,7 @@ impl Run<'_> {
 }
 
 impl Suite {
-    /// Returns the installation folder. Installs the suite if it is missing or has another recipe.
+    /// Returns the installation directory. Installs the suite if it is missing or has another recipe.
     ///
     /// # Errors
     /// A download or a build fails.
@@ -110,7 +110,7 @@ impl Suite {
             .join(format!("{}-{}", self.name, self.version));
         let lock = folder.with_file_name(format!("{}-{}.lock", self.name, self.version));
         let _lock = Lock::of(&lock, "another run installs the suite")?;
-        // The marker is written last, so it exists only in complete folders.
+        // The marker is written last, so it exists only in complete directories.
         let (marker, recipe) = (folder.join("installed"), self.recipe.join("\n"));
         if std::fs::read_to_string(&marker).is_ok_and(|installed| installed == recipe) {
             return Ok(folder);
@@ -158,14 +158,14 @@ pub fn cases_of(program: &mut Command) -> Result<Vec<Case>> {
     eprintln!("{said}");
     ensure!(
         output.status.success(),
-        "the program failed ({}) after: {}",
+        "the test client failed ({}) after: {}",
         output.status,
         said.lines().last().unwrap_or("")
     );
     Ok(Case::from_lines(&said))
 }
 
-/// Writes a file of a program that is built in the installation folder.
+/// Writes a file of a program that is built in the installation directory.
 ///
 /// # Errors
 /// The file cannot be written.

@@ -43,7 +43,7 @@ while not lost or confirmed < count:
             confirmed, lost = 0, True
     else:
         print(f"confirmed {message}", flush=True)
-        # At full speed, the publisher would use the processor that the next broker needs.
+        # At full speed, the publisher would use the CPU that the next broker needs.
         time.sleep(0.005)
         confirmed += 1
         if confirmed == count and not halfway:

@@ -10,7 +10,7 @@ use super::Queue;
 const INTERVAL_MILLIS: u64 = 100;
 
 /// Messages per second from which consumers are fast. Such consumers do little besides receiving, so they get more
-/// messages if publishers leave them the processor.
+/// messages if publishers leave them the CPU.
 const FAST: u64 = 50_000;
 
 /// Number of ready messages below which publishers do not wait. Consumers need some during the pause of a publisher.

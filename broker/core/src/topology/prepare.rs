@@ -441,7 +441,7 @@ impl Topology {
             return Err(precondition(text));
         }
         let id = self.free_queue_id(logged).ok_or_else(|| {
-            let text = "no queue id is left; export the definitions and import them into a new data folder";
+            let text = "no queue id is left; export the definitions and import them into a new data directory";
             Exception::channel(ReplyCode::ResourceError, text)
         })?;
         Ok((id, self.least_loaded_shard()))

@@ -88,7 +88,7 @@ fn one_connection_gets_its_delivery_while_others_wait() {
         .read_broker(&message[consumed..], 0, &mut script.output);
     assert!(
         !script.connection.end_turn(&script.output),
-        "the program has not read the message"
+        "the application has not read the message"
     );
     assert_eq!(script.output.program.len(), message.len());
     script.output.program.clear();

@@ -38,7 +38,7 @@ fn program_is_connected_before_the_broker_and_gets_the_reason_after_a_minute() {
     assert!(!script.connection.needs_broker());
     script.wait(1);
     let is_closed = script.connection.is_program_closed();
-    assert!(!is_closed, "the program has time for its answer");
+    assert!(!is_closed, "the application has time for its answer");
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn publishes_of_a_silent_program_reach_the_broker_after_a_long_outage() {
     let read = script
         .connection
         .read_program(&late, script.now, &mut script.output);
-    assert_eq!(read, 0, "the program has left");
+    assert_eq!(read, 0, "the application has left");
     script.connect();
     let sent = script.sent_to_broker();
     assert!(sent.contains(&"basic.publish".to_owned()), "{sent:?}");

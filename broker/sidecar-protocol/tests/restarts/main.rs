@@ -200,7 +200,7 @@ impl Program {
             }
             ToClient::ConnectionCloseOk(_) => self.is_closed = true,
             ToClient::ConnectionClose(_) | ToClient::ChannelClose(_) | ToClient::BasicNack(_) => {
-                panic!("the program sees an error: {method:?}")
+                panic!("the application sees an error: {method:?}")
             }
             _ => {}
         }

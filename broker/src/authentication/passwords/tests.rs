@@ -176,7 +176,7 @@ async fn user_from_variables_is_the_node_user() {
 
 #[tokio::test]
 async fn configured_user_replaces_guest() {
-    let folder = tempfile::tempdir().expect("a folder for the secrets");
+    let folder = tempfile::tempdir().expect("a directory for the secrets");
     let (name_file, password_file) = (
         folder.path().join("username"),
         folder.path().join("password"),
@@ -231,7 +231,7 @@ async fn configured_user_replaces_guest() {
 
 #[tokio::test]
 async fn next_and_previous_password_of_the_configured_user_are_valid() {
-    let folder = tempfile::tempdir().expect("a folder for the secrets");
+    let folder = tempfile::tempdir().expect("a directory for the secrets");
     let write =
         |name: &str, text: &str| std::fs::write(folder.path().join(name), text).expect("written");
     write("username", "app");
@@ -483,7 +483,7 @@ fn simultaneous_logins_with_one_password_share_a_hash() {
 
 #[tokio::test]
 async fn configured_guest_can_log_in_from_other_hosts() {
-    let folder = tempfile::tempdir().expect("a folder for the secrets");
+    let folder = tempfile::tempdir().expect("a directory for the secrets");
     let (name_file, password_file) = (
         folder.path().join("username"),
         folder.path().join("password"),

@@ -71,7 +71,7 @@ impl ApiServer {
     }
 
     fn at(address: SocketAddr) -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let token = folder.path().join("token");
         std::fs::write(&token, "our-own").expect("written");
         let config =

@@ -66,7 +66,7 @@ fn check_migration(queue: &Value, service: &str) -> Result<(), CommandError> {
     }
     let reason =
         format!("the migration is running, and may reach the old broker through Service {service}");
-    let hint = "stop the programs at the old broker, wait for the condition CutOver, and remove spec.migrateFrom";
+    let hint = "stop the clients of the old broker, wait for the condition CutOver, and remove spec.migrateFrom";
     Err(CommandError::new(PURPOSE, 1, reason, hint))
 }
 
@@ -90,7 +90,7 @@ fn redirected(mut service: Value, own: &Value) -> Result<Value, CommandError> {
     let mut ports = own["spec"]["ports"].as_array().cloned().unwrap_or_default();
     let plain = json!(5672);
     if old_port(&plain).is_some() && !ports.iter().any(|port| port["port"] == plain) {
-        let reason = "its programs use port 5672, and the MessageQueue has only TLS";
+        let reason = "its clients use port 5672, and the MessageQueue has only TLS";
         return Err(CommandError::new(
             PURPOSE,
             1,

@@ -202,7 +202,7 @@ pub(super) fn explain(error: CommandError) -> CommandError {
     }
     error.with_hint(
         "check that the node runs on this host, and run the command as the node's user or root; \
-         WARREN_DATA_DIR names its data folder",
+         WARREN_DATA_DIR names its data directory",
     )
 }
 

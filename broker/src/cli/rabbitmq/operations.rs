@@ -95,7 +95,7 @@ fn export(node: &Node, file: &Path) -> Result<(), CommandError> {
     node.introduce(&format!("Exporting definitions to {} ...", file.display()))?;
     std::fs::write(file, document).map_err(|error| {
         let reason = format!("{} cannot be written: {error}", file.display());
-        let hint = "name a file in an existing folder, or - for standard output";
+        let hint = "name a file in an existing directory, or - for standard output";
         failure(reason, hint)
     })
 }

@@ -28,7 +28,7 @@ pub(super) enum ReportCommand {
     /// Print the version of RabbitMQ that the node imitates.
     #[command(name = "server_version")]
     ServerVersion,
-    /// Print the version of RabbitMQ whose commands this program understands.
+    /// Print the version of RabbitMQ whose commands this binary understands.
     Version,
 }
 

@@ -1,8 +1,10 @@
 //! The part of a shell that health checks and start commands for RabbitMQ's image need.
 //!
-//! The container image contains no tools that an intruder could use. But a container engine runs the health check
-//! `test: rabbitmq-diagnostics ping` as `/bin/sh -c "rabbitmq-diagnostics ping"`. So this program is also `/bin/sh`, and runs commands
-//! with `&&`, `||`, `;`, `&`, parentheses, quotes, variables and redirections.
+//! A container engine runs the health check `test: rabbitmq-diagnostics ping` as `/bin/sh -c "rabbitmq-diagnostics ping"`.
+//! The image has no other shell, so this binary is also `/bin/sh`. It runs commands with `&&`, `||`, `;`, `&`, parentheses,
+//! quotes, variables and redirections.
+//!
+//! Anybody who can run a command in the container can use this shell, its `nc -z` and the HTTP client of the CLI.
 
 mod script;
 
@@ -66,7 +68,7 @@ pub(super) fn run(arguments: &[OsString]) -> u8 {
     }
 }
 
-/// Reads a script in the working directory, or else in a folder of `PATH`.
+/// Reads a script in the working directory, or else in a directory of `PATH`.
 fn read_script(file: &str) -> io::Result<String> {
     let folders = std::env::var_os("PATH").unwrap_or_default();
     let mut paths = std::env::split_paths(&folders).map(|folder| folder.join(file));

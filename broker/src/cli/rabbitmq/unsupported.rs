@@ -11,7 +11,7 @@ const REPLACEMENTS: &[(&[&str], &str)] = &[
     ),
     (
         &["reset", "force_reset"],
-        "stop the node and delete its data folder",
+        "stop the node and delete its data directory",
     ),
     (
         &[
@@ -90,7 +90,7 @@ mod tests {
         let known = || ["list_queues", "status"].into_iter();
         let reset = error("reset", known());
         assert_eq!(reset.code, exit_code::SOFTWARE);
-        assert!(reset.to_string().contains("delete its data folder"));
+        assert!(reset.to_string().contains("delete its data directory"));
         let mistyped = error("list_queue", known());
         assert_eq!(mistyped.code, exit_code::USAGE);
         assert!(mistyped.to_string().contains("did you mean 'list_queues'?"));

@@ -101,7 +101,7 @@ impl Converter<'_> {
             return Ok(true);
         }
         if key == "mnesia_base" {
-            // The default data folder is in the volume at this path.
+            // The default data directory is in the volume at this path.
             if !value.starts_with("/var/lib/rabbitmq") {
                 self.set("data_dir", format!("{value}/warren"), entry);
             }

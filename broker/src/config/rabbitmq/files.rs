@@ -174,7 +174,7 @@ fn candidates(path: &Path) -> [PathBuf; 3] {
     })
 }
 
-/// Returns the files `*.conf` of a folder in the order of their names.
+/// Returns the files `*.conf` of a directory in the order of their names.
 fn files_of(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let mut paths: Vec<_> = entries.map(|entry| entry.path()).collect();

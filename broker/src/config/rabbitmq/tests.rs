@@ -3,9 +3,9 @@ use std::path::Path;
 
 use super::*;
 
-/// Reads a configuration file and variables. Paths in the result have no folder.
+/// Reads a configuration file and variables. Paths in the result have no directory.
 fn read_file(name: &str, text: &str, variables: &[(&str, &str)]) -> (Converted, String) {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let path = folder.path().join(name);
     fs::write(&path, text).expect("written");
     let file = if name == "enabled_plugins" {
@@ -195,7 +195,7 @@ fn settings_of_variables_apply() {
 
 #[test]
 fn files_of_a_folder_apply_in_the_order_of_their_names() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a directory");
     let write =
         |name: &str, text: &str| fs::write(folder.path().join(name), text).expect("written");
     write("20-b.conf", "default_vhost = b");

@@ -90,11 +90,11 @@ function add(refresh) {
   });
 }
 
-function migrationSection({ source, programs, problem, complete, queues }) {
+function migrationSection({ source, clients, problem, complete, queues }) {
   const open = queues.filter(({ state }) => state !== 'drained');
   const summary = complete
-    ? `All queues have moved from ${source}, and no program uses it any more. End the migration, and delete the old broker.`
-    : `${counted(programs, 'program')} still ${programs === 1 ? 'uses' : 'use'} ${source}. `
+    ? `All queues have moved from ${source}, and no client uses it any more. End the migration, and delete the old broker.`
+    : `${counted(clients, 'client')} still ${clients === 1 ? 'uses' : 'use'} ${source}. `
       + `${counted(open.length, 'queue')} of ${count(queues.length)} ${open.length === 1 ? 'has' : 'have'} messages there.`;
   return section('Migration',
     element('p', {}, problem ?? summary),

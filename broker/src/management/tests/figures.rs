@@ -18,7 +18,7 @@ impl Lines {
         let request = world.request(
             ("guest", "guest"),
             Method::Get,
-            &format!("/warren/figures?{query}"),
+            &format!("/warren/statistics?{query}"),
             Json::Null,
         );
         let response = world
@@ -140,7 +140,7 @@ async fn figures_need_monitoring_and_visible_queues() {
     world.add_user("manager", "management").await;
     world.put("/vhosts/other", json!({})).await;
     let refused = async |user: &str, query: &str| {
-        let path = format!("/warren/figures{query}");
+        let path = format!("/warren/statistics{query}");
         world
             .ask_as((user, "secret"), Method::Get, &path, Json::Null)
             .await
@@ -171,7 +171,7 @@ async fn figure_readers_are_limited_and_replaced_after_disconnects() {
     }
     let one_more = async || {
         world
-            .ask(Method::Get, "/warren/figures?queue=%252F/q", Json::Null)
+            .ask(Method::Get, "/warren/statistics?queue=%252F/q", Json::Null)
             .await
     };
     assert_eq!(one_more().await.status, StatusCode::SERVICE_UNAVAILABLE);
@@ -181,7 +181,7 @@ async fn figure_readers_are_limited_and_replaced_after_disconnects() {
         let request = world.request(
             ("guest", "guest"),
             Method::Get,
-            "/warren/figures?queue=%252F/q",
+            "/warren/statistics?queue=%252F/q",
             Json::Null,
         );
         if world

@@ -73,7 +73,7 @@ async fn ackmode_settles_fetched_messages() {
         json!({"routed": true})
     );
     for (ackmode, redelivered) in [("ack_requeue_true", false), ("reject_requeue_true", true)] {
-        // RabbitMQ's web page sends numbers as text.
+        // RabbitMQ's management UI sends numbers as text.
         let body = json!({"count": "5", "ackmode": ackmode, "encoding": "auto", "truncate": "6", "vhost": "/"});
         let messages = world.post("/queues/%2F/q/get", body).await.body;
         assert_eq!(

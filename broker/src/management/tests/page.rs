@@ -1,4 +1,4 @@
-//! The files of the web page.
+//! The files of the management UI.
 
 use super::*;
 

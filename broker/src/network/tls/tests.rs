@@ -17,7 +17,7 @@ struct Files {
 impl Files {
     fn new() -> Self {
         let files = Self {
-            folder: tempfile::tempdir().expect("a folder for the files"),
+            folder: tempfile::tempdir().expect("a directory for the files"),
         };
         let signed =
             rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("a certificate");

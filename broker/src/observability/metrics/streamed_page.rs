@@ -70,7 +70,7 @@ impl ChunkSender {
 
 /// The client did not read the page in time.
 #[derive(Debug, Error)]
-#[error("the page was not read in time")]
+#[error("the metrics page was not read in time")]
 struct PageTimeout;
 
 /// Returns a response body that `write` produces while it is sent. The page holds `permit` until it

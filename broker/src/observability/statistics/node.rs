@@ -10,7 +10,7 @@ use warren_storage::{FileDisk, Retention};
 
 use crate::blocking;
 
-/// Reads the node's resources from the operating system and the log folder. Clones share the
+/// Reads the node's resources from the operating system and the log directory. Clones share the
 /// permit.
 #[derive(Clone)]
 pub(crate) struct NodeProbe {

@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn alarm_is_on_while_less_than_the_reserve_is_free() {
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let disk = FileDisk::open(folder.path().join("log")).expect("created");
         let log = Log::open(disk, Options::default(), |_| {}).expect("an empty log");
         let alarms = Arc::new(Alarms::new(Metrics::new().expect("names differ")));

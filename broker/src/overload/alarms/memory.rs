@@ -133,10 +133,7 @@ impl MemoryMonitor {
     fn update_limit(&mut self) {
         match process_memory_limit() {
             Ok(limit) if limit != self.limit => {
-                info!(
-                    before = self.limit,
-                    limit, "the limit of memory has changed"
-                );
+                info!(before = self.limit, limit, "the memory limit has changed");
                 self.limit = limit;
             }
             _ => {}

@@ -176,10 +176,10 @@ mod tests {
 
     /// Creates the files of a machine with 1 GiB.
     fn machine(groups: &str, mounts: &[&str], files: &[(&str, &str)]) -> TempDir {
-        let root = tempfile::tempdir().expect("a folder");
+        let root = tempfile::tempdir().expect("a directory");
         let write = |path: &str, text: &str| {
             let path = root.path().join(path);
-            std::fs::create_dir_all(path.parent().expect("a folder")).expect("made");
+            std::fs::create_dir_all(path.parent().expect("a directory")).expect("made");
             std::fs::write(path, text).expect("written");
         };
         write(

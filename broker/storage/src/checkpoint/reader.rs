@@ -215,7 +215,7 @@ fn read_head<F: Files>(source: &mut FileSource<'_, F>) -> Result<(Head, u32), Op
     let version = u32_at(body, 8);
     if !(OLDEST_VERSION..=VERSION).contains(&version) {
         let reason = format!(
-            "it was written in format version {version}, but this program supports version {VERSION}"
+            "it was written in format version {version}, but this binary supports version {VERSION}"
         );
         return Err(OpenError::Newer {
             file: FILE_NAME.to_owned(),

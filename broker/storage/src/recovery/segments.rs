@@ -34,7 +34,7 @@ pub(crate) fn sequence_numbers(names: &[String]) -> Vec<u32> {
 pub fn owner_of_log<D: Disk>(disk: &D) -> Result<Option<u128>, LogError> {
     let names = disk
         .list()
-        .map_err(LogError::io("list the files of", "the log folder"))?;
+        .map_err(LogError::io("list the files of", "the log directory"))?;
     for seq in sequence_numbers(&names) {
         match read_header(disk, seq) {
             Ok((header, _)) => return Ok(Some(header.cluster_id)),
@@ -53,7 +53,7 @@ pub fn owner_of_log<D: Disk>(disk: &D) -> Result<Option<u128>, LogError> {
 pub fn last_readable_record<D: Disk>(disk: &D) -> Result<Option<RecordId>, LogError> {
     let names = disk
         .list()
-        .map_err(LogError::io("list the files of", "the log folder"))?;
+        .map_err(LogError::io("list the files of", "the log directory"))?;
     let Some(seq) = sequence_numbers(&names).pop() else {
         return Ok(None);
     };

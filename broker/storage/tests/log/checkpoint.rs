@@ -260,12 +260,16 @@ fn unfinished_deletion_is_completed_when_opening() {
     );
 }
 
-/// Opens a damaged folder and returns the error message.
+/// Opens a damaged directory and returns the error message.
 fn corruption_error(disk: &FaultyDisk) -> String {
     let names = disk.names();
     match open_with(disk, small(SEGMENT_LEN, 78)) {
         Err(error @ OpenError::Corrupt { .. }) => {
-            assert_eq!(disk.names(), names, "a failed opening changed the folder");
+            assert_eq!(
+                disk.names(),
+                names,
+                "a failed opening changed the directory"
+            );
             error.to_string()
         }
         Err(other) => panic!("unexpected error: {other}"),

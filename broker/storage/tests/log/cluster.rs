@@ -1,5 +1,5 @@
 //! Three logs of a cluster with random appends, copies, cuts, checkpoints, power cuts and changes
-//! of the leader. After every step, the folder of every node must open at every moment of the step.
+//! of the leader. After every step, the directory of every node must open at every moment of the step.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Logs in real folders, their permissions, and reading records by position.
+//! Logs in real directories, their permissions, and reading records by position.
 
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use warren_storage::{FaultyDisk, FileDisk, FolderError, Options, ReadError};
 
 use crate::world::{item, open, record, small};
 
-/// A folder for one test, which is deleted when it is dropped.
+/// A directory for one test, which is deleted when it is dropped.
 pub(crate) struct Scratch(pub(crate) PathBuf);
 
 impl Scratch {
@@ -19,7 +19,7 @@ impl Scratch {
 }
 
 impl Drop for Scratch {
-    #[expect(clippy::disallowed_methods, reason = "the test's own folder")]
+    #[expect(clippy::disallowed_methods, reason = "the test's own directory")]
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }
@@ -67,8 +67,8 @@ fn error_for_an_invalid_folder_contains_its_path() {
     assert!(error.to_string().contains("/proc/warren/data"), "{error}");
 }
 
-/// Returns the permissions of a folder, and of the files in it without duplicates.
-#[expect(clippy::disallowed_methods, reason = "the test's own folder")]
+/// Returns the permissions of a directory, and of the files in it without duplicates.
+#[expect(clippy::disallowed_methods, reason = "the test's own directory")]
 fn modes(folder: &Path) -> (u32, Vec<u32>) {
     let mode = |path: &Path| std::fs::metadata(path).unwrap().mode() & 0o7777;
     let files = std::fs::read_dir(folder)
@@ -93,12 +93,12 @@ fn new_folder_is_private() {
     assert_eq!(
         modes(&folder.0.join("data")),
         (0o700, vec![0o700]),
-        "the missing parent folders"
+        "the missing parent directories"
     );
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the test's own folder")]
+#[expect(clippy::disallowed_methods, reason = "the test's own directory")]
 fn readable_folder_becomes_private() {
     let folder = Scratch::new("set_mode");
     let (mut log, _) = open(FileDisk::open(&folder.0).unwrap(), small(8192, 1)).unwrap();

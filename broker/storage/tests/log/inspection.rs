@@ -1,4 +1,4 @@
-//! Inspections must find the same end and faults as recovery, must not change the folder, and must
+//! Inspections must find the same end and faults as recovery, must not change the directory, and must
 //! work while a broker uses the log.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Kills a real process at random while it writes to a real folder.
+//! Kills a real process at random while it writes to a real directory.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;

@@ -22,7 +22,7 @@ pub(crate) fn id(term: u64, index: u64) -> RecordId {
     RecordId { term, index }
 }
 
-/// The content of a log folder.
+/// The content of a log directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Content {
     /// The record before the first replayed one.

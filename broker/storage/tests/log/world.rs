@@ -8,7 +8,7 @@ use warren_storage::{Disk, Kind, Log, OpenError, Options, Random, Record, Recove
 /// A record without its position, for comparisons after a restart.
 pub(crate) type Item = (Tag, Bytes);
 
-/// Options for a log with small segments. `seed` must differ each time a folder is opened, as it
+/// Options for a log with small segments. `seed` must differ each time a directory is opened, as it
 /// does in a broker.
 pub(crate) fn small(segment_len: u32, seed: u64) -> Options {
     Options {

@@ -1,4 +1,4 @@
-//! The NetworkPolicy, and the route to the web page.
+//! The NetworkPolicy, and the route to the management UI.
 
 use k8s_openapi::api::networking::v1::NetworkPolicyIngressRule;
 

@@ -267,16 +267,16 @@ fn without_figures_pods_stay_and_the_least_number_is_kept() {
     let mut demand = Demand::default();
     assert_eq!(
         demand.desired_replicas(&rule, 7, T0),
-        is(7, Reason::FiguresMissing)
+        is(7, Reason::StatisticsMissing)
     );
     assert_eq!(
         demand.desired_replicas(&rule, 0, T0),
-        is(1, Reason::FiguresMissing)
+        is(1, Reason::StatisticsMissing)
     );
     demand.record(Some(figures(T0, 0, 0)), &rule, T0);
     assert_eq!(
         demand.desired_replicas(&rule, 7, T0 + FIGURES_AGE_MAX_MS + 1),
-        is(7, Reason::FiguresMissing)
+        is(7, Reason::StatisticsMissing)
     );
     demand.record(None, &rule, T0 + 1_000);
     assert_eq!(

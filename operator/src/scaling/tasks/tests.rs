@@ -90,7 +90,7 @@ async fn broker(waiting: &Numbers) -> Endpoint {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let router = axum::Router::new()
-        .route("/api/warren/figures", get(say))
+        .route("/api/warren/statistics", get(say))
         .route("/api/warren/drains", get(std::future::pending::<String>));
     tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
     Endpoint {

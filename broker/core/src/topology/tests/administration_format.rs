@@ -4,7 +4,7 @@ use alloc::vec;
 
 use super::*;
 
-/// Existing data folders contain these bytes, so they must never change.
+/// Existing data directories contain these bytes, so they must never change.
 #[test]
 fn administration_log_format_is_stable() {
     let check = |change, expected: &[u8]| assert_encoding(Change::Administration(change), expected);

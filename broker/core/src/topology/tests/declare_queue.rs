@@ -364,7 +364,7 @@ fn ids_of_logged_queues_are_not_reused() {
     fixture.refused(
         declare_queue("more", durable),
         506,
-        "no queue id is left; export the definitions and import them into a new data folder",
+        "no queue id is left; export the definitions and import them into a new data directory",
     );
     fixture.queue("transient queues have ids of their own");
 }

@@ -145,7 +145,7 @@ proptest! {
     }
 }
 
-/// Existing data folders contain these bytes, so they must never change.
+/// Existing data directories contain these bytes, so they must never change.
 #[test]
 fn topology_log_format_is_stable() {
     let vhost: Arc<str> = Arc::from("/");

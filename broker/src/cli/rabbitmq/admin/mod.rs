@@ -313,7 +313,7 @@ impl Admin {
                 written.map_err(|error| {
                     failure(
                         format!("{}: {error}", file.display()),
-                        "name a file in an existing folder",
+                        "name a file in an existing directory",
                     )
                 })?;
                 self.confirm(&format!("Exported definitions to {}", file.display()))
