@@ -113,6 +113,7 @@ fn declaration_spec(plan: &Plan, observed: &Observed) -> DeclarationSpec {
         objects.config.as_ref().map(|config| &config.metadata),
     ];
     DeclarationSpec {
+        uid: plan.owner.uid.clone(),
         endpoint: has_ready_broker(observed).then(|| endpoint(&plan.tls, observed)),
         pods: (0..plan.pods())
             .map(|ordinal| plan.queue.pod(ordinal))

@@ -61,6 +61,17 @@ pub fn for_declarations(report: &SyncReport) -> Vec<Event> {
     events
 }
 
+/// The Event for objects of a namespace that stay in the broker, because they were declared only for
+/// an earlier MessageQueue.
+pub fn inherited(namespace: &str, objects: &[String]) -> Event {
+    let note = format!(
+        "namespace {namespace} declared these objects only for an earlier MessageQueue, so the operator does not delete them. \
+         Declare them again, or delete them in the broker: {}",
+        objects.join(", ")
+    );
+    warning("Inherited", &note)
+}
+
 /// Events for consumers whose number of pods changed.
 pub fn for_scaling(changes: &[ScaleChange]) -> Vec<Event> {
     changes.iter().map(scale_event).collect()

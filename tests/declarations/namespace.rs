@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use warren_operator::api::Rights;
-use warren_operator::declarations::inventory::Inventory;
+use warren_operator::declarations::inventory::{Inventory, Records};
 use warren_operator::declarations::object::BrokerObject;
 use warren_operator::declarations::sync::namespace::{
     DesiredNamespace, MessageStore, NamespaceSync,
@@ -12,19 +12,19 @@ use warren_operator::declarations::sync::namespace::{
 use super::*;
 
 impl World {
-    async fn declare(&mut self, desired: &DesiredNamespace) -> Result<SyncReport> {
-        let mut sync = NamespaceSync::new(&self.api, "shop", &mut self.cache);
+    pub(super) async fn declare(&mut self, desired: &DesiredNamespace) -> Result<SyncReport> {
+        let mut sync = NamespaceSync::new(&self.api, &self.uid, "shop", &mut self.cache);
         sync.declare("uid", desired).await?;
         Ok(sync.into_report())
     }
 
-    async fn release(&mut self, protected: &BTreeSet<MessageStore>) -> Result<bool> {
-        let mut sync = NamespaceSync::new(&self.api, "shop", &mut self.cache);
+    pub(super) async fn release(&mut self, protected: &BTreeSet<MessageStore>) -> Result<bool> {
+        let mut sync = NamespaceSync::new(&self.api, &self.uid, "shop", &mut self.cache);
         Ok(sync.release(protected).await?)
     }
 }
 
-fn namespace(users: &[&str], mut topology: Value) -> Result<DesiredNamespace> {
+pub(super) fn namespace(users: &[&str], mut topology: Value) -> Result<DesiredNamespace> {
     topology["deletionPolicy"] = json!("Delete");
     let mut state = declared(json!([]), "", topology)?;
     state.users.extend(users.iter().map(|&name| DesiredUser {
@@ -39,7 +39,7 @@ fn namespace(users: &[&str], mut topology: Value) -> Result<DesiredNamespace> {
 }
 
 fn inventory() -> Inventory {
-    Inventory::named("warren_namespace_shop".into())
+    Inventory::named("warren_namespace_shop".into(), UID)
 }
 
 /// Objects that each need a part of the inventory.
@@ -51,7 +51,11 @@ fn long_objects(count: usize) -> Vec<BrokerObject> {
 #[tokio::test]
 async fn leftovers_count_against_the_limit_and_users_come_first() -> Result<()> {
     let mut world = World::new()?;
-    inventory().write(&world.api, &long_objects(22)).await?;
+    let leftovers = Records {
+        own: long_objects(22),
+        inherited: Vec::new(),
+    };
+    inventory().write(&world.api, &leftovers).await?;
     let mut desired = namespace(
         &["app"],
         json!({"queues": [{"vhost": "shop", "name": "q"}]}),
@@ -61,7 +65,7 @@ async fn leftovers_count_against_the_limit_and_users_come_first() -> Result<()> 
     assert_eq!(reasons(&report.topology), [("queue q in shop", "TooLong")]);
     assert!(!world.exists("/api/queues/shop/q").await?);
     assert!(world.exists("/api/users/app").await?);
-    assert!(inventory().read(&world.api).await?[0].is_user());
+    assert!(inventory().read(&world.api).await?.own[0].is_user());
     Ok(())
 }
 
@@ -70,7 +74,7 @@ async fn users_are_revoked_although_the_inventory_cannot_grow() -> Result<()> {
     let mut world = World::new()?;
     world.declare(&namespace(&["old"], json!({}))?).await?;
     let mut full = inventory().read(&world.api).await?;
-    full.extend(long_objects(63));
+    full.own.extend(long_objects(63));
     inventory().write(&world.api, &full).await?;
     let names: Vec<String> = (0..100).map(|number| format!("{number:0200}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();

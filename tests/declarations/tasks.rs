@@ -108,6 +108,7 @@ async fn has_password(world: &World, password: &str) -> bool {
 /// Input of the task for `hello`, whose broker is ready.
 fn spec(world: &World, auth: Value) -> Result<DeclarationSpec> {
     Ok(DeclarationSpec {
+        uid: world.uid.clone(),
         endpoint: Some(world.endpoint()),
         pods: vec!["hello-0".into()],
         mounted_versions: vec![Some("1".into())],

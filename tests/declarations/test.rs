@@ -3,6 +3,7 @@
 
 mod namespace;
 mod oauth;
+mod restore;
 mod tasks;
 
 use std::time::{Duration, Instant};
@@ -22,10 +23,15 @@ use warren_tests::harness::{Broker, Connection, DataFolder, HANG};
 struct World {
     broker: Broker,
     api: BrokerApi,
+    /// UID of the MessageQueue.
+    uid: String,
     cache: SyncCache,
     now: Instant,
     folder: DataFolder,
 }
+
+/// UID of the first MessageQueue of a broker.
+const UID: &str = "first";
 
 /// File with the next password of the operator's user.
 const NEXT_PASSWORD: &str = "next-password";
@@ -51,6 +57,7 @@ impl World {
         Ok(Self {
             broker,
             api,
+            uid: UID.into(),
             cache: SyncCache::default(),
             now: Instant::now(),
             folder,
@@ -59,7 +66,7 @@ impl World {
 
     async fn synchronize(&mut self, desired: &DesiredState) -> Result<SyncReport> {
         self.now += Duration::from_secs(5);
-        Ok(synchronize(&self.api, desired, &mut self.cache, self.now).await?)
+        Ok(synchronize(&self.api, &self.uid, desired, &mut self.cache, self.now).await?)
     }
 
     /// Sends a management request as another client.

@@ -1,4 +1,5 @@
 //! A MessageQueue with a backup in a real S3 server, a restore to an earlier moment, and a planned swap with a standby.
+//! A team shares the first broker, and its queues must survive both.
 
 use anyhow::{Result, ensure};
 use serde_json::{Map, Value, json};
@@ -14,6 +15,9 @@ use crate::check_rejected;
 use crate::orders::{NAMESPACE, manifest};
 
 const SECRET: &str = "backup-credentials";
+
+/// Namespace and virtual host of a team.
+const TEAM: &str = "tenant";
 
 /// Publishes each of its arguments to the queue `orders`, with confirms.
 const PUBLISH: &str = r#"
@@ -47,6 +51,7 @@ pub(crate) fn check(cluster: &Cluster) -> Result<()> {
     let in_place = east.patch(json!({"restore": {"source": west.url()}}));
     check_rejected(in_place, "spec.restore", "create a new MessageQueue")?;
     east.publish(&["first", "second"])?;
+    add_team(east)?;
     let mut restore = source;
     restore["time"] = east.archived_moment()?;
     east.publish(&["third"])?;
@@ -67,11 +72,84 @@ pub(crate) fn check(cluster: &Cluster) -> Result<()> {
     west.wait_until_ready()?;
     west.wait_for_reason("BackupReady", "Archiving")?;
     ensure!(west.messages()? == ["first", "second", "third"]);
+    team_keeps_its_objects(past)?;
+    team_keeps_its_objects(west)?;
+    team_moves_one_queue(west)?;
+    refused_team_loses_only_its_user(west)?;
     let withdrawn = west.patch(json!({"standbyOf": {"promotionToken": null}}));
     check_rejected(withdrawn, "standby", "cannot become a standby again")?;
     // The store ends with this function.
     east.kubectl(&["delete", "mq", "east", "past", "west", "--wait=false"])?;
+    cluster.kubectl(&["delete", "namespace", TEAM, "--wait=false"])?;
     Ok(())
+}
+
+/// Gives the team a user and two queues with a message each.
+fn add_team(broker: Queue<'_>) -> Result<()> {
+    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": TEAM, "labels": {"backup": "yes"}}});
+    broker.cluster.apply(&namespace.to_string())?;
+    for name in ["invoices", "refunds"] {
+        broker.declare_team_queue(name)?;
+        let key = format!("routing_key={name}");
+        let persistent = r#"properties={"delivery_mode":2}"#;
+        broker.exec(&[
+            "rabbitmqadmin",
+            "-V",
+            TEAM,
+            "publish",
+            "exchange=orders",
+            &key,
+            "payload=x",
+            persistent,
+        ])?;
+    }
+    let access = json!({"serviceAccount": "default", "consume": ["invoices"]});
+    broker.declare_for_team("QueueAccess", "app", access)
+}
+
+/// No object of the team names `broker`.
+fn team_keeps_its_objects(broker: Queue<'_>) -> Result<()> {
+    // The Event follows the synchronization of the team.
+    let selector = format!(
+        "--field-selector=reason=Inherited,involvedObject.name={}",
+        broker.name
+    );
+    retry(CLUSTER_HANG, || {
+        let events = broker.kubectl(&["get", "events", &selector])?;
+        ensure!(events.contains("queue invoices in tenant"), "{events}");
+        Ok(())
+    })?;
+    broker.wait_for_team_queues(&["invoices\t1", "refunds\t1"])?;
+    let bindings = broker.exec(&[
+        "rabbitmqctl",
+        "list_bindings",
+        "-p",
+        TEAM,
+        "source_name",
+        "routing_key",
+    ])?;
+    ensure!(bindings.contains("orders\trefunds"), "{bindings}");
+    ensure!(broker.has_team_user()?);
+    Ok(())
+}
+
+fn team_moves_one_queue(broker: Queue<'_>) -> Result<()> {
+    broker.declare_team_queue("invoices")?;
+    broker.wait_for_team_queues(&["invoices\t1", "refunds\t1"])?;
+    let object = format!("queue/{}-invoices", broker.name);
+    broker.cluster.kubectl(&["-n", TEAM, "delete", &object])?;
+    broker.wait_for_team_queues(&["refunds\t1"])
+}
+
+fn refused_team_loses_only_its_user(broker: Queue<'_>) -> Result<()> {
+    broker
+        .cluster
+        .kubectl(&["label", "namespace", TEAM, "backup-"])?;
+    retry(CLUSTER_HANG, || {
+        ensure!(!broker.has_team_user()?, "the team still has its user");
+        Ok(())
+    })?;
+    broker.wait_for_team_queues(&["refunds\t1"])
 }
 
 /// Lets pods reach the store, and creates the Secret with its credentials.
@@ -100,7 +178,58 @@ impl Queue<'_> {
 
     fn apply(self, mut spec: Value) -> Result<String> {
         spec["storage"] = json!({"size": "1Gi", "deletionPolicy": "Delete"});
+        spec["allowedNamespaces"] = json!({"matchLabels": {"backup": "yes"}});
         self.cluster.apply(&manifest(self.name, spec))
+    }
+
+    /// Applies a Queue or QueueAccess of the team for this broker, and waits until it is ready.
+    fn declare_for_team(self, kind: &str, name: &str, mut spec: Value) -> Result<()> {
+        let name = format!("{}-{name}", self.name);
+        spec["messageQueue"] = json!({"name": self.name, "namespace": NAMESPACE});
+        let metadata = json!({"name": name, "namespace": TEAM});
+        let object = json!({"apiVersion": "warrenmq.dev/v1alpha1", "kind": kind, "metadata": metadata, "spec": spec});
+        self.cluster.apply(&object.to_string())?;
+        wait_until_ready(self.cluster, TEAM, &format!("{kind}/{name}"))
+    }
+
+    fn declare_team_queue(self, name: &str) -> Result<()> {
+        let spec = json!({
+            "name": name,
+            "deletionPolicy": "Delete",
+            "exchanges": [{"name": "orders"}],
+            "bindings": [{"exchange": "orders", "routingKey": name}],
+        });
+        self.declare_for_team("Queue", name, spec)
+    }
+
+    /// Waits until the team has exactly these queues, each with its number of messages.
+    fn wait_for_team_queues(self, expected: &[&str]) -> Result<()> {
+        retry(CLUSTER_HANG, || {
+            let table = self.exec(&[
+                "rabbitmqctl",
+                "--silent",
+                "list_queues",
+                "-p",
+                TEAM,
+                "name",
+                "messages",
+            ])?;
+            let mut rows: Vec<&str> = table.lines().map(str::trim_end).collect();
+            rows.sort_unstable();
+            ensure!(rows == expected, "{rows:?} instead of {expected:?}");
+            Ok(())
+        })
+    }
+
+    fn has_team_user(self) -> Result<bool> {
+        let users = self.exec(&["rabbitmqctl", "list_users"])?;
+        Ok(users.contains(&format!("system:serviceaccount:{TEAM}:default")))
+    }
+
+    /// Runs a command in the first broker pod.
+    fn exec(self, command: &[&str]) -> Result<String> {
+        let pod = format!("{}-0", self.name);
+        self.kubectl(&[&["exec", &pod, "--"], command].concat())
     }
 
     fn patch(self, spec: Value) -> Result<String> {

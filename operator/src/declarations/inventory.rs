@@ -2,11 +2,16 @@
 //! parameters.
 //!
 //! ```json
-//! {"name": "warren_declared_0", "value": {"of": 2, "objects": [{"queue": ["/", "orders"]}, {"user": "app"}]}}
+//! {"name": "warren_declared_0", "value": {"of": 2, "owner": "UID", "objects": [{"user": "app"}], "inherited": [{"queue": ["/", "orders"]}]}}
 //! ```
 //!
 //! A broker limits a parameter to 16 KiB, so the list can have several parts. `of` in the first
 //! part is their number.
+//!
+//! The list comes along when a backup is restored, a standby is promoted, or a retained volume is
+//! used again. The declarations of the new MessageQueue can arrive much later, so a missing one
+//! proves no deletion. Each part therefore has the UID of its MessageQueue in `owner`. Any other
+//! MessageQueue *inherits* the objects, and owns one only after it was declared for that MessageQueue.
 
 use std::collections::HashSet;
 
@@ -25,33 +30,103 @@ const PART_LENGTH_MAX: usize = 12 << 10;
 /// Limit for the number of parts. The largest MessageQueue needs far fewer.
 const PARTS_MAX: usize = 64;
 
+/// The objects in an inventory.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Records {
+    /// Objects that the operator has declared for this MessageQueue.
+    pub own: Vec<BrokerObject>,
+    /// Objects that were declared only for an earlier MessageQueue. A missing declaration never
+    /// deletes them.
+    pub inherited: Vec<BrokerObject>,
+}
+
+impl Records {
+    /// All objects, the own ones first.
+    pub fn all(&self) -> impl Iterator<Item = &BrokerObject> {
+        self.own.iter().chain(&self.inherited)
+    }
+
+    /// Takes ownership of the inherited objects that are among `declared`.
+    pub fn adopt(&mut self, declared: &[BrokerObject]) {
+        let declared: HashSet<String> = declared.iter().map(key).collect();
+        for object in std::mem::take(&mut self.inherited) {
+            if declared.contains(&key(&object)) {
+                self.own.push(object);
+            } else {
+                self.inherited.push(object);
+            }
+        }
+    }
+
+    /// Adds the objects of a part, for the MessageQueue with the UID `owner`.
+    fn add_part(&mut self, part: Part, owner: &str) {
+        if part.owner.as_deref() == Some(owner) {
+            self.own.extend(part.objects);
+        } else {
+            self.inherited.extend(part.objects);
+        }
+        self.inherited.extend(part.inherited);
+    }
+
+    /// The parts that store the objects for the MessageQueue with the UID `owner`.
+    fn to_parts(&self, owner: &str) -> Vec<Part> {
+        let own: HashSet<String> = self.own.iter().map(key).collect();
+        let mut all: Vec<BrokerObject> = self.all().cloned().collect();
+        // An interrupted write can lose objects that move between parts. Users must stay revocable.
+        all.sort_by_key(|object| !object.is_user());
+        let slices = parts(&all);
+        let mut parts = Vec::new();
+        for slice in &slices {
+            let (objects, inherited) = slice
+                .iter()
+                .cloned()
+                .partition(|object| own.contains(&key(object)));
+            parts.push(Part {
+                of: slices.len(),
+                owner: Some(owner.to_owned()),
+                objects,
+                inherited,
+            });
+        }
+        parts
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 struct Part {
     of: usize,
+    /// UID of the MessageQueue that owns `objects`. Earlier releases wrote none.
+    owner: Option<String>,
     objects: Vec<BrokerObject>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    inherited: Vec<BrokerObject>,
 }
 
 /// A list of objects in the broker.
 pub struct Inventory {
     /// Start of the names of its parameters.
     name: String,
+    /// UID of the MessageQueue that has the broker now.
+    owner: String,
     /// True if an empty list has no parameter. The broker limits their number.
     is_removed_if_empty: bool,
 }
 
 impl Inventory {
-    /// The list for `spec.auth` and `spec.topology`.
-    pub fn of_message_queue() -> Self {
+    /// The list for `spec.auth` and `spec.topology` of the MessageQueue with the UID `owner`.
+    pub fn of_message_queue(owner: &str) -> Self {
         Self {
             name: "warren_declared".into(),
+            owner: owner.to_owned(),
             is_removed_if_empty: false,
         }
     }
 
-    /// Another list.
-    pub fn named(name: String) -> Self {
+    /// Another list of the MessageQueue with the UID `owner`.
+    pub fn named(name: String, owner: &str) -> Self {
         Self {
             name,
+            owner: owner.to_owned(),
             is_removed_if_empty: true,
         }
     }
@@ -60,20 +135,20 @@ impl Inventory {
     ///
     /// # Errors
     /// The broker does not respond.
-    pub async fn read(&self, api: &BrokerApi) -> Result<Vec<BrokerObject>, BrokerError> {
-        let mut objects = Vec::new();
+    pub async fn read(&self, api: &BrokerApi) -> Result<Records, BrokerError> {
+        let mut records = Records::default();
         let mut parts = 1;
         let mut number = 0;
         while number < parts {
             if let Some(part) = read_part(api, &self.path(number)).await? {
-                objects.extend(part.objects);
                 if number == 0 {
                     parts = part.of.min(PARTS_MAX);
                 }
+                records.add_part(part, &self.owner);
             }
             number += 1;
         }
-        Ok(objects)
+        Ok(records)
     }
 
     /// Adds `objects` before they are created. After an interruption the operator then still knows
@@ -85,42 +160,37 @@ impl Inventory {
         &self,
         api: &BrokerApi,
         objects: Vec<BrokerObject>,
-    ) -> Result<Vec<BrokerObject>, BrokerError> {
-        let mut owned = self.read(api).await?;
-        let mut known: HashSet<String> = owned.iter().map(key).collect();
-        let before = owned.len();
-        owned.extend(objects.into_iter().filter(|it| known.insert(key(it))));
-        if owned.len() > before {
-            self.write(api, &owned).await?;
+    ) -> Result<Records, BrokerError> {
+        let mut records = self.read(api).await?;
+        let before = records.own.len();
+        records.adopt(&objects);
+        let mut known: HashSet<String> = records.own.iter().map(key).collect();
+        records
+            .own
+            .extend(objects.into_iter().filter(|it| known.insert(key(it))));
+        if records.own.len() > before {
+            self.write(api, &records).await?;
         }
-        Ok(owned)
+        Ok(records)
     }
 
     /// Replaces the list.
     ///
     /// # Errors
     /// The list is too long to be read again, or the broker does not respond or rejects a parameter.
-    pub async fn write(
-        &self,
-        api: &BrokerApi,
-        objects: &[BrokerObject],
-    ) -> Result<(), BrokerError> {
-        let mut parts = parts(objects);
+    pub async fn write(&self, api: &BrokerApi, records: &Records) -> Result<(), BrokerError> {
+        let mut parts = records.to_parts(&self.owner);
         if parts.len() > PARTS_MAX {
             return Err(BrokerError::Unavailable(format!(
                 "the list of declared objects needs {} global parameters, and the limit is {PARTS_MAX}: delete unused objects in the broker",
                 parts.len()
             )));
         }
-        if objects.is_empty() && self.is_removed_if_empty {
+        if records.all().next().is_none() && self.is_removed_if_empty {
             parts.clear();
         }
         // The first part is written last, because it contains the number of parts.
         for (number, part) in parts.iter().enumerate().rev() {
-            let part = Part {
-                of: parts.len(),
-                objects: part.to_vec(),
-            };
             let body = json!({"value": part});
             let answer = api
                 .call(Method::PUT, &self.path(number), Some(&body))
@@ -153,7 +223,7 @@ async fn read_part(api: &BrokerApi, path: &str) -> Result<Option<Part>, BrokerEr
     };
     // The operator writes no longer parts. The user chooses the broker's image, and it must not
     // fill the operator's memory.
-    let length: usize = part.objects.iter().map(length).sum();
+    let length: usize = part.objects.iter().chain(&part.inherited).map(length).sum();
     if length > PART_LENGTH_MAX {
         return Ok(None);
     }
@@ -212,6 +282,40 @@ mod tests {
                 .all(|part| serde_json::to_string(part).unwrap().len() <= PART_LENGTH_MAX + 2)
         );
         assert_eq!(parts.concat(), all);
+    }
+
+    fn user(name: &str) -> BrokerObject {
+        BrokerObject::User(name.into())
+    }
+
+    fn read(parts: Vec<Part>, owner: &str) -> Records {
+        let mut records = Records::default();
+        for part in parts {
+            records.add_part(part, owner);
+        }
+        records
+    }
+
+    #[test]
+    fn another_message_queue_inherits_all_objects() {
+        let records = Records {
+            own: vec![user("a")],
+            inherited: vec![user("b")],
+        };
+        assert_eq!(read(records.to_parts("first"), "first"), records);
+        let other = read(records.to_parts("first"), "second");
+        assert_eq!(other.own, []);
+        assert_eq!(other.inherited, [user("a"), user("b")]);
+    }
+
+    #[test]
+    fn objects_of_a_part_without_an_owner_are_inherited_until_they_are_declared() {
+        let part = json!({"of": 1, "objects": [{"user": "a"}, {"user": "b"}]});
+        let mut records = read(vec![serde_json::from_value(part).unwrap()], "first");
+        assert_eq!(records.own, []);
+        records.adopt(&[user("b"), user("c")]);
+        assert_eq!(records.own, [user("b")]);
+        assert_eq!(records.inherited, [user("a")]);
     }
 
     #[test]

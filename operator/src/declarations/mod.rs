@@ -4,9 +4,8 @@
 //! desired objects ([`desired`]), and asks the broker to create, change or delete what differs
 //! ([`sync`]).
 //!
-//! The operator deletes only objects that it declared itself. It keeps their list in the broker
-//! ([`inventory`]), on the same volume as the objects. The list is therefore also correct for a new
-//! MessageQueue that takes over the volume of a deleted one.
+//! The operator deletes only objects that it declared itself for the same MessageQueue. It keeps
+//! their list in the broker ([`inventory`]), on the same volume as the objects.
 
 pub mod backup;
 pub mod desired;

@@ -23,6 +23,8 @@ use crate::names::QueueRef;
 /// Input of a task: the declarations and the broker's address.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DeclarationSpec {
+    /// UID of the MessageQueue that has `auth` and `topology`.
+    pub uid: String,
     /// Management API of the broker, if the broker is ready.
     pub endpoint: Option<Endpoint>,
     /// Names of the broker pods.
@@ -163,8 +165,15 @@ impl DeclarationTasks {
             .tasks()
             .get(queue)
             .map(|task| task.spec.borrow().clone());
-        if let Some(DeclarationSpec { auth, topology, .. }) = known {
+        if let Some(DeclarationSpec {
+            uid,
+            auth,
+            topology,
+            ..
+        }) = known
+        {
             let spec = DeclarationSpec {
+                uid,
                 auth,
                 topology,
                 ..spec
@@ -253,6 +262,7 @@ mod tests {
     /// Declares `auth` in a broker that cannot be reached.
     fn spec(password: &str, auth: Value) -> DeclarationSpec {
         DeclarationSpec {
+            uid: "uid".into(),
             endpoint: Some(Endpoint {
                 address: "127.0.0.1:1".into(),
                 ca_certificates: None,

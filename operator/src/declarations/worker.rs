@@ -506,7 +506,8 @@ impl Worker {
             return Ok(());
         }
         let desired = self.desired_state(spec);
-        let report = synchronize(&api, &desired, &mut self.cache, Instant::now()).await?;
+        let report =
+            synchronize(&api, &spec.uid, &desired, &mut self.cache, Instant::now()).await?;
         let is_synced = report.users.is_empty() && report.topology.is_empty();
         self.synced_version = version.filter(|_| is_synced);
         self.is_empty = is_synced && desired.objects().is_empty();
@@ -549,6 +550,7 @@ impl Worker {
             topology,
             written,
             deleted,
+            inherited,
         } = report;
         let has_changes = !written.is_empty() || !deleted.is_empty();
         if has_changes {
@@ -567,6 +569,10 @@ impl Worker {
             is_new
         };
         if is_new {
+            if !inherited.is_empty() {
+                let inherited: Vec<String> = inherited.iter().map(ToString::to_string).collect();
+                warn!(object = %self.queue, ?inherited, "keeping users and topology that were declared only for an earlier MessageQueue");
+            }
             self.request_reconcile();
         }
     }

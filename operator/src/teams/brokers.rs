@@ -29,6 +29,7 @@ impl SharedBrokers {
         let spec = &plan.spec;
         let accounts = spec.auth.service_accounts.iter();
         let broker = SharedBroker::new(BrokerSettings {
+            uid: plan.owner.uid.clone(),
             endpoint: has_ready_broker(observed).then(|| endpoint(&plan.tls, observed)),
             allowed_namespaces: spec.allowed_namespaces.clone(),
             limits: spec.namespace_limits.clone().unwrap_or_default(),
@@ -77,6 +78,8 @@ pub(super) struct SharedBroker {
 /// The parts of a MessageQueue that concern its teams.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct BrokerSettings {
+    /// UID of the MessageQueue.
+    pub(super) uid: String,
     /// Management API, if the broker is ready.
     pub(super) endpoint: Option<Endpoint>,
     pub(super) allowed_namespaces: Option<LabelSelector>,

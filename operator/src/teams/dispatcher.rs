@@ -1,6 +1,6 @@
 //! Watches Queues, QueueAccesses and namespaces, and gives each team's objects to its worker.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,7 +81,7 @@ pub async fn run(options: TeamsOptions) {
         retained,
         inputs: HashMap::new(),
         workers: JoinSet::new(),
-        searched: HashSet::new(),
+        searched: HashMap::new(),
         searches: JoinSet::new(),
     };
     futures::join!(watches, dispatcher.run(&changed));
@@ -183,8 +183,8 @@ struct Dispatcher {
     /// Inputs of the workers. A worker ends after it has deleted the last object of its team.
     inputs: HashMap<Team, watch::Sender<TeamInput>>,
     workers: JoinSet<()>,
-    /// MessageQueues whose brokers are or were searched for teams.
-    searched: HashSet<QueueRef>,
+    /// UIDs of the MessageQueues whose brokers are or were searched for teams.
+    searched: HashMap<QueueRef, String>,
     searches: JoinSet<Vec<Team>>,
 }
 
@@ -209,11 +209,14 @@ impl Dispatcher {
     }
 
     /// Searches each shared broker once for teams, whose objects may have been deleted while no
-    /// operator ran.
+    /// operator ran, or may belong to an earlier MessageQueue.
     fn start_searches(&mut self, brokers: &Brokers) {
-        self.searched.retain(|queue| brokers.contains_key(queue));
+        self.searched
+            .retain(|queue, uid| brokers.get(queue).is_some_and(|it| it.settings.uid == *uid));
         for (queue, broker) in brokers {
-            if broker.settings.allowed_namespaces.is_some() && self.searched.insert(queue.clone()) {
+            if broker.settings.allowed_namespaces.is_some() && !self.searched.contains_key(queue) {
+                self.searched
+                    .insert(queue.clone(), broker.settings.uid.clone());
                 self.searches
                     .spawn(search(queue.clone(), self.brokers.clone()));
             }

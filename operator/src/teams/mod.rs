@@ -10,7 +10,8 @@
 //! of a team into the declarations of [`crate::declarations`], and `worker` applies them.
 //!
 //! The objects have no finalizers, so a stopped broker never blocks the deletion of a namespace. The
-//! broker stores what each team has declared, and the worker deletes it later.
+//! broker stores what each team has declared, and the worker deletes it later. That applies only to
+//! declarations for the same MessageQueue: see [`crate::declarations::inventory`].
 
 mod brokers;
 mod ca;

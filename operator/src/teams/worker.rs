@@ -13,7 +13,7 @@ use std::time::Duration;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::jiff::Timestamp;
-use kube::api::{Patch, PatchParams};
+use kube::api::{ObjectMeta, Patch, PatchParams};
 use kube::runtime::reflector::ObjectRef;
 use kube::{Api, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
@@ -29,8 +29,9 @@ use super::retained::RetainedQueues;
 use super::status::{Reason, StatusInput, Verdict, is_same};
 use super::{Team, TeamInput, TeamsOptions, ca};
 use crate::api::{Consumer, MessageQueue, ObjectStatus};
-use crate::broker_api::{BrokerApi, BrokerError};
+use crate::broker_api::BrokerError;
 use crate::controller::QueueMeta;
+use crate::declarations::object::BrokerObject;
 use crate::declarations::sync::namespace::{
     DesiredNamespace, NamespaceSync, OWNER_TAG, VhostOwner,
 };
@@ -76,6 +77,7 @@ enum SyncError {
 #[derive(PartialEq)]
 struct Synced {
     topology_version: String,
+    message_queue_uid: String,
     namespace_uid: String,
     desired: DesiredNamespace,
 }
@@ -86,6 +88,8 @@ pub(super) struct Worker {
     cache: SyncCache,
     retained: RetainedQueues,
     synced: Option<Synced>,
+    /// Inherited objects at the last report about them.
+    inherited: Vec<BrokerObject>,
     scaling: ScalingTasks,
     /// Receives an item when the status of a consumer changes.
     scaled: UnboundedReceiver<ObjectRef<QueueMeta>>,
@@ -113,6 +117,7 @@ impl Worker {
             team,
             cache: SyncCache::default(),
             synced: None,
+            inherited: Vec::new(),
             next_check: Instant::now(),
             retry: Retry::at_least_every(RETRY_DELAY_MAX),
             failing_since: None,
@@ -171,7 +176,7 @@ impl Worker {
         };
         if input.is_empty() {
             self.scaling.remove(&self.scaling_key());
-            return self.release(&broker.api()?, input).await;
+            return self.release(broker, input).await;
         }
         // A cached namespace could have the UID of its predecessor.
         let namespaces: Api<Namespace> = Api::all(self.options.client.clone());
@@ -186,7 +191,7 @@ impl Worker {
         let retained = self.retained.snapshot(&self.team);
         plan.desired.protected.extend(retained.stores());
         let uid = namespace.uid().unwrap_or_default();
-        let report = match self.declare(&broker.api()?, uid, &plan).await? {
+        let report = match self.declare(broker, uid, &plan).await? {
             Ok(report) => report,
             Err(verdict) => return self.refuse(broker, verdict).await,
         };
@@ -212,7 +217,12 @@ impl Worker {
             return Ok(None);
         };
         let api = broker.api()?;
-        let sync = NamespaceSync::new(&api, &self.team.namespace, &mut self.cache);
+        let sync = NamespaceSync::new(
+            &api,
+            &broker.settings.uid,
+            &self.team.namespace,
+            &mut self.cache,
+        );
         let is_blocked = sync.are_publishers_blocked().await?;
         Ok(is_blocked.then(|| Verdict::publishers_blocked(&limit.0)))
     }
@@ -247,19 +257,59 @@ impl Worker {
     }
 
     /// Deletes the objects of a team without Queues and QueueAccesses.
-    async fn release(&mut self, api: &BrokerApi, input: &TeamInput) -> Result<Outcome, SyncError> {
+    async fn release(
+        &mut self,
+        broker: &SharedBroker,
+        input: &TeamInput,
+    ) -> Result<Outcome, SyncError> {
+        let api = broker.api()?;
         let retained = self.retained.snapshot(&self.team);
-        let mut sync = NamespaceSync::new(api, &self.team.namespace, &mut self.cache);
-        let is_finished = match sync.owner().await? {
+        let mut sync = NamespaceSync::new(
+            &api,
+            &broker.settings.uid,
+            &self.team.namespace,
+            &mut self.cache,
+        );
+        let owner = sync.owner().await?;
+        let is_finished = match owner {
             VhostOwner::Other => sync.revoke().await.map(|()| true)?,
             VhostOwner::None | VhostOwner::Namespace(_) => sync.release(&retained.stores()).await?,
         };
+        // Inherited users must not let in a namespace that could not create a QueueAccess.
+        if sync.has_inherited_users()
+            && !is_admitted(&self.options, &self.team, broker, &owner).await?
+        {
+            sync.revoke().await?;
+        }
         self.retained.forget(retained, input);
-        log_changes(&self.team, &sync.into_report());
+        let report = sync.into_report();
+        log_changes(&self.team, &report);
+        self.report_inherited(broker, &report.inherited).await;
         Ok(match is_finished {
             true => Outcome::Finished,
             false => Outcome::Applied(HashMap::new()),
         })
+    }
+
+    /// Logs the inherited objects and publishes an Event of the MessageQueue, if they have changed.
+    async fn report_inherited(&mut self, broker: &SharedBroker, objects: &[BrokerObject]) {
+        if self.inherited == objects {
+            return;
+        }
+        self.inherited = objects.to_vec();
+        if objects.is_empty() {
+            return;
+        }
+        let inherited: Vec<String> = objects.iter().map(ToString::to_string).collect();
+        warn!(team = %self.team, ?inherited, "keeping objects that a namespace declared only for an earlier MessageQueue");
+        let regarding = events::regarding(&ObjectMeta {
+            namespace: Some(self.team.queue.namespace.clone()),
+            name: Some(self.team.queue.name.clone()),
+            uid: Some(broker.settings.uid.clone()),
+            ..ObjectMeta::default()
+        });
+        let event = events::inherited(&self.team.namespace, &inherited);
+        events::publish(&self.options.recorder, &regarding, &[event]).await;
     }
 
     /// Ends the access of a team. Its queues stay.
@@ -272,7 +322,12 @@ impl Worker {
         // The input changes when the broker becomes ready.
         if broker.settings.endpoint.is_some() {
             let api = broker.api()?;
-            let mut sync = NamespaceSync::new(&api, &self.team.namespace, &mut self.cache);
+            let mut sync = NamespaceSync::new(
+                &api,
+                &broker.settings.uid,
+                &self.team.namespace,
+                &mut self.cache,
+            );
             sync.revoke().await?;
             log_changes(&self.team, &sync.into_report());
         }
@@ -282,16 +337,18 @@ impl Worker {
     /// Declares the plan, unless the virtual host has another owner.
     async fn declare(
         &mut self,
-        api: &BrokerApi,
+        broker: &SharedBroker,
         uid: String,
         plan: &TeamPlan,
     ) -> Result<Result<SyncReport, Verdict>, BrokerError> {
+        let api = broker.api()?;
         // The version is read first, so that the next check finds a change during this one.
         let synced = api
             .topology_version()
             .await?
             .map(|topology_version| Synced {
                 topology_version,
+                message_queue_uid: broker.settings.uid.clone(),
                 namespace_uid: uid.clone(),
                 desired: plan.desired.clone(),
             });
@@ -300,13 +357,18 @@ impl Worker {
         }
         self.synced = None;
         self.cache.forget_rejections();
-        let mut sync = NamespaceSync::new(api, &self.team.namespace, &mut self.cache);
+        let mut sync = NamespaceSync::new(
+            &api,
+            &broker.settings.uid,
+            &self.team.namespace,
+            &mut self.cache,
+        );
         let holder = match sync.owner().await? {
             VhostOwner::Other => Some("an administrator has created it"),
-            VhostOwner::Namespace(owner)
-                if owner != uid && !sync.release(&plan.desired.protected).await? =>
-            {
-                Some("it has queues of an earlier namespace with this name")
+            VhostOwner::Namespace(owner) if owner != uid => {
+                sync.revoke().await?;
+                let is_gone = sync.release(&plan.desired.protected).await?;
+                (!is_gone).then_some("it has queues of an earlier namespace with this name")
             }
             VhostOwner::None | VhostOwner::Namespace(_) => None,
         };
@@ -315,6 +377,7 @@ impl Worker {
         }
         let report = sync.into_report();
         log_changes(&self.team, &report);
+        self.report_inherited(broker, &report.inherited).await;
         if let Some(holder) = holder {
             let message = format!(
                 "the virtual host {} does not belong to this namespace: {holder}. An administrator of the broker can delete it, or \
@@ -465,6 +528,25 @@ impl Worker {
         }
         status
     }
+}
+
+/// Returns whether the team's namespace exists, is `owner`, and is allowed by the MessageQueue.
+async fn is_admitted(
+    options: &TeamsOptions,
+    team: &Team,
+    broker: &SharedBroker,
+    owner: &VhostOwner,
+) -> Result<bool, kube::Error> {
+    let namespaces: Api<Namespace> = Api::all(options.client.clone());
+    let namespace =
+        match with_timeout(REQUEST_TIMEOUT, namespaces.get_metadata(&team.namespace)).await {
+            Ok(namespace) => namespace,
+            // With `watchNamespaces`, the Role that permits this request is deleted with its namespace.
+            Err(kube::Error::Api(error)) if [403, 404].contains(&error.code) => return Ok(false),
+            Err(error) => return Err(error),
+        };
+    let is_owner = *owner == VhostOwner::Namespace(namespace.uid().unwrap_or_default());
+    Ok(is_owner && admit(team, &broker.settings, namespace.labels()).is_ok())
 }
 
 /// Gives `verdict` to those `objects` that have no problem of their own.

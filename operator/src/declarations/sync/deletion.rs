@@ -30,6 +30,21 @@ impl Sync<'_> {
         Ok(remaining)
     }
 
+    /// Reports and returns the inherited objects that still exist.
+    pub(super) async fn keep_inherited(
+        &mut self,
+        inherited: &[BrokerObject],
+    ) -> Result<Vec<BrokerObject>, BrokerError> {
+        let mut existing = Vec::new();
+        for object in inherited {
+            if self.read(object).await?.is_some() {
+                existing.push(object.clone());
+            }
+        }
+        self.report.inherited.clone_from(&existing);
+        Ok(existing)
+    }
+
     /// Returns whether the object is gone.
     async fn delete(&mut self, object: &BrokerObject) -> Result<bool, BrokerError> {
         let Some(found) = self.read(object).await? else {

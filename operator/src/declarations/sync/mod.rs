@@ -17,7 +17,7 @@ use http::{Method, StatusCode};
 use serde_json::{Map, Value, json};
 
 use super::desired::{Declaration, DesiredState, DesiredUser, Login};
-use super::inventory::{self, Inventory};
+use super::inventory::{self, Inventory, Records};
 use super::object::BrokerObject;
 use super::password::{self, Password};
 use crate::api::ObjectProblem;
@@ -33,6 +33,10 @@ const REJECTION_PERIOD: Duration = Duration::from_secs(20);
 pub const UNCHANGEABLE: &str = "An existing object cannot be changed: delete it in the broker, and the operator creates it again, or \
                                 adapt its declaration";
 
+/// Explanation of an inherited object, with the remedy.
+const INHERITED: &str = "it was declared only for an earlier MessageQueue, so the operator does not delete it. Declare it again, or delete it \
+                             in the broker";
+
 /// Result of a synchronization.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SyncReport {
@@ -44,6 +48,8 @@ pub struct SyncReport {
     pub written: Vec<String>,
     /// Objects that were deleted.
     pub deleted: Vec<String>,
+    /// Undeclared objects that stay, because they were declared only for an earlier MessageQueue.
+    pub inherited: Vec<BrokerObject>,
 }
 
 /// Results of earlier synchronizations. Without them the next one sends more requests.
@@ -81,12 +87,13 @@ struct KnownHash {
     password: Password,
 }
 
-/// Makes the objects in the broker match `desired`.
+/// Makes the objects in the broker match `desired`. `owner` is the UID of the MessageQueue.
 ///
 /// # Errors
 /// The broker does not respond. The next synchronization continues.
 pub async fn synchronize(
     api: &BrokerApi,
+    owner: &str,
     desired: &DesiredState,
     cache: &mut SyncCache,
     now: Instant,
@@ -103,8 +110,8 @@ pub async fn synchronize(
         .into_iter()
         .partition(inventory::has_room_for);
     let needed: HashSet<String> = listed.iter().map(key).collect();
-    let inventory = Inventory::of_message_queue();
-    let owned = inventory.extend(api, listed).await?;
+    let inventory = Inventory::of_message_queue(owner);
+    let stored = inventory.extend(api, listed).await?;
     // All other objects need their virtual host.
     for declaration in desired.vhosts() {
         sync.declare(&declaration).await?;
@@ -126,11 +133,21 @@ pub async fn synchronize(
     for user in &desired.users {
         sync.declare_user(user).await?;
     }
-    let (mut kept, leftovers): (Vec<_>, Vec<_>) = owned
-        .into_iter()
+    let (mut own, leftovers): (Vec<_>, Vec<_>) = stored
+        .own
+        .iter()
+        .cloned()
         .partition(|object| needed.contains(&key(object)));
-    if !leftovers.is_empty() {
-        kept.extend(sync.delete_all(leftovers, desired).await?);
+    own.extend(sync.delete_all(leftovers, desired).await?);
+    // With the policy Retain, an undeclared object is no problem, and leaves the list.
+    let mut inherited = stored.inherited.clone();
+    inherited.retain(|object| desired.deletes(object));
+    let inherited = sync.keep_inherited(&inherited).await?;
+    for object in &inherited {
+        sync.add_problem(object, "Inherited", INHERITED.to_owned());
+    }
+    let kept = Records { own, inherited };
+    if kept.all().count() < stored.all().count() {
         inventory.write(api, &kept).await?;
     }
     sync.cache.objects.retain(|key, _| needed.contains(key));

@@ -14,7 +14,7 @@ use super::{Sync, SyncCache, SyncReport, key, list};
 use crate::api::{DEAD_LETTERS_SUFFIX, VhostLimits};
 use crate::broker_api::{BrokerApi, BrokerError};
 use crate::declarations::desired::DesiredState;
-use crate::declarations::inventory::{self, Inventory};
+use crate::declarations::inventory::{self, Inventory, Records};
 use crate::declarations::object::BrokerObject;
 
 /// Start of the tag with the UID of the namespace.
@@ -73,11 +73,18 @@ pub struct NamespaceSync<'a> {
     declared: Inventory,
     /// The objects among them that are deleted with their messages.
     disposable: Inventory,
+    /// The objects of `spec.auth` and `spec.topology`.
+    message_queue: Inventory,
 }
 
 impl<'a> NamespaceSync<'a> {
-    /// Prepares a synchronization. It sends no call yet.
-    pub fn new(api: &'a BrokerApi, namespace: &'a str, cache: &'a mut SyncCache) -> Self {
+    /// Prepares a synchronization. It sends no call yet. `owner` is the UID of the MessageQueue.
+    pub fn new(
+        api: &'a BrokerApi,
+        owner: &str,
+        namespace: &'a str,
+        cache: &'a mut SyncCache,
+    ) -> Self {
         Self {
             sync: Sync {
                 api,
@@ -87,14 +94,20 @@ impl<'a> NamespaceSync<'a> {
                 report: SyncReport::default(),
             },
             namespace,
-            declared: Inventory::named(format!("warren_namespace_{namespace}")),
-            disposable: Inventory::named(format!("warren_disposable_{namespace}")),
+            declared: Inventory::named(format!("warren_namespace_{namespace}"), owner),
+            disposable: Inventory::named(format!("warren_disposable_{namespace}"), owner),
+            message_queue: Inventory::of_message_queue(owner),
         }
     }
 
     /// Changes and problems of all steps.
     pub fn into_report(self) -> SyncReport {
         self.sync.report
+    }
+
+    /// Returns whether the last step has kept an inherited user.
+    pub fn has_inherited_users(&self) -> bool {
+        self.sync.report.inherited.iter().any(BrokerObject::is_user)
     }
 
     /// Reads the owner of the virtual host.
@@ -133,18 +146,17 @@ impl<'a> NamespaceSync<'a> {
         let needed: HashSet<String> = objects.iter().map(key).collect();
         let is_needed = |object: &BrokerObject| needed.contains(&key(object));
         let stored = self.declared.read(self.sync.api).await?;
+        let mut records = stored.clone();
+        records.adopt(&objects);
         // Revoked access must not wait for other objects, or for room in the list.
-        let (revoked, mut owned): (Vec<_>, Vec<_>) = stored
-            .iter()
-            .cloned()
-            .partition(|object| object.is_user() && !is_needed(object));
-        owned.extend(self.sync.delete_all(revoked, &desired.state).await?);
+        self.delete_users(&mut records.own, &needed).await?;
+        records.inherited = self.keep_inherited(&records.inherited).await?;
         if !self.declare_vhost(uid).await? {
             return Ok(());
         }
-        self.add_new(&mut owned, objects);
-        if owned != stored
-            && let Err(error) = self.declared.write(self.sync.api, &owned).await
+        self.add_new(&mut records, objects);
+        if records != stored
+            && let Err(error) = self.declared.write(self.sync.api, &records).await
         {
             // Known users can have lost permissions.
             self.declare_users(&desired.state, &stored).await?;
@@ -153,30 +165,67 @@ impl<'a> NamespaceSync<'a> {
         self.sync
             .declare_limits(self.namespace, &desired.limits)
             .await?;
-        self.declare_topology(&desired.state, &owned).await?;
-        self.declare_users(&desired.state, &owned).await?;
-        let (mut kept, leftovers): (Vec<_>, Vec<_>) = owned
+        self.declare_topology(&desired.state, &records.own).await?;
+        self.declare_users(&desired.state, &records).await?;
+        let (mut kept, leftovers): (Vec<_>, Vec<_>) = records
+            .own
             .iter()
             .cloned()
             .partition(|object| object.is_user() || is_needed(object));
-        kept.extend(self.delete(leftovers, desired).await?);
-        if kept.len() < owned.len() {
-            self.declared.write(self.sync.api, &kept).await?;
+        kept.extend(self.delete(leftovers, &records.inherited, desired).await?);
+        if kept.len() < records.own.len() {
+            records.own = kept;
+            self.declared.write(self.sync.api, &records).await?;
         }
         let cached = &mut self.sync.cache.objects;
         cached.retain(|key, _| needed.contains(key));
         Ok(())
     }
 
-    /// Adds the missing `objects` to `owned`, whose users come first. If the list with its leftovers
+    /// Deletes the users in `objects` whose keys are not in `needed`, and removes them from `objects`.
+    async fn delete_users(
+        &mut self,
+        objects: &mut Vec<BrokerObject>,
+        needed: &HashSet<String>,
+    ) -> Result<(), BrokerError> {
+        let (users, mut kept): (Vec<_>, Vec<_>) = objects
+            .iter()
+            .cloned()
+            .partition(|object| object.is_user() && !needed.contains(&key(object)));
+        kept.extend(self.sync.delete_all(users, &DesiredState::empty()).await?);
+        *objects = kept;
+        Ok(())
+    }
+
+    /// Reports and returns the inherited objects that still exist.
+    async fn keep_inherited(
+        &mut self,
+        inherited: &[BrokerObject],
+    ) -> Result<Vec<BrokerObject>, BrokerError> {
+        let mut inherited = inherited.to_vec();
+        if inherited.iter().any(BrokerObject::is_user) {
+            // `spec.auth` can declare the ServiceAccount now, and then sets its permissions.
+            let taken = self.message_queue.read(self.sync.api).await?.own;
+            inherited.retain(|object| !taken.contains(object));
+        }
+        for object in &inherited {
+            // Another team could never withdraw the permission that its `openTo` once gave.
+            if let BrokerObject::User(name) = object {
+                self.sync.confine_user(name, self.namespace).await?;
+            }
+        }
+        self.sync.keep_inherited(&inherited).await
+    }
+
+    /// Adds the missing `objects` to the own ones, whose users come first. If the list with its leftovers
     /// would be too long, only users are added.
-    fn add_new(&mut self, owned: &mut Vec<BrokerObject>, mut objects: Vec<BrokerObject>) {
-        let mut known: HashSet<String> = owned.iter().map(key).collect();
+    fn add_new(&mut self, records: &mut Records, mut objects: Vec<BrokerObject>) {
+        let mut known: HashSet<String> = records.own.iter().map(key).collect();
         objects.retain(|object| known.insert(key(object)));
-        let length: usize = owned.iter().chain(&objects).map(inventory::length).sum();
+        let length: usize = records.all().chain(&objects).map(inventory::length).sum();
         for object in objects {
             if object.is_user() || length <= INVENTORY_LENGTH_MAX {
-                owned.push(object);
+                records.own.push(object);
                 continue;
             }
             let message = format!(
@@ -186,17 +235,18 @@ impl<'a> NamespaceSync<'a> {
             );
             self.sync.add_problem(&object, TOO_LONG, message);
         }
-        owned.sort_by_key(|object| !object.is_user());
+        records.own.sort_by_key(|object| !object.is_user());
     }
 
-    /// Declares the users that are in `owned`.
+    /// Declares the users that are in `records`.
     async fn declare_users(
         &mut self,
         desired: &DesiredState,
-        owned: &[BrokerObject],
+        records: &Records,
     ) -> Result<(), BrokerError> {
         for user in &desired.users {
-            if owned.contains(&BrokerObject::User(user.name.clone())) {
+            let object = BrokerObject::User(user.name.clone());
+            if records.all().any(|known| *known == object) {
                 self.sync.declare_user(user).await?;
             }
         }
@@ -280,24 +330,26 @@ impl<'a> NamespaceSync<'a> {
             .await
     }
 
-    /// Deletes the users of the namespace. All other objects stay.
+    /// Deletes the users of the namespace, also inherited ones. All other objects stay.
     ///
     /// # Errors
     /// The broker does not respond.
     pub async fn revoke(&mut self) -> Result<(), BrokerError> {
-        let owned = self.declared.read(self.sync.api).await?;
-        let (users, mut kept): (Vec<_>, Vec<_>) =
-            owned.into_iter().partition(BrokerObject::is_user);
-        if users.is_empty() {
+        let mut records = self.declared.read(self.sync.api).await?;
+        if !records.all().any(BrokerObject::is_user) {
             return Ok(());
         }
-        kept.extend(self.sync.delete_all(users, &DesiredState::empty()).await?);
-        self.declared.write(self.sync.api, &kept).await
+        self.delete_users(&mut records.own, &HashSet::new()).await?;
+        self.delete_users(&mut records.inherited, &HashSet::new())
+            .await?;
+        self.sync.report.inherited.retain(|it| !it.is_user());
+        self.declared.write(self.sync.api, &records).await
     }
 
-    /// Deletes all objects and the virtual host, except queues whose messages must stay. Returns
-    /// whether the virtual host is gone. `protected`: see [`DesiredNamespace::protected`]. Queues
-    /// exist, for example, in a namespace that was restored from a backup.
+    /// Deletes all objects and the virtual host, except inherited objects and queues whose messages
+    /// must stay. Returns whether the virtual host is gone. `protected`: see
+    /// [`DesiredNamespace::protected`]. Queues exist, for example, in a namespace that was restored
+    /// from a backup.
     ///
     /// # Errors
     /// The broker does not respond.
@@ -306,19 +358,22 @@ impl<'a> NamespaceSync<'a> {
         protected: &BTreeSet<MessageStore>,
     ) -> Result<bool, BrokerError> {
         let api = self.sync.api;
-        self.revoke().await?;
-        let owned = self.declared.read(api).await?;
+        let stored = self.declared.read(api).await?;
+        let mut own = stored.own.clone();
+        self.delete_users(&mut own, &HashSet::new()).await?;
+        let inherited = self.keep_inherited(&stored.inherited).await?;
         let nothing = DesiredNamespace {
             state: DesiredState::empty(),
             protected: protected.clone(),
             ..DesiredNamespace::default()
         };
-        let kept = self.delete(owned.clone(), &nothing).await?;
-        if kept.len() < owned.len() {
+        let own = self.delete(own, &inherited, &nothing).await?;
+        let kept = Records { own, inherited };
+        if kept.all().count() < stored.all().count() {
             self.declared.write(api, &kept).await?;
         }
         let vhost = vec![BrokerObject::Vhost(self.namespace.to_owned())];
-        Ok(kept.is_empty()
+        Ok(kept.all().next().is_none()
             && self
                 .sync
                 .delete_all(vhost, &nothing.state)
@@ -368,21 +423,22 @@ impl<'a> NamespaceSync<'a> {
     async fn delete(
         &mut self,
         leftovers: Vec<BrokerObject>,
+        inherited: &[BrokerObject],
         desired: &DesiredNamespace,
     ) -> Result<Vec<BrokerObject>, BrokerError> {
-        self.delete_disposable(&leftovers, desired).await?;
+        self.delete_disposable(&leftovers, inherited, desired)
+            .await?;
         if desired.keeps_topology {
             return Ok(leftovers);
         }
         // Consumers of a queue that stays can still reject its messages.
-        let (later, first): (Vec<_>, Vec<_>) = leftovers
-            .iter()
-            .cloned()
-            .partition(|object| serves_one_of(object, &leftovers));
+        let (later, first): (Vec<_>, Vec<_>) = leftovers.iter().cloned().partition(|object| {
+            serves_one_of(object, &leftovers) || serves_one_of(object, inherited)
+        });
         let mut kept = self.sync.delete_all(first, &desired.state).await?;
         let (needed, unused): (Vec<_>, Vec<_>) = later
             .into_iter()
-            .partition(|object| serves_one_of(object, &kept));
+            .partition(|object| serves_one_of(object, &kept) || serves_one_of(object, inherited));
         kept.extend(needed);
         kept.extend(self.sync.delete_all(unused, &desired.state).await?);
         Ok(kept)
@@ -392,6 +448,7 @@ impl<'a> NamespaceSync<'a> {
     async fn delete_disposable(
         &mut self,
         leftovers: &[BrokerObject],
+        inherited: &[BrokerObject],
         desired: &DesiredNamespace,
     ) -> Result<(), BrokerError> {
         let listed = self.disposable.read(self.sync.api).await?;
@@ -401,11 +458,15 @@ impl<'a> NamespaceSync<'a> {
             .map(|it| self.object(it))
             .collect();
         let protected: Vec<_> = desired.protected.iter().map(|it| self.object(it)).collect();
-        let mut due: Vec<_> = listed.iter().collect();
+        // A policy that was set for an earlier MessageQueue does not apply.
+        let mut due: Vec<_> = listed.own.iter().collect();
         due.retain(|object| leftovers.contains(object) && !protected.contains(object));
-        // An edit of a Queue deletes no messages, and a refused Queue may declare the exchange.
-        let deletes_exchanges =
-            !desired.keeps_topology && due.iter().any(|it| matches!(it, BrokerObject::Queue(..)));
+        // An edit of a Queue deletes no messages. A refused Queue may declare the exchange, and so may
+        // the missing Queue of an inherited queue.
+        let is_queue = |object: &BrokerObject| matches!(object, BrokerObject::Queue(..));
+        let deletes_exchanges = !desired.keeps_topology
+            && !inherited.iter().any(is_queue)
+            && due.iter().copied().any(is_queue);
         let bindings = &desired.state.topology.bindings;
         for object in due {
             if let BrokerObject::Exchange(_, name) = object
@@ -417,6 +478,10 @@ impl<'a> NamespaceSync<'a> {
                 disposable.push(object.clone());
             }
         }
+        let disposable = Records {
+            own: disposable,
+            inherited: Vec::new(),
+        };
         if disposable != listed {
             self.disposable.write(self.sync.api, &disposable).await?;
         }

@@ -139,7 +139,7 @@ impl Sync<'_> {
         for permission in declared {
             let body = json!(permission);
             if !found.contains(&body) {
-                let path = permission_path(user, &permission.vhost);
+                let path = permission_path(&user.name, &permission.vhost);
                 self.grant(object, &permission.vhost, &path, &body).await?;
             }
         }
@@ -148,7 +148,21 @@ impl Sync<'_> {
             .filter_map(|permission| permission["vhost"].as_str())
         {
             if declared.iter().all(|permission| permission.vhost != vhost) {
-                self.revoke(object, &permission_path(user, vhost)).await?;
+                self.revoke(object, &permission_path(&user.name, vhost))
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the permissions of a user in all virtual hosts except `home`.
+    pub(super) async fn confine_user(&mut self, name: &str, home: &str) -> Result<(), BrokerError> {
+        let object = BrokerObject::User(name.to_owned());
+        for permission in self.read_list(&object, "permissions?columns=vhost").await? {
+            if let Some(vhost) = permission["vhost"].as_str()
+                && vhost != home
+            {
+                self.revoke(&object, &permission_path(name, vhost)).await?;
             }
         }
         Ok(())
@@ -229,12 +243,8 @@ impl Sync<'_> {
     }
 }
 
-fn permission_path(user: &DesiredUser, vhost: &str) -> String {
-    format!(
-        "/api/permissions/{}/{}",
-        encoded(vhost),
-        encoded(&user.name)
-    )
+fn permission_path(user: &str, vhost: &str) -> String {
+    format!("/api/permissions/{}/{}", encoded(vhost), encoded(user))
 }
 
 fn topic_permission_path(user: &DesiredUser, vhost: &str) -> String {
