@@ -3739,7 +3739,7 @@ spec:
                       description: Type and name of the object, such as queue orders in /.
                       type: string
                     reason:
-                      description: "Reason: Refused, NotDeleted or TooLong."
+                      description: "Reason: Refused, NotDeleted, Inherited or TooLong."
                       type: string
                   required:
                   - message

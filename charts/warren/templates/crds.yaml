@@ -3740,7 +3740,7 @@ spec:
                       description: Type and name of the object, such as queue orders in /.
                       type: string
                     reason:
-                      description: "Reason: Refused, NotDeleted or TooLong."
+                      description: "Reason: Refused, NotDeleted, Inherited or TooLong."
                       type: string
                   required:
                   - message

@@ -279,7 +279,7 @@ pub struct ObjectProblem {
     /// Type and name of the object, such as queue orders in /.
     pub object: String,
 
-    /// Reason: Refused, NotDeleted or TooLong.
+    /// Reason: Refused, NotDeleted, Inherited or TooLong.
     pub reason: String,
 
     /// Description of the problem, and its solution.
