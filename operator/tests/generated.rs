@@ -4,6 +4,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
+mod reference;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
@@ -46,6 +48,15 @@ fn the_printed_definition_is_checked_in() {
     for definition in crds() {
         let file = format!("crds/{}.yaml", definition.spec.names.plural);
         check(&file, &yaml_of(&[definition]).unwrap());
+    }
+}
+
+#[test]
+fn api_reference_is_checked_in() {
+    for definition in crds() {
+        let kind = definition.spec.names.kind.to_lowercase();
+        let page = reference::page(&json!(definition));
+        check(&format!("docs/reference/{kind}.md"), &page);
     }
 }
 
