@@ -1,32 +1,39 @@
 # Thin recipes over cargo. `make help` lists them.
 
-SUITE := cargo run --profile quick --package warren-suite --
+# The first line appears at once. The runner then compiles in seconds, and prints its plan.
+SUITE := echo "Compiling the test runner" && cargo run --profile quick --package warren-suite --
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-all check e2e faults overload differential fuzz soak night limits bench conformance management page cluster clean-cluster image chart crds release
+.PHONY: help demo test test-all test-list check docs e2e faults overload differential fuzz soak night limits bench conformance management ui cluster clean-cluster image chart crds release
 
 help: ## List the recipes
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 16
 
-demo: ## Start Kubernetes, install the chart, apply a MessageQueue, run pika programs against it
+demo: ## Start Kubernetes, install the chart, apply a MessageQueue, run pika clients against it
 	@cargo run --profile quick --bin demo
 
-test: ## Run the tests for a change, about 15 minutes; the last line is "<N> passed, <M> failed"
-	@$(SUITE) test
+test: ## Run the tests for a change, with fixed seeds: PARTS="unit broker" selects parts
+	@$(SUITE) $(or $(PARTS),test)
 
-test-all: ## Run every test with full samples: over an hour
-	@$(SUITE) --full all
+test-all: ## Run every test with full samples, for hours: PARTS selects parts, WARREN_SEED other seeds
+	@$(SUITE) --full $(or $(PARTS),all)
+
+test-list: ## List the parts of the tests, and what each needs
+	@$(SUITE) --list
+
+docs: ## Build the documentation site in target/site, and check its links
+	@$(SUITE) site
 
 check: ## Run the inner loop: format, lints, unit tests
 	@$(SUITE) check
 
 e2e: ## Test chart, operator, broker and clients on a real cluster
-	@$(SUITE) --full e2e
+	@$(SUITE) --full e2e e2e-backup
 
 faults: ## Kill, pause and disconnect brokers under load, fill and break their disks (root)
 	@$(SUITE) --full faults
 
-overload: ## Fill the memory of small brokers in 60 random ways (root): WARREN_SEED chooses one
+overload: ## Fill the memory of small brokers in 60 random ways (root): WARREN_SEED chooses others
 	@$(SUITE) --full overload
 
 differential: ## Compare answers to random scripts with RabbitMQ's (root): WARREN_SEED and WARREN_SCRIPTS choose others
@@ -36,11 +43,11 @@ fuzz: ## Fuzz frame decoder, sessions, snapshots and log recovery, a minute each
 	@$(SUITE) fuzz
 
 night: ## Simulate clusters for HOURS (8), with new seeds; the last lines print the simulated hours
-	@WARREN_SEED=$$(date +%s000000) WARREN_SEEDS=1000000000 WARREN_HOURS=$(or $(HOURS),8) \
+	@WARREN_SEED=$${WARREN_SEED:-$$(date +%s000000)} WARREN_SEEDS=1000000000 WARREN_HOURS=$(or $(HOURS),8) \
 		cargo test --release --package warren-tests --test simulation -- --nocapture clusters_lose
 
 limits: ## Measure memory and waiting times of an optimised broker
-	@$(SUITE) limits page-limits
+	@$(SUITE) limits ui-limits
 
 soak: ## Measure consumer scaling and the sidecar on a real cluster, and kill brokers 2,000 times: some hours
 	@WARREN_KILLS=2000 $(SUITE) --full faults
@@ -55,8 +62,8 @@ conformance: ## Run client suites of other projects against the broker (root): P
 management: ## Run tools of other projects against the management API (root): PUBLISH=1 to write docs/management-tools.md
 	@cargo run --quiet --bin management -- $(if $(PUBLISH),--publish) $(MANAGEMENT)
 
-page: ## Test the management page in Chromium: WARREN_UPDATE=1 writes the picture of the documentation
-	@$(SUITE) page
+ui: ## Test the management UI in Chromium: WARREN_UPDATE=1 writes the picture of the documentation
+	@$(SUITE) ui
 
 cluster: ## Start a real Kubernetes: kind, or processes of this machine
 	@cargo run --quiet --profile quick --bin cluster -- up
@@ -73,5 +80,5 @@ chart: ## Check the Helm chart and its generated files
 release: ## Build all files of a release into target/dist: IMAGES=ghcr.io/OWNER/REPOSITORY names the registry
 	@cargo run --quiet --profile quick --bin release -- $(if $(IMAGES),--images $(IMAGES)) $(if $(TAG),--tag $(TAG))
 
-crds: ## Write crds/ and the chart's copy from the Rust types
-	@WARREN_UPDATE=1 cargo test --quiet -p warren-operator --test generated
+crds: ## Write crds/, the chart's copy and docs/reference from the Rust types
+	@WARREN_UPDATE=1 cargo test --quiet --workspace --test generated

@@ -1,3 +1,4 @@
+# Runs `make test` for each change. Its seeds are fixed; scheduled.yaml explores new ones.
 name: test
 
 on:
@@ -9,25 +10,26 @@ permissions:
   contents: read
 
 jobs:
+  # GitHub sets CI, so a skipped part is a failure.
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
-    # The tests need root on Debian. They start Kubernetes as processes, which needs control groups and network namespaces.
+    timeout-minutes: 90
+    # The tests start Kubernetes as processes, which needs control groups and network namespaces.
     container:
       image: rust:1.95.0-bookworm
       options: --privileged
-    env:
-      WARREN_CACHE: /var/cache/warren
     steps:
       - uses: actions/checkout@v5
-      - uses: actions/setup-go@v6
-        with:
-          go-version: "1.26"
-          cache: false
-      - uses: actions/cache@v4
-        with:
-          path: /var/cache/warren
-          key: warren-${{ hashFiles('tools/src/cluster/programs/**/go.sum', 'Cargo.lock') }}
-          restore-keys: warren-
-      - run: apt-get update
-      - run: make test
+      - uses: ./.github/actions/setup
+      - run: bash .ci/run
+
+  # Fails if a test needs more than its part declares.
+  only-rust:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      image: rust:1.95.0-bookworm
+      options: --user 1001
+    steps:
+      - uses: actions/checkout@v5
+      - run: CI=false make test

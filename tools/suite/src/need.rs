@@ -47,7 +47,8 @@ impl fmt::Display for Need {
     }
 }
 
-fn has_kind() -> bool {
+/// Returns whether clusters run in kind. Otherwise they are processes of this machine.
+pub(crate) fn has_kind() -> bool {
     ["kind", "kubectl", "helm"].into_iter().all(is_installed) && succeeds("docker", &["version"])
 }
 

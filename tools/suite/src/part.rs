@@ -292,6 +292,10 @@ pub(crate) const ALL: &[Part] = &[
         work: Work::Commands(&[
             Call::Tool(&MDBOOK, "build docs"),
             Call::Tool(&LYCHEE, "--config docs/lychee.toml target/site"),
+            Call::Tool(
+                &LYCHEE,
+                "--config docs/lychee.toml *.md charts/warren/README.md docs",
+            ),
         ]),
     },
     Part {

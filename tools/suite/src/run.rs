@@ -13,7 +13,7 @@ use warren_host::sample;
 use warren_images::release::{Profile, Release, programs_folder, target_folder, workspace};
 
 use crate::kubernetes::TestCluster;
-use crate::need::Need;
+use crate::need::{Need, has_kind};
 use crate::part::{Call, Part, Work};
 use crate::report::{StepResult, TestResult};
 use crate::{fuzz, junit, tool};
@@ -40,6 +40,11 @@ pub(crate) fn run(parts: &[&Part], full: bool) -> Result<Vec<StepResult>> {
     runner.prepare("install missing tools", |runner| runner.install(parts))?;
     if parts.iter().any(|part| uses_binaries(part)) {
         runner.prepare("compile the tests", |runner| runner.compile())?;
+    }
+    // The first test with a cluster would do this, too, but nextest hides its output.
+    let mut needs = parts.iter().flat_map(|part| part.needs);
+    if needs.any(|need| matches!(need, Need::Kubernetes)) && !has_kind() {
+        runner.prepare("install Kubernetes", |runner| runner.install_kubernetes())?;
     }
 
     let mut names = Vec::new();
@@ -157,6 +162,13 @@ impl Runner {
             let status = cargo.status().context("start cargo")?;
             ensure!(status.success(), "cargo ended with {status}");
         }
+        Ok(())
+    }
+
+    fn install_kubernetes(&self) -> Result<()> {
+        let mut cluster = self.command(self.binaries.join("cluster"));
+        let status = cluster.arg("programs").status().context("start cluster")?;
+        ensure!(status.success(), "`cluster programs` ended with {status}");
         Ok(())
     }
 

@@ -1,0 +1,57 @@
+# Runs all tests each night, with full samples and new seeds.
+# To repeat a failure, run the job's command with the WARREN_SEED that its log shows.
+name: scheduled
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+env:
+  # Each run has a million seeds of its own. A repeated run uses the same ones.
+  WARREN_SEED: ${{ github.run_id }}000000
+
+jobs:
+  test:
+    name: ${{ matrix.name }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    container:
+      image: rust:1.95.0-bookworm
+      options: --privileged
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - name: simulated clusters
+            command: make night HOURS=3
+          - name: properties and real brokers
+            command: make test-all PARTS="unit simulation broker clients system replication declarations ui chart"
+          - name: faults
+            command: make test-all PARTS="faults overload"
+          - name: fuzzing
+            command: make test-all PARTS="fuzz advisories"
+          - name: backups in S3
+            command: make test-all PARTS="backup s3 e2e-backup"
+          - name: client suites
+            command: make test-all PARTS="conformance management differential"
+          - name: Kubernetes
+            command: make test-all PARTS="e2e api process nodes cert-manager cluster"
+          - name: optimised broker
+            command: make test-all PARTS="limits ui-limits bench"
+    steps:
+      - uses: actions/checkout@v5
+      - uses: ./.github/actions/setup
+      - run: ${{ matrix.command }}
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: ${{ matrix.name }}
+          path: |
+            target/nextest/*/junit.xml
+            target/conformance
+            target/management
+            broker/*/fuzz/artifacts
