@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use tempfile::TempDir;
 
+use warren_tools::cache::{Lock, cache_folder};
 use warren_tools::command::output_of;
 use warren_tools::packages::{AptGet, install_missing};
 use warren_tools::process::HANG;
-use warren_tools::programs::{Lock, cache_folder};
 use warren_tools::reserved_port::ReservedPort;
 
 /// Pause between requests while Prometheus starts.

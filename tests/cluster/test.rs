@@ -11,9 +11,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use warren_tools::cache::cache_folder;
 use warren_tools::cluster::{Cluster, Options};
 use warren_tools::image::pika;
-use warren_tools::programs::cache_folder;
 
 /// Stops the cluster when dropped, also after a failed assertion.
 struct ClusterGuard(String);

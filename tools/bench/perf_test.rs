@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use warren_tools::cache::{Lock, cache_folder};
 use warren_tools::command::output_of;
 use warren_tools::packages::install_missing;
-use warren_tools::programs::{Lock, cache_folder};
 use warren_tools::release::workspace;
 
 use crate::load::{Latency, Load, Outcome, QueueType};

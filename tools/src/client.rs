@@ -14,12 +14,12 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
+use crate::cache::{Lock, cache_folder};
 use crate::cluster::Cluster;
 use crate::command::output_of;
 use crate::image::pika;
 use crate::installation::{CLUSTER_HANG, TIMEOUT};
 use crate::packages::install_missing;
-use crate::programs::{Lock, cache_folder};
 
 /// The variable from which OpenSSL, and so Python, reads the path of the CA file.
 const CA_VARIABLE: &str = "SSL_CERT_FILE";

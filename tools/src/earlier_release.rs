@@ -6,9 +6,9 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use tempfile::TempDir;
 
+use crate::cache::{Lock, cache_folder};
 use crate::command::output_of;
 use crate::image::Architecture;
-use crate::programs::{Lock, cache_folder};
 use crate::release::{BuiltImage, programs_folder, workspace};
 
 /// Builds the image `earlier/broker` from `commit`, or finds it in the cache. The first build takes about ten minutes on

@@ -5,8 +5,8 @@ use std::process::Command;
 
 use anyhow::{Result, bail};
 
+use crate::cache::{Lock, cache_folder};
 use crate::command::{is_installed, output_of};
-use crate::programs::{Lock, cache_folder};
 
 /// Installs the Debian packages for missing programs. `commands` has pairs of a program and its
 /// package. A program with a `/` is the path of any file.

@@ -14,7 +14,7 @@ use anyhow::{Context, Result, bail};
 use sha2::{Digest, Sha256};
 use warren_images::hexadecimal;
 
-pub use crate::cache::{Lock, cache_folder};
+use crate::cache::{Lock, cache_folder};
 use crate::command::{find_installed, is_installed, output_of, tail};
 use crate::conda::{self, CondaPackage};
 

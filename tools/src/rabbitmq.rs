@@ -11,11 +11,11 @@ use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
+use crate::cache::{Lock, cache_folder};
 use crate::command::output_of;
 use crate::connection::Connection;
 use crate::packages::install_missing;
 use crate::process::{HANG, wait_until};
-use crate::programs::{Lock, cache_folder};
 use crate::reserved_port::ReservedPort;
 
 /// Pause between connection attempts while RabbitMQ starts.

@@ -89,8 +89,7 @@ pub enum Profile {
     Dev,
     /// No optimisation and no debug information, for the fastest first build.
     Quick,
-    /// Settings of a release: optimised and small. The first build takes about 19 minutes on one
-    /// CPU.
+    /// Settings of a release: optimised, also across crates.
     Release,
 }
 

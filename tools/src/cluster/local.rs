@@ -17,11 +17,12 @@ use super::network::{self, AddressPlan};
 use super::node::{self, Node};
 use super::pki::{Pki, Subject};
 use super::{Options, Source};
+use crate::cache::Lock;
 use crate::command::output_of;
 use crate::image::{Architecture, Image};
 use crate::packages::install_missing;
 use crate::process::{HANG, wait_until};
-use crate::programs::{Lock, Programs};
+use crate::programs::Programs;
 
 /// Recorded before the first process starts, so that [`down`] can remove a cluster after any
 /// failure.

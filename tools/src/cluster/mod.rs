@@ -29,9 +29,10 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
 
+use crate::cache::cache_folder;
 use crate::command::output_of;
 use crate::process::{HANG, wait_until};
-use crate::programs::{Programs, cache_folder};
+use crate::programs::Programs;
 pub use container::{Container, TrafficBlock};
 use kind::KindCluster;
 use local::LocalCluster;

@@ -13,7 +13,7 @@ use anyhow::{Context, Result};
 
 use super::debian::{remove_if_there, unpack_packages};
 use super::{Configuration, Image};
-use crate::programs::{Lock, cache_folder};
+use crate::cache::{Lock, cache_folder};
 use crate::trial::suite::put;
 use crate::trial::{go, java, node};
 

@@ -6,8 +6,8 @@ use anyhow::Result;
 
 use super::debian::{remove_if_there, unpack_packages};
 use super::{Configuration, Image, docker};
+use crate::cache::{Lock, cache_folder};
 use crate::command::is_installed;
-use crate::programs::{Lock, cache_folder};
 
 /// Name of the image. Its entrypoint is `python3`, which can `import pika`. The image has no shell.
 pub const NAME: &str = "warrenmq/pika:test";

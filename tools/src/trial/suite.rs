@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::programs::{Lock, cache_folder};
+use crate::cache::{Lock, cache_folder};
 use anyhow::{Context, Result, ensure};
 
 use super::broker::Product;
