@@ -64,9 +64,11 @@ pub fn for_declarations(report: &SyncReport) -> Vec<Event> {
 /// The Event for objects of a namespace that stay in the broker, because they were declared only for
 /// an earlier MessageQueue.
 pub fn inherited(namespace: &str, objects: &[String]) -> Event {
+    // Events with the same beginning are merged and keep the first text, so the number comes first.
     let note = format!(
-        "namespace {namespace} declared these objects only for an earlier MessageQueue, so the operator does not delete them. \
-         Declare them again, or delete them in the broker: {}",
+        "namespace {namespace} has {} objects that were declared only for an earlier MessageQueue. They stay until the team \
+         declares them again, or an administrator deletes them: {}",
+        objects.len(),
         objects.join(", ")
     );
     warning("Inherited", &note)

@@ -105,6 +105,18 @@ async fn queues_are_adopted_one_by_one_and_only_adopted_ones_are_deleted() -> Re
 }
 
 #[tokio::test]
+async fn adopted_queue_loses_the_policy_and_bindings_that_its_declaration_lacks() -> Result<()> {
+    let mut world = restored(&["a", "b"]).await?;
+    let topology = json!({"queues": [{"vhost": "shop", "name": "a"}]});
+    world.declare(&namespace(&[], topology)?).await?;
+    assert!(!world.exists("/api/policies/shop/a").await?);
+    assert_eq!(world.get("/api/bindings/shop/e/a/q/a").await?, json!([]));
+    assert!(world.exists("/api/queues/shop/a").await?);
+    assert!(world.exists("/api/exchanges/shop/a").await?);
+    world.check_intact("b").await
+}
+
+#[tokio::test]
 async fn second_restore_inherits_adopted_and_inherited_objects() -> Result<()> {
     let mut world = restored(&["a", "b"]).await?;
     world.declare(&team(&["a"])?).await?;

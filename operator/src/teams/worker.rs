@@ -377,7 +377,6 @@ impl Worker {
         }
         let report = sync.into_report();
         log_changes(&self.team, &report);
-        self.report_inherited(broker, &report.inherited).await;
         if let Some(holder) = holder {
             let message = format!(
                 "the virtual host {} does not belong to this namespace: {holder}. An administrator of the broker can delete it, or \
@@ -386,6 +385,7 @@ impl Worker {
             );
             return Ok(Err(Verdict::refused(Reason::VirtualHostTaken, message)));
         }
+        self.report_inherited(broker, &report.inherited).await;
         self.synced = synced.filter(|_| report.users.is_empty() && report.topology.is_empty());
         Ok(Ok(report))
     }

@@ -148,6 +148,7 @@ impl<'a> NamespaceSync<'a> {
         let stored = self.declared.read(self.sync.api).await?;
         let mut records = stored.clone();
         records.adopt(&objects);
+        records.adopt(&settings_of_queues(&stored.inherited, &objects));
         // Revoked access must not wait for other objects, or for room in the list.
         self.delete_users(&mut records.own, &needed).await?;
         records.inherited = self.keep_inherited(&records.inherited).await?;
@@ -532,6 +533,30 @@ pub async fn namespaces(api: &BrokerApi) -> Result<BTreeSet<String>, BrokerError
     // The user chooses the broker's image, and the names become paths of the API server.
     let names = names.filter(|name| is_namespace(name));
     Ok(names.map(ToOwned::to_owned).collect())
+}
+
+/// Returns the policies and bindings among `inherited` whose queue is `declared`.
+///
+/// A Queue lists all settings of its queue. An old policy that it lacks would otherwise go on to expire or drop messages.
+fn settings_of_queues(inherited: &[BrokerObject], declared: &[BrokerObject]) -> Vec<BrokerObject> {
+    let mut queues = HashSet::new();
+    for object in declared {
+        // A queue for dead letters is declared by its source. A Queue with its settings may still arrive.
+        if let BrokerObject::Queue(_, name) = object
+            && !name.ends_with(DEAD_LETTERS_SUFFIX)
+        {
+            queues.insert(name);
+        }
+    }
+    let mut settings = inherited.to_vec();
+    settings.retain(|object| match object {
+        BrokerObject::Policy(_, queue)
+        | BrokerObject::Binding {
+            destination: queue, ..
+        } => queues.contains(queue),
+        _ => false,
+    });
+    settings
 }
 
 fn is_namespace(name: &str) -> bool {
