@@ -12,7 +12,7 @@ permissions:
 
 env:
   # Each run has a million seeds of its own. A repeated run uses the same ones.
-  WARREN_SEED: ${{ github.run_id }}000000
+  WARREN_SEED: ${{ github.run_number }}000000
 
 jobs:
   test:
@@ -45,6 +45,8 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - uses: ./.github/actions/setup
+        with:
+          cache: ${{ matrix.name }}
       - run: ${{ matrix.command }}
       - uses: actions/upload-artifact@v4
         if: failure()

@@ -21,6 +21,8 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - uses: ./.github/actions/setup
+        with:
+          cache: test
       - run: bash .ci/run
 
   # Fails if a test needs more than its part declares.

@@ -58,7 +58,8 @@ fn queue_without_an_ordering_key_shows_the_disorder() -> Result<()> {
 /// Consumes the queues of several runs. The leader is killed after a third of the messages, and all nodes after two thirds.
 fn run_round(cluster: &mut Cluster, round: u64, is_ordered: bool) -> Result<Vec<Run>> {
     let leader = cluster.node(cluster.leader()?)?.address;
-    let seeds = round * RUNS_AT_ONCE..(round + 1) * RUNS_AT_ONCE;
+    let first = warren_tools::sample::first_seed(0) + round * RUNS_AT_ONCE;
+    let seeds = first..first + RUNS_AT_ONCE;
     let runs = seeds.map(|seed| Run::publish(leader, seed, is_ordered));
     let runs = runs.collect::<Result<Vec<_>>>()?;
     let (addresses, ends) = (cluster.addresses(), AtomicBool::new(false));

@@ -1,6 +1,11 @@
 name: Set up the tests
 description: Adds Go, micromamba and the cache of the tests to a container with Rust. `make test` installs everything else.
 
+inputs:
+  cache:
+    description: Name of the cache. Each job needs its own.
+    required: true
+
 runs:
   using: composite
   steps:
@@ -16,5 +21,6 @@ runs:
     - uses: actions/cache@v4
       with:
         path: /var/cache/warren
-        key: warren-${{ github.job }}-${{ hashFiles('tools/src/cluster/programs/**/go.sum', 'Cargo.lock') }}
-        restore-keys: warren-
+        # A cache with an existing key is never saved, and the corpora of the fuzzers grow in each scheduled run.
+        key: warren-${{ inputs.cache }}-${{ hashFiles('tools/src/cluster/programs/**/go.sum', 'Cargo.lock') }}-${{ env.WARREN_SEED }}
+        restore-keys: warren-${{ inputs.cache }}-

@@ -14,6 +14,8 @@ use crate::part::Cluster;
 pub(crate) struct TestCluster {
     /// The path of the binary `cluster`.
     binary: PathBuf,
+    /// The environment variables of that binary. They select the version of Kubernetes.
+    settings: Vec<(&'static str, String)>,
     name: String,
     /// The environment variables through which tests find the cluster.
     pub(crate) variables: Vec<(&'static str, String)>,
@@ -26,10 +28,15 @@ impl TestCluster {
     ///
     /// # Errors
     /// Kubernetes cannot be installed, or does not start.
-    pub(crate) fn start(binary: &Path, kind: Cluster) -> Result<Self> {
+    pub(crate) fn start(
+        binary: &Path,
+        settings: &[(&'static str, String)],
+        kind: Cluster,
+    ) -> Result<Self> {
         let (name, lock) = unused_name()?;
         let mut cluster = Self {
             binary: binary.to_owned(),
+            settings: settings.to_vec(),
             name,
             variables: Vec::new(),
             _lock: lock,
@@ -59,6 +66,7 @@ impl TestCluster {
             Command::new(&self.binary)
                 .args(["--name", &self.name])
                 .args(arguments)
+                .envs(self.settings.clone())
                 .stderr(Stdio::inherit()),
         )?;
         Ok(output.trim_end().to_owned())

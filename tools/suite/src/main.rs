@@ -25,7 +25,7 @@ use plan::Plan;
 
 /// Run parts of the tests, and count the results.
 ///
-/// WARREN_SEED replaces the fixed seeds. If CI is set, a skipped part is a failure.
+/// WARREN_SEED selects other seeds for random tests. If CI is set, a skipped part is a failure.
 #[derive(Parser)]
 struct Arguments {
     /// Names of parts, or of the groups check, test and all.

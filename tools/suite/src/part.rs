@@ -3,6 +3,7 @@
 use warren_host::conda::{CondaPackage, HELM, SEAWEEDFS};
 
 use crate::need::Need;
+use crate::report::TestResult;
 use crate::tool::{DENY, LYCHEE, MDBOOK};
 
 /// Tests or checks that have the same needs, and that a contributor can run by one name.
@@ -146,7 +147,7 @@ pub(crate) const ALL: &[Part] = &[
         name: "s3",
         purpose: "backup to a real S3 server",
         group: Group::Test,
-        needs: &[Need::Tool(&SEAWEEDFS)],
+        needs: &[Need::Root, Need::Tool(&SEAWEEDFS)],
         work: Work::Tests(Tests::Named("backup", &["s3::"])),
     },
     Part {
@@ -401,6 +402,29 @@ impl Tests {
         }
         format!("{included} - ({})", excluded.join(" | "))
     }
+
+    /// Returns the selectors that match none of the tests that `ran`. Such tests were renamed, deleted or ignored.
+    pub(crate) fn unmatched(self, ran: &[TestResult]) -> Vec<String> {
+        let (binary, names) = match self {
+            Self::Unit => return Vec::new(),
+            Self::Of(binary) => (binary, [""].as_slice()),
+            Self::Named(binary, names) => (binary, names),
+        };
+        // The name of a result has the form `package::binary module::test`.
+        let prefix = format!("::{binary} ");
+        let mut unmatched = Vec::new();
+        for name in names {
+            let is_match = |test: &TestResult| {
+                test.name
+                    .split_once(&prefix)
+                    .is_some_and(|(_, test)| test.contains(name))
+            };
+            if !ran.iter().any(is_match) {
+                unmatched.push(format!("{binary} {name}"));
+            }
+        }
+        unmatched
+    }
 }
 
 /// Returns the filterset of an integration test. A binary of `tools` may have the same name.
@@ -450,6 +474,19 @@ mod tests {
             Tests::Of("page").filterset(),
             "kind(test) & binary(=page) - (kind(test) & binary(=page) & (test(limits::)))"
         );
+    }
+
+    #[test]
+    fn selector_without_a_test_is_reported() {
+        let ran = [TestResult {
+            name: "warren-tests::broker pika::sends".to_owned(),
+            failure: None,
+            seconds: 0.0,
+        }];
+        let selection = Tests::Named("broker", &["pika::", "renamed"]);
+        assert_eq!(selection.unmatched(&ran), ["broker renamed"]);
+        assert!(Tests::Of("broker").unmatched(&ran).is_empty());
+        assert_eq!(Tests::Of("e2e").unmatched(&ran).len(), 1);
     }
 
     #[test]

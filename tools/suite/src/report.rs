@@ -25,6 +25,15 @@ pub(crate) struct TestResult {
 }
 
 impl TestResult {
+    /// The result of something that could not run.
+    pub(crate) fn failed(name: String, reason: String) -> Self {
+        Self {
+            name,
+            failure: Some(reason),
+            seconds: 0.0,
+        }
+    }
+
     /// The result of a command whose output the user has seen.
     pub(crate) fn of_command(name: String, status: ExitStatus, seconds: f64) -> Self {
         let failure = if status.success() {

@@ -14,7 +14,7 @@ use warren_images::release::{Profile, Release, programs_folder, target_folder, w
 
 use crate::kubernetes::TestCluster;
 use crate::need::{Need, has_kind};
-use crate::part::{Call, Part, Work};
+use crate::part::{Call, Part, Tests, Work};
 use crate::report::{StepResult, TestResult};
 use crate::{fuzz, junit, tool};
 
@@ -48,16 +48,16 @@ pub(crate) fn run(parts: &[&Part], full: bool) -> Result<Vec<StepResult>> {
     }
 
     let mut names = Vec::new();
-    let mut filtersets = Vec::new();
+    let mut selections = Vec::new();
     for part in parts {
         if let Work::Tests(tests) = part.work {
             names.push(part.name);
-            filtersets.push(tests.filterset());
+            selections.push(tests);
         }
     }
     if !names.is_empty() {
         runner.step(&names.join(", "), |runner| {
-            runner.run_tests(&mut runner.nextest(&filtersets, threads())?)
+            runner.run_tests(&selections, threads(), &[])
         });
     }
     for part in parts {
@@ -117,11 +117,7 @@ impl Runner {
         let start = self.announce(name);
         let tests = work(self).unwrap_or_else(|error| {
             eprintln!("{error:#}");
-            vec![TestResult {
-                name: name.to_owned(),
-                failure: Some(format!("{error:#}")),
-                seconds: 0.0,
-            }]
+            vec![TestResult::failed(name.to_owned(), format!("{error:#}"))]
         });
         self.steps.push(StepResult {
             name: name.to_owned(),
@@ -174,18 +170,16 @@ impl Runner {
 
     fn run_part(&self, part: &Part) -> Result<Vec<TestResult>> {
         match &part.work {
-            Work::Tests(tests) => {
-                self.run_tests(&mut self.nextest(&[tests.filterset()], threads())?)
-            }
+            Work::Tests(tests) => self.run_tests(&[*tests], threads(), &[]),
             Work::Measurements(tests) => {
                 let broker = Release::broker_program(Profile::Release)?;
-                let mut nextest = self.nextest(&[tests.filterset()], 1)?;
-                self.run_tests(nextest.env("WARREN_BROKER", broker))
+                let variables = [("WARREN_BROKER", broker.display().to_string())];
+                self.run_tests(&[*tests], 1, &variables)
             }
             Work::Operator(tests, kind) => {
-                let cluster = TestCluster::start(&self.binaries.join("cluster"), *kind)?;
-                let mut nextest = self.nextest(&[tests.filterset()], threads())?;
-                self.run_tests(nextest.envs(cluster.variables.clone()))
+                let binary = self.binaries.join("cluster");
+                let cluster = TestCluster::start(&binary, &self.variables, *kind)?;
+                self.run_tests(&[*tests], threads(), &cluster.variables)
             }
             Work::Commands(calls) => calls.iter().map(|call| self.run_call(call)).collect(),
             Work::OtherProjects(name) => {
@@ -219,27 +213,25 @@ impl Runner {
         run_command(&format!("{name} {arguments}"), &mut command)
     }
 
-    /// A command that runs the tests which are in any of the filtersets.
-    fn nextest(&self, filtersets: &[String], threads: usize) -> Result<Command> {
+    /// Runs the selected tests with nextest and further environment variables. Returns the results in its report.
+    fn run_tests(
+        &self,
+        selections: &[Tests],
+        threads: usize,
+        variables: &[(&str, String)],
+    ) -> Result<Vec<TestResult>> {
+        let profile = if self.full { "full" } else { "default" };
         let mut nextest = self.command(tool::nextest()?);
         nextest
-            .args(["nextest", "run", "--profile", self.nextest_profile()])
-            .args(["--cargo-quiet", "--test-threads", &threads.to_string()])
-            .args(ALL_TESTS);
-        for filterset in filtersets {
-            nextest.args(["--filterset", filterset]);
+            .args(["nextest", "run", "--profile", profile, "--cargo-quiet"])
+            .args(["--test-threads", &threads.to_string()])
+            .args(ALL_TESTS)
+            .envs(variables.iter().cloned());
+        for tests in selections {
+            nextest.args(["--filterset", &tests.filterset()]);
         }
-        Ok(nextest)
-    }
 
-    fn nextest_profile(&self) -> &'static str {
-        if self.full { "full" } else { "default" }
-    }
-
-    /// Runs a command of [`Self::nextest`], and returns the results in its report.
-    fn run_tests(&self, nextest: &mut Command) -> Result<Vec<TestResult>> {
-        let reports = workspace().join("target/nextest");
-        let report = reports.join(self.nextest_profile()).join("junit.xml");
+        let report = workspace().join(format!("target/nextest/{profile}/junit.xml"));
         // The report of an earlier run must not count if nextest fails before it writes one.
         if report.exists() {
             fs::remove_file(&report).with_context(|| format!("remove {}", report.display()))?;
@@ -247,11 +239,17 @@ impl Runner {
         let status = nextest.status().context("start cargo-nextest")?;
         let report = fs::read_to_string(&report)
             .with_context(|| format!("cargo-nextest ended with {status}, and wrote no report"))?;
-        let results = junit::parse(&report)?;
+        let mut results = junit::parse(&report)?;
         ensure!(
             status.success() || results.iter().any(|test| test.failure.is_some()),
             "cargo-nextest ended with {status}"
         );
+        for tests in selections {
+            for name in tests.unmatched(&results) {
+                let reason = "No such test has run. Correct tools/suite/src/part.rs.";
+                results.push(TestResult::failed(name, reason.to_owned()));
+            }
+        }
         Ok(results)
     }
 

@@ -6,7 +6,9 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use warren_host::cache::{Lock, cache_folder};
+use warren_host::command::output_of;
 use warren_host::conda::CondaPackage;
+use warren_images::release::workspace;
 
 pub(crate) const DENY: CondaPackage = CondaPackage {
     name: "cargo-deny",
@@ -38,10 +40,15 @@ const NEXTEST: CondaPackage = CondaPackage {
 /// The installation fails.
 pub(crate) fn nextest() -> Result<PathBuf> {
     if NEXTEST.is_available() {
-        NEXTEST.install()
-    } else {
-        compile(NEXTEST.name, NEXTEST.version)
+        let binary = NEXTEST.install()?;
+        // A binary on the PATH can be older than `.config/nextest.toml` requires.
+        let mut check = Command::new(&binary);
+        check.args(["nextest", "show-config", "version"]);
+        if output_of(check.current_dir(workspace())).is_ok() {
+            return Ok(binary);
+        }
     }
+    compile(NEXTEST.name, NEXTEST.version)
 }
 
 /// Returns the binary of the crate `name`, which cargo compiles unless the cache has it.
@@ -59,7 +66,9 @@ pub(crate) fn compile(name: &str, version: &str) -> Result<PathBuf> {
     if binary.exists() {
         return Ok(binary);
     }
-    println!("compiling {name} {version}, because it is not installed; this is done once");
+    println!(
+        "compiling {name} {version}, because this version is not installed; this is done once"
+    );
     let build = root.join("build");
     let status = Command::new("cargo")
         .args(["install", name, "--version", version, "--locked", "--debug"])
