@@ -30,7 +30,7 @@ use script::Step;
 
 /// Seed of the first script. Each next script adds one.
 const SEED: u64 = 1;
-/// Number of scripts with `make test` and with `make differential`.
+/// Number of scripts in a quick sample and in a full one.
 const SCRIPTS: (u64, u64) = (15, 60);
 /// Number of steps in a script.
 const STEPS: usize = 40;

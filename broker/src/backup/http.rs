@@ -22,7 +22,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for a request with its whole response. A part of 4 MiB then needs 140 KB/s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Maximum length of a response in bytes. A manifest of this length describes a log of 2 TB.
+/// Maximum length of a response in bytes. A manifest of this length lists about 600,000 parts.
 const RESPONSE_BYTES: usize = 64 << 20;
 
 /// Creates the clients for a store and for its token services.

@@ -24,7 +24,8 @@ Examples:
 
 With --type or --argument, the queue keeps its name, bindings and messages. Its consumers first get the old messages, and then \
 basic.cancel: they have to subscribe again, as after a deletion. Applications that declare the queue need the new arguments. New messages \
-overtake old ones that no consumer takes; if the order matters, stop the publishers first.
+overtake old ones that no consumer takes; if the order matters, stop the publishers first. Length limits and x-expires can drop \
+messages during the change; see docs/known-defects.md.
 
 With --all and --to, a shovel in the broker moves the messages. It goes on if you interrupt the command.";
 

@@ -52,7 +52,7 @@ impl Drop for CertManager {
 fn variable(name: &str) -> PathBuf {
     let value = std::env::var_os(name);
     value
-        .unwrap_or_else(|| panic!("{name} is not set: `make test` does it"))
+        .unwrap_or_else(|| panic!("{name} is not set: `make test PARTS=cert-manager` sets it"))
         .into()
 }
 

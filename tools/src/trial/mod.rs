@@ -54,7 +54,7 @@ pub struct Trial {
     pub program: PathBuf,
     /// Directory for logs and results.
     pub results: PathBuf,
-    /// Whether to run only the part for `make test`.
+    /// Whether to run only the quick sample.
     pub is_quick: bool,
 }
 
@@ -86,7 +86,7 @@ pub struct Outcome {
     pub error: Option<String>,
     /// Duration without the installation.
     pub duration: Duration,
-    /// Whether only the part for `make test` ran.
+    /// Whether only the quick sample ran.
     pub is_quick: bool,
 }
 

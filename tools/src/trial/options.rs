@@ -20,7 +20,7 @@ pub(super) struct SuiteOptions {
     /// Run only these suites.
     #[arg(long, value_delimiter = ',')]
     pub(super) only: Vec<String>,
-    /// Run only the part for `make test`.
+    /// Run only the quick sample.
     #[arg(long)]
     pub(super) quick: bool,
     /// The tested broker.

@@ -26,7 +26,7 @@ pub struct Suite {
     pub left_out: &'static [Exception],
     /// Timeout after which the suite is killed.
     pub limit: Duration,
-    /// The part of the suite that `make test` runs.
+    /// The part of the suite that `--quick` runs.
     pub quick: Quick,
     /// Whether the suite uses the management API, through a [recorder](super::recorder) on
     /// `localhost:15672`.
@@ -39,7 +39,7 @@ pub struct Suite {
     pub run: fn(&Run<'_>) -> Result<Vec<Case>>,
 }
 
-/// The part of a suite that `make test` runs.
+/// The part of a suite that `--quick` runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Quick {
     /// All cases.
@@ -83,7 +83,7 @@ pub struct Run<'a> {
     pub broker: &'a Path,
     /// Directory of the TLS certificates in [`super::certificates`].
     pub certificates: &'a Path,
-    /// Whether to run only the part for `make test`.
+    /// Whether to run only the quick sample.
     pub is_quick: bool,
 }
 

@@ -39,8 +39,8 @@
 //! A varint is LEB128 with at most ten bytes. Bit 0 of `flags` marks the first entry of an epoch,
 //! the term of one leader.
 //!
-//! The session that receives a publish encodes it. The command is shared from there on, so the
-//! broker copies a body only once between client and log.
+//! The session that receives a publish encodes it. Each shard with a target queue gets a copy
+//! of the command, which is shared from there to the log.
 //!
 //! The log is the only place of a logged message; queues store its location. Before a segment is
 //! deleted, compaction copies its live messages into a record of their own:
