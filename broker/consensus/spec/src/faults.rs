@@ -1,0 +1,165 @@
+//! Restarts, power cuts, and faults of volumes.
+//!
+//! A node that is down, paused or cut off needs no step of its own: the checker also tries the runs in which it does nothing.
+
+use crate::log::{Index, Log, RecordIds, Term};
+use crate::model::{Action, Spec};
+use crate::nodes::{Id, LISTED, Nodes, REPLACEMENT};
+use crate::state::{Node, Role, Standing, State};
+
+/// The content of a volume after a fault.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Damage {
+    /// An earlier log of the node, or a part of it.
+    log: Log,
+    /// The current term if only the log has shrunk. With an earlier term, the node has forgotten its votes.
+    term: Term,
+    is_detected: bool,
+}
+
+impl Spec {
+    pub(crate) fn fault_actions(&self, state: &State, actions: &mut Vec<Action>) {
+        for id in state.running().iter() {
+            let node = &state.nodes[id];
+            for records in synced(node)..=node.log.len() {
+                actions.push(Action::Restart { id, records });
+            }
+            if !self.may_fail(state, id) {
+                continue;
+            }
+            damage_actions(state, id, actions);
+            if self.bounds.loses_volume && !state.listed().contains(REPLACEMENT) {
+                actions.push(Action::LoseVolume { id });
+            }
+        }
+    }
+
+    /// Returns whether a fault of this volume is within the guarantee: one of three volumes at a time.
+    fn may_fail(&self, state: &State, id: Id) -> bool {
+        if state.history.faults == self.bounds.faults {
+            return false;
+        }
+        if state.history.bad_volume.len() > 0 {
+            return state.has_bad_volume(id);
+        }
+        // Until the growth is committed, the founder can have the only copy of a confirmed record.
+        let is_founder = state.nodes[id].log.at(1).voters == Nodes::of([id]);
+        !is_founder || state.has_grown()
+    }
+}
+
+/// Returns the last record that a power cut cannot remove. A leader sends its records before it has synced them.
+fn synced(node: &Node) -> Index {
+    let mut index = node.log.len();
+    while node.leads() && index > node.commit && node.log.at(index).term == node.term {
+        index -= 1;
+    }
+    index
+}
+
+/// Adds all combinations of an old or shortened log and an old term.
+fn damage_actions(state: &State, id: Id, actions: &mut Vec<Action>) {
+    let node = &state.nodes[id];
+    let before_cut = &state.history.log_before_cut[id];
+    let shortened = (0..=node.log.len()).map(|len| node.log.prefix(len));
+    let first_cut = before_cut.last_common(&node.log) + 1;
+    let restored = (first_cut..=before_cut.len()).map(|len| before_cut.prefix(len));
+    for log in shortened.chain(restored) {
+        // At its start, a node raises its term to that of its last record.
+        for term in log.last().term..=node.term {
+            if log == node.log && term == node.term {
+                continue;
+            }
+            for is_detected in [false, true] {
+                let damage = Damage {
+                    log,
+                    term,
+                    is_detected,
+                };
+                actions.push(Action::Damage { id, damage });
+            }
+        }
+    }
+}
+
+impl State {
+    /// Starts a new process with the first `records` of the log.
+    pub(crate) fn restart(&mut self, id: Id, records: Index) {
+        let node = &mut self.nodes[id];
+        node.log = node.log.prefix(records);
+        node.role = Role::Follower;
+        node.commit = 0;
+        if node.standing == Standing::Proven {
+            node.standing = Standing::Unproven;
+        }
+        // The others cannot confuse the new process with the old one. They keep the answers of the old one.
+        for other in &mut self.nodes {
+            match &mut other.role {
+                Role::Candidate(candidacy) => candidacy.restarted.insert(id),
+                Role::Leader(leadership) => {
+                    leadership.started_at[id] = other.log.len();
+                    leadership.electors.remove(id);
+                }
+                Role::Absent | Role::Follower | Role::Stopped => {}
+            }
+        }
+    }
+
+    /// Restarts a node with a volume that is old, or whose log has shrunk.
+    pub(crate) fn damage(&mut self, id: Id, damage: Damage) {
+        let node = &mut self.nodes[id];
+        node.log = damage.log;
+        node.term = damage.term;
+        node.set_aside = RecordIds::default();
+        node.standing = if damage.is_detected {
+            Standing::Damaged
+        } else {
+            Standing::Unproven
+        };
+        self.restart(id, damage.log.len());
+        self.note_fault(id);
+    }
+
+    /// Replaces a node by one with an empty volume and a new id.
+    pub(crate) fn lose_volume(&mut self, id: Id) {
+        self.nodes[id] = Node::default();
+        self.history.log_before_cut[id] = Log::default();
+        self.restart(REPLACEMENT, 0);
+        self.note_fault(REPLACEMENT);
+    }
+
+    fn note_fault(&mut self, id: Id) {
+        self.history.faults += 1;
+        self.history.bad_volume = Nodes::of([id]);
+    }
+
+    /// Permits a fault of another volume, if this node is proven again and its place among the voters is committed.
+    pub(crate) fn note_recovery(&mut self, id: Id) {
+        let node = &self.nodes[id];
+        let is_voter = node.log.at(node.commit).voters.contains(id);
+        // In the remaining case, the node that was away can still have the only copy of a record.
+        if self.has_bad_volume(id)
+            && node.is_proven()
+            && is_voter
+            && !self.history.is_remaining_case
+        {
+            self.history.bad_volume.remove(id);
+        }
+    }
+
+    /// Returns whether a record with three voters is confirmed.
+    pub(crate) fn has_grown(&self) -> bool {
+        for node in &self.nodes {
+            for index in 1..=node.log.len() {
+                let is_confirmed = self
+                    .history
+                    .confirmed
+                    .contains_all(node.log.prefix(index).ids());
+                if is_confirmed && node.log.at(index).voters.len() == LISTED {
+                    return true;
+                }
+            }
+        }
+        false
+    }
+}

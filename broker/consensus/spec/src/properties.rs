@@ -1,0 +1,147 @@
+//! The claims that the checker verifies. The constants are their names.
+
+use stateright::Property;
+
+use crate::log::RecordIds;
+use crate::model::{Spec, Start};
+use crate::nodes::{Id, LISTED, REPLACEMENT};
+use crate::state::{Candidacy, Role, Standing, State};
+
+/// One log has all confirmed records, except in the remaining case.
+pub const NO_LOSS: &str = "no confirmed record is lost";
+
+/// Each confirmed record is in a log, or a node has set it aside and reported that. This includes the remaining case.
+pub const NO_SILENT_LOSS: &str = "no confirmed record is lost silently";
+
+/// No node cuts a record that it knows to be committed.
+pub const KNOWN_COMMIT_STAYS: &str = "a known commit stays in the log";
+
+/// A node stops only in the remaining case.
+pub const NO_NEEDLESS_STOP: &str = "no node stops needlessly";
+
+/// No term has a second leader. Different records would otherwise have the same term and index.
+pub const ONE_LEADER_PER_TERM: &str = "each term has one leader";
+
+/// If all listed nodes run, they can elect a leader without a person.
+pub const ELECTION_IS_POSSIBLE: &str = "an election is possible";
+
+/// Returns the properties that hold in all states, and those that show that the bounds reach the interesting states.
+pub(crate) fn all(spec: &Spec) -> Vec<Property<Spec>> {
+    let mut properties = vec![
+        Property::always(NO_LOSS, no_loss),
+        Property::always(NO_SILENT_LOSS, no_silent_loss),
+        Property::always(KNOWN_COMMIT_STAYS, known_commit_stays),
+        Property::always(NO_NEEDLESS_STOP, no_needless_stop),
+        Property::always(ONE_LEADER_PER_TERM, one_leader_per_term),
+        Property::always(ELECTION_IS_POSSIBLE, election_is_possible),
+        Property::sometimes("a bad volume recovers", bad_volume_recovers),
+        Property::sometimes("a damaged node helps to elect", damaged_node_elects),
+    ];
+    if spec.bounds.wait_ends {
+        properties.extend([
+            Property::sometimes("two nodes commit after the wait", commits_after_wait),
+            Property::sometimes("a lost record is set aside", lost_record_is_set_aside),
+            Property::sometimes("a node stops and reports a loss", node_stops),
+        ]);
+    }
+    if spec.bounds.start == Start::OneVoter {
+        properties.push(Property::sometimes("the cluster grows", cluster_grows));
+    }
+    if spec.bounds.loses_volume {
+        properties.push(Property::sometimes("a new volume votes", new_volume_votes));
+    }
+    properties
+}
+
+fn no_loss(_: &Spec, state: &State) -> bool {
+    let confirmed = state.history.confirmed;
+    let mut nodes = state.nodes.iter();
+    state.history.is_remaining_case || nodes.any(|node| node.log.ids().contains_all(confirmed))
+}
+
+fn no_silent_loss(_: &Spec, state: &State) -> bool {
+    let mut missing = confirmed_in_no_log(state);
+    for node in &state.nodes {
+        missing = missing.without(node.set_aside);
+    }
+    missing.is_empty()
+}
+
+fn known_commit_stays(_: &Spec, state: &State) -> bool {
+    !state.history.has_cut_known_commit
+}
+
+fn no_needless_stop(spec: &Spec, state: &State) -> bool {
+    state.history.is_remaining_case || !node_stops(spec, state)
+}
+
+fn one_leader_per_term(_: &Spec, state: &State) -> bool {
+    !state.history.has_reused_term
+}
+
+/// Ignores the bounds on terms and records, which end each run at some point.
+fn election_is_possible(spec: &Spec, state: &State) -> bool {
+    node_stops(spec, state) || state.running().iter().any(|id| can_win(spec, state, id))
+}
+
+fn can_win(spec: &Spec, state: &State, candidate: Id) -> bool {
+    let voters = state.nodes[candidate].log.voters();
+    if !voters.contains(candidate) {
+        return false;
+    }
+    let mut candidacy = Candidacy::default();
+    for voter in spec.supporters(state, candidate).iter() {
+        if voter != candidate && spec.may_elect_after_wait(state, candidate, voter) {
+            return true;
+        }
+        candidacy.count(voter, state.nodes[voter].is_proven());
+    }
+    spec.is_quorum(voters, candidacy)
+}
+
+fn bad_volume_recovers(_: &Spec, state: &State) -> bool {
+    let is_current = |id: Id| {
+        let node = &state.nodes[id];
+        node.is_proven() && node.log.ids() == state.history.confirmed
+    };
+    state.history.faults > 0 && state.listed().iter().all(is_current)
+}
+
+fn damaged_node_elects(_: &Spec, state: &State) -> bool {
+    let is_damaged = |id: Id| state.nodes[id].standing == Standing::Damaged;
+    state.nodes.iter().any(|node| match node.role {
+        Role::Leader(leadership) => leadership.electors.iter().any(is_damaged),
+        _ => false,
+    })
+}
+
+fn commits_after_wait(_: &Spec, state: &State) -> bool {
+    let mut nodes = state.nodes.iter();
+    nodes.any(|node| node.log.at(node.commit).is_marked)
+}
+
+fn lost_record_is_set_aside(spec: &Spec, state: &State) -> bool {
+    !confirmed_in_no_log(state).is_empty() && no_silent_loss(spec, state)
+}
+
+fn node_stops(_: &Spec, state: &State) -> bool {
+    state.nodes.iter().any(|node| node.role == Role::Stopped)
+}
+
+fn cluster_grows(_: &Spec, state: &State) -> bool {
+    state.has_grown()
+}
+
+fn new_volume_votes(_: &Spec, state: &State) -> bool {
+    let node = &state.nodes[REPLACEMENT];
+    let voters = node.log.at(node.commit).voters;
+    node.is_proven() && voters.contains(REPLACEMENT) && voters.len() == LISTED
+}
+
+fn confirmed_in_no_log(state: &State) -> RecordIds {
+    let mut missing = state.history.confirmed;
+    for node in &state.nodes {
+        missing = missing.without(node.log.ids());
+    }
+    missing
+}

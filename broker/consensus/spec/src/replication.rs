@@ -1,0 +1,154 @@
+//! Records, acknowledgements and commits, and the proof that a process is up to date.
+
+use crate::log::{Index, Log, Record};
+use crate::model::{Action, Spec};
+use crate::nodes::{Id, Nodes};
+use crate::state::{Leadership, Node, Role, Standing, State};
+
+impl Spec {
+    pub(crate) fn replication_actions(&self, state: &State, actions: &mut Vec<Action>) {
+        for leader in state.running().iter() {
+            let node = &state.nodes[leader];
+            if !node.leads() {
+                continue;
+            }
+            if node.log.len() < self.bounds.records {
+                actions.push(Action::Append { leader });
+            }
+            if let Some(index) = next_commit(node, leader) {
+                actions.push(Action::Commit { leader, index });
+            }
+            for follower in state.running().iter() {
+                if follower != leader && state.nodes[follower].term <= node.term {
+                    actions.push(Action::Replicate { leader, follower });
+                }
+            }
+        }
+    }
+
+    /// Sends the next record, if the follower lacks one, and the index of the last commit. Receives the acknowledgement.
+    pub(crate) fn replicate(&self, state: &mut State, leader: Id, follower: Id) {
+        let sender = state.nodes[leader];
+        let Role::Leader(mut leadership) = sender.role else {
+            unreachable!("only a leader sends records");
+        };
+        state.nodes[follower].term = sender.term;
+        state.nodes[follower].role = Role::Follower;
+
+        let common = sender.log.last_common(&state.nodes[follower].log);
+        if common < state.nodes[follower].log.len() {
+            if self.rules.known_commit_is_kept && common < state.nodes[follower].commit {
+                state.nodes[follower].role = Role::Stopped;
+                return;
+            }
+            self.cut(state, follower, common, &sender.log);
+        }
+
+        let node = &mut state.nodes[follower];
+        if common < sender.log.len() {
+            node.log.push(sender.log.at(common + 1));
+        }
+        let shared_commit = sender.commit.min(node.log.len());
+        if self.is_proof(&sender, shared_commit, leadership.started_at[follower]) {
+            node.standing = Standing::Proven;
+            leadership.started_at[follower] = 0;
+            leadership.electors.remove(follower);
+        }
+        if node.is_proven() {
+            node.commit = node.commit.max(shared_commit);
+        }
+        if self.counts(&leadership, follower, node) && node.log.len() > sender.commit {
+            let acknowledged = &mut leadership.acknowledged[follower];
+            *acknowledged = node.log.len().max(*acknowledged);
+        }
+        state.nodes[leader].role = Role::Leader(leadership);
+        state.note_recovery(follower);
+    }
+
+    /// Removes the records behind `common` from the log of a follower.
+    fn cut(&self, state: &mut State, follower: Id, common: Index, leader_log: &Log) {
+        let node = &mut state.nodes[follower];
+        let kept = node.log.prefix(common);
+        // The leader may lack confirmed records if it, or an earlier leader, was elected after the wait.
+        let leader_has_mark =
+            self.rules.mark_of_leader_is_reported && leader_log.has_mark_after(common);
+        // The node that was away can also return with the higher term. It then replaces the records of the other two.
+        let follower_has_mark = self.rules.own_mark_is_reported && node.log.has_mark_after(common);
+        if leader_has_mark || follower_has_mark {
+            node.set_aside.add(node.log.ids().without(kept.ids()));
+        }
+        if common < node.commit {
+            state.history.has_cut_known_commit = true;
+            node.commit = common;
+        }
+        if state.history.faults < self.bounds.faults {
+            state.history.log_before_cut[follower] = node.log;
+        }
+        node.log = kept;
+    }
+
+    /// Returns whether a follower is proven if it has the committed records up to `commit`.
+    ///
+    /// The commit of a new record shows that no later leader existed when the process started. The record also follows all
+    /// records that earlier processes of the node have acknowledged, including those that the leader has yet to commit.
+    fn is_proof(&self, leader: &Node, commit: Index, started_at: Index) -> bool {
+        if leader.log.at(commit).term != leader.term {
+            return false;
+        }
+        if self.rules.proof_needs_new_record {
+            commit > started_at
+        } else {
+            commit == leader.commit
+        }
+    }
+
+    /// Returns whether the acknowledgements of a follower count. An unproven one may have forgotten a later leader.
+    fn counts(&self, leadership: &Leadership, id: Id, follower: &Node) -> bool {
+        if !self.rules.unproven_acknowledgements_are_ignored {
+            return true;
+        }
+        follower.is_proven() || leadership.electors.contains(id)
+    }
+}
+
+/// Writes a record with these voters. It stands for a client's message, an empty record, or a change of the members.
+pub(crate) fn append(leader: &mut Node, voters: Nodes) {
+    leader.log.push(Record {
+        term: leader.term,
+        voters,
+        is_marked: false,
+    });
+}
+
+/// Returns the last record of the leader's term that a majority has, unless it is already committed (Raft §5.4.2).
+fn next_commit(node: &Node, leader: Id) -> Option<Index> {
+    let Role::Leader(leadership) = node.role else {
+        return None;
+    };
+    let voters = node.log.voters();
+    for index in (node.commit + 1..=node.log.len()).rev() {
+        let has_record = |id: &Id| *id == leader || leadership.acknowledged[*id] >= index;
+        let holders = Nodes::of(voters.iter().filter(has_record));
+        if node.log.at(index).term == node.term && holders.is_majority_of(voters) {
+            return Some(index);
+        }
+    }
+    None
+}
+
+/// Syncs the leader's own log up to `index`, and confirms these records to the clients.
+pub(crate) fn commit(state: &mut State, leader: Id, index: Index) {
+    let node = &mut state.nodes[leader];
+    node.commit = index;
+    node.standing = Standing::Proven;
+    if let Role::Leader(leadership) = &mut node.role {
+        // These acknowledgements have no further effect. Without them, more states are equal.
+        for acknowledged in &mut leadership.acknowledged {
+            if *acknowledged <= index {
+                *acknowledged = 0;
+            }
+        }
+    }
+    state.history.confirmed.add(node.log.prefix(index).ids());
+    state.note_recovery(leader);
+}
