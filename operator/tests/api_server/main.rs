@@ -129,13 +129,22 @@ async fn a_lost_default_user_is_created_again() {
     world.end().await;
 }
 
+/// Removes the API server's own words between the field and our message. Kubernetes 1.36 shows the value there, and 1.34 its type.
+fn without_value(refusal: &str) -> String {
+    let mut pieces = refusal.split("Invalid value: ");
+    let mut text = pieces.next().unwrap_or_default().to_owned();
+    for piece in pieces {
+        text += piece.split_once(": ").map_or(piece, |(_, message)| message);
+    }
+    text
+}
+
 #[tokio::test]
 async fn the_api_server_refuses_an_invalid_specification_with_a_reason() {
     let world = World::new("refused").await;
-    let replicas = "spec.replicas: Invalid value: 2: replicas must be 0, 1, 3 or 5: a majority of the pods must run";
-    let size = "spec.storage.size: Invalid value: \"-1Gi\": storage.size must be a number of bytes and at least 64Mi";
-    let cpu =
-        "spec.resources.limits.cpu: Invalid value: \"much\": cpu must be a positive number of CPUs";
+    let replicas = "spec.replicas: replicas must be 0, 1, 3 or 5: a majority of the pods must run";
+    let size = "spec.storage.size: storage.size must be a number of bytes and at least 64Mi";
+    let cpu = "spec.resources.limits.cpu: cpu must be a positive number of CPUs";
     for (name, spec, sentence) in [
         ("hello", json!({"replicas": 2}), replicas),
         (
@@ -269,7 +278,10 @@ async fn the_api_server_refuses_an_invalid_specification_with_a_reason() {
             .map(|_| ())
             .unwrap_err()
             .to_string();
-        assert!(refusal.contains(sentence), "{spec}: {refusal}");
+        assert!(
+            without_value(&refusal).contains(sentence),
+            "{spec}: {refusal}"
+        );
     }
     let allowed = json!({
         "replicas": 0,
