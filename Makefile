@@ -34,7 +34,7 @@ faults: ## Kill, pause and disconnect brokers under load, fill and break their d
 	@$(SUITE) --full faults
 
 overload: ## Fill the memory of small brokers in 60 random ways (root): WARREN_SEED chooses others
-	@$(SUITE) --full overload
+	@$(SUITE) --full overload overload-each
 
 differential: ## Compare answers to random scripts with RabbitMQ's (root): WARREN_SEED and WARREN_SCRIPTS choose others
 	@$(SUITE) --full differential

@@ -31,9 +31,9 @@ jobs:
           - name: properties and real brokers
             command: make test-all PARTS="unit simulation broker clients system replication declarations ui chart"
           - name: faults
-            command: make test-all PARTS="faults overload"
-          - name: fuzzing
-            command: make test-all PARTS="fuzz advisories"
+            command: make test-all PARTS="faults overload overload-each"
+          - name: fuzzing and model checking
+            command: make test-all PARTS="fuzz spec advisories"
           - name: backups in S3
             command: make test-all PARTS="backup s3 e2e-backup"
           - name: client suites

@@ -120,14 +120,37 @@ pub(crate) const ALL: &[Part] = &[
         purpose: "a broker with pika, curl and openssl",
         group: Group::Test,
         needs: &[Need::Clients],
-        work: Work::Tests(Tests::Named("broker", &["pika::"])),
+        work: Work::Tests(Tests::Named(
+            "broker",
+            &[
+                "pika::",
+                "traces::collector_gets_spans_of_publish_and_delivery",
+                "traces::failing_collector_loses_spans_and_no_messages",
+                "traces::stopping_node_exports_its_last_spans",
+                "traces::tracing_needs_its_section_and_https",
+                "openssl_",
+                "metrics::counters_match_the_operations",
+                "metrics::detailed_page_has_only_the_requested",
+                "metrics::queries_of_rules_and_dashboards",
+                "metrics::table_of_metrics_matches_the_broker",
+            ],
+        )),
     },
     Part {
         name: "system",
-        purpose: "a broker in a container, on small volumes, and scraped by Prometheus",
+        purpose: "a broker in a container, beside other users, and scraped by Prometheus",
         group: Group::Test,
         needs: &[Need::Root, Need::Clients],
-        work: Work::Tests(Tests::Named("broker", &["container::"])),
+        work: Work::Tests(Tests::Named(
+            "broker",
+            &[
+                "container::",
+                "promtool",
+                "metrics::prometheus_scrapes_the_broker",
+                "other_users_of_the_machine_get_no_answer",
+                "share_the_memory_of_the_sidecar",
+            ],
+        )),
     },
     Part {
         name: "replication",
@@ -172,6 +195,16 @@ pub(crate) const ALL: &[Part] = &[
         work: Work::Tests(Tests::Of("overload")),
     },
     Part {
+        name: "overload-each",
+        purpose: "the same with each kind of load alone",
+        group: Group::All,
+        needs: &[Need::Root],
+        work: Work::Tests(Tests::Named(
+            "overload",
+            &["broker_survives_each_kind_of_load"],
+        )),
+    },
+    Part {
         name: "ui",
         purpose: "the management UI in Chromium",
         group: Group::Test,
@@ -195,7 +228,7 @@ pub(crate) const ALL: &[Part] = &[
     Part {
         name: "e2e-backup",
         purpose: "backup, restore and standby on Kubernetes",
-        group: Group::Test,
+        group: Group::All,
         needs: &[Need::Kubernetes, Need::Tool(&SEAWEEDFS)],
         work: Work::Tests(Tests::Named("e2e", &["backup_and_standby"])),
     },
@@ -316,6 +349,15 @@ pub(crate) const ALL: &[Part] = &[
         group: Group::All,
         needs: &[Need::Tool(&DENY)],
         work: Work::Commands(&[Call::Tool(&DENY, "check advisories")]),
+    },
+    Part {
+        name: "spec",
+        purpose: "the model checker finds no fault in the specification of the consensus",
+        group: Group::All,
+        needs: &[],
+        work: Work::Commands(&[Call::Cargo(
+            "test --locked --manifest-path broker/consensus/spec/Cargo.toml",
+        )]),
     },
     Part {
         name: "conformance",
