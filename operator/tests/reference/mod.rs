@@ -78,7 +78,9 @@ fn has_section(schema: &Value, path: &str) -> bool {
 
 /// Returns the schema of a list's items or of a map's values.
 fn element_of(schema: &Value) -> Option<&Value> {
-    let element = schema.get("items").or(schema.get("additionalProperties"))?;
+    let element = schema
+        .get("items")
+        .or_else(|| schema.get("additionalProperties"))?;
     // `additionalProperties` can also be a boolean.
     element.is_object().then_some(element)
 }
