@@ -16,7 +16,7 @@ brokerImage:
   pullSecrets: []
 
 # Number of operator pods. The leader works, and the others are on standby. If the leader fails, another pod takes over
-# within five seconds.
+# after about 15 seconds.
 replicas: 2
 
 podDisruptionBudget:

@@ -2,8 +2,11 @@
 //!
 //! The leader renews the Lease. The other operators poll it, and the first one that finds it free
 //! takes it. Each operator measures the expiry by its own clock, from the last change that it saw,
-//! so clocks need not agree. The leader stops all work two seconds after its last successful
+//! so clocks need not agree. The leader stops all work ten seconds after its last successful
 //! renewal, before another operator can take the Lease.
+//!
+//! The durations are the defaults of Kubernetes' own controllers. With shorter ones, a busy API server
+//! makes the leader lose the Lease again and again, and it never finishes a reconcile.
 //!
 //! Two leaders at the same time would still be harmless. They apply the same objects under the same
 //! field manager, and write passwords, keys and numbers of pods only over the version that they
@@ -27,21 +30,21 @@ use super::api_server::{error_message, with_timeout};
 
 /// Time limit for one request. Each request has its own, so that an election also works with a slow
 /// API server.
-const REQUEST_TIMEOUT: Duration = RENEW_PERIOD;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time after which a Lease expires without a renewal. Together with [`POLL_PERIOD`] it bounds the
 /// gap after a crash of the leader.
-const LEASE_DURATION: Duration = Duration::from_secs(3);
+const LEASE_DURATION: Duration = Duration::from_secs(15);
 
 /// Time between two renewals.
-const RENEW_PERIOD: Duration = Duration::from_secs(1);
+const RENEW_PERIOD: Duration = Duration::from_secs(2);
 
 /// Delay after a failed renewal.
 const RETRY_PERIOD: Duration = Duration::from_millis(250);
 
 /// Time that the leader works without a successful renewal. The difference to [`LEASE_DURATION`]
 /// covers a renewal that is on its way.
-const RENEW_DEADLINE: Duration = Duration::from_secs(2);
+const RENEW_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Time between two reads of the Lease by the other operators.
 const POLL_PERIOD: Duration = Duration::from_millis(500);
@@ -201,7 +204,7 @@ impl Candidate {
             sleep(wait).await;
             let start = Instant::now();
             let left = (renewed + RENEW_DEADLINE).saturating_duration_since(start);
-            wait = match timeout(left.min(RENEW_PERIOD), self.renew(held)).await {
+            wait = match timeout(left.min(REQUEST_TIMEOUT), self.renew(held)).await {
                 Ok(Ok(Some(lease))) => {
                     *held = lease;
                     // The Lease is valid from the request on. The response of a slow API server
@@ -242,8 +245,7 @@ impl Candidate {
 
     /// Releases the Lease, so that another operator can take it at once.
     async fn release(&self) {
-        // After this time, the Lease has expired.
-        match with_timeout(LEASE_DURATION, self.try_release()).await {
+        match with_timeout(REQUEST_TIMEOUT, self.try_release()).await {
             Ok(()) => info!(lease = %self.lease, "released the Lease"),
             Err(error) => {
                 warn!(lease = %self.lease, error = error_message(&error), "cannot release the Lease; it expires")
@@ -347,9 +349,9 @@ mod tests {
     #[test]
     fn the_holder_sets_the_duration_of_the_lease() {
         let mut lease = held_by("b");
-        lease.spec.as_mut().unwrap().lease_duration_seconds = Some(15);
+        lease.spec.as_mut().unwrap().lease_duration_seconds = Some(60);
         assert!(!is_free(Some(&lease), "a", LEASE_DURATION));
-        assert!(is_free(Some(&lease), "a", Duration::from_secs(15)));
+        assert!(is_free(Some(&lease), "a", Duration::from_secs(60)));
     }
 
     #[test]
@@ -373,7 +375,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_slow_api_server_is_no_reason_to_lose_a_lease() {
         let slow = tower::service_fn(async |request: http::Request<kube::client::Body>| {
-            sleep(RENEW_PERIOD * 7 / 10).await;
+            sleep(Duration::from_secs(3)).await;
             Ok::<_, std::io::Error>(http::Response::new(request.into_body()))
         });
         let name = LeaseName {

@@ -13,7 +13,7 @@ use crate::cluster::{HANG, administrator, apply, make_namespace, remove_namespac
 use crate::operator::Operator;
 use crate::proxy::{Harm, Proxy};
 
-/// Delay of each request to a slow API server. Two requests together take longer than the operator waits for one answer.
+/// Delay of each request to a slow API server.
 const SLOWNESS: Duration = Duration::from_millis(600);
 
 struct Pair {
