@@ -47,7 +47,7 @@ night: ## Simulate clusters for HOURS (8), with new seeds; the last lines print 
 		cargo test --release --package warren-tests --test simulation -- --nocapture clusters_lose
 
 limits: ## Measure memory and waiting times of an optimised broker
-	@$(SUITE) limits ui-limits
+	@$(SUITE) limits neighbour ui-limits
 
 soak: ## Measure consumer scaling and the sidecar on a real cluster, and kill brokers 2,000 times: some hours
 	@WARREN_KILLS=2000 $(SUITE) --full faults

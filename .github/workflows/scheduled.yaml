@@ -41,7 +41,7 @@ jobs:
           - name: Kubernetes
             command: make test-all PARTS="e2e api process nodes cert-manager cluster"
           - name: optimised broker
-            command: make test-all PARTS="limits ui-limits bench"
+            command: make test-all PARTS="limits neighbour ui-limits bench"
     steps:
       - uses: actions/checkout@v5
       - uses: ./.github/actions/setup

@@ -2,17 +2,19 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 use warren_amqp::basic;
-use warren_tests::harness::{Connection, to_queue};
+use warren_tests::harness::{Connection, HANG, to_queue, wait_until};
 
 /// The publisher of this tenant.
 pub(crate) struct Neighbour {
     stopping: Arc<AtomicBool>,
+    /// Number of confirms so far.
+    confirms: Arc<AtomicU64>,
     /// Returns the longest time from a publish to its confirm.
     publisher: JoinHandle<Result<Duration>>,
 }
@@ -26,6 +28,8 @@ impl Neighbour {
         connection.confirm_select()?;
         let stopping = Arc::new(AtomicBool::new(false));
         let stops = Arc::clone(&stopping);
+        let confirms = Arc::new(AtomicU64::new(0));
+        let counter = Arc::clone(&confirms);
         let publisher = std::thread::spawn(move || {
             let (mut longest, mut number) = (Duration::ZERO, 0);
             while !stops.load(Ordering::Relaxed) {
@@ -37,12 +41,22 @@ impl Neighbour {
                 connection.publish(order, true, b"order")?;
                 number = connection.wait_for_confirms_after(number, number + 1)?;
                 longest = longest.max(begin.elapsed());
+                counter.fetch_add(1, Ordering::Relaxed);
             }
             Ok(longest)
         });
         Ok(Self {
             stopping,
+            confirms,
             publisher,
+        })
+    }
+
+    /// Waits for ten more confirms. Returns early if the publisher has failed, which [`Self::stop`] reports.
+    pub(crate) fn wait_for_progress(&self) -> Result<()> {
+        let wanted = self.confirms.load(Ordering::Relaxed) + 10;
+        wait_until(HANG, || {
+            Ok(self.confirms.load(Ordering::Relaxed) >= wanted || self.publisher.is_finished())
         })
     }
 

@@ -27,7 +27,7 @@ const DURATION: Duration = Duration::from_secs(8);
 /// Time for which a tenant spends one kind of allowance before the next one.
 const STEP: Duration = Duration::from_secs(4);
 
-/// The longest time that another tenant may wait for a confirm.
+/// The longest time that another tenant may wait for a confirm, on an idle machine.
 const NEIGHBOUR_WAIT: Duration = Duration::from_secs(2);
 
 /// Growth of the resident memory, in bytes, that a test of few seconds does not distinguish from noise.
@@ -124,8 +124,8 @@ fn survive(broker: &mut Broker, loads: &[Load], seed: u64) -> Result<(u64, Durat
 }
 
 /// Spends kinds of allowances one after the other, with restarts between them. Then deletes the tenant, whose
-/// memory must return.
-fn spend_in_order(limit: u64, loads: &[Load], seed: u64) -> Result<()> {
+/// memory must return. Returns the longest time that another tenant waited for a confirm.
+fn spend_in_order(limit: u64, loads: &[Load], seed: u64) -> Result<Duration> {
     let (group, folder, files) = (
         MemoryGroup::new(limit)?,
         DataFolder::new()?,
@@ -144,9 +144,11 @@ fn spend_in_order(limit: u64, loads: &[Load], seed: u64) -> Result<()> {
     Neighbour::start(broker.address)?.stop()?;
     let before = broker.resident_bytes()?;
     let mut random = Random(seed);
+    let mut longest_wait = Duration::ZERO;
     for load in loads {
-        if let Err(error) = spend(&mut broker, *load, seed) {
-            return Err(error.context(describe(&mut broker, &group)?));
+        match spend(&mut broker, *load, seed) {
+            Ok(wait) => longest_wait = longest_wait.max(wait),
+            Err(error) => return Err(error.context(describe(&mut broker, &group)?)),
         }
         if random.below(2) == 0 {
             broker.kill()?;
@@ -161,23 +163,22 @@ fn spend_in_order(limit: u64, loads: &[Load], seed: u64) -> Result<()> {
     returned.with_context(|| {
         format!("the broker used {before} bytes before the tenant, and {after} after it")
     })?;
-    broker.kill()
+    broker.kill()?;
+    Ok(longest_wait)
 }
 
-/// Spends a kind of allowance for [`STEP`], while another tenant publishes.
-fn spend(broker: &mut Broker, load: Load, seed: u64) -> Result<()> {
+/// Spends a kind of allowance for [`STEP`], while another tenant publishes. Returns its longest wait for a confirm.
+fn spend(broker: &mut Broker, load: Load, seed: u64) -> Result<Duration> {
     let neighbour = Neighbour::start(broker.address)?;
     let tenant = Tenant::start(broker.address, &[load], seed);
     std::thread::sleep(STEP);
     ensure!(broker.is_running()?, "the broker ended during {load:?}");
+    // The load continues meanwhile, so a neighbour that it blocks never gets these confirms.
+    let progress = neighbour.wait_for_progress();
     let closed = tenant.stop_after(|| delete(broker, "connections/username/tenant"));
+    progress.with_context(|| format!("another tenant gets no confirms during {load:?}"))?;
     closed.with_context(|| format!("close the tenant's connections after {load:?}"))?;
-    let wait = neighbour.stop()?;
-    ensure!(
-        wait <= NEIGHBOUR_WAIT,
-        "another tenant waited {wait:?} during {load:?}"
-    );
-    Ok(())
+    neighbour.stop()
 }
 
 /// Describes the state of a broker after an error.
@@ -228,6 +229,20 @@ fn broker_survives_combinations_of_load() -> Result<()> {
 
 #[test]
 fn tenant_spends_its_allowances_in_any_order() -> Result<()> {
+    spend_in_random_orders().map(drop)
+}
+
+/// A busy machine can delay one sync for longer, so this test runs alone, with the other measurements.
+#[test]
+fn neighbour_waits_at_most_two_seconds_for_a_confirm() -> Result<()> {
+    let wait = spend_in_random_orders()?;
+    ensure!(wait <= NEIGHBOUR_WAIT, "another tenant waited {wait:?}");
+    Ok(())
+}
+
+/// Returns the longest time that another tenant waited for a confirm.
+fn spend_in_random_orders() -> Result<Duration> {
+    let mut longest_wait = Duration::ZERO;
     let first = first_seed(1);
     for seed in first..first + sample_size(1, 20) {
         let mut random = Random(seed);
@@ -235,8 +250,10 @@ fn tenant_spends_its_allowances_in_any_order() -> Result<()> {
         for last in (1..loads.len()).rev() {
             loads.swap(last, random.below(last + 1));
         }
-        spend_in_order(192 * MIB, &loads, seed)
+        let wait = spend_in_order(192 * MIB, &loads, seed)
             .with_context(|| format!("{loads:?}; repeat it with WARREN_SEED={seed}"))?;
+        println!("seed {seed}: another tenant waited {wait:?} at most, {loads:?}");
+        longest_wait = longest_wait.max(wait);
     }
-    Ok(())
+    Ok(longest_wait)
 }

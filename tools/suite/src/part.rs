@@ -396,6 +396,13 @@ pub(crate) const ALL: &[Part] = &[
         )),
     },
     Part {
+        name: "neighbour",
+        purpose: "confirm times beside a tenant at its limits, with an optimised broker",
+        group: Group::All,
+        needs: &[Need::Root],
+        work: Work::Measurements(Tests::Named("overload", &["neighbour_waits_at_most"])),
+    },
+    Part {
         name: "ui-limits",
         purpose: "time to the first view of the management UI, with an optimised broker",
         group: Group::All,
