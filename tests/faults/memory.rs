@@ -108,17 +108,21 @@ fn broker_stops_reading_from_publishers_at_very_low_memory() -> Result<()> {
     }
     // There is no alarm yet. Then the limit drops to slightly more than the resident memory.
     ensure!(!has_memory_alarm(&broker)?);
-    group.limit(broker.resident_bytes()? * 100 / 88)?;
+    wait_until("the broker logs the low memory", || {
+        let warnings = count_log_lines(
+            &broker,
+            "memory alarm: memory use is near the limit; the node reads no data from publishers",
+        );
+        // The resident memory shrinks while the allocator returns freed buffers, so the limit has to follow it.
+        if warnings == 0 {
+            group.limit(broker.resident_bytes()? * 100 / 88)?;
+        }
+        Ok(warnings == 1)
+    })?;
     publisher.expect(
         0,
         |method| matches!(method, ToClient::ConnectionBlocked(blocked) if blocked.reason == "low on memory"),
     )?;
-    wait_until("the broker logs the low memory", || {
-        Ok(count_log_lines(
-            &broker,
-            "memory alarm: memory use is near the limit; the node reads no data from publishers",
-        ) == 1)
-    })?;
     // A new connection that publishes is blocked too. Consumers are not.
     let mut new_publisher = Connection::with_channel(broker.address)?;
     new_publisher.publish(to_queue(QUEUE), false, b"x")?;
