@@ -10,6 +10,9 @@ help: ## List the recipes
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 16
 
 demo: ## Start Kubernetes, install the chart, apply a MessageQueue, run pika clients against it
+	@[ "$$(id -u)" = 0 ] || command -v kind >/dev/null || \
+		{ echo "The demo needs Docker with kind, or root. README.md shows how to start a broker without them."; exit 1; }
+	@echo "Compiling the demo. A first run takes about 15 minutes on two CPUs."
 	@cargo run --profile quick --bin demo
 
 test: ## Run the tests for a change, with fixed seeds: PARTS="unit broker" selects parts
