@@ -252,7 +252,6 @@ fn spend_in_random_orders() -> Result<Duration> {
         }
         let wait = spend_in_order(192 * MIB, &loads, seed)
             .with_context(|| format!("{loads:?}; repeat it with WARREN_SEED={seed}"))?;
-        println!("seed {seed}: another tenant waited {wait:?} at most, {loads:?}");
         longest_wait = longest_wait.max(wait);
     }
     Ok(longest_wait)
