@@ -1,13 +1,13 @@
 # Thin recipes over cargo. `make help` lists them.
 
 # The first line appears at once. The runner then compiles in seconds, and prints its plan.
-SUITE := echo "Compiling the test runner" && cargo run --profile quick --package warren-suite --
+RUNNER := echo "Compiling the test runner" && cargo run --profile quick --package warren-runner --
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-all test-list check docs e2e faults overload differential fuzz soak night limits bench conformance management ui cluster clean-cluster image chart crds release
+.PHONY: help demo test test-all test-list check imports docs e2e faults overload differential fuzz soak night limits bench conformance management ui kubernetes clean-kubernetes image chart crds release
 
 help: ## List the recipes
-	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 16
+	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 18
 
 demo: ## Start Kubernetes, install the chart, apply a MessageQueue, run pika clients against it
 	@[ "$$(id -u)" = 0 ] || command -v kind >/dev/null || \
@@ -16,47 +16,50 @@ demo: ## Start Kubernetes, install the chart, apply a MessageQueue, run pika cli
 	@cargo run --profile quick --bin demo
 
 test: ## Run the tests for a change, with fixed seeds: PARTS="unit broker" selects parts
-	@$(SUITE) $(or $(PARTS),test)
+	@$(RUNNER) $(or $(PARTS),test)
 
 test-all: ## Run every test with full samples, for hours: PARTS selects parts, WARREN_SEED other seeds
-	@$(SUITE) --full $(or $(PARTS),all)
+	@$(RUNNER) --full $(or $(PARTS),all)
 
 test-list: ## List the parts of the tests, and what each needs
-	@$(SUITE) --list
+	@$(RUNNER) --list
 
 docs: ## Build the documentation site in target/site, and check its links
-	@$(SUITE) site
+	@$(RUNNER) site
 
-check: ## Run the inner loop: format, lints, unit tests
-	@$(SUITE) check
+check: ## Run the inner loop: format, imports, lints, unit tests
+	@$(RUNNER) check
 
-e2e: ## Test chart, operator, broker and clients on a real cluster
-	@$(SUITE) --full e2e e2e-backup
+imports: ## Check the order of modules in each crate, and the dependencies between crates
+	@cargo run --quiet --profile quick --package warren-imports
+
+e2e: ## Test chart, operator, broker and clients on a real Kubernetes
+	@$(RUNNER) --full e2e e2e-backup e2e-recovery
 
 faults: ## Kill, pause and disconnect brokers under load, fill and break their disks (root)
-	@$(SUITE) --full faults
+	@$(RUNNER) --full faults
 
 overload: ## Fill the memory of small brokers in 60 random ways (root): WARREN_SEED chooses others
-	@$(SUITE) --full overload overload-each
+	@$(RUNNER) --full overload overload-each
 
 differential: ## Compare answers to random scripts with RabbitMQ's (root): WARREN_SEED and WARREN_SCRIPTS choose others
-	@$(SUITE) --full differential
+	@$(RUNNER) --full differential
 
 fuzz: ## Fuzz frame decoder, sessions, snapshots and log recovery, a minute each
-	@$(SUITE) fuzz
+	@$(RUNNER) fuzz
 
 night: ## Simulate clusters for HOURS (8), with new seeds; the last lines print the simulated hours
 	@WARREN_SEED=$${WARREN_SEED:-$$(date +%s000000)} WARREN_SEEDS=1000000000 WARREN_HOURS=$(or $(HOURS),8) \
 		cargo test --release --package warren-tests --test simulation -- --nocapture clusters_lose
 
 limits: ## Measure memory and waiting times of an optimised broker
-	@$(SUITE) limits neighbour ui-limits
+	@$(RUNNER) limits neighbour ui-limits
 
-soak: ## Measure consumer scaling and the sidecar on a real cluster, and kill brokers 2,000 times: some hours
-	@WARREN_KILLS=2000 $(SUITE) --full faults
+soak: ## Measure consumer scaling and the sidecar on a real Kubernetes, and kill brokers 2,000 times: some hours
+	@WARREN_KILLS=2000 $(RUNNER) --full faults
 	@cargo test --test e2e -- --ignored --nocapture
 
-bench: ## Measure beside RabbitMQ, and LavinMQ if installed: QUICK=1 for six minutes, PUBLISH=1 to write docs/benchmarks.md
+bench: ## Measure beside RabbitMQ, NATS, and LavinMQ if installed: QUICK=1 for ten minutes, PUBLISH=1 to write docs/benchmarks.md
 	@cargo run --quiet --release --bin bench -- run $(if $(QUICK),--quick) $(if $(PUBLISH),--publish) $(BENCH)
 
 conformance: ## Run client suites of other projects against the broker (root): PUBLISH=1 to write docs/conformance.md
@@ -66,19 +69,19 @@ management: ## Run tools of other projects against the management API (root): PU
 	@cargo run --quiet --bin management -- $(if $(PUBLISH),--publish) $(MANAGEMENT)
 
 ui: ## Test the management UI in Chromium: WARREN_UPDATE=1 writes the picture of the documentation
-	@$(SUITE) ui
+	@$(RUNNER) ui
 
-cluster: ## Start a real Kubernetes: kind, or processes of this machine
-	@cargo run --quiet --profile quick --bin cluster -- up
+kubernetes: ## Start a real Kubernetes: kind, or processes of this machine
+	@cargo run --quiet --profile quick --bin kubernetes -- up
 
-clean-cluster: ## Stop that Kubernetes and remove its data
-	@cargo run --quiet --profile quick --bin cluster -- down
+clean-kubernetes: ## Stop that Kubernetes and remove its data
+	@cargo run --quiet --profile quick --bin kubernetes -- down
 
 image: ## Build the two container images as archives in target/images
 	@cargo run --quiet --profile quick --package warren-images
 
 chart: ## Check the Helm chart and its generated files
-	@$(SUITE) chart
+	@$(RUNNER) chart
 
 release: ## Build all files of a release into target/dist: IMAGES=ghcr.io/OWNER/REPOSITORY names the registry
 	@cargo run --quiet --profile quick --bin release -- $(if $(IMAGES),--images $(IMAGES)) $(if $(TAG),--tag $(TAG))

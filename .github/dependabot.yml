@@ -14,13 +14,14 @@ updates:
       cargo:
         patterns: ["*"]
 
-  # Update tools/src/cluster/programs and tests/e2e/teams/health by hand: all their modules
+  # Update tools/kubernetes/programs and tests/kubernetes/e2e/teams/health by hand: all their modules
   # must agree on one version of Kubernetes.
   - package-ecosystem: gomod
     directories:
       - /tests/faults/checker
+      - /tools/bench/nats
       - /tools/release/bundle-validator
-      - /tools/src/cluster/programs/cert-manager
+      - /tools/kubernetes/programs/cert-manager
     schedule:
       interval: weekly
     groups:

@@ -10,7 +10,6 @@ spec:
   group: warrenmq.dev
   names:
     categories:
-    - all
     - warren
     kind: MessageQueue
     plural: messagequeues
@@ -1380,6 +1379,27 @@ spec:
                         backup.destination must be s3://bucket/path, gs://bucket/path or
                         az://container/path
                       rule: self.matches('^(s3|gs|az)://[-A-Za-z0-9._]+(/[-A-Za-z0-9_][-A-Za-z0-9._]*)*/?$')
+                  fullCopyInterval:
+                    description: |-
+                      Time between two full copies, in which the broker uploads its whole log again. Later moments need
+                      none of the earlier objects. Default: 168h (7 days).
+                    maxLength: 32
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: backup.fullCopyInterval must be a time from 1m to 87600h, for example 168h
+                      rule: >-
+                        self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1m') &&
+                        duration(self) <= duration('87600h')
+                  ifExists:
+                    description: |-
+                      Action of a broker with an empty volume that finds a backup at the destination, for example after
+                      the loss of the Kubernetes cluster. Wait: it serves no clients. Restore: it restores the latest
+                      moment once the writer of that backup is silent, and continues the backup. Default: Wait.
+                    enum:
+                    - Wait
+                    - Restore
+                    type: string
                   interval:
                     description: "Time within which a confirmed message is in the backup. Default: 10s."
                     maxLength: 32
@@ -1402,8 +1422,8 @@ spec:
                         duration(self) <= duration('87600h')
                   verifyInterval:
                     description: |-
-                      Time between two verifications, in which the broker downloads the latest moment and checks all
-                      its checksums. Default: no verification.
+                      Time between two verifications, in which the broker downloads all objects and checks
+                      their checksums. Default: no verification.
                     maxLength: 32
                     nullable: true
                     type: string
@@ -1598,7 +1618,7 @@ spec:
                         description: "Bytes of a segment, a multiple of 4096. Default: 1/64 of the volume, 1 to 64 MiB."
                         format: int64
                         maximum: 1073741824.0
-                        minimum: 8192.0
+                        minimum: 12288.0
                         nullable: true
                         type: integer
                         x-kubernetes-validations:
@@ -1623,11 +1643,10 @@ spec:
                           rule: >-
                             self.matches('^([a-z_][a-z0-9_:]*=)?(off|error|warn|info|debug|trace)(,([a-z_][a-z0-9_:]*=)?(off|error|warn|info|debug|trace))*$')
                       format:
-                        description: Format of log lines.
+                        description: "Format of log lines: Text or JSON. Default: Text."
                         enum:
-                        - text
-                        - json
-                        nullable: true
+                        - Text
+                        - JSON
                         type: string
                     type: object
                   management:
@@ -1795,12 +1814,11 @@ spec:
                         - name
                         type: object
                       clientCertificates:
-                        description: Treatment of client certificates.
+                        description: "Client certificates of AMQP connections: None, Optional or Required. Default: None."
                         enum:
-                        - none
-                        - optional
-                        - required
-                        nullable: true
+                        - None
+                        - Optional
+                        - Required
                         type: string
                       crlConfigMapRef:
                         description: ConfigMap with revocation lists, one for each CA.
@@ -1827,14 +1845,16 @@ spec:
                         - name
                         type: object
                       loginFrom:
-                        description: Name in a client certificate that is the user's name.
+                        description: |-
+                          Name in the client certificate that is the user's name: SubjectAltNameURI,
+                          SubjectAltNameDNS, SubjectAltNameEmail, CommonName or DistinguishedName. Default: none, and
+                          certificates do not log in.
                         enum:
-                        - san_uri
-                        - san_dns
-                        - san_email
-                        - common_name
-                        - distinguished_name
-                        nullable: true
+                        - SubjectAltNameURI
+                        - SubjectAltNameDNS
+                        - SubjectAltNameEmail
+                        - CommonName
+                        - DistinguishedName
                         type: string
                       minVersion:
                         description: Version of TLS.
@@ -1845,10 +1865,10 @@ spec:
                         type: string
                     type: object
                     x-kubernetes-validations:
-                    - message: "config.tls: clientCertificates optional or required needs caConfigMapRef, and only then"
+                    - message: "config.tls: clientCertificates Optional or Required needs caConfigMapRef, and only then"
                       rule: >-
                         has(self.caConfigMapRef) == (has(self.clientCertificates) &&
-                        self.clientCertificates != 'none')
+                        self.clientCertificates != 'None')
                     - message: "config.tls: loginFrom and crlConfigMapRef need caConfigMapRef"
                       rule: has(self.caConfigMapRef) || !has(self.loginFrom) && !has(self.crlConfigMapRef)
                 type: object
@@ -1857,7 +1877,7 @@ spec:
                   Workloads that consume queues. The operator scales them by the load of their
                   queues.
                 items:
-                  description: A workload that consumes a queue, scaled by the load of the queue.
+                  description: A workload that consumes queues, scaled by their load.
                   properties:
                     cooldown:
                       description: "Time that the queue must be idle before the last pods are removed. Default: 60s."
@@ -1905,16 +1925,35 @@ spec:
                       maxLength: 63
                       minLength: 1
                       type: string
+                    protectBusyPods:
+                      description: |-
+                        True to protect pods with unacknowledged messages from Karpenter and the Cluster Autoscaler.
+                        The operator sets `karpenter.sh/do-not-disrupt` and
+                        `cluster-autoscaler.kubernetes.io/safe-to-evict` on these pods. Default: false.
+                      type: boolean
                     queue:
-                      description: Name of the queue.
+                      description: Name of the queue. Cannot be combined with `queues`.
                       maxLength: 255
                       minLength: 1
+                      nullable: true
                       type: string
+                    queues:
+                      description: |-
+                        Names or patterns of the queues. In a pattern, `*` stands for any characters. A pattern
+                        selects up to 256 queues, and no exclusive queue, auto-delete queue or stream. Cannot be
+                        combined with `queue`.
+                      items:
+                        maxLength: 255
+                        minLength: 1
+                        type: string
+                      maxItems: 32
+                      minItems: 1
+                      type: array
                     target:
                       description: |-
                         Object that the operator scales, in the same namespace. It must have a scale subresource.
-                        Without a target, the operator only reports the desired number of pods in the status and as
-                        a metric.
+                        Several entries can name the same target, and their needs add up. Without a target, the
+                        operator only reports the desired number of pods in the status and as a metric.
                       nullable: true
                       properties:
                         apiVersion:
@@ -1946,21 +1985,99 @@ spec:
                       - name
                       type: object
                     vhost:
-                      description: "Virtual host of the queue. Default: /"
+                      description: "Virtual host of the queues. Default: /"
                       maxLength: 255
                       minLength: 1
                       type: string
                   required:
                   - maxReplicas
                   - name
-                  - queue
                   type: object
                   x-kubernetes-validations:
                   - message: "consumers: set either depthPerReplica or drainWithin"
                     rule: has(self.depthPerReplica) != has(self.drainWithin)
                   - message: "consumers: minReplicas must not be greater than maxReplicas"
                     rule: "!has(self.minReplicas) || self.minReplicas <= self.maxReplicas"
+                  - message: "consumers: set either queue or queues"
+                    rule: has(self.queue) != has(self.queues)
+                  - message: "consumers: protectBusyPods needs a target"
+                    rule: has(self.target) || !has(self.protectBusyPods) || !self.protectBusyPods
                 maxItems: 32
+                type: array
+                x-kubernetes-list-map-keys:
+                - name
+                x-kubernetes-list-type: map
+              env:
+                description: |-
+                  Additional environment variables of the broker, for example for an object store. A change
+                  restarts the broker.
+                items:
+                  description: An environment variable of the broker container.
+                  properties:
+                    name:
+                      description: Name of the variable.
+                      maxLength: 253
+                      pattern: ^[A-Za-z_][A-Za-z0-9_]*$
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "env: the operator sets POD_NAME and POD_MEMORY_REQUEST, and names with WARREN_ or RABBITMQ_ are settings of the broker: use spec.config"
+                        rule: "!self.startsWith('WARREN_') && !self.startsWith('RABBITMQ_') && !(self in ['POD_NAME', 'POD_MEMORY_REQUEST'])"
+                    value:
+                      description: Value of the variable.
+                      maxLength: 4096
+                      nullable: true
+                      type: string
+                    valueFrom:
+                      description: Source of the value. The broker reads it when it starts.
+                      nullable: true
+                      properties:
+                        configMapKeyRef:
+                          description: An entry of a ConfigMap.
+                          nullable: true
+                          properties:
+                            key:
+                              description: Key of the entry.
+                              maxLength: 253
+                              minLength: 1
+                              type: string
+                            name:
+                              description: Name of the object.
+                              maxLength: 253
+                              minLength: 1
+                              type: string
+                          required:
+                          - key
+                          - name
+                          type: object
+                        secretKeyRef:
+                          description: An entry of a Secret.
+                          nullable: true
+                          properties:
+                            key:
+                              description: Key of the entry.
+                              maxLength: 253
+                              minLength: 1
+                              type: string
+                            name:
+                              description: Name of the object.
+                              maxLength: 253
+                              minLength: 1
+                              type: string
+                          required:
+                          - key
+                          - name
+                          type: object
+                      type: object
+                      x-kubernetes-validations:
+                      - message: "env: valueFrom needs either secretKeyRef or configMapKeyRef"
+                        rule: has(self.secretKeyRef) != has(self.configMapKeyRef)
+                  required:
+                  - name
+                  type: object
+                  x-kubernetes-validations:
+                  - message: "env: set either value or valueFrom"
+                    rule: has(self.value) != has(self.valueFrom)
+                maxItems: 64
                 type: array
                 x-kubernetes-list-map-keys:
                 - name
@@ -2542,6 +2659,18 @@ spec:
                   type: string
                 description: Additional annotations of the broker pods. A change restarts the broker.
                 type: object
+              podDisruptionBudget:
+                description: "Limit for voluntary evictions. Default: one broker pod at a time."
+                nullable: true
+                properties:
+                  enabled:
+                    description: |-
+                      False to create no budget. A node drain can then evict all brokers at once, which stops the
+                      cluster until a majority runs again. Default: true.
+                    type: boolean
+                required:
+                - enabled
+                type: object
               podLabels:
                 additionalProperties:
                   type: string
@@ -2617,6 +2746,10 @@ spec:
                 description: "The backup with which a new MessageQueue begins. Remove the field afterwards. Default: none."
                 nullable: true
                 properties:
+                  acceptLoss:
+                    description: "true: the restore continues without damaged objects of the backup. The broker's log lists them."
+                    nullable: true
+                    type: boolean
                   credentialsSecretRef:
                     description: As backup.credentialsSecretRef. Read access is sufficient.
                     nullable: true
@@ -2645,6 +2778,12 @@ spec:
                 required:
                 - source
                 type: object
+              runtimeClassName:
+                description: "RuntimeClass of the broker pods. Default: the default runtime of the node."
+                maxLength: 253
+                minLength: 1
+                nullable: true
+                type: string
               securityContext:
                 description: "User and groups of the broker pods. Default: 65532, or those that OpenShift assigns."
                 nullable: true
@@ -2705,6 +2844,11 @@ spec:
                     - RequireDualStack
                     nullable: true
                     type: string
+                  labels:
+                    additionalProperties:
+                      type: string
+                    description: Additional labels of the Service.
+                    type: object
                   loadBalancerClass:
                     description: "Load balancer that serves the Service. It cannot be changed. Default: that of the cluster."
                     maxLength: 253
@@ -2723,6 +2867,25 @@ spec:
                     x-kubernetes-validations:
                     - message: service.loadBalancerSourceRanges must be networks, for example 192.0.2.0/24
                       rule: self.all(network, isCIDR(network))
+                  nodePorts:
+                    description: "Fixed ports on the nodes. Default: Kubernetes chooses them."
+                    nullable: true
+                    properties:
+                      amqp:
+                        description: Node port for AMQP without TLS, if the broker has that port.
+                        format: int32
+                        maximum: 65535.0
+                        minimum: 1.0
+                        nullable: true
+                        type: integer
+                      amqps:
+                        description: Node port for AMQP with TLS.
+                        format: int32
+                        maximum: 65535.0
+                        minimum: 1.0
+                        nullable: true
+                        type: integer
+                    type: object
                   type:
                     default: ClusterIP
                     description: |-
@@ -2741,6 +2904,22 @@ spec:
                     service.loadBalancerClass and service.loadBalancerSourceRanges need
                     service.type LoadBalancer
                   rule: "!has(self.loadBalancerClass) && !has(self.loadBalancerSourceRanges) || self.type == 'LoadBalancer'"
+                - message: service.nodePorts needs service.type NodePort or LoadBalancer
+                  rule: "!has(self.nodePorts) || self.type != 'ClusterIP'"
+              serviceAccount:
+                description: |-
+                  Settings of the ServiceAccount `<name>-broker`. With this field, the broker pods always use it.
+                  A change restarts the broker.
+                nullable: true
+                properties:
+                  annotations:
+                    additionalProperties:
+                      type: string
+                    description: >-
+                      Annotations of the ServiceAccount, for example for the workload identity of a
+                      cloud provider.
+                    type: object
+                type: object
               standbyOf:
                 description: |-
                   The backup that a new MessageQueue follows, without serving clients until its promotion. Remove
@@ -2792,6 +2971,12 @@ spec:
                   size: 10Gi
                 description: Volume for durable queues and their messages.
                 properties:
+                  annotations:
+                    additionalProperties:
+                      type: string
+                    description: Annotations of new volume claims. They cannot be changed.
+                    maxProperties: 32
+                    type: object
                   deletionPolicy:
                     default: Retain
                     description: |-
@@ -2822,6 +3007,9 @@ spec:
                     nullable: true
                     type: string
                 type: object
+                x-kubernetes-validations:
+                - message: "storage.annotations cannot be changed, because they apply when a claim is created: use `kubectl annotate` for existing claims"
+                  rule: "has(self.annotations) ? has(oldSelf.annotations) && self.annotations == oldSelf.annotations : !has(oldSelf.annotations)"
               tls:
                 default:
                   caDuration: 26280h
@@ -3037,7 +3225,9 @@ spec:
                 description: Virtual hosts, exchanges, queues, bindings and policies of the broker.
                 properties:
                   bindings:
-                    description: Bindings.
+                    description: |-
+                      Bindings of exchanges, and of queues that are not in `queues`. A queue in that list can also
+                      have its own `bindings`.
                     items:
                       description: A binding.
                       properties:
@@ -3142,7 +3332,9 @@ spec:
                     - message: "topology.exchanges: each name can occur once in a virtual host"
                       rule: "self.all(a, self.exists_one(b, a.name == b.name && (has(a.vhost) ? a.vhost : '/') == (has(b.vhost) ? b.vhost : '/')))"
                   policies:
-                    description: Policies.
+                    description: >-
+                      Policies for several queues or exchanges. A queue in `queues` can also have its
+                      own `policy`.
                     items:
                       description: "A policy: settings for all queues or exchanges whose names match a pattern."
                       properties:
@@ -3197,18 +3389,82 @@ spec:
                   queues:
                     description: Queues.
                     items:
-                      description: A queue.
+                      description: >-
+                        A queue. Besides its name and lifetime, it has the same settings as the kind
+                        Queue.
                       properties:
                         arguments:
+                          additionalProperties:
+                            maxLength: 255
+                            x-kubernetes-int-or-string: true
                           description: |-
-                            Arguments as in RabbitMQ, such as x-message-ttl. The broker cannot change the arguments of
-                            an existing queue. Use a policy for settings that can change.
-                          maxProperties: 64
+                            Further arguments as in RabbitMQ, such as x-max-priority. Values are integers or texts; the
+                            texts true and false are booleans. An existing queue keeps its arguments.
+                          maxProperties: 16
                           type: object
-                          x-kubernetes-preserve-unknown-fields: true
+                          x-kubernetes-validations:
+                          - message: keys must have at most 128 characters
+                            rule: self.all(key, size(key) <= 128)
+                          - message: "arguments: use the fields type and orderingKey instead of x-queue-type and x-ordering-key"
+                            rule: "!('x-queue-type' in self) && !('x-ordering-key' in self)"
                         autoDelete:
                           description: "Whether the broker deletes the queue with its last consumer. Default: false."
                           type: boolean
+                        bindings:
+                          description: Bindings of the queue to exchanges of its virtual host.
+                          items:
+                            description: A binding of the queue to an exchange.
+                            properties:
+                              arguments:
+                                additionalProperties:
+                                  maxLength: 255
+                                  x-kubernetes-int-or-string: true
+                                description: Arguments as in RabbitMQ, such as x-match. Values are integers or texts.
+                                maxProperties: 16
+                                type: object
+                                x-kubernetes-validations:
+                                - message: keys must have at most 128 characters
+                                  rule: self.all(key, size(key) <= 128)
+                              exchange:
+                                description: >-
+                                  Name of a declared exchange in the same virtual host, or of a built-in one such
+                                  as amq.topic.
+                                maxLength: 255
+                                minLength: 1
+                                type: string
+                              namespace:
+                                description: |-
+                                  Namespace of the exchange, whose `subscribers` must contain this namespace. Only for a Queue.
+                                  Default: this namespace.
+                                maxLength: 63
+                                nullable: true
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                type: string
+                              routingKey:
+                                description: "Routing key of the binding. Default: empty."
+                                maxLength: 255
+                                type: string
+                            required:
+                            - exchange
+                            type: object
+                          maxItems: 32
+                          type: array
+                        deadLetters:
+                          description: |-
+                            Moves rejected and expired messages to the queue `<name>.dead-letters`, which the operator
+                            declares. Default: the broker drops them.
+                          nullable: true
+                          properties:
+                            after:
+                              description: |-
+                                Number of failed deliveries after which a message becomes a dead letter. It needs the type
+                                quorum. Default: 21.
+                              format: int32
+                              maximum: 1000000.0
+                              minimum: 1.0
+                              nullable: true
+                              type: integer
+                          type: object
                         durable:
                           description: |-
                             Whether the queue and its persistent messages survive a restart of the broker. Default:
@@ -3222,6 +3478,54 @@ spec:
                           x-kubernetes-validations:
                           - message: "topology.queues: names that begin with amq. are reserved for the broker"
                             rule: "!self.startsWith('amq.')"
+                        orderingKey:
+                          description: |-
+                            Key whose messages are delivered in order, one at a time. An existing queue keeps its key.
+                            Default: none.
+                          nullable: true
+                          properties:
+                            header:
+                              description: Name of the header, for example customer. Only for the type Header.
+                              maxLength: 121
+                              minLength: 1
+                              nullable: true
+                              type: string
+                            type:
+                              description: "Source of the key: RoutingKey, or Header for the value of a message header."
+                              enum:
+                              - RoutingKey
+                              - Header
+                              type: string
+                          required:
+                          - type
+                          type: object
+                          x-kubernetes-validations:
+                          - message: "orderingKey: the type Header needs the name of a header, and only this type"
+                            rule: has(self.header) == (self.type == 'Header')
+                        policy:
+                          additionalProperties:
+                            maxLength: 255
+                            x-kubernetes-int-or-string: true
+                          description: |-
+                            Settings that can change while the queue exists, with the keys of a policy, such as
+                            max-length and message-ttl. The operator declares them as a policy with the name of the queue
+                            and the priority 100.
+                          maxProperties: 16
+                          type: object
+                          x-kubernetes-validations:
+                          - message: keys must have at most 128 characters
+                            rule: self.all(key, size(key) <= 128)
+                        type:
+                          description: |-
+                            Type of the queue: quorum, classic or stream. Without `deadLetters`, a quorum queue drops a
+                            message that fails more than 20 times. An existing queue keeps its type. Default: the default
+                            of the virtual host. That is quorum for the Queues of a namespace. In `spec.topology`, it is
+                            `defaultQueueType`, or else classic.
+                          enum:
+                          - quorum
+                          - classic
+                          - stream
+                          type: string
                         vhost:
                           description: "Name of the virtual host. Default: /"
                           maxLength: 128
@@ -3230,6 +3534,19 @@ spec:
                       required:
                       - name
                       type: object
+                      x-kubernetes-validations:
+                      - message: "deadLetters.after needs the type quorum: other queues do not count deliveries"
+                        rule: "!has(self.deadLetters) || !has(self.deadLetters.after) || !has(self.type) || self.type == 'quorum'"
+                      - message: "a stream cannot have deadLetters or orderingKey: it keeps consumed messages"
+                        rule: "!has(self.type) || self.type != 'stream' || !has(self.deadLetters) && !has(self.orderingKey)"
+                      - message: "deadLetters sets dead-letter-exchange and dead-letter-routing-key: remove them from policy, or remove deadLetters"
+                        rule: "!has(self.deadLetters) || !has(self.policy) || !('dead-letter-exchange' in self.policy) && !('dead-letter-routing-key' in self.policy)"
+                      - message: "x-dead-letter-exchange and x-dead-letter-routing-key would override deadLetters: remove them from arguments, or remove deadLetters"
+                        rule: "!has(self.deadLetters) || !has(self.arguments) || !('x-dead-letter-exchange' in self.arguments) && !('x-dead-letter-routing-key' in self.arguments)"
+                      - message: "topology.queues: deadLetters.after needs the type quorum: set the field type"
+                        rule: "!has(self.deadLetters) || !has(self.deadLetters.after) || has(self.type)"
+                      - message: "topology.queues: only a binding of the kind Queue can name a namespace"
+                        rule: "!has(self.bindings) || self.bindings.all(binding, !has(binding.__namespace__))"
                     maxItems: 256
                     type: array
                   vhosts:
@@ -3239,13 +3556,12 @@ spec:
                       properties:
                         defaultQueueType:
                           description: |-
-                            Type of new queues that are durable, not auto-delete, and have no x-queue-type. Default: the
-                            operator does not change it, and a new virtual host has classic queues.
+                            Type of new queues that are durable, not auto-delete, and declared without a type. Default:
+                            the operator does not change it, and a new virtual host has classic queues.
                           enum:
-                          - classic
                           - quorum
+                          - classic
                           - stream
-                          nullable: true
                           type: string
                         description:
                           description: Description of the virtual host.
@@ -3427,6 +3743,89 @@ spec:
                 - OnChange
                 - Automatic
                 type: string
+              volumes:
+                description: Additional read-only volumes of the broker. A change restarts the broker.
+                items:
+                  description: A read-only volume of the broker container.
+                  properties:
+                    configMap:
+                      description: A ConfigMap, with a file for each entry.
+                      nullable: true
+                      properties:
+                        name:
+                          description: Name of the object.
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                      required:
+                      - name
+                      type: object
+                    mountPath:
+                      description: Directory of the volume in the container.
+                      maxLength: 255
+                      pattern: ^(/[A-Za-z0-9_][-A-Za-z0-9_.]*)+$
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "volumes: mountPath would hide files of the broker; use a directory such as /mnt/NAME"
+                        rule: "!self.matches('^(/etc|/var|/var/lib|/var/run|/var/run/secrets)$|^/(etc/warren|warren-|var/lib/warren|var/run/secrets/kubernetes[.]io)')"
+                    name:
+                      description: Name of the volume.
+                      maxLength: 57
+                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      type: string
+                    secret:
+                      description: A Secret, with a file for each entry.
+                      nullable: true
+                      properties:
+                        name:
+                          description: Name of the object.
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                      required:
+                      - name
+                      type: object
+                    secretProviderClass:
+                      description: A SecretProviderClass of the Secrets Store CSI driver.
+                      nullable: true
+                      properties:
+                        name:
+                          description: Name of the object.
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                      required:
+                      - name
+                      type: object
+                    serviceAccountToken:
+                      description: A token of the broker's ServiceAccount, in the file `token`.
+                      nullable: true
+                      properties:
+                        audience:
+                          description: Audience of the token, for example sts.amazonaws.com.
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                      required:
+                      - audience
+                      type: object
+                  required:
+                  - mountPath
+                  - name
+                  type: object
+                  x-kubernetes-validations:
+                  - message: "volumes: set exactly one of secret, configMap, secretProviderClass and serviceAccountToken"
+                    rule: "[has(self.secret), has(self.configMap), has(self.secretProviderClass), has(self.serviceAccountToken)].exists_one(set, set)"
+                maxItems: 16
+                type: array
+                x-kubernetes-list-map-keys:
+                - name
+                x-kubernetes-list-type: map
+                x-kubernetes-validations:
+                - message: "volumes: a mountPath must not equal or contain another one"
+                  rule: >-
+                    self.all(a, self.all(b, a.name == b.name || !(a.mountPath +
+                    '/').startsWith(b.mountPath + '/')))
             type: object
           status:
             description: Current state of a MessageQueue.
@@ -3445,6 +3844,12 @@ spec:
                     description: Size of all objects in bytes.
                     format: int64
                     type: integer
+                  damage:
+                    description: >-
+                      Moments between earliest and latest that cannot be restored, because an object
+                      is missing or damaged.
+                    nullable: true
+                    type: string
                   demotionToken:
                     description: >-
                       The value for standbyOf.promotionToken, when a demoted broker has completed its
@@ -3464,7 +3869,7 @@ spec:
                     nullable: true
                     type: string
                   lastVerified:
-                    description: Time of the last successful verification.
+                    description: Time of the last verification that found the latest moment intact.
                     nullable: true
                     type: string
                   latest:
@@ -3504,7 +3909,7 @@ spec:
                   spec.topology. ConsumersReady: the broker reports the load of all consumers, and their
                   targets can be scaled. CutOver: the source of spec.migrateFrom has neither messages nor clients. Paused: the annotation warrenmq.dev/paused stops all changes.
                   UpgradePending: the broker pods come from another release of the operator. BackupReady: the broker
-                  uploads new messages to spec.backup. Restored: the broker began with spec.restore or spec.standbyOf.
+                  uploads new messages to spec.backup. Restored: the broker began with the messages of a backup.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -3578,7 +3983,7 @@ spec:
                     messagesPerSecondAndPod:
                       description: |-
                         Number of messages that one pod completes per second, as measured. The operator reads the
-                        value after a restart.
+                        value after a restart. Absent for an entry with several queues or a pattern.
                       nullable: true
                       type: string
                     messagesReady:
@@ -3596,17 +4001,40 @@ spec:
                     name:
                       description: Name of the entry in `spec.consumers`.
                       type: string
+                    oldestMessageAgeSeconds:
+                      description: |-
+                        Age of the oldest ready or unacknowledged message at the same time, in seconds. Absent without
+                        messages. After a restart or failover of the broker, it begins at 0.
+                      format: int64
+                      nullable: true
+                      type: integer
                     reason:
                       description: |-
-                        Reason for the desired number: Idle, Depth, Backlog, Load, Unacked, Measuring, MinReplicas,
-                        MaxReplicas, DownstreamSaturated, SingleActiveConsumer, Gathering, Stabilizing,
-                        Draining, RollingOut or CoolingDown. Problems have a message: StatisticsMissing, QueueMissing,
+                        Reason for the desired number: Idle, Paused, Depth, Backlog, Load, Unacked, Measuring, MinReplicas,
+                        MaxReplicas, DownstreamSaturated, SingleActiveConsumer, OrderingKeys, Gathering, Stabilizing,
+                        Draining, RollingOut or CoolingDown. Problems have a message: StatisticsMissing, QueueMissing, TooManyQueues,
                         StreamQueue, TargetMissing, TargetTaken, TargetContested, ConsumersMissing or ScaleRefused.
                       type: string
                     wantedReplicas:
                       description: Desired number of pods.
                       format: int32
                       type: integer
+                    warnings:
+                      description: Risks for running jobs. They do not prevent scaling.
+                      items:
+                        description: A risk for the running jobs of a consumer.
+                        properties:
+                          message:
+                            description: The risk, and its solution.
+                            type: string
+                          reason:
+                            description: "Kind of the risk: EarlyAcknowledgements, GracePeriodTooShort or ProtectionFailed."
+                            type: string
+                        required:
+                        - message
+                        - reason
+                        type: object
+                      type: array
                   required:
                   - currentReplicas
                   - name
@@ -3674,13 +4102,19 @@ spec:
                           description: Name of the queue.
                           type: string
                         reason:
-                          description: Reason for the state failed.
+                          description: Reason for the state Failed.
                           nullable: true
                           type: string
                         state:
                           description: |-
-                            waiting: clients still consume from the source. moving: its messages move. drained: the source
-                            has no messages. failed: see the reason; the broker tries again.
+                            Waiting: clients still consume from the source. Moving: its messages move. Drained: the source
+                            has no messages. Failed: see the reason; the broker tries again.
+                          enum:
+                          - Waiting
+                          - Moving
+                          - Drained
+                          - Failed
+                          - Unknown
                           type: string
                         vhost:
                           description: Virtual host of the queue.
@@ -3716,9 +4150,13 @@ spec:
                     type: string
                   takeover:
                     description: |-
-                      Kind of the start: restore, planned (with a token) or forced (with
+                      Kind of the start: Restore, Automatic (backup.ifExists), Planned (with a token) or Forced (with
                       acceptLoss). Absent before that.
-                    nullable: true
+                    enum:
+                    - Restore
+                    - Planned
+                    - Forced
+                    - Automatic
                     type: string
                   time:
                     description: The restored moment, or the latest one that a standby has downloaded.
@@ -3739,7 +4177,7 @@ spec:
                       description: Type and name of the object, such as queue orders in /.
                       type: string
                     reason:
-                      description: "Reason: Refused, NotDeleted, Inherited or TooLong."
+                      description: "Reason: Refused, ArgumentsDiffer, ExchangeMissing, NotDeleted, Inherited, TooLong or BrokerSilent."
                       type: string
                   required:
                   - message

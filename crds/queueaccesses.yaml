@@ -13,6 +13,8 @@ spec:
     - warren
     kind: QueueAccess
     plural: queueaccesses
+    shortNames:
+    - wqa
     singular: queueaccess
   scope: Namespaced
   versions:
@@ -61,6 +63,22 @@ spec:
                   type: string
                 maxItems: 64
                 type: array
+              declare:
+                description: |-
+                  Names of queues and exchanges that the pods can declare, bind, use and delete. `*` matches any
+                  text, so ["*"] permits all names. It also permits the default exchange, which reaches all
+                  queues of this namespace. Default: only server-named queues.
+                items:
+                  maxLength: 255
+                  pattern: ^[ -~]+$
+                  type: string
+                maxItems: 32
+                type: array
+              management:
+                description: |-
+                  True to let tokens of the ServiceAccount use the management API and `kubectl warren`. They see
+                  all queues of this namespace, and can change what the other fields permit. Default: false.
+                type: boolean
               messageQueue:
                 description: >-
                   MessageQueue that the pods use. Its `spec.allowedNamespaces` must select this
@@ -133,16 +151,13 @@ spec:
           status:
             default:
               observedGeneration: -1
-            description: >-
-              State of the object. It contains no numbers of messages, because each change
-              would cost a write.
+            description: State of a QueueAccess.
             nullable: true
             properties:
               conditions:
                 description: |-
                   Conditions of the object. Ready: the broker matches the specification. Reconciling: the
                   operator waits for the broker or for another object. Stalled: a user must solve a problem.
-                  ConsumersReady: the operator can scale `spec.consumers`.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -192,26 +207,6 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
-              consumers:
-                description: Pods of `spec.consumers` of a Queue.
-                nullable: true
-                properties:
-                  currentReplicas:
-                    description: Number of pods that the target requests.
-                    format: int32
-                    type: integer
-                  reason:
-                    description: Reason for the desired number, as in `status.consumers` of a MessageQueue.
-                    type: string
-                  wantedReplicas:
-                    description: Desired number of pods.
-                    format: int32
-                    type: integer
-                required:
-                - currentReplicas
-                - reason
-                - wantedReplicas
-                type: object
               observedGeneration:
                 description: >-
                   Generation of the specification that this status describes, or -1 before the

@@ -13,6 +13,8 @@ spec:
     - warren
     kind: Queue
     plural: queues
+    shortNames:
+    - wq
     singular: queue
   scope: Namespaced
   versions:
@@ -66,7 +68,7 @@ spec:
                 - message: "arguments: use the fields type and orderingKey instead of x-queue-type and x-ordering-key"
                   rule: "!('x-queue-type' in self) && !('x-ordering-key' in self)"
               bindings:
-                description: Bindings of the queue to exchanges of this namespace.
+                description: Bindings of the queue to exchanges of its virtual host.
                 items:
                   description: A binding of the queue to an exchange.
                   properties:
@@ -82,10 +84,18 @@ spec:
                         rule: self.all(key, size(key) <= 128)
                     exchange:
                       description: >-
-                        Name of an exchange that a Queue of this namespace declares, or of one such as
-                        amq.topic.
-                      maxLength: 200
+                        Name of a declared exchange in the same virtual host, or of a built-in one such
+                        as amq.topic.
+                      maxLength: 255
                       minLength: 1
+                      type: string
+                    namespace:
+                      description: |-
+                        Namespace of the exchange, whose `subscribers` must contain this namespace. Only for a Queue.
+                        Default: this namespace.
+                      maxLength: 63
+                      nullable: true
+                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                       type: string
                     routingKey:
                       description: "Routing key of the binding. Default: empty."
@@ -143,10 +153,16 @@ spec:
                     maximum: 10000.0
                     minimum: 0.0
                     type: integer
+                  protectBusyPods:
+                    description: |-
+                      True to protect pods with unacknowledged messages from Karpenter and the Cluster Autoscaler.
+                      The operator sets `karpenter.sh/do-not-disrupt` and
+                      `cluster-autoscaler.kubernetes.io/safe-to-evict` on these pods. Default: false.
+                    type: boolean
                   target:
-                    description: >-
-                      Object that the operator scales, in this namespace. It must have a scale
-                      subresource.
+                    description: |-
+                      Object that the operator scales, in this namespace. It must have a scale subresource.
+                      Several Queues can name the same target, and their needs add up.
                     properties:
                       apiVersion:
                         description: "API version of the object. Default: apps/v1."
@@ -245,6 +261,16 @@ spec:
                         type: string
                       maxItems: 64
                       type: array
+                    subscribers:
+                      description: |-
+                        Other namespaces that can bind their Queues to the exchange, and get a copy of each matching
+                        message. Default: none.
+                      items:
+                        maxLength: 63
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                        type: string
+                      maxItems: 64
+                      type: array
                     type:
                       description: |-
                         Type of the exchange: topic, direct, fanout, headers, x-consistent-hash, x-modulus-hash,
@@ -260,6 +286,9 @@ spec:
                   required:
                   - name
                   type: object
+                  x-kubernetes-validations:
+                  - message: "exchanges: subscribers needs the type topic, direct, fanout or headers"
+                    rule: "!has(self.subscribers) || !has(self.type) || self.type in ['topic', 'direct', 'fanout', 'headers']"
                 maxItems: 8
                 type: array
                 x-kubernetes-list-map-keys:
@@ -298,21 +327,41 @@ spec:
                   rule: self.matches('^[!-~]([ -~]*[!-~])?$') && !self.startsWith('amq.')
               orderingKey:
                 description: |-
-                  Key whose messages are delivered in order, one at a time: `routing-key` or `header:NAME`. An
-                  existing queue keeps its key. Default: none.
-                maxLength: 128
+                  Key whose messages are delivered in order, one at a time. An existing queue keeps its key.
+                  Default: none.
                 nullable: true
-                type: string
+                properties:
+                  header:
+                    description: Name of the header, for example customer. Only for the type Header.
+                    maxLength: 121
+                    minLength: 1
+                    nullable: true
+                    type: string
+                  type:
+                    description: "Source of the key: RoutingKey, or Header for the value of a message header."
+                    enum:
+                    - RoutingKey
+                    - Header
+                    type: string
+                required:
+                - type
+                type: object
                 x-kubernetes-validations:
-                - message: orderingKey must be routing-key or header:NAME, for example header:customer
-                  rule: self.matches('^(routing-key|header:.+)$')
+                - message: "orderingKey: the type Header needs the name of a header, and only this type"
+                  rule: has(self.header) == (self.type == 'Header')
+              paused:
+                description: |-
+                  True to pause deliveries to all consumers of the queue. Running jobs continue, and the queue still
+                  accepts messages. They start no pods. Default: false.
+                type: boolean
               policy:
                 additionalProperties:
                   maxLength: 255
                   x-kubernetes-int-or-string: true
                 description: |-
                   Settings that can change while the queue exists, with the keys of a policy, such as
-                  max-length and message-ttl.
+                  max-length and message-ttl. The operator declares them as a policy with the name of the queue
+                  and the priority 100.
                 maxProperties: 16
                 type: object
                 x-kubernetes-validations:
@@ -321,7 +370,9 @@ spec:
               type:
                 description: |-
                   Type of the queue: quorum, classic or stream. Without `deadLetters`, a quorum queue drops a
-                  message that fails more than 20 times. An existing queue keeps its type. Default: quorum.
+                  message that fails more than 20 times. An existing queue keeps its type. Default: the default
+                  of the virtual host. That is quorum for the Queues of a namespace. In `spec.topology`, it is
+                  `defaultQueueType`, or else classic.
                 enum:
                 - quorum
                 - classic
@@ -331,22 +382,24 @@ spec:
             - messageQueue
             type: object
             x-kubernetes-validations:
-            - message: "name cannot be changed: create another Queue"
-              rule: "has(self.name) ? has(oldSelf.name) && self.name == oldSelf.name : !has(oldSelf.name)"
             - message: "deadLetters.after needs the type quorum: other queues do not count deliveries"
               rule: "!has(self.deadLetters) || !has(self.deadLetters.after) || !has(self.type) || self.type == 'quorum'"
-            - message: "a stream cannot have deadLetters, orderingKey or consumers: it keeps consumed messages"
-              rule: "!has(self.type) || self.type != 'stream' || !has(self.deadLetters) && !has(self.orderingKey) && !has(self.consumers)"
+            - message: "a stream cannot have deadLetters or orderingKey: it keeps consumed messages"
+              rule: "!has(self.type) || self.type != 'stream' || !has(self.deadLetters) && !has(self.orderingKey)"
             - message: "deadLetters sets dead-letter-exchange and dead-letter-routing-key: remove them from policy, or remove deadLetters"
               rule: "!has(self.deadLetters) || !has(self.policy) || !('dead-letter-exchange' in self.policy) && !('dead-letter-routing-key' in self.policy)"
             - message: "x-dead-letter-exchange and x-dead-letter-routing-key would override deadLetters: remove them from arguments, or remove deadLetters"
               rule: "!has(self.deadLetters) || !has(self.arguments) || !('x-dead-letter-exchange' in self.arguments) && !('x-dead-letter-routing-key' in self.arguments)"
+            - message: "name cannot be changed: create another Queue"
+              rule: "has(self.name) ? has(oldSelf.name) && self.name == oldSelf.name : !has(oldSelf.name)"
+            - message: "a stream cannot have consumers: it keeps consumed messages"
+              rule: "!has(self.type) || self.type != 'stream' || !has(self.consumers)"
           status:
             default:
               observedGeneration: -1
             description: >-
-              State of the object. It contains no numbers of messages, because each change
-              would cost a write.
+              State of a Queue. It contains no numbers of messages, because each change would
+              cost a write.
             nullable: true
             properties:
               conditions:
@@ -404,12 +457,19 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               consumers:
-                description: Pods of `spec.consumers` of a Queue.
+                description: Pods of `spec.consumers`.
                 nullable: true
                 properties:
                   currentReplicas:
                     description: Number of pods that the target requests.
                     format: int32
+                    type: integer
+                  oldestMessageAgeSeconds:
+                    description: |-
+                      Age of the oldest ready or unacknowledged message in seconds, updated once a minute. Absent
+                      without messages. After a restart or failover of the broker, it begins at 0.
+                    format: int64
+                    nullable: true
                     type: integer
                   reason:
                     description: Reason for the desired number, as in `status.consumers` of a MessageQueue.
@@ -418,6 +478,22 @@ spec:
                     description: Desired number of pods.
                     format: int32
                     type: integer
+                  warnings:
+                    description: Risks for running jobs. They do not prevent scaling.
+                    items:
+                      description: A risk for the running jobs of a consumer.
+                      properties:
+                        message:
+                          description: The risk, and its solution.
+                          type: string
+                        reason:
+                          description: "Kind of the risk: EarlyAcknowledgements, GracePeriodTooShort or ProtectionFailed."
+                          type: string
+                      required:
+                      - message
+                      - reason
+                      type: object
+                    type: array
                 required:
                 - currentReplicas
                 - reason
@@ -448,6 +524,12 @@ spec:
           rule: >-
             has(self.spec.name) || self.metadata.name.size() <= 200 &&
             !self.metadata.name.startsWith('amq.')
+        - message: "expires and x-expires would delete the declared queue with its messages: use message-ttl, or delete the Queue"
+          rule: >-
+            (!has(self.spec.policy) || !('expires' in self.spec.policy)) &&
+            (!has(self.spec.arguments) || !('x-expires' in self.spec.arguments))
+        - message: "type, orderingKey and arguments of a declared queue cannot be changed: use the keys of spec.policy, or create a Queue with another name and use `kubectl warren move`"
+          rule: "!has(oldSelf.status) || !has(oldSelf.status.virtualHost) || has(oldSelf.status.conditions) && oldSelf.status.conditions.exists(c, c.type == 'Stalled') || (has(self.spec.type) ? self.spec.type : 'quorum') == (has(oldSelf.spec.type) ? oldSelf.spec.type : 'quorum') && (has(self.spec.orderingKey) ? has(oldSelf.spec.orderingKey) && self.spec.orderingKey == oldSelf.spec.orderingKey : !has(oldSelf.spec.orderingKey)) && (has(self.spec.arguments) ? has(oldSelf.spec.arguments) && self.spec.arguments == oldSelf.spec.arguments : !has(oldSelf.spec.arguments))"
     served: true
     storage: true
     subresources:

@@ -14,7 +14,7 @@ ENV RUSTUP_TOOLCHAIN=1.95.0
 WORKDIR /src
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
-    cargo build --release --locked -p warren-broker -p warren-operator && \
+    cargo build --release --locked -p warren-broker -p warren-sidecar -p warren-operator && \
     mkdir -p /out/data && \
     cp "target/$(rustc -vV | sed -n 's/^host: //p')/release/warren-broker" \
        "target/$(rustc -vV | sed -n 's/^host: //p')/release/warren-sidecar" \

@@ -28,18 +28,20 @@ jobs:
         include:
           - name: simulated clusters
             command: make night HOURS=3
+          - name: planted bugs
+            command: make test-all PARTS="mistakes"
           - name: properties and real brokers
-            command: make test-all PARTS="unit simulation broker clients system replication declarations ui chart"
+            command: make test-all PARTS="unit simulation broker clients system cluster shop declarations ui chart"
           - name: faults
             command: make test-all PARTS="faults overload overload-each"
           - name: fuzzing and model checking
             command: make test-all PARTS="fuzz spec advisories"
           - name: backups in S3
-            command: make test-all PARTS="backup s3 e2e-backup"
+            command: make test-all PARTS="backup s3 e2e-backup e2e-disasters"
           - name: client suites
             command: make test-all PARTS="conformance management differential"
           - name: Kubernetes
-            command: make test-all PARTS="e2e api process nodes cert-manager cluster"
+            command: make test-all PARTS="e2e e2e-recovery e2e-shop api process nodes cert-manager kubernetes-provider"
           - name: optimised broker
             command: make test-all PARTS="limits neighbour ui-limits bench"
     steps:

@@ -1,6 +1,19 @@
-//! The `warren-broker` program.
+//! The binary `warren-broker`, which joins the crates under `broker/`. It is also `kubectl warren` and RabbitMQ's tools, by the name
+//! under which it is called.
+//!
+//! Only code that needs several of these crates belongs here.
+//!
+//! # Modules
+//!
+//! A module imports only from the rows below its own.
+//!
+//! | modules | contain |
+//! | --- | --- |
+//! | `commands` | the command line, with the commands that start a node or open its files |
+//! | `broker` | the order in which a node, its backup and its management API start and stop |
 
-mod cli;
+mod broker;
+mod commands;
 
 use std::process::ExitCode;
 
@@ -10,5 +23,5 @@ use tikv_jemallocator::Jemalloc;
 static ALLOCATOR: Jemalloc = Jemalloc;
 
 fn main() -> ExitCode {
-    cli::run()
+    commands::run()
 }

@@ -103,7 +103,8 @@ secrets:
         object.metadata.?labels == oldObject.metadata.?labels && object.metadata.?annotations == oldObject.metadata.?annotations
       message: the Warren operator may only become an owner of Secrets that cert-manager creates
 
-# Two annotations: the order in which a ReplicaSet deletes pods, and a reason for the kubelet to refresh volumes.
+# Only annotations: the order in which a ReplicaSet deletes pods, a reason for the kubelet to refresh volumes, and the
+# protection of busy consumers from node autoscalers.
 pods:
   resources:
     - {apiGroups: [""], resources: [pods]}
@@ -114,14 +115,17 @@ pods:
     - name: after
       expression: "object.metadata.?annotations.orValue({})"
     - name: own
-      expression: "['controller.kubernetes.io/pod-deletion-cost', 'warrenmq.dev/mounted']"
+      expression: "['controller.kubernetes.io/pod-deletion-cost', 'warrenmq.dev/mounted', 'warrenmq.dev/protected']"
+    - name: protective
+      expression: "{'karpenter.sh/do-not-disrupt': 'true', 'cluster-autoscaler.kubernetes.io/safe-to-evict': 'false'}"
   validations:
     - expression: |-
         oldObject != null && object.spec == oldObject.spec && object.metadata.?labels == oldObject.metadata.?labels &&
         object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&
         object.metadata.?finalizers == oldObject.metadata.?finalizers &&
-        variables.after.all(key, key in variables.own || variables.before[?key] == optional.of(variables.after[key])) &&
-        variables.before.all(key, key in variables.own || key in variables.after)
+        variables.after.all(key, key in variables.own || variables.before[?key] == optional.of(variables.after[key]) ||
+          variables.protective[?key] == optional.of(variables.after[key])) &&
+        variables.before.all(key, key in variables.own || key in variables.protective || key in variables.after)
       message: the Warren operator may change only its own annotations of pods
 
 # The operator restarts the brokers of a cluster, and no other pods.
@@ -200,13 +204,15 @@ stateful-sets:
       message: the Warren operator may create only pods that meet the Pod Security Standard "restricted"
     - expression: |-
         variables.volumes.all(volume,
-          has(volume.projected) || has(volume.configMap) || has(volume.secret) || has(volume.downwardAPI) || has(volume.emptyDir)) &&
+          has(volume.projected) || has(volume.configMap) || has(volume.secret) || has(volume.downwardAPI) || has(volume.emptyDir) ||
+          volume.?csi.?driver.orValue('') == 'secrets-store.csi.k8s.io' && !has(volume.csi.nodePublishSecretRef)) &&
         object.spec.?volumeClaimTemplates.orValue([]).all(claim,
           claim.metadata.name == 'data' && !has(claim.spec.volumeName) && !has(claim.spec.dataSource) && !has(claim.spec.dataSourceRef))
       message: the Warren operator may not mount files of a node or volumes of other workloads
     - expression: |-
         (variables.isBroker || variables.pod.?serviceAccountName.orValue('default') in ['', 'default']) &&
         !variables.pod.?automountServiceAccountToken.orValue(true) &&
+        (variables.isBroker || variables.volumes.all(volume, !has(volume.csi))) &&
         variables.volumes.all(volume, volume.?projected.?sources.orValue([]).all(source,
           has(source.configMap) || has(source.secret) || has(source.downwardAPI) ||
           has(source.serviceAccountToken) && variables.isBroker))

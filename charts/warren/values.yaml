@@ -96,7 +96,7 @@ metrics:
     enabled: true
     annotations: {}
   serviceMonitor:
-    # Create a ServiceMonitor for the metrics of the operator. The cluster must have the Prometheus operator. ServiceMonitors for
+    # Create a ServiceMonitor and a PrometheusRule for the operator. The cluster must have the Prometheus operator. Those for
     # brokers do not depend on this value.
     enabled: false
     labels: {}

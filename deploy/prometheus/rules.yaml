@@ -9,6 +9,13 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The broker {{ $labels.instance }} does not answer Prometheus."
+      # A pod that is pending or deleted is no target. With several MessageQueues, add a rule for each.
+      - alert: BrokerHasNoPod
+        expr: absent(up{job=~".*(warren|rabbitmq).*", job!~".*operator.*"})
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus finds no pod of the broker. `kubectl describe messagequeue` shows the reason."
       - alert: MemoryAlarm
         expr: rabbitmq_alarms_memory_used_watermark * on(instance) group_left(rabbitmq_node) rabbitmq_identity_info{rabbitmq_endpoint="aggregated"} > 0
         labels: {severity: critical}
@@ -19,6 +26,17 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.rabbitmq_node }} is short of disk space: publishers wait."
+      - alert: VirtualHostFull
+        expr: warren_vhost_blocked > 0 and warren_vhost_max_stored_bytes
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The virtual host {{ $labels.vhost }} has reached max-stored-bytes: publishers wait."
+      - alert: SubscribedMessagesDropped
+        expr: increase(warren_vhost_dropped_copies_total[10m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The virtual host {{ $labels.vhost }} loses messages of its subscriptions, because it or one of its queues is full."
       - alert: LowDiskWatermarkPredicted
         expr: predict_linear(rabbitmq_disk_space_available_bytes[6h], 86400) < rabbitmq_disk_space_available_limit_bytes and rabbitmq_disk_space_available_bytes > rabbitmq_disk_space_available_limit_bytes
         for: 1h
@@ -43,7 +61,8 @@ groups:
         annotations:
           summary: "Clients of {{ $labels.instance }} publish messages that match no queue."
       - alert: QueueIsGrowing
-        expr: min_over_time(deriv(rabbitmq_detailed_queue_messages[5m])[30m:1m]) > 0
+        expr: deriv(rabbitmq_detailed_queue_messages[5m]) > 0
+        for: 30m
         labels: {severity: warning}
         annotations:
           summary: "The queue {{ $labels.queue }} in {{ $labels.vhost }} has grown for half an hour."
@@ -53,6 +72,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The queue {{ $labels.queue }} in {{ $labels.vhost }} has messages and no consumers."
+      # Without consumers, QueueHasNoConsumers fires.
+      - alert: QueueHasOldMessages
+        expr: (warren_queue_oldest_message_age_seconds > 3600) and on(instance, vhost, queue) (rabbitmq_detailed_queue_consumers > 0)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The queue {{ $labels.queue }} in {{ $labels.vhost }} has consumers, and a message that is more than an hour old."
       - alert: BrokerRestarts
         expr: resets(rabbitmq_erlang_uptime_seconds[30m]) > 2
         labels: {severity: warning}
@@ -103,6 +129,37 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "1 % of the disk syncs of {{ $labels.instance }} take more than 100 ms."
+      # docs/capacity.md explains the next five alerts and their remedies.
+      - alert: LogIsSaturated
+        expr: rate(warren_log_busy_seconds_total[5m]) > 0.9 and rate(warren_log_sync_bytes_sum[5m]) / rate(warren_log_sync_bytes_count[5m]) > 262144
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} writes large batches to its log without a pause. Use a faster volume or another broker."
+      - alert: SlowCommits
+        expr: histogram_quantile(0.99, rate(warren_entry_commit_duration_seconds_bucket[5m])) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "1 % of the commits of {{ $labels.instance }} take more than 100 ms. Check the network and the volumes of all nodes."
+      - alert: CpuNearLimit
+        expr: rate(warren_process_cpu_seconds_total[5m]) / warren_process_cpus > 0.8
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses more than 80 % of its CPUs. Add CPUs or another broker."
+      - alert: ReconnectsWouldBeSlow
+        expr: (rabbitmq_connections - 2000) / warren_accept_connections_per_second > 60
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clients of {{ $labels.instance }} would need more than a minute to reconnect. Use fewer connections or raise accept.per_second."
+      - alert: GlobalParametersNearLimit
+        expr: warren_global_parameters / warren_global_parameters_max > 0.8
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses more than 80 % of its global parameters. Assign new namespaces to another broker."
       - alert: NodeHasProblem
         expr: warren_problem > 0
         for: 1m
@@ -137,7 +194,7 @@ groups:
         expr: increase(warren_backup_gaps_total[1h]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "The backup of {{ $labels.instance }} cannot restore a period of the last hour, because its uploads were too slow."
+          summary: "The backup of {{ $labels.instance }} has lost moments, because its uploads were too slow or the bucket was damaged."
       - alert: BackupIsUnverified
         expr: warren_problem{kind="backup_unverified"} > 0
         for: 15m
@@ -149,4 +206,4 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} cannot read the backup that it follows or restores. Its log shows the reason."
+          summary: "{{ $labels.instance }} cannot follow or restore its backup, or waits beside one. Its log shows the reason."

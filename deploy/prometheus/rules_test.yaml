@@ -24,6 +24,27 @@ tests:
       - {eval_time: 5m, alertname: MemoryAlarm}
   - interval: 1m
     input_series:
+      - {series: 'rabbitmq_alarms_memory_used_watermark{instance="a"}', values: "0 1"}
+      - {series: 'rabbitmq_identity_info{instance="a", rabbitmq_node="warren@a", rabbitmq_endpoint="aggregated"}', values: "1 1"}
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: MemoryAlarm
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a, rabbitmq_node: warren@a}
+            exp_annotations: {summary: "warren@a is short of memory: publishers wait."}
+  - interval: 1m
+    input_series:
+      - {series: 'warren_vhost_blocked{instance="a", vhost="shop"}', values: "0 1x10"}
+      - {series: 'warren_vhost_max_stored_bytes{instance="a", vhost="shop"}', values: "1000x11"}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: VirtualHostFull}
+      - eval_time: 7m
+        alertname: VirtualHostFull
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, vhost: shop}
+            exp_annotations: {summary: "The virtual host shop has reached max-stored-bytes: publishers wait."}
+  - interval: 1m
+    input_series:
       - {series: 'rabbitmq_disk_space_available_bytes{instance="a"}', values: "10000000+0x360 10000000-40000x180"}
       - {series: 'rabbitmq_disk_space_available_limit_bytes{instance="a"}', values: "1000000x540"}
       - {series: 'rabbitmq_process_open_fds{instance="a"}', values: "81x540"}
@@ -143,6 +164,19 @@ tests:
             exp_annotations: {summary: "The queue stays in / has messages and no consumers."}
   - interval: 1m
     input_series:
+      - {series: 'warren_queue_oldest_message_age_seconds{instance="a", vhost="/", queue="stuck"}', values: "0+60x90"}
+      - {series: 'warren_queue_oldest_message_age_seconds{instance="a", vhost="/", queue="dead"}', values: "0+60x90"}
+      - {series: 'rabbitmq_detailed_queue_consumers{instance="a", vhost="/", queue="stuck"}', values: "1x90"}
+      - {series: 'rabbitmq_detailed_queue_consumers{instance="a", vhost="/", queue="dead"}', values: "0x90"}
+    alert_rule_test:
+      - {eval_time: 60m, alertname: QueueHasOldMessages}
+      - eval_time: 70m
+        alertname: QueueHasOldMessages
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, vhost: /, queue: stuck}
+            exp_annotations: {summary: "The queue stuck in / has consumers, and a message that is more than an hour old."}
+  - interval: 1m
+    input_series:
       - {series: 'warren_problem{instance="a", kind="volume_full"}', values: "0x9 1x20"}
     alert_rule_test:
       - {eval_time: 9m, alertname: NodeHasProblem}
@@ -196,7 +230,7 @@ tests:
         alertname: BackupHasGap
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
-            exp_annotations: {summary: "The backup of a cannot restore a period of the last hour, because its uploads were too slow."}
+            exp_annotations: {summary: "The backup of a has lost moments, because its uploads were too slow or the bucket was damaged."}
       - {eval_time: 20m, alertname: BackupIsUnverified}
       - eval_time: 26m
         alertname: BackupIsUnverified
@@ -208,4 +242,81 @@ tests:
         alertname: StandbyFails
         exp_alerts:
           - exp_labels: {severity: critical, instance: standby, kind: restore_failed}
-            exp_annotations: {summary: "standby cannot read the backup that it follows or restores. Its log shows the reason."}
+            exp_annotations: {summary: "standby cannot follow or restore its backup, or waits beside one. Its log shows the reason."}
+  - interval: 1m
+    input_series:
+      - {series: 'warren_log_busy_seconds_total{instance="a"}', values: "0+58x30"}
+      - {series: 'warren_log_busy_seconds_total{instance="small-batches"}', values: "0+58x30"}
+      - {series: 'warren_log_busy_seconds_total{instance="b"}', values: "0+20x30"}
+      - {series: 'warren_log_sync_bytes_sum{instance="a"}', values: "0+600000000x30"}
+      - {series: 'warren_log_sync_bytes_sum{instance="small-batches"}', values: "0+6000000x30"}
+      - {series: 'warren_log_sync_bytes_sum{instance="b"}', values: "0+600000000x30"}
+      - {series: 'warren_log_sync_bytes_count{instance="a"}', values: "0+1000x30"}
+      - {series: 'warren_log_sync_bytes_count{instance="small-batches"}', values: "0+1000x30"}
+      - {series: 'warren_log_sync_bytes_count{instance="b"}', values: "0+1000x30"}
+      - {series: 'warren_process_cpu_seconds_total{instance="a"}', values: "0+110x30"}
+      - {series: 'warren_process_cpu_seconds_total{instance="b"}', values: "0+110x30"}
+      - {series: 'warren_process_cpus{instance="a"}', values: "2x30"}
+      - {series: 'warren_process_cpus{instance="b"}', values: "4x30"}
+      - {series: 'rabbitmq_connections{instance="a"}', values: "33000x30"}
+      - {series: 'rabbitmq_connections{instance="b"}', values: "33000x30"}
+      - {series: 'warren_accept_connections_per_second{instance="a"}', values: "500x30"}
+      - {series: 'warren_accept_connections_per_second{instance="b"}', values: "1000x30"}
+      - {series: 'warren_global_parameters{instance="a"}', values: "900x30"}
+      - {series: 'warren_global_parameters{instance="b"}', values: "800x30"}
+      - {series: 'warren_global_parameters_max{instance="a"}', values: "1024x30"}
+      - {series: 'warren_global_parameters_max{instance="b"}', values: "1024x30"}
+      - {series: 'warren_entry_commit_duration_seconds_bucket{instance="a", le="0.1"}', values: "0+50x30"}
+      - {series: 'warren_entry_commit_duration_seconds_bucket{instance="a", le="0.5"}', values: "0+60x30"}
+      - {series: 'warren_entry_commit_duration_seconds_bucket{instance="a", le="+Inf"}', values: "0+60x30"}
+      - {series: 'warren_entry_commit_duration_seconds_bucket{instance="b", le="0.1"}', values: "0+60x30"}
+      - {series: 'warren_entry_commit_duration_seconds_bucket{instance="b", le="0.5"}', values: "0+60x30"}
+      - {series: 'warren_entry_commit_duration_seconds_bucket{instance="b", le="+Inf"}', values: "0+60x30"}
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: LogIsSaturated
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: "a writes large batches to its log without a pause. Use a faster volume or another broker."}
+      - eval_time: 25m
+        alertname: SlowCommits
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: "1 % of the commits of a take more than 100 ms. Check the network and the volumes of all nodes."}
+      - eval_time: 25m
+        alertname: CpuNearLimit
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: "a uses more than 80 % of its CPUs. Add CPUs or another broker."}
+      - eval_time: 25m
+        alertname: ReconnectsWouldBeSlow
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: "The clients of a would need more than a minute to reconnect. Use fewer connections or raise accept.per_second."}
+      - eval_time: 25m
+        alertname: GlobalParametersNearLimit
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: "a uses more than 80 % of its global parameters. Assign new namespaces to another broker."}
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="warren-broker", instance="a"}', values: "1 1 1 stale"}
+      - {series: 'up{job="warren-operator", instance="b"}', values: "1x10"}
+      - {series: 'warren_vhost_dropped_copies_total{instance="a", vhost="billing"}', values: "0 0 0 1x20"}
+      - {series: 'rabbitmq_detailed_queue_messages{instance="a", vhost="/", queue="new"}', values: "0+5x40"}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: BrokerHasNoPod}
+      - eval_time: 6m
+        alertname: BrokerHasNoPod
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: "Prometheus finds no pod of the broker. `kubectl describe messagequeue` shows the reason."}
+      - {eval_time: 2m, alertname: SubscribedMessagesDropped}
+      - eval_time: 3m
+        alertname: SubscribedMessagesDropped
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a, vhost: billing}
+            exp_annotations:
+              summary: "The virtual host billing loses messages of its subscriptions, because it or one of its queues is full."
+      - {eval_time: 20m, alertname: SubscribedMessagesDropped}
+      - {eval_time: 29m, alertname: QueueIsGrowing}

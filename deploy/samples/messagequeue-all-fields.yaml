@@ -13,11 +13,14 @@ spec:
   storage:
     size: 20Gi
     storageClassName: standard
+    annotations: {example.com/snapshots: daily}        # of new claims
     deletionPolicy: Retain     # Delete deletes the volume with the MessageQueue
   service:
     type: NodePort             # ClusterIP, NodePort or LoadBalancer
     annotations:
       example.com/team: orders
+    labels: {example.com/exposed: "true"}
+    nodePorts: {amqps: 30671}
     externalTrafficPolicy: Local       # the broker sees the addresses of clients
     ipFamilyPolicy: PreferDualStack
     # loadBalancerClass and loadBalancerSourceRanges need type LoadBalancer
@@ -43,6 +46,13 @@ spec:
       maxReplicas: 50
       drainWithin: 30s         # or depthPerReplica: 100
       cooldown: 60s            # idle time before the last pod stops
+    - name: tasks
+      vhost: shop
+      queues: [celery, "tasks.*"]   # instead of queue: names and patterns
+      target: {apiVersion: apps/v1, kind: Deployment, name: tasks}
+      maxReplicas: 10
+      depthPerReplica: 4
+      protectBusyPods: true    # from Karpenter and the Cluster Autoscaler
   config:                      # settings of docs/configuration.md; a change restarts the broker
     maxMessageBytes: 33554432
     maxHeaderBytes: 65536
@@ -54,7 +64,7 @@ spec:
        users: 1000, permissions: 2000, vhosts: 100, vhostQueues: 10000, vhostExchanges: 1000, vhostBindings: 100000,
        vhostPolicies: 100, exchangeBindings: 10000}
     log: {segmentBytes: 67108864, checkpointBytes: 67108864}
-    logging: {filter: "info,warren_broker=debug", format: json}
+    logging: {filter: "info,warren_broker=debug", format: JSON}
     management: {requestsPerSecond: 500, pathPrefix: /rabbitmq}
     memory: {highWatermark: 0.5}
     shutdown: {graceSeconds: 40}
@@ -66,10 +76,10 @@ spec:
         oneIn: 10
     tls:
       minVersion: "1.3"
-      clientCertificates: optional     # clients can log in with a certificate
+      clientCertificates: Optional     # clients can log in with a certificate
       caConfigMapRef: {name: corporate-ca, key: ca.crt}
       crlConfigMapRef: {name: corporate-ca, key: crl.pem}
-      loginFrom: common_name
+      loginFrom: CommonName
   networkPolicy:
     clients:
       - podSelector: {}
@@ -123,11 +133,20 @@ spec:
     exchanges:
       - {vhost: shop, name: events, type: topic, durable: true, autoDelete: false, internal: false, arguments: {alternate-exchange: amq.fanout}}
     queues:
-      - {vhost: shop, name: invoices, durable: true, autoDelete: false, arguments: {x-message-ttl: 86400000}}
+      - vhost: shop
+        name: invoices
+        durable: true
+        autoDelete: false
+        type: quorum           # default: the defaultQueueType of the virtual host
+        orderingKey: {type: Header, header: customer}  # or {type: RoutingKey}
+        arguments: {x-message-ttl: 86400000}
+        policy: {max-length: 1000000}                  # can change while the queue exists
+        bindings: [{exchange: events, routingKey: "invoice.#"}]
+        deadLetters: {after: 5}                        # declares the queue invoices.dead-letters
     bindings:
-      - {vhost: shop, source: events, destination: invoices, destinationType: queue, routingKey: "invoice.#", arguments: {team: billing}}
+      - {vhost: shop, source: events, destination: amq.topic, destinationType: exchange, routingKey: "#", arguments: {team: billing}}
     policies:
-      - {vhost: shop, name: limits, pattern: "^invoices$", applyTo: queues, priority: 1, definition: {max-length: 1000000}}
+      - {vhost: shop, name: limits, pattern: ".*", applyTo: queues, priority: 1, definition: {max-length: 1000000}}
   allowedNamespaces:           # namespaces that can use the broker with Queues and QueueAccesses; see teams.yaml
     matchLabels: {messaging: "yes"}
   namespaceLimits: {storedBytes: 10Gi, publishedBytesPerSecond: 20Mi, queues: 200, connections: 500}
@@ -140,6 +159,8 @@ spec:
     interval: 10s
     keep: 336h
     verifyInterval: 24h        # default: no verification
+    fullCopyInterval: 72h      # default: 168h
+    ifExists: Restore          # default: Wait
     demoted: false             # true: refuse clients, and report the token for a standby
   restore:                     # the backup with which a new MessageQueue begins
     source: s3://company-backups/orders
@@ -155,6 +176,19 @@ spec:
   podLabels: {cost-center: "4711"}
   podAnnotations: {example.com/backup: "true"}
   priorityClassName: production
+  runtimeClassName: gvisor
+  serviceAccount:              # the account orders-broker
+    annotations: {eks.amazonaws.com/role-arn: "arn:aws:iam::111122223333:role/orders-backup"}
+  env:
+    - {name: AWS_REGION, value: eu-west-1}
+    - {name: AWS_ENDPOINT_URL, valueFrom: {configMapKeyRef: {name: object-store, key: url}}}
+    - {name: AWS_SESSION_TOKEN, valueFrom: {secretKeyRef: {name: object-store, key: token}}}
+  volumes:                     # read-only
+    - {name: key, mountPath: /mnt/key, secret: {name: object-store}}
+    - {name: settings, mountPath: /mnt/settings, configMap: {name: object-store}}
+    - {name: vault, mountPath: /mnt/vault, secretProviderClass: {name: vault}}
+    - {name: identity, mountPath: /mnt/identity, serviceAccountToken: {audience: sts.amazonaws.com}}
+  podDisruptionBudget: {enabled: true}
   securityContext: {runAsUser: 10001, runAsGroup: 10001, fsGroup: 10001, supplementalGroups: [10002]}
   nodeSelector:
     kubernetes.io/os: linux

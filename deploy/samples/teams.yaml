@@ -8,7 +8,7 @@ spec:
   messageQueue: {name: shared, namespace: platform}
   name: invoices                 # default: the name of this object
   type: quorum                   # classic or stream
-  orderingKey: "header:customer" # or routing-key
+  orderingKey: {type: Header, header: customer}  # or {type: RoutingKey}
   arguments: {x-single-active-consumer: "false"}
   policy: {max-length: 1000000}  # can change while the queue exists
   exchanges:
@@ -16,6 +16,7 @@ spec:
       type: topic
       arguments: {alternate-exchange: amq.fanout}
       openTo: [billing]          # other namespaces that can publish to it
+      subscribers: [billing]     # other namespaces that can bind their Queues to it
   bindings:
     - {exchange: orders, routingKey: order.paid}
   deadLetters: {after: 5}        # declares the queue invoices.dead-letters
@@ -25,6 +26,8 @@ spec:
     maxReplicas: 20
     drainWithin: 30s             # or depthPerReplica: 100
     cooldown: 60s
+    # protectBusyPods: true      # from Karpenter and the Cluster Autoscaler
+  # paused: true                 # stops deliveries to all consumers
   deletionPolicy: Retain         # Delete deletes the messages with this object
 ---
 apiVersion: warrenmq.dev/v1alpha1
@@ -35,6 +38,8 @@ spec:
   serviceAccount: invoices
   consume: [invoices, invoices.dead-letters]
   publish: [orders]
+  declare: ["replies.*"]         # names that the application declares itself
+  management: true               # for `kubectl warren` and the management API
 ---
 apiVersion: warrenmq.dev/v1alpha1
 kind: QueueAccess
@@ -43,6 +48,13 @@ spec:
   messageQueue: {name: shared, namespace: platform}
   serviceAccount: payments
   publishTo: [{namespace: shop, exchange: orders}]
+---
+apiVersion: warrenmq.dev/v1alpha1
+kind: Queue
+metadata: {name: paid, namespace: billing}
+spec:
+  messageQueue: {name: shared, namespace: platform}
+  bindings: [{namespace: shop, exchange: orders, routingKey: order.paid}]
 ---
 apiVersion: warrenmq.dev/v1alpha1
 kind: MessageQueue

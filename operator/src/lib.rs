@@ -1,46 +1,33 @@
-//! The Kubernetes operator for MessageQueue resources.
+//! The Kubernetes operator for the kinds MessageQueue, Queue and QueueAccess.
 //!
-//! Reading order: [`api`] defines the resource. [`controller`] watches MessageQueues and calls
-//! [`reconcile`] for each change. A reconcile runs the steps [`observe`], [`validate`],
-//! [`resources`], [`apply`], [`status`] and [`events`]. `validate`, `resources` and
-//! `status` are pure, so unit tests cover them without a cluster.
-//!
-//! Two kinds of tasks run beside the reconciles. [`declarations`] keeps users and topology in the
-//! brokers, and [`scaling`] scales consumers. [`teams`] uses both for the Queues and QueueAccesses
-//! of other namespaces.
-//!
-//! [`resources`] describes only Kubernetes objects. Changes of them that take several steps have
-//! their own modules: [`volumes`], [`upgrade`] and [`managing_operator`]. [`platform`] does not
-//! depend on MessageQueues, and imports no other module.
+//! Read [`api`] first, then [`message_queue`], which creates the brokers. Two kinds of tasks run
+//! beside its reconciles: [`declarations`] keeps users and topology in the brokers, and [`scaling`]
+//! scales consumers. `teams` uses both for the Queues and QueueAccesses of other namespaces.
 //!
 //! The operator does not depend on the crates of the broker. It uses the broker's image,
 //! configuration file and management API.
+//!
+//! # Modules
+//!
+//! A module imports only from the rows below its own.
+//!
+//! | modules | contain |
+//! | --- | --- |
+//! | [`run`] | the process: its flags, its health endpoints, and the start of all controllers |
+//! | `teams` | the controller of Queues and QueueAccesses |
+//! | [`message_queue`] | the controller of MessageQueues: observe, validate, resources, apply, status |
+//! | [`metrics`] | the Prometheus metrics of both controllers |
+//! | [`declarations`], [`scaling`] | tasks that talk to a running broker: users and topology; the number of consumer pods |
+//! | [`broker_api`] | the client of a broker's management API |
+//! | [`platform`] | parts that any operator needs: leader election, logging, retries |
+//! | [`api`] | the custom resources, and the names and labels that follow from them |
 
 pub mod api;
-pub mod apply;
-pub mod auth;
 pub mod broker_api;
-pub mod config;
-pub mod context;
-pub mod controller;
 pub mod declarations;
-pub mod events;
-pub mod health;
-pub mod managing_operator;
+pub mod message_queue;
 pub mod metrics;
-pub mod names;
-pub mod observe;
-pub mod placement;
 pub mod platform;
-pub mod reconcile;
-pub mod replication;
-pub mod resources;
 pub mod run;
 pub mod scaling;
-pub mod status;
-pub mod teams;
-pub mod tls;
-pub mod upgrade;
-pub mod validate;
-pub mod volumes;
-pub mod watch;
+mod teams;

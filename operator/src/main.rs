@@ -4,9 +4,10 @@ use std::io::{ErrorKind, Write};
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
-use warren_operator::config::Config;
+use warren_operator::api;
 use warren_operator::platform::logging;
-use warren_operator::{api, run};
+use warren_operator::run;
+use warren_operator::run::config::Config;
 
 /// Kubernetes operator for the Warren message queue.
 #[derive(Parser)]

@@ -11,35 +11,39 @@ use prometheus::{
 };
 use tokio::time::Instant;
 
-use crate::names::QueueRef;
+use crate::api::names::QueueRef;
 use crate::scaling::metrics::ConsumerMetrics;
 
 /// Result of a reconcile whose MessageQueue does not exist.
-pub const GONE: &str = "gone";
+pub(crate) const GONE: &str = "gone";
 
-/// All metrics of the operator. Only the labels of consumers contain names of objects; the other
+/// All metrics of the operator. Only the labels of consumers and of degraded MessageQueues contain names of objects; the other
 /// labels have fixed values.
 pub struct Metrics {
     registry: Registry,
     /// Metrics of consumers that are scaled.
     pub consumers: ConsumerMetrics,
     /// Reconciles, by `result`: `settled`, `progressing`, `paused`, `refused`, `gone` or `error`.
-    pub reconciles: IntCounterVec,
+    pub(crate) reconciles: IntCounterVec,
     /// Failed reconciles, by the `step` that failed.
-    pub reconcile_errors: IntCounterVec,
+    pub(crate) reconcile_errors: IntCounterVec,
     /// Duration of reconciles, in seconds.
-    pub reconcile_duration: Histogram,
+    pub(crate) reconcile_duration: Histogram,
     /// Objects written or deleted, by `kind`. The counter stands still while the cluster matches
     /// all MessageQueues.
     pub writes: IntCounterVec,
     /// Watches that were interrupted.
-    pub watch_errors: IntCounter,
+    pub(crate) watch_errors: IntCounter,
     /// 1 while this operator is the leader, otherwise 0.
-    pub leader: IntGauge,
+    pub(crate) leader: IntGauge,
     /// MessageQueues, by the `result` of their last reconcile.
     queues: IntGaugeVec,
     /// Result of the last reconcile of each MessageQueue.
     results: Mutex<HashMap<QueueRef, &'static str>>,
+    /// 1 for each degraded MessageQueue, with the reason.
+    degraded: IntGaugeVec,
+    /// The reasons in `degraded`.
+    degradations: Mutex<HashMap<QueueRef, String>>,
     last_reconcile: Mutex<Instant>,
 }
 
@@ -75,7 +79,16 @@ impl Metrics {
             "warren_operator_message_queues",
             "MessageQueues, by result of their last reconcile.",
         );
+        let degraded = Opts::new(
+            "warren_operator_message_queue_degraded",
+            "1 while a MessageQueue has the condition Degraded, by its reason.",
+        );
         Ok(Self {
+            degraded: register(
+                &registry,
+                IntGaugeVec::new(degraded, &["namespace", "messagequeue", "reason"])?,
+            )?,
+            degradations: Mutex::default(),
             consumers: register(&registry, ConsumerMetrics::new()?)?,
             reconciles: register(&registry, IntCounterVec::new(reconciles, &["result"])?)?,
             reconcile_errors: register(
@@ -94,7 +107,7 @@ impl Metrics {
     }
 
     /// Records that a reconcile of `queue` ended with `result`.
-    pub fn record_reconcile(&self, queue: &QueueRef, result: &'static str) {
+    pub(crate) fn record_reconcile(&self, queue: &QueueRef, result: &'static str) {
         self.reconciles.with_label_values(&[result]).inc();
         *self
             .last_reconcile
@@ -111,11 +124,42 @@ impl Metrics {
         }
         if result != GONE {
             self.queues.with_label_values(&[result]).inc();
+        } else {
+            self.retain_degradations(|other| other != queue);
         }
     }
 
+    /// Records the reason why a MessageQueue is degraded, or that it is not.
+    pub(crate) fn record_degradation(&self, queue: &QueueRef, reason: Option<&str>) {
+        if self.degradations().get(queue).map(String::as_str) == reason {
+            return;
+        }
+        self.retain_degradations(|other| other != queue);
+        if let Some(reason) = reason {
+            self.degradations().insert(queue.clone(), reason.to_owned());
+            self.degraded
+                .with_label_values(&[&queue.namespace, &queue.name, reason])
+                .set(1);
+        }
+    }
+
+    fn retain_degradations(&self, stays: impl Fn(&QueueRef) -> bool) {
+        for (queue, reason) in self.degradations().extract_if(|queue, _| !stays(queue)) {
+            // Each entry has its series.
+            let _ = self
+                .degraded
+                .remove_label_values(&[&queue.namespace, &queue.name, &reason]);
+        }
+    }
+
+    fn degradations(&self) -> MutexGuard<'_, HashMap<QueueRef, String>> {
+        self.degradations
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Time since the end of the last reconcile, or zero if there are no MessageQueues.
-    pub fn time_since_reconcile(&self) -> Duration {
+    pub(crate) fn time_since_reconcile(&self) -> Duration {
         if self.results().is_empty() {
             return Duration::ZERO;
         }
@@ -127,6 +171,7 @@ impl Metrics {
 
     /// Forgets all MessageQueues that do not exist.
     pub fn retain(&self, exists: impl Fn(&QueueRef) -> bool) {
+        self.retain_degradations(&exists);
         self.results().retain(|queue, result| {
             let exists = exists(queue);
             if !exists {
@@ -137,10 +182,11 @@ impl Metrics {
     }
 
     /// Records that another operator is the leader. Its metrics contain the MessageQueues.
-    pub fn set_standby(&self) {
+    pub(crate) fn set_standby(&self) {
         self.leader.set(0);
         self.results().clear();
         self.queues.reset();
+        self.retain_degradations(|_| false);
     }
 
     /// All metrics in Prometheus' text format 0.0.4.
@@ -169,7 +215,31 @@ where
 #[cfg(test)]
 mod tests {
     use super::{GONE, Metrics};
-    use crate::names::QueueRef;
+    use crate::api::names::QueueRef;
+
+    #[test]
+    fn degraded_message_queue_has_one_series_until_it_recovers_or_is_gone() {
+        let metrics = Metrics::new().unwrap();
+        let queue = QueueRef::new("shop", "orders");
+        let series = || {
+            let page = String::from_utf8(metrics.encode().unwrap()).unwrap();
+            let lines = page
+                .lines()
+                .filter_map(|line| line.strip_prefix("warren_operator_message_queue_degraded"));
+            lines.collect::<String>()
+        };
+        metrics.record_degradation(&queue, Some("DiskAlarm"));
+        metrics.record_degradation(&queue, Some("NoLeader"));
+        assert_eq!(
+            series(),
+            r#"{messagequeue="orders",namespace="shop",reason="NoLeader"} 1"#
+        );
+        metrics.record_degradation(&queue, None);
+        assert_eq!(series(), "");
+        metrics.record_degradation(&queue, Some("NoLeader"));
+        metrics.record_reconcile(&queue, GONE);
+        assert_eq!(series(), "");
+    }
 
     #[test]
     fn every_series_has_a_unique_name_and_is_encoded() {

@@ -88,6 +88,62 @@ fn specifications_of_teams_have_no_defaults() {
     }
 }
 
+#[test]
+fn queues_have_the_same_settings_in_both_kinds() {
+    let message_queue = schema_of(&json!(crds()[0]));
+    let topology = &message_queue["properties"]["spec"]["properties"]["topology"];
+    let entry = &topology["properties"]["queues"]["items"];
+    let queue = &schema_of(&json!(crds()[1]))["properties"]["spec"];
+    for field in [
+        "type",
+        "orderingKey",
+        "arguments",
+        "policy",
+        "bindings",
+        "deadLetters",
+    ] {
+        assert!(entry["properties"][field].is_object(), "{field}");
+        assert_eq!(entry["properties"][field], queue["properties"][field]);
+    }
+    for schema in [entry, queue] {
+        let rules = schema["x-kubernetes-validations"].to_string();
+        assert!(rules.contains("remove them from policy"), "{rules}");
+    }
+}
+
+/// `kubectl delete all --all` would delete the kinds of the category `all`.
+#[test]
+fn each_kind_has_a_short_name_and_only_the_category_warren() {
+    for definition in crds() {
+        let names = definition.spec.names;
+        assert_eq!(names.short_names.unwrap().len(), 1, "{}", names.kind);
+        assert_eq!(names.categories.unwrap(), ["warren"], "{}", names.kind);
+    }
+}
+
+#[test]
+fn enums_are_in_camel_case_unless_others_define_their_values() {
+    const OF_RABBITMQ: [&str; 5] = ["classic", "quorum", "stream", "queue", "exchange"];
+    let mut schemas = vec![json!(crds())];
+    while let Some(schema) = schemas.pop() {
+        for value in schema["enum"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str)
+        {
+            let is_camel_case =
+                !value.starts_with(char::is_lowercase) && !value.contains(['_', '-']);
+            assert!(is_camel_case || OF_RABBITMQ.contains(&value), "{value}");
+        }
+        match schema {
+            Value::Object(fields) => schemas.extend(fields.into_values()),
+            Value::Array(items) => schemas.extend(items),
+            _ => {}
+        }
+    }
+}
+
 fn schema_of(definition: &Value) -> Value {
     definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"].clone()
 }

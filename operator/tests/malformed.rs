@@ -12,20 +12,20 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::sync::watch;
 use tower::service_fn;
-use warren_operator::apply::applied_objects::AppliedObjects;
-use warren_operator::auth::token_reviews::TokenReviews;
-use warren_operator::config::Settings;
-use warren_operator::context::Context;
+use warren_operator::api::names::QueueRef;
 use warren_operator::declarations::tasks::DeclarationTasks;
-use warren_operator::managing_operator::Requests;
+use warren_operator::message_queue::apply::applied_objects::AppliedObjects;
+use warren_operator::message_queue::auth::token_reviews::TokenReviews;
+use warren_operator::message_queue::context::Context;
+use warren_operator::message_queue::managing_operator::Requests;
+use warren_operator::message_queue::observe::ObserveError;
+use warren_operator::message_queue::reconcile::{ReconcileError, reconcile};
+use warren_operator::message_queue::settings::Settings;
+use warren_operator::message_queue::shared_brokers::SharedBrokers;
+use warren_operator::message_queue::watch::Watches;
+use warren_operator::message_queue::watch::optional_apis::InstalledApis;
 use warren_operator::metrics::Metrics;
-use warren_operator::names::QueueRef;
-use warren_operator::observe::ObserveError;
-use warren_operator::reconcile::{ReconcileError, reconcile};
 use warren_operator::scaling::tasks::ScalingTasks;
-use warren_operator::teams::SharedBrokers;
-use warren_operator::watch::Watches;
-use warren_operator::watch::optional_apis::InstalledApis;
 
 /// An API server with one object, which records all writes.
 fn server_with(object: Value, written: Arc<Mutex<Vec<Value>>>) -> Client {

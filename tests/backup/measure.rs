@@ -6,10 +6,10 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use warren_tests::harness::{Broker, Cluster, Connection, S3Proxy};
-use warren_tools::seaweedfs::SeaweedFs;
+use warren_testkit::services::seaweedfs::SeaweedFs;
+use warren_testkit::{Broker, Cluster, Connection, S3Proxy};
 
-use crate::world::{Node, Publisher, Store, archived};
+use crate::setup::{Node, Publisher, Store, archived};
 
 /// The variable with the size of the backlog in MB. Default: 10,000.
 const MEGABYTES: &str = "BACKLOG_MEGABYTES";

@@ -8,10 +8,10 @@ use anyhow::{Context, Result, ensure};
 use k8s_openapi::jiff::Timestamp;
 use serde_json::Value;
 use warren_storage::Random;
-use warren_tests::harness::Broker;
-use warren_tools::sample::sample_size;
+use warren_testkit::Broker;
+use warren_testkit::sample::sample_size;
 
-use crate::world::{
+use crate::setup::{
     Node, Publisher, SMALL_LOG, Store, archived, now, numbers, take_messages, text,
 };
 
@@ -38,7 +38,7 @@ struct Model {
 
 #[test]
 fn restore_to_a_random_moment_has_the_queues_of_that_moment() -> Result<()> {
-    let seed = warren_tools::sample::first_seed(1);
+    let seed = warren_testkit::sample::first_seed(1);
     check_moments(Random(seed)).with_context(|| format!("seed {seed}"))
 }
 
@@ -58,7 +58,7 @@ fn check_moments(random: Random) -> Result<()> {
     let span = now() - first;
     for _ in 0..sample_size(12, 50) {
         let time = first + model.random.next_u64() % span;
-        model.check(&store, time)?;
+        model.check_or_nearest(&store, time)?;
     }
     let mut between = moments_between_manifests(&store)?;
     between.retain(|time| *time >= first);
@@ -68,7 +68,7 @@ fn check_moments(random: Random) -> Result<()> {
         let restored = model.check(&store, time)?;
         ensure!(restored == time, "{restored} instead of {time}");
     }
-    model.check(&store, now()).map(drop)
+    model.check_or_nearest(&store, now())
 }
 
 /// Returns the times of the moments at which no manifest ends.
@@ -148,6 +148,27 @@ impl Model {
             after,
         });
         Ok(())
+    }
+
+    /// Checks a restore of `time`. A refusal must name other times, and these must be right.
+    fn check_or_nearest(&self, store: &Store, time: u64) -> Result<()> {
+        let Err(error) = self.check(store, time) else {
+            return Ok(());
+        };
+        let text = format!("{error:#}");
+        if !text.contains("broker has restarted") && !text.contains("after the latest moment") {
+            return Err(error);
+        }
+        let words = text
+            .split_whitespace()
+            .map(|word| word.trim_end_matches([',', '.']));
+        let times = words.filter_map(|word| word.parse::<Timestamp>().ok());
+        let mut nearest: Vec<u64> = times.map(|it| it.as_millisecond() as u64).collect();
+        nearest.retain(|nearest| *nearest != time);
+        ensure!(!nearest.is_empty(), "{text}");
+        nearest
+            .into_iter()
+            .try_for_each(|time| self.check(store, time).map(drop))
     }
 
     /// Checks that a restore has all changes that were confirmed before its moment, and none that began after it.

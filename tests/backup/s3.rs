@@ -4,14 +4,12 @@ use std::net::Ipv4Addr;
 use std::thread;
 
 use anyhow::{Context, Result, ensure};
-use warren_tests::harness::{
-    Broker, Cluster, Connection, DataFolder, HANG, S3Fault, S3Proxy, wait_until,
-};
-use warren_tools::seaweedfs::{SECRET_KEY, SeaweedFs};
+use warren_testkit::services::seaweedfs::{SECRET_KEY, SeaweedFs};
+use warren_testkit::{Broker, Cluster, Connection, DataFolder, HANG, S3Fault, S3Proxy, wait_until};
 
-use crate::world::{
+use crate::setup::{
     Node, Publisher, SMALL_LOG, Store, archived, assert_fails, numbers, publish, take_messages,
-    wait_for, wait_for_problem,
+    wait_for, wait_for_problem, wait_for_reason,
 };
 
 type Scenario = fn(&S3Proxy) -> Result<()>;
@@ -19,7 +17,8 @@ type Scenario = fn(&S3Proxy) -> Result<()>;
 /// The scenarios share one server, whose start takes longer than each of them.
 #[test]
 fn backup_survives_a_failing_store() -> Result<()> {
-    let scenarios: [(&str, Scenario); 3] = [
+    let scenarios: [(&str, Scenario); 4] = [
+        ("idle broker", idle_broker_reports_a_failing_store),
         ("unreliable store", next_leader_continues_the_backup),
         ("silent store", silent_store_blocks_no_publisher),
         ("credentials", changed_credentials_apply_without_a_restart),
@@ -71,7 +70,7 @@ fn next_leader_continues_the_backup(proxy: &S3Proxy) -> Result<()> {
             publisher.connection.purge_queue("consumed")?;
             next += 10;
         }
-        // An idle broker sends no requests that could fail.
+        // An idle broker sends no uploads that could fail.
         wait_until(HANG, || {
             publisher.publish("orders", next..next + 1, 100)?;
             next += 1;
@@ -127,7 +126,8 @@ fn silent_store_blocks_no_publisher(proxy: &S3Proxy) -> Result<()> {
     proxy.set(S3Fault::None);
     archived(&node.broker)?;
     wait_for_problem(&node.broker, "backup_failed", false)?;
-    assert!(node.broker.metric("warren_backup_gaps_total")? >= 1.0);
+    node.broker
+        .wait_for_metric("warren_backup_gaps_total", |value| value >= 1.0)?;
     assert_eq!(store.messages("orders")?, numbers(0..20));
     let (folder, _) = store.restore(before["latest"].as_str())?;
     let earlier = Broker::start(&folder)?;
@@ -136,11 +136,25 @@ fn silent_store_blocks_no_publisher(proxy: &S3Proxy) -> Result<()> {
     Ok(())
 }
 
+fn idle_broker_reports_a_failing_store(proxy: &S3Proxy) -> Result<()> {
+    let store = Store::behind(proxy, "idle")?;
+    let node = Node::start(&store.backup())?;
+    archived(&node.broker)?;
+    proxy.set(S3Fault::Unavailable);
+    wait_for_problem(&node.broker, "backup_failed", true)?;
+    assert_fails(node.run(&["status"]), "its backup fails");
+    proxy.set(S3Fault::None);
+    wait_for_problem(&node.broker, "backup_failed", false)
+}
+
 fn changed_credentials_apply_without_a_restart(proxy: &S3Proxy) -> Result<()> {
     let store = Store::behind(proxy, "credentials")?;
     store.set_credential("AWS_ALLOW_HTTP", "false")?;
     store.set_credential("AWS_SECRET_ACCESS_KEY", "a-wrong-secret")?;
-    let node = Node::start(&format!("{SMALL_LOG}{}keep_seconds = 1", store.backup()))?;
+    let config = format!("{SMALL_LOG}{}keep_seconds = 1", store.backup());
+    // A new broker has to read its destination, and one with data does not wait for it.
+    wait_for_reason(&Node::start(&config)?, "does not begin with https://")?;
+    let node = Node::start("")?.restart(&config)?;
     let fails_with = |words: &str| {
         let reason = "/backup/last_failure_reason";
         wait_for(&node.broker, |state| {
@@ -171,7 +185,7 @@ fn changed_credentials_apply_without_a_restart(proxy: &S3Proxy) -> Result<()> {
         let listed = store.run("list", &[]).unwrap_or_default();
         Ok(listed["earliest"].as_str() > first.as_str())
     })?;
-    assert!(!node.broker.has_logged("cannot delete old objects"));
+    assert!(!node.broker.has_logged("cannot be checked or deleted"));
     node.broker.kill()?;
     assert_eq!(store.messages("orders")?, numbers(0..10));
     Ok(())

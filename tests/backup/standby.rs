@@ -4,23 +4,15 @@ use std::fs;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
-use warren_tests::harness::{Broker, Cluster, Connection, HANG, request_as};
-use warren_tools::process::retry;
+use warren_testkit::machine::process::retry;
+use warren_testkit::{Broker, Cluster, Connection, HANG, request_as};
 
-use crate::world::{
+use crate::setup::{
     Node, Publisher, SMALL_LOG, Store, archived, numbers, publish, take_messages, wait_for,
+    wait_for_progress, wait_for_reason,
 };
 
 const DEMOTION: &str = "/api/warren/backup/demotion";
-
-/// Waits until the progress of a standby is as expected.
-fn wait_for_progress(standby: &Node, is_so: impl Fn(&Value) -> bool) -> Result<()> {
-    retry(HANG, || {
-        let progress = serde_json::from_str(&standby.broker.http("/restore")?.1)?;
-        ensure!(is_so(&progress), "{progress}");
-        Ok(())
-    })
-}
 
 /// Publishes messages that stay, and others that cause checkpoints.
 fn publish_with_checkpoints(broker: &Broker, first: u64) -> Result<()> {
@@ -53,10 +45,7 @@ fn standby_takes_over_with_the_current_token_and_all_messages() -> Result<()> {
     let token = primary.run(&["demote"])?;
     let with_token = |token| format!("{following}promotion_token = {token:?}");
     standby.folder.configure(&with_token(&old_token))?;
-    wait_for_progress(&standby, |progress| {
-        let problem = progress["problem"].as_str();
-        problem.is_some_and(|problem| problem.contains("does not end with the promotion token"))
-    })?;
+    wait_for_reason(&standby, "does not end with the promotion token")?;
     assert!(Connection::open(standby.broker.address).is_err());
 
     // The demotion and its token outlast a restart.
@@ -78,6 +67,17 @@ fn forced_standby_needs_no_bucket_and_names_its_last_moment() -> Result<()> {
     let following = format!("{}standby = true\n", store.source());
     let primary = Node::start(&format!("{SMALL_LOG}{}", store.backup()))?;
     let mut standby = Node::start(&following)?;
+    let shovel = json!({"value": {
+        "src-uri": "amqp://", "src-queue": "other", "dest-uri": "amqp://", "dest-queue": "moved",
+    }});
+    let path = "/api/parameters/shovel/%2F/mover";
+    request_as(
+        "guest:guest",
+        primary.broker.management,
+        "PUT",
+        path,
+        Some(&shovel),
+    )?;
     for first in [0, 100] {
         publish_with_checkpoints(&primary.broker, first)?;
         let state = archived(&primary.broker)?;
@@ -97,6 +97,9 @@ fn forced_standby_needs_no_bucket_and_names_its_last_moment() -> Result<()> {
     let state = wait_for(&standby.broker, |state| state["restored"].is_object())?;
     let expected = json!({"source": store.url, "time": latest, "takeover": "forced"});
     assert_eq!(state["restored"], expected);
+    // The old broker may still run its shovel.
+    let shovels = standby.broker.api("/api/shovels")?.to_string();
+    assert!(shovels.contains("stopped after a restore"), "{shovels}");
     let served = take_messages(standby.broker.address, "orders")?;
     assert_eq!(served, numbers(0..200));
     Ok(())
@@ -172,4 +175,16 @@ fn demoted_cluster_serves_no_client_after_a_failover() -> Result<()> {
     assert_eq!(listed["demotion_token"], token);
     assert_eq!(store.messages("orders")?, numbers(0..100));
     Ok(())
+}
+
+#[test]
+fn standby_reports_a_silent_writer() -> Result<()> {
+    let store = Store::in_folder()?;
+    let primary = Node::start(&store.backup())?;
+    archived(&primary.broker)?;
+    let standby = Node::start(&format!("{}standby = true", store.source()))?;
+    primary.broker.freeze()?;
+    wait_for_reason(&standby, "has been silent")?;
+    primary.broker.resume()?;
+    wait_for_progress(&standby, |progress| progress["problem"].is_null())
 }

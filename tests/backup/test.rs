@@ -1,21 +1,24 @@
 //! Backups of real broker processes, in a directory and in a real S3 server.
 
+mod damage;
+mod lost_cluster;
 mod measure;
 mod moments;
+mod queues;
+mod repairs;
 mod s3;
+mod setup;
 mod standby;
-mod world;
 
 use std::fs;
 
 use anyhow::{Context, Result};
 use serde_json::json;
-use warren_tests::harness::{Broker, Cluster, DataFolder, HANG, request_as, wait_until};
-
-use world::{
+use setup::{
     Node, Publisher, SMALL_LOG, Store, archived, assert_fails, numbers, publish, take_messages,
     text, wait_for, wait_for_problem,
 };
+use warren_testkit::{Broker, Cluster, DataFolder, HANG, request_as, wait_until};
 
 #[test]
 fn commands_list_verify_and_restore_a_backup() -> Result<()> {
@@ -151,10 +154,10 @@ fn old_objects_are_deleted_unless_the_window_needs_them() -> Result<()> {
 #[test]
 fn damaged_or_missing_object_fails_verification_and_restore() -> Result<()> {
     let store = Store::in_folder()?;
-    let node = Node::start(&format!("{}verify_seconds = 1", store.backup()))?;
+    let node = Node::start(&store.backup())?;
     publish(&node.broker, 0..100)?;
     archived(&node.broker)?;
-    wait_for(&node.broker, |it| it["backup"]["last_verified"].is_string())?;
+    node.broker.stop()?;
 
     let part = store.objects("parts")?.pop().context("a part")?;
     let intact = fs::read(&part)?;
@@ -163,9 +166,6 @@ fn damaged_or_missing_object_fails_verification_and_restore() -> Result<()> {
     fs::write(&part, damaged)?;
     assert_fails(store.run("verify", &[]), "does not match its checksum");
     assert_fails(store.restore(None), "does not match its checksum");
-    wait_for_problem(&node.broker, "backup_unverified", true)?;
-    assert_fails(node.run(&["status"]), "does not match its checksum");
-    assert_fails(node.run(&["demote"]), "does not match its checksum");
     fs::remove_file(&part)?;
     assert_fails(store.run("verify", &[]), "is missing");
 
@@ -176,6 +176,19 @@ fn damaged_or_missing_object_fails_verification_and_restore() -> Result<()> {
     assert!(Broker::start(&folder).is_err());
     fs::write(&part, intact)?;
     assert_eq!(store.run("restore", &flags)?["messages"], 100);
+    Ok(())
+}
+
+#[test]
+fn failed_verification_is_a_problem_and_prevents_a_demotion() -> Result<()> {
+    let store = Store::in_folder()?;
+    fs::create_dir_all(store.path(""))?;
+    fs::write(store.path("verified"), "a file in place of the directory")?;
+    let node = Node::start(&format!("{}verify_seconds = 1", store.backup()))?;
+    wait_for_problem(&node.broker, "backup_unverified", true)?;
+    assert_fails(node.run(&["status"]), "verification of the backup");
+    assert_fails(node.run(&["demote"]), "verification of the backup");
+    fs::remove_file(store.path("verified"))?;
     wait_for_problem(&node.broker, "backup_unverified", false)
 }
 

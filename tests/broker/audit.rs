@@ -7,7 +7,7 @@ use std::process::Stdio;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use warren_amqp::ToClient;
-use warren_tests::harness::{Broker, Connection, DataFolder, Settings, to_queue};
+use warren_testkit::{Broker, Connection, DataFolder, Settings, to_queue};
 
 use super::definitions::with_definitions;
 use super::identity::{administer, basic, http_request};
@@ -82,6 +82,9 @@ fn audit_log_has_logins_changes_and_denied_requests() -> Result<()> {
         "{declared}"
     );
     guest.declare_queue("orders", true, false)?;
+    guest.purge_queue("orders")?;
+    let purged = line(&broker, &[("action", "queue.purge"), ("object", "orders")])?;
+    ensure!(purged["user"] == "guest", "{purged}");
     guest.delete_queue("orders")?;
     line(
         &broker,
@@ -129,7 +132,7 @@ fn exclusive_queues_are_in_the_audit_log_only_at_debug() -> Result<()> {
     let folder = DataFolder::new()?;
     for (log, expected) in [
         ("info", 0),
-        ("warn,warren_broker::node=info,audit=debug", 1),
+        ("warn,warren_node::lifecycle=info,audit=debug", 1),
     ] {
         let broker = Broker::start_with(
             &folder,

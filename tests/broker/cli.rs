@@ -1,8 +1,8 @@
 //! Commands of the broker's program.
 
 use anyhow::{Result, ensure};
-use warren_tests::harness::{Broker, Connection, DataFolder};
-use warren_tools::reserved_port::ReservedPort;
+use warren_testkit::machine::reserved_port::ReservedPort;
+use warren_testkit::{Broker, Connection, DataFolder};
 
 /// Output and exit code of a command.
 pub(super) struct CommandOutput {
@@ -79,14 +79,14 @@ fn config_show_names_the_origin_of_each_setting() -> Result<()> {
         "--data-dir",
         "there",
         "--set",
-        "log.segment_bytes=8192",
+        "log.segment_bytes=12288",
     ];
     let result = run(&arguments, &[("WARREN_LOGGING_FORMAT", "json")])?;
     ensure!(result.code == Some(0), "{}", result.errors);
     for expected in [
         "data_dir = \"there\"  # --data-dir\n",
         "metrics = \"127.0.0.1:15692\"  # default\n",
-        "[log]\nsegment_bytes = 8192  # --set\n",
+        "[log]\nsegment_bytes = 12288  # --set\n",
         "format = \"json\"  # WARREN_LOGGING_FORMAT\n",
     ] {
         ensure!(

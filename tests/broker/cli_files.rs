@@ -5,10 +5,10 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use warren_amqp::ToClient;
-use warren_tests::harness::{Broker, Connection, DataFolder, to_queue};
+use warren_testkit::pki::Authority;
+use warren_testkit::{Broker, Connection, DataFolder, to_queue};
 
 use super::cli::run;
-use super::pki::Authority;
 
 #[test]
 fn config_check_reports_every_unusable_file() -> Result<()> {

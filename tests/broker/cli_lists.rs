@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use warren_tests::harness::{Broker, Connection, DataFolder, HANG, to_queue, wait_until};
+use warren_testkit::{Broker, Connection, DataFolder, HANG, to_queue, wait_until};
 
 use super::cli::run;
 

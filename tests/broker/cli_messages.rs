@@ -1,19 +1,20 @@
 //! Commands for the messages of queues on this host, without a user name and a password.
 
 use anyhow::{Context, Result, ensure};
-use warren_amqp::{ToServer, basic};
-use warren_tests::harness::{Broker, Connection, DataFolder, HANG, request_as, wait_until};
+use serde_json::json;
+use warren_amqp::{Table, ToServer, basic, queue};
+use warren_testkit::{Broker, Connection, DataFolder, HANG, request_as, to_queue, wait_until};
 
 use super::cli::{CommandOutput, run};
 
 /// A broker with the queue `orders`, whose dead letters go to the queue `dead`.
-struct World {
+struct OrdersBroker {
     client: Connection,
     broker: Broker,
     folder: DataFolder,
 }
 
-impl World {
+impl OrdersBroker {
     fn start() -> Result<Self> {
         let folder = DataFolder::new()?;
         let broker = Broker::start(&folder)?;
@@ -53,9 +54,9 @@ impl World {
 
 #[test]
 fn messages_are_published_read_and_replayed() -> Result<()> {
-    let mut world = World::start()?;
-    ensure!(world.publish("orders")?.code == Some(0));
-    let messages = world.output_of(&["peek", "orders"])?;
+    let mut orders = OrdersBroker::start()?;
+    ensure!(orders.publish("orders")?.code == Some(0));
+    let messages = orders.output_of(&["peek", "orders"])?;
     let row: Vec<_> = messages
         .lines()
         .nth(1)
@@ -67,13 +68,13 @@ fn messages_are_published_read_and_replayed() -> Result<()> {
         "{messages}"
     );
 
-    let message = world
+    let message = orders
         .client
         .get_to_acknowledge("orders")?
         .context("the message is still there")?;
     ensure!(!message.redelivered, "the command has fetched the message");
     let (delivery_tag, requeue) = (message.delivery_tag, false);
-    world.client.send(
+    orders.client.send(
         1,
         ToServer::BasicReject(basic::Reject {
             delivery_tag,
@@ -82,14 +83,14 @@ fn messages_are_published_read_and_replayed() -> Result<()> {
     )?;
     // The broker moves a dead letter after it has handled the rejection.
     wait_until(HANG, || {
-        Ok(world.client.declare_queue("dead", true, true)?.0 == 1)
+        Ok(orders.client.declare_queue("dead", true, true)?.0 == 1)
     })?;
-    ensure!(world.output_of(&["replay", "dead", "--count", "5"])? == "moved messages: 1\n");
-    ensure!(world.client.declare_queue("orders", true, true)?.0 == 1);
-    ensure!(world.output_of(&["move", "orders", "dead"])? == "moved messages: 1\n");
-    ensure!(world.client.declare_queue("dead", true, true)?.0 == 1);
+    ensure!(orders.output_of(&["replay", "dead", "--count", "5"])? == "moved messages: 1\n");
+    ensure!(orders.client.declare_queue("orders", true, true)?.0 == 1);
+    ensure!(orders.output_of(&["move", "orders", "dead"])? == "moved messages: 1\n");
+    ensure!(orders.client.declare_queue("dead", true, true)?.0 == 1);
 
-    let missing = world.publish("none")?;
+    let missing = orders.publish("none")?;
     ensure!(
         missing.code == Some(3) && missing.errors.contains("has no queue 'none'"),
         "{}",
@@ -100,50 +101,114 @@ fn messages_are_published_read_and_replayed() -> Result<()> {
 
 #[test]
 fn drain_ends_when_the_consumers_hold_no_messages() -> Result<()> {
-    let mut world = World::start()?;
-    ensure!(world.publish("orders")?.code == Some(0));
-    world.client.consume("orders", false, 1)?;
-    let message = world.client.receive_message()?;
-    let result = world.run(&["drain", "127.0.0.1", "--seconds", "1"])?;
+    let mut orders = OrdersBroker::start()?;
+    ensure!(orders.publish("orders")?.code == Some(0));
+    orders.client.consume("orders", false, 1)?;
+    let message = orders.client.receive_message()?;
+    let result = orders.run(&["drain", "127.0.0.1", "--seconds", "1"])?;
     ensure!(
         result.code == Some(7) && result.errors.contains("after 1 s: 1"),
         "{}",
         result.errors
     );
-    world.client.ack(message.delivery_tag, false)?;
-    let output = world.output_of(&["drain", "127.0.0.1", "--seconds", "3600"])?;
+    orders.client.ack(message.delivery_tag, false)?;
+    let output = orders.output_of(&["drain", "127.0.0.1", "--seconds", "3600"])?;
     ensure!(output.contains("hold no messages"), "{output}");
 
-    ensure!(world.publish("orders")?.code == Some(0));
+    ensure!(orders.publish("orders")?.code == Some(0));
     let end = ["drain", "127.0.0.1", "--end"];
-    ensure!(world.output_of(&end)?.is_empty());
-    world.client.receive_message()?;
-    ensure!(world.run(&end)?.code == Some(3), "the drain has ended");
+    ensure!(orders.output_of(&end)?.is_empty());
+    orders.client.receive_message()?;
+    ensure!(orders.run(&end)?.code == Some(3), "the drain has ended");
+    Ok(())
+}
+
+#[test]
+fn drained_worker_gets_the_reply_that_its_job_waits_for() -> Result<()> {
+    for (exclusive, auto_delete) in [(true, false), (false, true)] {
+        let mut orders = OrdersBroker::start()?;
+        let replies = queue::Declare {
+            queue: "replies",
+            passive: false,
+            durable: !exclusive,
+            exclusive,
+            auto_delete,
+            no_wait: false,
+            arguments: Table::new(&[]),
+        };
+        orders.client.call(1, ToServer::QueueDeclare(replies))?;
+        orders.client.consume("replies", false, 1)?;
+        orders.client.consume("orders", false, 5)?;
+        orders.output_of(&["drain", "127.0.0.1", "--seconds", "3600"])?;
+        orders.client.publish(to_queue("orders"), false, b"job")?;
+        orders
+            .client
+            .publish(to_queue("replies"), false, b"reply")?;
+        ensure!(orders.client.receive_message()?.body == b"reply"[..]);
+        // The unacknowledged reply does not count, and the job has stayed in its queue.
+        orders.output_of(&["drain", "127.0.0.1", "--seconds", "3600"])?;
+    }
+    Ok(())
+}
+
+#[test]
+fn drain_stops_only_the_selected_queues_and_later_ones_of_its_pattern() -> Result<()> {
+    let mut orders = OrdersBroker::start()?;
+    let drain = |queue| ["drain", "127.0.0.1", "--seconds", "3600", "--queue", queue];
+    orders.output_of(&drain("tasks.*"))?;
+    // A drain of other queues does not replace the first one.
+    orders.output_of(&drain("jobs"))?;
+    let mut worker = Connection::with_channel(orders.broker.address)?;
+    for queue in ["tasks.new", "jobs", "replies"] {
+        worker.declare_queue(queue, true, false)?;
+        worker.consume(queue, false, 5)?;
+    }
+    orders.client.confirm_select()?;
+    for (number, queue) in (1..).zip(["tasks.new", "jobs", "replies"]) {
+        orders
+            .client
+            .publish(to_queue(queue), false, queue.as_bytes())?;
+        orders.client.wait_for_confirms_after(number - 1, number)?;
+    }
+    ensure!(worker.receive_message()?.body == b"replies"[..]);
+    for queue in ["tasks.new", "jobs"] {
+        ensure!(orders.client.declare_queue(queue, true, true)? == (1, 1));
+    }
+    orders.output_of(&drain("tasks.*"))?;
+    orders.output_of(&["drain", "127.0.0.1", "--end"])?;
+    worker.receive_message()?;
+    worker.receive_message()?;
     Ok(())
 }
 
 #[test]
 fn doctor_names_queues_that_need_attention() -> Result<()> {
-    let mut world = World::start()?;
-    ensure!(world.output_of(&["doctor"])? == "no problem found\n");
-    ensure!(world.publish("orders")?.code == Some(0));
-    let result = world.run(&["doctor"])?;
+    let mut orders = OrdersBroker::start()?;
+    ensure!(orders.output_of(&["doctor"])? == "no problem found\n");
+    ensure!(orders.publish("orders")?.code == Some(0));
+    let result = orders.run(&["doctor"])?;
     ensure!(result.code == Some(1), "{:?}", result.code);
     ensure!(
         result.output.starts_with("queue orders in /: "),
         "{}",
         result.output
     );
-    world.client.purge_queue("orders")?;
-    ensure!(world.output_of(&["doctor"])? == "no problem found\n");
-    Ok(())
+    let limit = "/api/vhost-limits/%2F/max-stored-bytes";
+    orders.broker.put(limit, &json!({"value": 1}))?;
+    let full = "the virtual host / has reached max-stored-bytes";
+    wait_until(HANG, || Ok(orders.run(&["doctor"])?.output.contains(full)))?;
+    orders.broker.put(limit, &json!({"value": 1_000_000}))?;
+    orders.client.purge_queue("orders")?;
+    wait_until(HANG, || {
+        Ok(orders.run(&["doctor"])?.output == "no problem found\n")
+    })
 }
 
 #[test]
 fn token_gives_access_to_the_management_api() -> Result<()> {
-    let world = World::start()?;
-    let token = world.output_of(&["token"])?;
-    let file = std::fs::read_to_string(world.folder.path().join("local-access.json"))?;
+    let orders = OrdersBroker::start()?;
+    let token = orders.output_of(&["token"])?;
+    let file = std::fs::read_to_string(orders.folder.path().join("local-access.json"))?;
     ensure!(
         token.trim().len() == 64 && file.contains(token.trim()),
         "{file}"
@@ -153,21 +218,21 @@ fn token_gives_access_to_the_management_api() -> Result<()> {
 
 #[test]
 fn move_transfers_all_messages_to_a_new_queue_or_another_broker() -> Result<()> {
-    let mut world = World::start()?;
+    let mut orders = OrdersBroker::start()?;
     let other_folder = DataFolder::new()?;
     let other = Broker::start(&other_folder)?;
     for _ in 0..3 {
-        ensure!(world.publish("orders")?.code == Some(0));
+        ensure!(orders.publish("orders")?.code == Some(0));
     }
-    world.output_of(&["move", "orders", "new", "--all"])?;
-    ensure!(world.client.get("orders")?.is_none());
+    orders.output_of(&["move", "orders", "new", "--all"])?;
+    ensure!(orders.client.get("orders")?.is_none());
     let uri = format!("amqp://{}", other.address);
-    world.output_of(&["move", "new", "orders", "--to", &uri])?;
+    orders.output_of(&["move", "new", "orders", "--to", &uri])?;
     let mut client = Connection::with_channel(other.address)?;
     for _ in 0..3 {
         client.get("orders")?.context("a moved message")?;
     }
-    let refused = world.run(&["move", "new", "--to", "amqp://guest:wrong@127.0.0.1:1"])?;
+    let refused = orders.run(&["move", "new", "--to", "amqp://guest:wrong@127.0.0.1:1"])?;
     ensure!(
         refused.code == Some(1) && refused.errors.contains("cannot connect"),
         "{}",
@@ -179,47 +244,64 @@ fn move_transfers_all_messages_to_a_new_queue_or_another_broker() -> Result<()> 
 
 #[test]
 fn move_gives_a_queue_another_type_and_keeps_its_messages() -> Result<()> {
-    let mut world = World::start()?;
+    let mut orders = OrdersBroker::start()?;
     for _ in 0..3 {
-        ensure!(world.publish("orders")?.code == Some(0));
+        ensure!(orders.publish("orders")?.code == Some(0));
     }
-    let arguments = ["--type", "quorum", "--argument", "x-max-length=7"];
-    world.output_of(&[&["move", "orders"][..], &arguments].concat())?;
-    let queues = world.output_of(&["queues", "name", "type", "messages", "--json"])?;
+    let arguments = [
+        "--type",
+        "quorum",
+        "--argument",
+        "x-max-length=7",
+        "--publishers-are-stopped",
+    ];
+    orders.output_of(&[&["move", "orders"][..], &arguments].concat())?;
+    let queues = orders.output_of(&["queues", "name", "type", "messages", "--json"])?;
     ensure!(
         queues.contains("quorum") && !queues.contains("replaced"),
         "{queues}"
     );
     for _ in 0..3 {
-        world
+        orders
             .client
             .get("orders")?
             .context("the message is in the new queue")?;
     }
-    let missing = world.run(&["move", "none", "--type", "quorum"])?;
+    let missing = orders.run(&["move", "none", "--type", "quorum"])?;
     ensure!(missing.code == Some(3), "{}", missing.errors);
     Ok(())
 }
 
 #[test]
 fn move_refuses_to_lose_or_reorder_messages() -> Result<()> {
-    let world = World::start()?;
+    let orders = OrdersBroker::start()?;
     for _ in 0..3 {
-        ensure!(world.publish("orders")?.code == Some(0));
+        ensure!(orders.publish("orders")?.code == Some(0));
     }
     let once = serde_json::json!({"durable": true, "auto_delete": true});
-    world.broker.put("/api/queues/%2F/once", &once)?;
+    orders.broker.put("/api/queues/%2F/once", &once)?;
+    let durable = serde_json::json!({"durable": true});
+    orders.broker.put("/api/queues/%2F/ordered", &durable)?;
+    let policy =
+        serde_json::json!({"pattern": "^ordered$", "definition": {"ordering-key": "routing-key"}});
+    orders.broker.put("/api/policies/%2F/order", &policy)?;
+    let short = serde_json::json!({"pattern": "^orders$", "apply-to": "quorum_queues", "definition": {"max-length": 1}});
+    orders.broker.put("/api/policies/%2F/short", &short)?;
     for (arguments, reason) in [
         ("orders --argument x-max-length=2", "the queue has 3"),
+        ("orders --type quorum", "max-length would be 1"),
+        ("orders --argument x-max-length=3", "push out new ones"),
+        ("orders --argument x-expires=60000", "lets the queue expire"),
         (
             "orders --argument x-ordering-key=routing-key",
             "--publishers-are-stopped",
         ),
+        ("ordered --type quorum", "--publishers-are-stopped"),
         ("once orders --all", "auto-delete"),
         ("once --argument x-max-length=2", "auto-delete"),
     ] {
         let arguments: Vec<_> = ["move"].into_iter().chain(arguments.split(' ')).collect();
-        let refused = world.run(&arguments)?;
+        let refused = orders.run(&arguments)?;
         ensure!(
             refused.code != Some(0) && refused.errors.contains(reason),
             "{}",
@@ -231,19 +313,19 @@ fn move_refuses_to_lose_or_reorder_messages() -> Result<()> {
 
 #[test]
 fn repeated_move_ends_an_interrupted_one() -> Result<()> {
-    let mut world = World::start()?;
-    ensure!(world.publish("orders")?.code == Some(0));
+    let mut orders = OrdersBroker::start()?;
+    ensure!(orders.publish("orders")?.code == Some(0));
     let body = serde_json::json!({"arguments": {"x-queue-type": "quorum"}});
     let path = "/api/warren/queues/%2F/orders/replace";
     request_as(
         "guest:guest",
-        world.broker.management,
+        orders.broker.management,
         "POST",
         path,
         Some(&body),
     )?;
-    world.output_of(&["move", "orders", "--type", "quorum"])?;
-    world
+    orders.output_of(&["move", "orders", "--type", "quorum"])?;
+    orders
         .client
         .get("orders")?
         .context("the message has moved")?;

@@ -1,10 +1,10 @@
 //! Commands that connect to a node over TLS, and their errors.
 
 use anyhow::{Context, Result, ensure};
-use warren_tests::harness::{Broker, DataFolder};
+use warren_testkit::pki::{Authority, Identity};
+use warren_testkit::{Broker, DataFolder};
 
 use super::cli::run;
-use super::pki::{Authority, Identity};
 
 /// A directory for files of a test, and brokers that serve the management API over TLS.
 struct Files(DataFolder);

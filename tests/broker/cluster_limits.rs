@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 use warren_amqp::frame::PROTOCOL_HEADER;
 use warren_amqp::{Table, ToServer, connection};
-use warren_tests::harness::{Cluster, HANG, wait_until};
+use warren_testkit::{Cluster, HANG, wait_until};
 
 use super::MIB;
 

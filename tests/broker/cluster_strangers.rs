@@ -1,45 +1,47 @@
-//! The port between nodes, without certificates, for other users of the machine.
+//! The port between nodes, without certificates, for processes that lack the secret.
 
-use std::fmt::Write;
-use std::net::SocketAddr;
-use std::os::unix::process::CommandExt;
-use std::process::Command;
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt;
 
-use anyhow::{Context, Result, ensure};
-use warren_tests::harness::Cluster;
+use anyhow::{Result, ensure};
+use warren_testkit::{Broker, Cluster, DataFolder, HANG};
 
-/// A user without rights to the data directories: `nobody` on most systems.
-const STRANGER: u32 = 65_534;
-
-/// Asks the node for its state, as another node does before it forwards clients. Returns the answer.
-fn ask_as(user: u32, node: SocketAddr) -> Result<String> {
-    const SCRIPT: &str =
-        r#"exec 3<>"/dev/tcp/$0/$1" && printf "$2" >&3 && head -c 1000 <&3 | tr -d '\0'"#;
-    let hello = r#"{"version":3,"cluster":1,"generation":0,"node":666,"purpose":"Status"}"#;
+#[test]
+fn client_without_the_secret_gets_only_the_challenge_of_a_node() -> Result<()> {
+    let cluster = Cluster::start(1)?;
+    let hello =
+        r#"{"version":5,"cluster":1,"generation":0,"node":666,"process":1,"purpose":"Status"}"#;
     let len = u32::try_from(hello.len())?.to_le_bytes();
-    let mut bytes = String::new();
-    for byte in len.iter().chain(hello.as_bytes()) {
-        write!(bytes, "\\x{byte:02x}")?;
-    }
-    let output = Command::new("bash")
-        .args(["-c", SCRIPT, &node.ip().to_string()])
-        .args([&node.port().to_string(), &bytes])
-        .uid(user)
-        .output()
-        .context("become another user: this needs root")?;
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    let nonce_and_proof = [0; 48];
+    let mut client = TcpStream::connect(cluster.node_address(0))?;
+    client.set_read_timeout(Some(HANG))?;
+    client.write_all(&nonce_and_proof[..16])?;
+    client.read_exact(&mut [0; 48])?;
+    client.write_all(&[&nonce_and_proof[16..], &len, hello.as_bytes()].concat())?;
+    let mut answer = Vec::new();
+    // The node resets the connection, because it has not read all bytes.
+    client.read_to_end(&mut answer).ok();
+    ensure!(answer.is_empty(), "the client receives {answer:?}");
+    Ok(())
 }
 
 #[test]
-fn other_users_of_the_machine_get_no_answer_from_a_node() -> Result<()> {
+fn node_with_another_secret_does_not_join_and_names_its_file() -> Result<()> {
     let cluster = Cluster::start(1)?;
-    let node = cluster.node_address(0);
-    let answer = ask_as(0, node)?;
-    ensure!(answer.contains("belongs to generation"), "root: {answer:?}");
-    let answer = ask_as(STRANGER, node)?;
-    ensure!(
-        answer.is_empty(),
-        "an unauthenticated client receives {answer:?}"
+    let (folder, home) = (DataFolder::new()?, DataFolder::new()?);
+    let file = home.path().join("other-secret");
+    let member = cluster.node_address(0).to_string();
+    let config = format!(
+        "[cluster]\nlisten = \"127.0.0.1:0\"\nnodes = [{member:?}]\nsecret_file = {file:?}\n"
     );
+    let node = Broker::start_with_config(&folder, &config)?;
+    let reason = format!("does not have the secret in {}", file.display());
+    node.wait_for_line(|line| {
+        let refusals = line["refusals"].as_str().unwrap_or_default();
+        refusals.contains(&reason)
+    })?;
+    ensure!(fs::metadata(file)?.permissions().mode() & 0o777 == 0o600);
     Ok(())
 }

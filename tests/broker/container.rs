@@ -15,9 +15,9 @@ use rustix::fs::{XattrFlags, setxattr};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tempfile::TempDir;
 use warren_amqp::ToClient;
-use warren_tests::harness::{Broker, Connection, HANG, to_queue, wait_until};
-use warren_tools::image::{Configuration, USER, capability_attribute};
-use warren_tools::release::{VOLUME, VOLUME_CAPABILITIES, workspace};
+use warren_images::{Configuration, USER, capability_attribute};
+use warren_testkit::release::{VOLUME, VOLUME_CAPABILITIES, workspace};
+use warren_testkit::{Broker, Connection, HANG, to_queue, wait_until};
 
 /// An address of the container that is not a loopback address. Clients that connect to it have it as their own.
 const ADDRESS: &str = "192.0.2.1";
@@ -44,8 +44,10 @@ impl Container {
     /// Starts the image as `docker run -e VARIABLES IMAGE ARGUMENTS`, and waits for the broker.
     fn start(variables: &[(&str, &str)], arguments: &[&str]) -> Result<Self> {
         let container = Self::spawn(variables, arguments, USER)?;
-        wait_until(HANG, || Ok(container.inside(Connection::raw).is_ok()))
-            .context("the broker does not accept connections")?;
+        // The port is open before the broker has started.
+        let greet = |address| Connection::raw(address)?.greet();
+        wait_until(HANG, || Ok(container.inside(greet).is_ok()))
+            .context("the broker does not answer")?;
         Ok(container)
     }
 

@@ -8,7 +8,7 @@ use warren_amqp::content::{encode_body_frames, encode_header};
 use warren_amqp::{
     BasicProperties, Header, Table, TableBuilder, ToClient, ToServer, basic, exchange, queue,
 };
-use warren_tests::harness::{
+use warren_testkit::{
     Broker, Connection, DataFolder, HANG, Message, to_exchange, to_queue, wait_until,
 };
 

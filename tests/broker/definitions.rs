@@ -7,7 +7,7 @@ use std::thread;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use warren_amqp::{ToClient, basic};
-use warren_tests::harness::{Broker, Connection, DataFolder, HANG, Settings, to_queue, wait_until};
+use warren_testkit::{Broker, Connection, DataFolder, HANG, Settings, to_queue, wait_until};
 
 use super::identity::{basic as basic_login, http_request};
 use super::{bystander, is_served};

@@ -9,9 +9,9 @@ use std::{slice, thread};
 
 use anyhow::{Context, Result, bail, ensure};
 use warren_amqp::frame::PROTOCOL_HEADER;
-use warren_tests::harness::{Broker, Connection, DataFolder, HANG, wait_until};
+use warren_testkit::pki::{self, Authority, Volume, client_config};
+use warren_testkit::{Broker, Connection, DataFolder, HANG, wait_until};
 
-use super::pki::{self, Authority, Volume, client_config};
 use super::{MIB, bystander, is_served};
 
 /// Number of half-open connections that a broker keeps.
@@ -293,7 +293,10 @@ fn oldest_half_open_connection_is_dropped_for_a_new_one() -> Result<()> {
     );
     let mut connection = Connection::open(broker.address)?;
     wait_until(HANG, || has_ended(&mut half_open[0])).context("the oldest stays open")?;
-    ensure!(broker.metric("warren_connections_dropped_total{reason=\"half_open\"}")? == 1.0);
+    broker.wait_for_metric(
+        "warren_connections_dropped_total{reason=\"half_open\"}",
+        |value| value == 1.0,
+    )?;
     let later = half_open[1..]
         .iter_mut()
         .map(has_ended)

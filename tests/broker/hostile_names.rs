@@ -1,7 +1,7 @@
 //! Secrets and hostile names from clients, and their absence from logs, metrics and file names.
 
 use anyhow::{Result, ensure};
-use warren_tests::harness::{Broker, Connection, DataFolder, Settings, to_queue};
+use warren_testkit::{Broker, Connection, DataFolder, Settings, to_queue};
 
 use super::bystander;
 

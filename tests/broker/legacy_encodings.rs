@@ -5,7 +5,7 @@ use serde_json::json;
 use warren_amqp::{
     BasicProperties, Header, Table, TableBuilder, ToClient, ToServer, Value, basic, content, queue,
 };
-use warren_tests::harness::{Broker, Connection, HANG, Message, to_exchange, wait_until};
+use warren_testkit::{Broker, Connection, HANG, Message, to_exchange, wait_until};
 
 use super::broker;
 use super::dead_letters::{confirmed, publish};

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use warren_amqp::basic;
-use warren_tests::harness::{Broker, Connection, DataFolder, Settings, to_queue};
+use warren_testkit::{Broker, Connection, DataFolder, Settings, to_queue};
 
 use super::{MIB, bystander, declare_all, is_served};
 

@@ -6,7 +6,8 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use warren_tests::harness::{Broker, Connection, DataFolder, HANG, Settings, to_queue, wait_until};
+use warren_storage::{FileDisk, set_aside_log};
+use warren_testkit::{Broker, Connection, DataFolder, HANG, Settings, to_queue, wait_until};
 
 use super::cli::{CommandOutput, run};
 
@@ -158,7 +159,7 @@ fn flip(file: &Path, offset: u64) -> Result<()> {
 }
 
 #[test]
-fn flipped_bit_is_reported_until_the_node_repairs_it() -> Result<()> {
+fn flipped_bit_is_reported_and_costs_one_message() -> Result<()> {
     let folder = folder_with_orders(5)?;
     let log = folder.path().join("log/wal-00000000");
     let bytes = fs::read(&log)?;
@@ -184,9 +185,15 @@ fn flipped_bit_is_reported_until_the_node_repairs_it() -> Result<()> {
         "{}",
         result.errors
     );
-    Broker::start(&folder)?.kill()?;
-    let (repaired, _) = inspect(&folder)?;
-    ensure!(repaired.code == Some(0), "{}", repaired.output);
+    let broker = Broker::start(&folder)?;
+    let mut connection = Connection::with_channel(broker.address)?;
+    let mut received = 0;
+    while let Some(message) = connection.get_to_acknowledge("orders")? {
+        ensure!(message.body == BODY, "a changed message was delivered");
+        received += 1;
+    }
+    ensure!(received == 4, "{received} of 5 messages");
+    broker.wait_for_metric("warren_log_lost_parts_total", |value| value == 1.0)?;
     Ok(())
 }
 
@@ -212,6 +219,30 @@ fn damaged_checkpoint_is_reported() -> Result<()> {
         result.code == Some(1) && json["log"]["faults"][0]["file"] == "checkpoint",
         "{json:#}"
     );
+    Ok(())
+}
+
+#[test]
+fn messages_that_were_set_aside_are_listed_and_exported() -> Result<()> {
+    let folder = folder_with_orders(5)?;
+    let name = set_aside_log(&FileDisk::open(folder.path().join("log"))?)?.context("a log")?;
+    let (_, json) = inspect(&folder)?;
+    ensure!(json["log"]["set_aside"][0] == name, "{json:#}");
+    let path = folder.path().display().to_string();
+    let exported = run(&["log", "export", &name, "--data-dir", &path], &[])?;
+    ensure!(exported.code == Some(0), "{}", exported.errors);
+    ensure!(exported.output.lines().count() == 5, "{}", exported.output);
+    for line in exported.output.lines() {
+        let message: Value = serde_json::from_str(line)?;
+        ensure!(
+            message["routing_key"] == "orders"
+                && message["payload"] == str::from_utf8(BODY)?
+                && message["properties"]["delivery_mode"] == 2,
+            "{message}"
+        );
+    }
+    let unknown = run(&["log", "export", "set-aside-1", "--data-dir", &path], &[])?;
+    ensure!(unknown.code == Some(3), "{}", unknown.errors);
     Ok(())
 }
 

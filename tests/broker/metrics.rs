@@ -9,13 +9,13 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::prometheus::Programs;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use warren_tests::harness::{Broker, Connection, DataFolder, HANG, Settings, to_queue, wait_until};
-use warren_tools::command::output_of;
+use warren_testkit::command::output_of;
+use warren_testkit::{Broker, Connection, DataFolder, HANG, Settings, to_queue, wait_until};
 
 use super::{MIB, broker, declare_all};
+use crate::prometheus::Programs;
 
 const PAGES: [&str; 3] = ["/metrics", "/metrics/per-object", DETAILED];
 const DETAILED: &str = "/metrics/detailed?family=queue_coarse_metrics&family=queue_metrics&family=queue_consumer_count\
@@ -59,6 +59,13 @@ fn use_optional_features(broker: &Broker) -> Result<()> {
     connection.declare_queue_with("ordered", |arguments| {
         arguments.put("x-ordering-key", "routing-key");
     })?;
+    broker.put(
+        "/api/vhosts/team",
+        &serde_json::json!({"tags": ["predeclared"]}),
+    )?;
+    let delayed =
+        serde_json::json!({"type": "x-delayed-message", "arguments": {"x-delayed-type": "direct"}});
+    broker.put("/api/exchanges/%2F/later", &delayed)?;
     for limit in ["max-stored-bytes", "max-published-bytes-per-second"] {
         let path = format!("/api/vhost-limits/%2F/{limit}");
         broker.put(&path, &serde_json::json!({"value": 1 << 30}))?;
@@ -190,6 +197,26 @@ fn counters_match_the_operations() -> Result<()> {
         ) == Some(1.0))
     };
     wait_until(HANG, is_closed).context("the closed channel is not counted")
+}
+
+#[test]
+fn metrics_of_capacity_report_use_and_limits() -> Result<()> {
+    let (_folder, broker) = broker()?;
+    let _connection = create_samples(&broker)?;
+    let all = page(&broker, "/metrics")?;
+    let number = |name: &str| value(&all, name).with_context(|| format!("{name} is missing"));
+    let uptime = number("rabbitmq_erlang_uptime_seconds")?;
+    let syncing = number("warren_log_sync_duration_seconds_sum")?;
+    let busy = number("warren_log_busy_seconds_total")?;
+    ensure!(
+        0.0 < syncing && syncing < busy && busy < uptime,
+        "{syncing} s in syncs, {busy} s busy, {uptime} s in all"
+    );
+    ensure!(number("warren_process_cpu_seconds_total")? > 0.0);
+    ensure!(number("warren_process_cpus")? >= 1.0);
+    ensure!(value(&all, "warren_accept_connections_per_second") == Some(500.0));
+    ensure!(number("warren_global_parameters")? < number("warren_global_parameters_max")?);
+    Ok(())
 }
 
 #[test]
@@ -397,6 +424,7 @@ fn queries_of_rules_and_dashboards_use_existing_metrics_and_labels() -> Result<(
     let folder = DataFolder::new()?;
     let broker = Broker::start_with_config(&folder, ALL_METRICS)?;
     let _connection = create_samples(&broker)?;
+    use_optional_features(&broker)?;
     let metrics = metrics(&broker)?;
     let mut count = 0;
     for (place, query) in queries()? {
@@ -503,8 +531,52 @@ fn alerts_pass_their_promtool_tests() -> Result<()> {
     output_of(
         programs
             .promtool()
-            .args(["test", "rules", "rules_test.yaml"])
+            .args(["test", "rules", "rules_test.yaml", "operator_test.yaml"])
             .current_dir(&folder),
     )?;
+    for (rules, tests) in [
+        ("rules.yaml", "rules_test.yaml"),
+        ("../../charts/warren/alerts.yaml", "operator_test.yaml"),
+    ] {
+        let tests = std::fs::read_to_string(folder.join(tests))?;
+        // A test that expects an alert names it, and then has `exp_alerts` before the next test.
+        let firing = tests
+            .split("alertname: ")
+            .filter(|test| test.contains("exp_labels"));
+        let tested: BTreeSet<&str> = firing
+            .filter_map(|test| test.split([',', '\n']).next())
+            .collect();
+        for rule in std::fs::read_to_string(folder.join(rules))?.lines() {
+            if let Some(alert) = rule.trim().strip_prefix("- alert: ") {
+                ensure!(tested.contains(alert), "no test lets {alert} fire");
+            }
+        }
+    }
     Ok(())
+}
+
+/// The operator limits the alerts to one MessageQueue, and gives those of teams their namespace.
+#[test]
+fn alerts_of_a_shared_message_queue_pass_their_promtool_tests() -> Result<()> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let objects = std::fs::read_to_string(root.join("operator/tests/objects/all-fields.yaml"))?;
+    let rule = objects
+        .split("\n---\n")
+        .find(|object| object.contains("kind: PrometheusRule"));
+    let (_, groups) = rule
+        .and_then(|rule| rule.split_once("\nspec:\n"))
+        .context("no PrometheusRule")?;
+    let folder = tempfile::tempdir()?;
+    std::fs::write(folder.path().join("rules.yaml"), groups)?;
+    std::fs::write(
+        folder.path().join("test.yaml"),
+        include_str!("shared_alerts_test.yaml"),
+    )?;
+    let mut promtool = Programs::of_debian()?.promtool();
+    output_of(
+        promtool
+            .args(["test", "rules", "test.yaml"])
+            .current_dir(&folder),
+    )
+    .map(drop)
 }

@@ -1,8 +1,8 @@
 //! Python programs that use pika, RabbitMQ's client.
 
 use anyhow::{Context, Result, ensure};
-use warren_tests::harness::{Broker, DataFolder};
-use warren_tools::client::{Access, Client, Program};
+use warren_testkit::applications::client::{Access, Client, Program};
+use warren_testkit::{Broker, DataFolder};
 
 use super::broker;
 

@@ -7,12 +7,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use tempfile::TempDir;
-
-use warren_tools::cache::{Lock, cache_folder};
-use warren_tools::command::output_of;
-use warren_tools::packages::{AptGet, install_missing};
-use warren_tools::process::HANG;
-use warren_tools::reserved_port::ReservedPort;
+use warren_testkit::cache::{Lock, cache_folder};
+use warren_testkit::command::output_of;
+use warren_testkit::machine::packages::{AptGet, install_missing};
+use warren_testkit::machine::process::HANG;
+use warren_testkit::machine::reserved_port::ReservedPort;
 
 /// Pause between requests while Prometheus starts.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

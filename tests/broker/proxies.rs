@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use warren_amqp::ToClient;
 use warren_amqp::frame::PROTOCOL_HEADER;
-use warren_tests::harness::{Broker, Connection, DataFolder, HANG, wait_until};
+use warren_testkit::{Broker, Connection, DataFolder, HANG, wait_until};
 
 use super::identity::{basic, http_request};
 

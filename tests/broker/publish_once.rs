@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use warren_amqp::{ToClient, ToServer, channel};
-use warren_tests::harness::{Broker, Connection, DataFolder, to_queue};
+use warren_testkit::{Broker, Connection, DataFolder, to_queue};
 
 /// Connects as a publisher whose first publish has the number `next`.
 pub(super) fn publisher(broker: &Broker, next: u64) -> Result<Connection> {

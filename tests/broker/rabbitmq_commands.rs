@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use tempfile::TempDir;
-use warren_tests::harness::{Broker, Connection, DataFolder, HANG, to_queue, wait_until};
+use warren_testkit::{Broker, Connection, DataFolder, HANG, to_queue, wait_until};
 
 use super::cli::CommandOutput;
 

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use warren_amqp::{BasicProperties, Table, TableBuilder, ToClient};
-use warren_tests::harness::{Broker, Connection, DataFolder, to_queue};
+use warren_testkit::{Broker, Connection, DataFolder, to_queue};
 
 use crate::dead_letters::{confirmed, publish};
 

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
-use warren_tests::harness::{Broker, Connection, HANG, request_as, to_queue, wait_until};
+use warren_testkit::{Broker, Connection, DataFolder, HANG, request_as, to_queue, wait_until};
 
 use super::broker;
 
@@ -96,4 +96,69 @@ fn shovel_continues_a_stream_behind_its_last_message() -> Result<()> {
     })?;
     publish(&source, 5, 1)?;
     wait_for_messages(&destination, 15)
+}
+
+#[test]
+fn shovel_that_cannot_run_is_a_problem_of_the_node_until_it_is_deleted() -> Result<()> {
+    let ((_from, source), (_to, destination)) = (broker()?, broker()?);
+    let uri = format!("amqp://guest:wrong@{}", source.address);
+    let shovel =
+        json!({"src-uri": uri, "src-queue": "from", "dest-uri": "amqp://", "dest-queue": "to"});
+    let path = "/api/parameters/shovel/%2F/test";
+    destination.put(path, &json!({ "value": shovel }))?;
+    let problems = || anyhow::Ok(destination.api("/api/warren/problems")?.to_string());
+    wait_until(2 * HANG, || Ok(problems()?.contains("shovel_failed")))?;
+    ensure!(!problems()?.contains(":wrong"), "{}", problems()?);
+    request_as("guest:guest", destination.management, "DELETE", path, None)?;
+    wait_until(HANG, || Ok(problems()? == "[]"))
+}
+
+/// Starts two brokers. The source drops a message of its queue when a consumer returns it for the fourth time.
+fn with_delivery_limit(messages: u64) -> Result<[(DataFolder, Broker); 2]> {
+    let source = broker()?;
+    Connection::with_channel(source.1.address)?.declare_queue_with("from", |arguments| {
+        arguments
+            .put("x-queue-type", "quorum")
+            .put("x-delivery-limit", 3);
+    })?;
+    publish(&source.1, messages, 10)?;
+    Ok([source, broker()?])
+}
+
+#[test]
+fn repeated_shovels_for_a_few_messages_do_not_use_up_the_delivery_limit() -> Result<()> {
+    let [(_from, source), (_to, destination)] = with_delivery_limit(100)?;
+    for run in 1..=10 {
+        put_shovel(&source, &destination, json!({"src-delete-after": 10}))?;
+        wait_until(HANG, || Ok(destination.api("/api/shovels")? == json!([])))?;
+        wait_for_messages(&destination, run * 10)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn shovel_with_a_full_destination_stops_returning_its_messages() -> Result<()> {
+    let [(_from, source), (_to, destination)] = with_delivery_limit(20)?;
+    let set_limit = |limit: u64| {
+        let definition = json!({"max-length": limit, "overflow": "reject-publish"});
+        let policy = json!({"pattern": "^to$", "definition": definition});
+        destination.put("/api/policies/%2F/full", &policy)
+    };
+    set_limit(0)?;
+    put_shovel(&source, &destination, json!({}))?;
+    let mut name = Value::Null;
+    for _ in 0..2 {
+        let connection = |consumer: &Value| consumer["channel_details"]["connection_name"].clone();
+        name = connection(&consumer(&source, |consumer| connection(consumer) != name)?);
+        wait_until(HANG, || {
+            Ok(destination.api("/api/shovels")?[0]["pending"] == 20)
+        })?;
+        let encoded = utf8_percent_encode(name.as_str().context("a name")?, NON_ALPHANUMERIC);
+        let path = format!("/api/connections/{encoded}");
+        request_as("guest:guest", source.management, "DELETE", &path, None)?;
+    }
+    wait_until(HANG, || Ok(source.api("/api/consumers")? == json!([])))?;
+    // The shovel has kept its messages, and the source delivers them once more.
+    set_limit(100)?;
+    wait_for_messages(&destination, 40)
 }

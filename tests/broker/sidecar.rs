@@ -2,104 +2,52 @@
 //! reconnects.
 
 use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
-use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
-use warren_tests::harness::{
-    Broker, Connection, DataFolder, Event, HANG, MemoryGroup, to_queue, wait_until,
+use warren_testkit::machine::reserved_port::ReservedPort;
+use warren_testkit::{
+    Broker, Connection, DataFolder, Event, HANG, MemoryGroup, PodFiles, PodSidecar, to_queue,
+    wait_until,
 };
-use warren_tools::reserved_port::ReservedPort;
-
-use super::pki::{Authority, Volume};
 
 /// A broker with TLS that keeps its port over restarts, and the files that a pod has.
-struct World {
+struct SidecarSetup {
     folder: DataFolder,
-    volume: Volume,
+    files: PodFiles,
     port: ReservedPort,
+    claim_timeout: Duration,
 }
 
-/// A running sidecar. Dropping the value kills it.
-struct Sidecar {
-    process: Child,
-    address: SocketAddr,
-}
-
-impl World {
-    /// Starts a broker.
+impl SidecarSetup {
+    /// Starts a broker that waits for claims until the test hangs.
     fn new() -> Result<(Self, Broker)> {
-        let authority = Authority::new()?;
-        let server = authority.sign(|_| ())?;
-        let ca = authority.pem();
-        let volume = Volume::new(&[
-            ("ca.crt", &ca),
-            ("server.crt", &server.certificate),
-            ("server.key", &server.key),
-            ("password", "guest"),
-        ])?;
-        let world = Self {
+        Self::with_claim_timeout(HANG / 2)
+    }
+
+    fn with_claim_timeout(claim_timeout: Duration) -> Result<(Self, Broker)> {
+        let setup = Self {
             folder: DataFolder::new()?,
-            volume,
+            files: PodFiles::new()?,
             port: ReservedPort::new()?,
+            claim_timeout,
         };
-        let broker = world.start_broker()?;
-        Ok((world, broker))
+        let broker = setup.start_broker()?;
+        Ok((setup, broker))
     }
 
     fn start_broker(&self) -> Result<Broker> {
-        let [certificate, key] =
-            ["server.crt", "server.key"].map(|file| self.volume.path(file).display().to_string());
-        let config = format!(
-            "listeners.amqps = [\"{}\"]\n[tls]\ncertificate = {certificate:?}\nkey = {key:?}\n",
-            self.port.address
-        );
-        Broker::start_with_config(&self.folder, &config)
+        let millis = self.claim_timeout.as_millis();
+        let tls = self.files.broker_config(self.port.address);
+        Broker::start_with_config(&self.folder, &format!("claim_timeout_ms = {millis}\n{tls}"))
     }
 
-    fn start_sidecar(&self) -> Result<Sidecar> {
-        let upstream = format!("localhost:{}", self.port.address.port());
-        let [password, ca] =
-            ["password", "ca.crt"].map(|file| self.volume.path(file).display().to_string());
-        let arguments = [
-            "sidecar",
-            "--upstream",
-            &upstream,
-            "--listen",
-            "127.0.0.1:0",
-            "--user",
-            "guest",
-            "--token",
-            &password,
-            "--ca",
-            &ca,
-        ];
-        let mut process = Broker::command(&arguments)?
-            .stdin(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()
-            .context("start the sidecar")?;
-        let log = process.stderr.take().context("the sidecar has a log")?;
-        let mut lines = BufReader::new(log).lines();
-        let address = lines.find_map(|line| line.ok()?.split_once("address=")?.1.parse().ok());
-        // The sidecar would wait for a full pipe.
-        thread::spawn(move || lines.for_each(drop));
-        Ok(Sidecar {
-            process,
-            address: address.context("the sidecar does not listen")?,
-        })
-    }
-}
-
-impl Drop for Sidecar {
-    fn drop(&mut self) {
-        // Both calls fail only if the process has ended already.
-        self.process.kill().ok();
-        self.process.wait().ok();
+    fn start_sidecar(&self) -> Result<PodSidecar> {
+        self.files.start_sidecar(self.port.address.port())
     }
 }
 
@@ -151,8 +99,8 @@ fn consume_all(sidecar: SocketAddr) -> Result<()> {
 fn programs_notice_no_restart_of_the_broker() -> Result<()> {
     const KILLS: u64 = 5;
     const RECEIVED: &str = "rabbitmq_global_messages_received_total{protocol=\"amqp091\"}";
-    let (world, broker) = World::new()?;
-    let sidecar = world.start_sidecar()?;
+    let (setup, broker) = SidecarSetup::new()?;
+    let sidecar = setup.start_sidecar()?;
     let (address, stop) = (sidecar.address, AtomicBool::new(false));
     thread::scope(|scope| {
         let publisher = scope.spawn(|| publish_until(address, &stop));
@@ -163,7 +111,7 @@ fn programs_notice_no_restart_of_the_broker() -> Result<()> {
                 Ok(received >= 20.0)
             })?;
             broker.kill()?;
-            world.start_broker()
+            setup.start_broker()
         });
         stop.store(true, Ordering::SeqCst);
         // The programs need a broker until they end.
@@ -173,21 +121,80 @@ fn programs_notice_no_restart_of_the_broker() -> Result<()> {
     })
 }
 
+/// Publishes the jobs 1 and 2 to the queue `q`, and returns a program that has received the first one.
+fn program_with_job(sidecar: &PodSidecar) -> Result<Connection> {
+    let mut program = Connection::with_channel(sidecar.address)?;
+    program.declare_queue("q", true, false)?;
+    program.confirm_select()?;
+    for body in [b"1", b"2"] {
+        program.publish(to_queue("q"), true, body)?;
+    }
+    program.wait_for_confirms(2)?;
+    program.consume("q", false, 1)?;
+    ensure!(program.receive_message()?.body == b"1");
+    Ok(program)
+}
+
+#[test]
+fn running_job_is_not_delivered_again_after_a_restart() -> Result<()> {
+    let (setup, broker) = SidecarSetup::new()?;
+    let sidecar = setup.start_sidecar()?;
+    let mut program = program_with_job(&sidecar)?;
+    broker.kill()?;
+    let broker = setup.start_broker()?;
+    // The answer follows the restoration.
+    ensure!(program.declare_queue("q", true, false)? == (1, 1));
+    let mut other = Connection::with_channel(broker.address)?;
+    let second = other.get("q")?.context("the second job is ready")?;
+    ensure!(second.body == b"2", "{second:?}");
+    program.ack(1, false)?;
+    program.close()?;
+    ensure!(other.get("q")?.is_none(), "the acknowledgement was lost");
+    Ok(())
+}
+
+#[test]
+fn acknowledgement_during_an_outage_reaches_the_next_broker() -> Result<()> {
+    let (setup, broker) = SidecarSetup::new()?;
+    let sidecar = setup.start_sidecar()?;
+    let mut program = program_with_job(&sidecar)?;
+    broker.kill()?;
+    program.ack(1, false)?;
+    let _broker = setup.start_broker()?;
+    let next = program.receive_message()?;
+    ensure!(next.body == b"2", "{next:?}");
+    Ok(())
+}
+
+#[test]
+fn job_of_a_killed_pod_is_delivered_again_after_the_claim_timeout() -> Result<()> {
+    let (setup, broker) = SidecarSetup::with_claim_timeout(Duration::from_millis(500))?;
+    let sidecar = setup.start_sidecar()?;
+    let _program = program_with_job(&sidecar)?;
+    let mut other = Connection::with_channel(broker.address)?;
+    other.consume("q", false, 0)?;
+    ensure!(other.receive_message()?.body == b"2");
+    drop(sidecar);
+    let again = other.receive_message()?;
+    ensure!(again.body == b"1" && again.redelivered, "{again:?}");
+    Ok(())
+}
+
 #[test]
 fn program_connects_before_the_broker_runs() -> Result<()> {
-    let (world, broker) = World::new()?;
+    let (setup, broker) = SidecarSetup::new()?;
     broker.kill()?;
-    let sidecar = world.start_sidecar()?;
+    let sidecar = setup.start_sidecar()?;
     let address = sidecar.address;
     let program = thread::spawn(move || publish_until(address, &AtomicBool::new(true)));
-    let _broker = world.start_broker()?;
+    let _broker = setup.start_broker()?;
     program.join().expect("no panic")
 }
 
 #[test]
 fn sidecar_ends_after_its_programs_and_requeues_their_messages() -> Result<()> {
-    let (world, broker) = World::new()?;
-    let mut sidecar = world.start_sidecar()?;
+    let (setup, broker) = SidecarSetup::new()?;
+    let mut sidecar = setup.start_sidecar()?;
     let mut program = Connection::with_channel(sidecar.address)?;
     program.declare_queue("q", true, false)?;
     for body in [b"1", b"2"] {
@@ -215,8 +222,8 @@ fn sidecar_ends_after_its_programs_and_requeues_their_messages() -> Result<()> {
 #[test]
 fn sidecar_ends_after_a_program_that_has_not_read_its_messages() -> Result<()> {
     const MESSAGES: u64 = 1_000;
-    let (world, broker) = World::new()?;
-    let mut sidecar = world.start_sidecar()?;
+    let (setup, broker) = SidecarSetup::new()?;
+    let mut sidecar = setup.start_sidecar()?;
     let mut program = Connection::with_channel(sidecar.address)?;
     program.declare_queue("q", true, false)?;
     let message = || (to_queue("q"), true, vec![0; 1_024]);
@@ -237,14 +244,14 @@ fn sidecar_ends_after_a_program_that_has_not_read_its_messages() -> Result<()> {
 fn programs_with_the_largest_messages_share_the_memory_of_the_sidecar() -> Result<()> {
     const PROGRAMS: usize = 6;
     const MESSAGE: usize = 15 << 20;
-    let (world, broker) = World::new()?;
+    let (setup, broker) = SidecarSetup::new()?;
     let mut connection = Connection::with_channel(broker.address)?;
     for number in 0..PROGRAMS {
         connection.declare_queue(&format!("q{number}"), true, false)?;
     }
     // It ends after the sidecar.
     let group = MemoryGroup::new(64 << 20)?;
-    let mut sidecar = world.start_sidecar()?;
+    let mut sidecar = setup.start_sidecar()?;
     group.add(sidecar.process.id())?;
     let address = sidecar.address;
     let exchange = |number: usize| -> Result<()> {

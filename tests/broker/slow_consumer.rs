@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use warren_tests::harness::{Broker, Connection, DataFolder, HANG, to_queue, wait_until};
+use warren_testkit::{Broker, Connection, DataFolder, HANG, to_queue, wait_until};
 
 use crate::MIB;
 use crate::identity::secrets::{basic, http_request};

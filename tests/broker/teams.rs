@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use warren_tests::harness::{Broker, Connection, DataFolder, HTTP_OK, request_as};
+use warren_testkit::{Broker, Connection, DataFolder, HTTP_OK, request_as};
 
 use crate::identity::http_request;
 
@@ -24,14 +24,14 @@ const NAMED_PAGES: [&str; 3] = [
 ];
 
 /// A broker with two teams. The other team has a connection and objects of each kind.
-struct World {
+struct TwoTeams {
     broker: Broker,
     token_file: PathBuf,
     _connection: Connection,
     _folder: DataFolder,
 }
 
-impl World {
+impl TwoTeams {
     fn start() -> Result<Self> {
         let folder = DataFolder::new()?;
         let token_file = folder.path().join("metrics-token");
@@ -116,12 +116,12 @@ fn with_names(path: &str, team: &str) -> String {
 
 #[test]
 fn metrics_have_names_only_with_the_token() -> Result<()> {
-    let world = World::start()?;
+    let teams = TwoTeams::start()?;
     for path in NAMED_PAGES.into_iter().chain(["/metrics"]) {
-        let page = world.scrape(path, "Bearer first")?;
+        let page = teams.scrape(path, "Bearer first")?;
         ensure!(page.contains("vhost=\"hidden\""), "{path}: {page}");
         for wrong in ["Bearer firs", "Bearer ", "Basic first", "first"] {
-            let page = world.scrape(path, wrong)?;
+            let page = teams.scrape(path, wrong)?;
             ensure!(
                 page.starts_with("HTTP/1.1 401"),
                 "{path} with {wrong}: {page}"
@@ -130,15 +130,15 @@ fn metrics_have_names_only_with_the_token() -> Result<()> {
     }
     // The page with the token is still in the cache.
     for path in ["/metrics", "/startupz", "/readyz", "/livez"] {
-        let (status, page) = world.broker.http(path)?;
+        let (status, page) = teams.broker.http(path)?;
         ensure!(
             status == HTTP_OK && !page.contains(HIDDEN),
             "{path}: {page}"
         );
     }
-    ensure!(world.broker.metric("rabbitmq_queues")? > 0.0);
+    ensure!(teams.broker.metric("rabbitmq_queues")? > 0.0);
     for path in NAMED_PAGES {
-        let (status, page) = world.broker.http(path)?;
+        let (status, page) = teams.broker.http(path)?;
         ensure!(
             status.contains("401") && page.contains("metrics.token_file"),
             "{page}"
@@ -149,31 +149,35 @@ fn metrics_have_names_only_with_the_token() -> Result<()> {
 
 #[test]
 fn metrics_token_changes_with_its_file() -> Result<()> {
-    let world = World::start()?;
+    let teams = TwoTeams::start()?;
     let status = |token: &str| -> Result<String> {
-        let page = world.scrape(NAMED_PAGES[0], &format!("Bearer {token}"))?;
+        let page = teams.scrape(NAMED_PAGES[0], &format!("Bearer {token}"))?;
         Ok(page.split(' ').nth(1).unwrap_or_default().to_owned())
     };
-    std::fs::write(&world.token_file, "second")?;
+    std::fs::write(&teams.token_file, "second")?;
     ensure!(status("first")? == "401" && status("second")? == "200");
-    std::fs::write(&world.token_file, "")?;
+    let refusal = teams
+        .broker
+        .wait_for_line(|line| line["mechanism"] == "metrics-token")?;
+    ensure!(refusal["outcome"] == "refused", "{refusal}");
+    std::fs::write(&teams.token_file, "")?;
     ensure!(status("")? == "401");
-    std::fs::remove_file(&world.token_file)?;
+    std::fs::remove_file(&teams.token_file)?;
     ensure!(status("second")? == "503");
     Ok(())
 }
 
 #[test]
 fn connection_open_does_not_reveal_whether_a_virtual_host_exists() -> Result<()> {
-    let world = World::start()?;
+    let teams = TwoTeams::start()?;
     let refusal = |user: &str, vhost: &str| -> Result<String> {
-        let opened = Connection::open_as(world.broker.address, user, user, vhost);
+        let opened = Connection::open_as(teams.broker.address, user, user, vhost);
         let error = opened.err().context("it was allowed")?;
         Ok(format!("{error:#}").replace(vhost, "NAME"))
     };
     assert_eq!(refusal(OWN, HIDDEN)?, refusal(OWN, ABSENT)?);
     for team in [OWN, HIDDEN] {
-        world
+        teams
             .broker
             .put(&format!("/api/vhosts/{team}"), &json!({"tags": []}))?;
     }
@@ -187,9 +191,9 @@ fn connection_open_does_not_reveal_whether_a_virtual_host_exists() -> Result<()>
 
 #[test]
 fn no_route_of_the_management_api_reveals_names_of_another_team() -> Result<()> {
-    let world = World::start()?;
-    for (method, path) in world.routes()? {
-        let request = |team| world.request(&method, &with_names(&path, team), &json!({}));
+    let teams = TwoTeams::start()?;
+    for (method, path) in teams.routes()? {
+        let request = |team| teams.request(&method, &with_names(&path, team), &json!({}));
         if method == "GET" {
             let own = request(OWN)?;
             ensure!(!own.contains(HIDDEN), "GET {path}: {own}");
@@ -200,7 +204,7 @@ fn no_route_of_the_management_api_reveals_names_of_another_team() -> Result<()> 
         }
     }
     let queues = |vhost| {
-        world.request(
+        teams.request(
             "GET",
             &format!("/api/warren/queues?vhost={vhost}"),
             &Value::Null,
@@ -210,8 +214,60 @@ fn no_route_of_the_management_api_reveals_names_of_another_team() -> Result<()> 
     let shovel = |vhost| {
         let value = json!({"src-uri": format!("amqp:///{vhost}"), "src-queue": "q", "dest-uri": "amqp:///own", "dest-queue": "q"});
         let path = format!("/api/parameters/shovel/own/{vhost}");
-        world.request("PUT", &path, &json!({"value": value}))
+        teams.request("PUT", &path, &json!({"value": value}))
     };
     assert_eq!(shovel(HIDDEN)?.replace(HIDDEN, ABSENT), shovel(ABSENT)?);
+    Ok(())
+}
+
+#[test]
+fn misspelt_argument_is_refused_on_request() -> Result<()> {
+    let folder = DataFolder::new()?;
+    let broker = Broker::start(&folder)?;
+    let declare = |arguments: Value| {
+        let body = json!({"durable": true, "arguments": arguments});
+        request_as(
+            "guest:guest",
+            broker.management,
+            "PUT",
+            "/api/queues/%2F/q?strict=true",
+            Some(&body),
+        )
+    };
+    let (status, answer) = declare(json!({"x-max-lenght": 1}))?;
+    ensure!(
+        status == 400 && answer.to_string().contains("x-max-lenght"),
+        "{answer}"
+    );
+    assert_eq!(
+        declare(json!({"x-max-length": 1, "x-managed-by": "me", "owner": "me"}))?.0,
+        201
+    );
+    Ok(())
+}
+
+#[test]
+fn team_reads_the_metrics_of_its_own_virtual_host_only() -> Result<()> {
+    let teams = TwoTeams::start()?;
+    teams
+        .broker
+        .put("/api/queues/own/own-queue", &json!({"durable": true}))?;
+    let read = |vhost: &str| {
+        let url = format!(
+            "http://{}/api/warren/vhosts/{vhost}/metrics",
+            teams.broker.management
+        );
+        warren_testkit::command::output_of(
+            std::process::Command::new("curl").args(["-sS", "--user", "own:own", &url]),
+        )
+    };
+    let page = read(OWN)?;
+    for sample in [
+        r#"rabbitmq_detailed_queue_messages{vhost="own",queue="own-queue"} 0"#,
+        r#"warren_vhost_dropped_copies_total{vhost="own"} 0"#,
+    ] {
+        ensure!(page.contains(sample) && !page.contains(HIDDEN), "{page}");
+    }
+    assert_eq!(read(HIDDEN)?, read(ABSENT)?);
     Ok(())
 }

@@ -4,12 +4,13 @@ use std::io::{ErrorKind, Read, Write};
 
 use anyhow::{Context, Result, ensure};
 use rcgen::{DnType, DnValue, SanType};
+use serde_json::json;
 use warren_amqp::frame::PROTOCOL_HEADER;
-use warren_tests::harness::{Broker, Connection, DataFolder, HANG, wait_until};
+use warren_testkit::pki::{self, Authority, Identity, TlsStream, Volume, client_config};
+use warren_testkit::{Broker, Connection, DataFolder, HANG, wait_until};
 
 use super::definitions::with_guest;
 use super::identity::{basic, http_request};
-use super::pki::{self, Authority, Identity, TlsStream, Volume, client_config};
 
 /// A CA with certificates of a server and a client.
 struct Pki {
@@ -274,6 +275,46 @@ fn external_login_uses_the_configured_name_of_the_certificate() -> Result<()> {
         pki.client(&broker, Some(&bob))?
             .log_in("guest", "guest", "/")?;
     }
+    Ok(())
+}
+
+#[test]
+fn shovel_logs_in_with_a_client_certificate() -> Result<()> {
+    let pki = Pki::new()?;
+    let alice = pki.authority.sign(|params| {
+        params.distinguished_name = rcgen::DistinguishedName::new();
+        params.distinguished_name.push(DnType::CommonName, "alice");
+    })?;
+    let files = Volume::new(&[("tls.crt", &alice.certificate), ("tls.key", &alice.key)])?;
+    let folder = DataFolder::new()?;
+    let tls = pki.config("client_certificates = \"required\"\nlogin_from = \"common_name\"");
+    let site = Broker::start_with_config(&folder, &format!("{}\n{tls}", definitions(&folder)?))?;
+    let (_folder, broker) = super::broker()?;
+    let [ca, certificate, key] = [
+        pki.volume.path("ca.crt"),
+        files.path("tls.crt"),
+        files.path("tls.key"),
+    ]
+    .map(|path| path.display().to_string());
+    let uri = format!(
+        "amqps://localhost:{}?cacertfile={ca}&certfile={certificate}&keyfile={key}&auth_mechanism=external&verify=verify_peer\
+         &server_name_indication=disable&versions=tlsv1.1,tlsv1.2&frame_max=8192",
+        site.tls_address
+            .context("the broker has no TLS port")?
+            .port()
+    );
+    let shovel =
+        json!({"src-uri": "amqp://", "src-queue": "out", "dest-uri": uri, "dest-queue": "in"});
+    broker.put("/api/parameters/shovel/%2F/site", &json!({"value": shovel}))?;
+    let mut status = json!(null);
+    wait_until(HANG, || {
+        status = broker.api("/api/shovels")?;
+        Ok(status[0]["state"] == "running")
+    })
+    .with_context(|| status.to_string())?;
+    let connections = site.api("/api/connections?columns=user,ssl_protocol,frame_max")?;
+    let expected = json!([{"user": "alice", "ssl_protocol": "tlsv1.2", "frame_max": 8192}]);
+    ensure!(connections == expected, "{connections}");
     Ok(())
 }
 

@@ -5,9 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use rcgen::date_time_ymd;
-use warren_tests::harness::{Broker, DataFolder, HANG, wait_until};
-
-use super::pki::{self, Authority, Identity, Volume, client_config};
+use warren_testkit::pki::{self, Authority, Identity, Volume, client_config};
+use warren_testkit::{Broker, DataFolder, HANG, wait_until};
 
 /// The TLS files of a Secret.
 struct Files {
@@ -112,7 +111,7 @@ fn renewed_certificate_keeps_a_thousand_connections_open() -> Result<()> {
     wait_until(HANG, || {
         Ok(broker.metric("warren_tls_reloads_total{result=\"taken\"}")? == 1.0)
     })?;
-    ensure!(broker.metric("warren_tls_material_refused")? == 0.0);
+    broker.wait_for_metric("warren_tls_material_refused", |value| value == 0.0)?;
     Ok(())
 }
 
@@ -206,7 +205,7 @@ fn check_rejection(
     volume.publish(&bad.list())?;
     wait_until(HANG, || Ok(rejected_reloads(&broker)? == 1.0))?;
     wait_until(HANG, || Ok(broker.has_logged(word))).context("the broker did not log the error")?;
-    ensure!(broker.metric("warren_tls_material_refused")? == 1.0);
+    broker.wait_for_metric("warren_tls_material_refused", |value| value == 1.0)?;
     ensure!(
         served_certificate(&broker, authority)? == der(server)?,
         "the broker uses another certificate"
@@ -296,7 +295,7 @@ fn broker_starts_with_an_expired_certificate_and_logs_it() -> Result<()> {
         Ok(broker.has_logged("clients that verify the certificate will refuse to connect"))
     })
     .context("the broker did not log the expired certificate")?;
-    ensure!(broker.metric("warren_tls_material_refused")? == 1.0);
+    broker.wait_for_metric("warren_tls_material_refused", |value| value == 1.0)?;
     ensure!(broker.metric("warren_tls_certificate_not_after_seconds")? == 1_577_836_800.0);
     ensure!(
         served_certificate(&broker, &authority).is_err(),

@@ -4,9 +4,10 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use rcgen::{CertificateParams, DnType, date_time_ymd};
-use warren_tests::harness::{Broker, DataFolder};
+use warren_testkit::pki::{self, Authority, Identity, Volume, client_config};
+use warren_testkit::{Broker, DataFolder, HANG, wait_until};
 
-use super::pki::{self, Authority, Identity, Volume, client_config};
+const ALLOW: &str = "allow_x509_version_1 = true";
 
 fn version_1(authority: &Authority, change: fn(&mut CertificateParams)) -> Result<Identity> {
     authority.sign_as_version_1(&authority.sign(change)?)
@@ -16,7 +17,7 @@ fn version_1(authority: &Authority, change: fn(&mut CertificateParams)) -> Resul
 fn config(volume: &Volume) -> String {
     let (certificate, key) = (volume.path("tls.crt"), volume.path("tls.key"));
     format!(
-        "listeners.amqps = [\"127.0.0.1:0\"]\n[tls]\ncertificate = {certificate:?}\nkey = {key:?}\n"
+        "listeners.amqps = [\"127.0.0.1:0\"]\n[tls]\ncertificate = {certificate:?}\nkey = {key:?}\n{ALLOW}\n"
     )
 }
 
@@ -46,22 +47,24 @@ fn openssl_verifies_a_server_certificate_of_version_1() -> Result<()> {
 }
 
 #[test]
-fn server_certificate_of_version_1_needs_its_key_and_its_issuer() -> Result<()> {
+fn server_certificate_of_version_1_needs_the_setting_its_key_and_its_issuer() -> Result<()> {
     let (authority, other) = (Authority::new()?, Authority::new()?);
     let server = version_1(&authority, |_| ())?;
     let other_key = other.sign(|_| ())?.key;
-    for (chain, key, reason) in [
-        (server.certificate.clone(), &other_key, "tls.key"),
+    for (chain, key, setting, reason) in [
+        (server.certificate.clone(), &server.key, "", "-extfile"),
+        (server.certificate.clone(), &other_key, ALLOW, "tls.key"),
         (
             server.certificate + &other.pem(),
             &server.key,
+            ALLOW,
             "UnknownIssuer",
         ),
     ] {
         let volume = Volume::new(&[("tls.crt", &chain), ("tls.key", key)])?;
         let folder = DataFolder::new()?;
         let file = folder.path().join("warren.toml");
-        std::fs::write(&file, config(&volume))?;
+        std::fs::write(&file, config(&volume).replace(ALLOW, setting))?;
         let [config, check, flag] = ["config", "check", "--config"].map(AsRef::as_ref);
         let output = Broker::output(&[config, check, flag, file.as_os_str()])?;
         let errors = String::from_utf8_lossy(&output.stderr);
@@ -113,7 +116,7 @@ fn client_certificate_of_version_1_is_verified_and_logs_in() -> Result<()> {
         + &format!(
             "ca = {ca:?}\nclient_certificates = \"required\"\nlogin_from = \"common_name\"\n"
         );
-    let folders = [DataFolder::new()?, DataFolder::new()?];
+    let folders = [DataFolder::new()?, DataFolder::new()?, DataFolder::new()?];
     let config = super::tls::definitions(&folders[0])? + "\n" + &config;
     let broker = Broker::start_with_config(&folders[0], &config)?;
     let with_list = Broker::start_with_config(&folders[1], &format!("{config}crl = {crl:?}"))?;
@@ -132,5 +135,8 @@ fn client_certificate_of_version_1_is_verified_and_logs_in() -> Result<()> {
     }
     connect(&with_list, &alice)?.greet()?;
     ensure!(connect(&with_list, &revoked)?.greet().is_err());
-    Ok(())
+
+    let by_default = Broker::start_with_config(&folders[2], &config.replace(ALLOW, ""))?;
+    ensure!(connect(&by_default, &alice)?.greet().is_err());
+    wait_until(HANG, || Ok(by_default.has_logged("X.509 version 1; issue")))
 }

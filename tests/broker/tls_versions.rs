@@ -7,9 +7,8 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_RSA_SHA256, RsaKeySize};
-use warren_tests::harness::{Broker, DataFolder, HANG};
-
-use super::pki::{Authority, Volume};
+use warren_testkit::pki::{Authority, Volume};
+use warren_testkit::{Broker, DataFolder, HANG};
 
 /// Starts a broker whose certificate has this key.
 fn start(key: &KeyPair, min_version: &str) -> Result<(Volume, DataFolder, Broker, SocketAddr)> {

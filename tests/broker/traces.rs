@@ -7,8 +7,8 @@ use std::thread;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use warren_tests::harness::{Broker, DataFolder, HANG, wait_until};
-use warren_tools::client::{Access, Client, Program};
+use warren_testkit::applications::client::{Access, Client, Program};
+use warren_testkit::{Broker, DataFolder, HANG, wait_until};
 
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 const PARENT: &str = "b7ad6b7169203331";

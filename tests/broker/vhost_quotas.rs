@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::json;
-use warren_amqp::{ToClient, ToServer, basic};
-use warren_tests::harness::{
-    Broker, Connection, DataFolder, Event, HANG, request_as, to_queue, wait_until,
+use warren_amqp::content::encode_header;
+use warren_amqp::{BasicProperties, Frame, Table, TableBuilder, ToClient, ToServer, basic, tx};
+use warren_testkit::{
+    Broker, Connection, DataFolder, Event, HANG, request_as, to_exchange, to_queue, wait_until,
 };
 
 const STORED: &str = "max-stored-bytes";
@@ -42,14 +43,83 @@ fn connect(broker: &Broker, vhost: &str) -> Result<Connection> {
 /// Publishes a message of 10,000 bytes. Returns the reason if the broker blocks the connection instead of confirming.
 fn publish(connection: &mut Connection) -> Result<Option<String>> {
     connection.publish(to_queue(QUEUE), true, &[0; 10_000])?;
+    confirm_or_block(connection)
+}
+
+/// Waits for the answer to a publish or commit. Returns the reason if the broker blocks the connection.
+fn confirm_or_block(connection: &mut Connection) -> Result<Option<String>> {
     let Event::Method { payload, .. } = connection.receive()? else {
         bail!("expected a confirm");
     };
     match ToClient::decode(&payload)? {
-        ToClient::BasicAck(_) => Ok(None),
+        ToClient::BasicAck(_) | ToClient::TxCommitOk(_) => Ok(None),
         ToClient::ConnectionBlocked(blocked) => Ok(Some(blocked.reason.to_owned())),
         other => bail!("expected a confirm, got {other:?}"),
     }
+}
+
+/// Stores `count` messages of 10,000 bytes in a virtual host without a limit, and then makes their size the limit.
+fn full_broker(folder: &DataFolder, count: u64) -> Result<Broker> {
+    let broker = broker_with(folder, STORED, 1 << 30)?;
+    let mut connection = connect(&broker, "team")?;
+    connection.publish_all((0..count).map(|_| (to_queue(QUEUE), true, vec![0; 10_000])))?;
+    connection.wait_for_confirms(count)?;
+    set_limit(&broker, STORED, count * 10_000)?;
+    wait_until_full(&broker, true)?;
+    Ok(broker)
+}
+
+fn wait_until_full(broker: &Broker, is_full: bool) -> Result<()> {
+    wait_until(HANG, || {
+        Ok(broker.api("/api/vhosts/team")?["publishers_blocked"] == is_full)
+    })
+}
+
+/// Returns the size of all messages now. The metric has the size at the last measurement.
+fn stored_bytes(broker: &Broker) -> Result<u64> {
+    let queues = broker.api("/api/queues/team")?;
+    let queues = queues.as_array().context("a list")?;
+    Ok(queues
+        .iter()
+        .filter_map(|queue| queue["message_bytes"].as_u64())
+        .sum())
+}
+
+fn length(connection: &mut Connection, queue: &str) -> Result<u32> {
+    Ok(connection.declare_queue(queue, true, true)?.0)
+}
+
+fn reject_one(connection: &mut Connection, queue: &str) -> Result<()> {
+    let message = connection.get_to_acknowledge(queue)?.context("a message")?;
+    let reject = basic::Reject {
+        delivery_tag: message.delivery_tag,
+        requeue: false,
+    };
+    Ok(connection.send(1, ToServer::BasicReject(reject))?)
+}
+
+/// Publishes a message without a body, and waits for its confirm.
+fn publish_headers(
+    connection: &mut Connection,
+    publish: basic::Publish<'_>,
+    headers: &[u8],
+) -> Result<()> {
+    let properties = BasicProperties {
+        headers: Some(Table::new(headers)),
+        ..BasicProperties::default()
+    };
+    let mut bytes = Vec::new();
+    ToServer::BasicPublish(publish).encode(1, &mut bytes);
+    encode_header(1, 0, &properties, &mut bytes);
+    connection.send_bytes(&bytes)?;
+    expect_confirm(connection)
+}
+
+fn purge(broker: &Broker, queue: &str) -> Result<()> {
+    let path = format!("/api/queues/team/{queue}/contents");
+    let (status, answer) = request_as("guest:guest", broker.management, "DELETE", &path, None)?;
+    ensure!(status == 204, "{status} {answer}");
+    Ok(())
 }
 
 /// Publishes until the connection is blocked, and returns the number of confirmed messages.
@@ -79,8 +149,10 @@ fn full_virtual_host_blocks_only_its_own_publishers() -> Result<()> {
     let mut publisher = connect(&broker, "team")?;
     let confirmed = fill(&mut publisher)?;
     ensure!(confirmed >= 99, "blocked after {confirmed} messages");
-    ensure!(broker.metric("warren_vhost_blocked{vhost=\"team\"}")? > 0.0);
-    ensure!(broker.metric("warren_vhost_stored_bytes{vhost=\"team\"}")? >= 1e6);
+    broker.wait_for_metric("warren_vhost_blocked{vhost=\"team\"}", |value| value > 0.0)?;
+    broker.wait_for_metric("warren_vhost_stored_bytes{vhost=\"team\"}", |value| {
+        value >= 1e6
+    })?;
     ensure!(publish(&mut connect(&broker, "/")?)?.is_none());
     ensure!(broker.api("/api/vhosts/team")?["publishers_blocked"] == true);
     ensure!(broker.api("/api/vhosts/%2F")?["publishers_blocked"] == false);
@@ -116,7 +188,10 @@ fn virtual_host_is_still_full_after_a_restart_until_its_limit_is_raised() -> Res
     broker.kill()?;
     let broker = Broker::start(&folder)?;
     let mut publisher = connect(&broker, "team")?;
-    ensure!(fill(&mut publisher)? == 0);
+    ensure!(
+        fill(&mut publisher)? <= 1,
+        "the reserve has space for one message"
+    );
     set_limit(&broker, STORED, 10 << 30)?;
     expect_confirm(&mut publisher)?;
     let limits = broker.api("/api/vhost-limits/team")?;
@@ -134,45 +209,269 @@ fn virtual_host_is_still_full_after_a_restart_until_its_limit_is_raised() -> Res
 }
 
 #[test]
-fn dead_letters_are_not_copied_in_a_virtual_host_with_twice_its_limit() -> Result<()> {
+fn many_light_publishers_get_an_eighth_of_the_limit_and_control_messages_continue() -> Result<()> {
+    let folder = DataFolder::new()?;
+    let broker = full_broker(&folder, 40)?;
+    let before = stored_bytes(&broker)?;
+    let mut publishers = Vec::new();
+    let mut confirmed = 0;
+    for _ in 0..20 {
+        let mut publisher = connect(&broker, "team")?;
+        confirmed += u64::from(publish(&mut publisher)?.is_none());
+        publishers.push(publisher);
+    }
+    ensure!(confirmed > 0, "light publishers are blocked");
+    ensure!(stored_bytes(&broker)? <= before + 50_000);
+
+    // The worker has the same user as the publishers.
+    let mut worker = connect(&broker, "team")?;
+    worker.declare_queue("results", false, false)?;
+    for _ in 0..20 {
+        worker.publish(to_queue("results"), false, &[0; 500])?;
+        expect_confirm(&mut worker)?;
+    }
+    // Short queues have a limit, too.
+    for number in 0.. {
+        let queue = format!("short-{number}");
+        worker.declare_queue(&queue, true, false)?;
+        worker.publish(to_queue(&queue), true, &[0; 10_000])?;
+        if confirm_or_block(&mut worker)?.is_some() {
+            break;
+        }
+        ensure!(number < 10, "the reserve has no end");
+    }
+    ensure!(stored_bytes(&broker)? <= before + 100_000);
+    purge(&broker, QUEUE)?;
+    expect_confirm(&mut worker)
+}
+
+#[test]
+fn message_that_was_only_announced_before_the_limit_waits_too() -> Result<()> {
+    let folder = DataFolder::new()?;
+    let broker = broker_with(&folder, STORED, 100_000)?;
+    let mut early = connect(&broker, "team")?;
+    let mut bytes = Vec::new();
+    ToServer::BasicPublish(to_queue(QUEUE)).encode(1, &mut bytes);
+    encode_header(1, 50_000, &BasicProperties::default(), &mut bytes);
+    early.send_bytes(&bytes)?;
+    // The answer proves that the broker has read the header.
+    early.open_channel(2)?;
+    fill(&mut connect(&broker, "team")?)?;
+    let mut bytes = Vec::new();
+    let body = Frame::Body {
+        channel: 1,
+        payload: &[0; 50_000],
+    };
+    body.encode(&mut bytes);
+    early.send_bytes(&bytes)?;
+    ensure!(confirm_or_block(&mut early)?.is_some());
+    purge(&broker, QUEUE)?;
+    expect_confirm(&mut early)
+}
+
+#[test]
+fn open_transactions_wait_for_space_at_their_commit() -> Result<()> {
+    let folder = DataFolder::new()?;
+    let broker = broker_with(&folder, STORED, 1_000_000)?;
+    let begin = |count: u64| {
+        let mut connection = Connection::open_as(broker.address, "guest", "guest", "team")?;
+        connection.declare_queue(QUEUE, true, false)?;
+        connection.call(1, ToServer::TxSelect(tx::Select))?;
+        connection.publish_all((0..count).map(|_| (to_queue(QUEUE), true, vec![0; 100_000])))?;
+        length(&mut connection, QUEUE)?;
+        anyhow::Ok(connection)
+    };
+    let mut first = begin(7)?;
+    let mut second = begin(7)?;
+    let mut too_large = begin(11)?;
+    first.send(1, ToServer::TxCommit(tx::Commit))?;
+    first.expect(1, |method| matches!(method, ToClient::TxCommitOk(_)))?;
+    second.send(1, ToServer::TxCommit(tx::Commit))?;
+    ensure!(confirm_or_block(&mut second)?.is_some());
+    too_large.send(1, ToServer::TxCommit(tx::Commit))?;
+    too_large.expect(
+        1,
+        |method| matches!(method, ToClient::ChannelClose(close) if close.reply_code == 406),
+    )?;
+    ensure!(first.purge_queue(QUEUE)? == 7);
+    second.expect(1, |method| matches!(method, ToClient::TxCommitOk(_)))?;
+    ensure!(length(&mut second, QUEUE)? == 7);
+    Ok(())
+}
+
+#[test]
+fn commits_beside_an_open_transaction_keep_no_space() -> Result<()> {
+    let folder = DataFolder::new()?;
+    let broker = broker_with(&folder, STORED, 1_000_000)?;
+    let mut connection = Connection::open_as(broker.address, "guest", "guest", "team")?;
+    connection.declare_queue(QUEUE, true, false)?;
+    connection.open_channel(2)?;
+    for channel in [1, 2] {
+        connection.call(channel, ToServer::TxSelect(tx::Select))?;
+    }
+    // This transaction stays open.
+    let mut open = Vec::new();
+    ToServer::BasicPublish(to_queue(QUEUE)).encode(2, &mut open);
+    encode_header(2, 0, &BasicProperties::default(), &mut open);
+    connection.send_bytes(&open)?;
+    for _ in 0..5 {
+        connection.publish(to_queue(QUEUE), true, &vec![0; 400_000])?;
+        connection.send(1, ToServer::TxCommit(tx::Commit))?;
+        connection.expect(1, |method| matches!(method, ToClient::TxCommitOk(_)))?;
+        ensure!(connection.purge_queue(QUEUE)? == 1);
+    }
+    Ok(())
+}
+
+#[test]
+fn dead_letters_grow_only_into_the_reserve_and_continue_to_consumers() -> Result<()> {
     let folder = DataFolder::new()?;
     let broker = broker_with(&folder, STORED, 1 << 30)?;
     let mut connection = connect(&broker, "team")?;
-    (0..10).try_for_each(|_| publish(&mut connection).map(drop))?;
-    for (queue, exchange) in [
-        ("copied", "both"),
-        ("moved", "one"),
-        ("a", ""),
-        ("b", ""),
-        ("c", ""),
-    ] {
-        connection.declare_queue_with(queue, |arguments| {
-            arguments.put("x-dead-letter-exchange", exchange);
+    for exchange in ["kept", "consumed"] {
+        connection.declare_queue_with(&format!("to-{exchange}"), |arguments| {
+            arguments
+                .put("x-queue-type", "quorum")
+                .put("x-overflow", "reject-publish")
+                .put("x-dead-letter-strategy", "at-least-once")
+                .put("x-dead-letter-exchange", exchange);
         })?;
+        connection.declare_queue(exchange, true, false)?;
+        connection.declare_fanout(exchange, &[exchange])?;
     }
-    connection.declare_fanout("both", &["a", "b"])?;
-    connection.declare_fanout("one", &["c"])?;
-    for queue in ["copied", "moved"] {
-        connection.publish(to_queue(queue), true, b"")?;
-        expect_confirm(&mut connection)?;
+    let mut consumer = connect(&broker, "team")?;
+    consumer.consume("consumed", true, 0)?;
+    // `x-death` makes each of these messages several times as large.
+    connection.publish_all((0..200).map(|_| (to_queue("to-kept"), true, Vec::new())))?;
+    connection.publish(to_queue("to-consumed"), true, &[0; 20_000])?;
+    connection.wait_for_confirms(201)?;
+    let limit = stored_bytes(&broker)?;
+    set_limit(&broker, STORED, limit)?;
+    wait_until_full(&broker, true)?;
+    for _ in 0..200 {
+        reject_one(&mut connection, "to-kept")?;
     }
-    set_limit(&broker, STORED, 40_000)?;
-    wait_until(HANG, || {
-        Ok(broker.metric("warren_vhost_blocked{vhost=\"team\"}")? > 0.0)
-    })?;
-    for queue in ["copied", "moved"] {
-        let message = connection.get_to_acknowledge(queue)?.context("a message")?;
-        let reject = basic::Reject {
-            delivery_tag: message.delivery_tag,
-            requeue: false,
-        };
-        connection.send(1, ToServer::BasicReject(reject))?;
-    }
-    let mut length = |queue| anyhow::Ok(connection.declare_queue(queue, true, true)?.0);
-    wait_until(HANG, || Ok(length("c")? == 1))?;
-    ensure!(length("a")? == 0);
+    reject_one(&mut connection, "to-consumed")?;
+    consumer.receive_message()?;
+    // The consumer has freed 20,000 bytes, which 200 dead letters would exceed.
+    ensure!(length(&mut connection, "kept")? < 100);
+    ensure!(stored_bytes(&broker)? <= limit + limit / 4);
     set_limit(&broker, STORED, 1 << 30)?;
-    wait_until(HANG, || Ok(length("a")? + length("b")? == 2))
+    wait_until(HANG, || Ok(length(&mut connection, "kept")? == 200))
+}
+
+#[test]
+fn delayed_messages_are_listed_and_can_be_purged() -> Result<()> {
+    let folder = DataFolder::new()?;
+    let broker = broker_with(&folder, STORED, 1 << 30)?;
+    let exchange = json!({"type": "x-delayed-message", "durable": true, "arguments": {"x-delayed-type": "direct"}});
+    broker.put("/api/exchanges/team/later", &exchange)?;
+    let mut connection = connect(&broker, "team")?;
+    let headers = TableBuilder::build(|table| {
+        table.put("x-delay", 3_600_000);
+    });
+    publish_headers(&mut connection, to_exchange("later", ""), &headers)?;
+    set_limit(&broker, STORED, 20)?;
+    wait_until_full(&broker, true)?;
+
+    let listed = &broker.api("/api/queues/team")?[0];
+    ensure!(
+        listed["delayed_exchange"] == "later" && listed["messages"] == 1,
+        "{listed}"
+    );
+    let in_ui = &broker.api("/api/warren/queues?name=later")?["items"][0];
+    ensure!(in_ui["diagnosis"]["condition"] == "delayed", "{in_ui}");
+    let peeked = broker.api("/api/warren/queues/team/amq.delayed.later/messages")?;
+    ensure!(peeked[0]["exchange"] == "later", "{peeked}");
+    let page = broker.http("/metrics/per-object")?.1;
+    ensure!(
+        page.contains("warren_exchange_messages_delayed{vhost=\"team\",exchange=\"later\"} 1\n")
+    );
+    ensure!(
+        !broker
+            .api("/api/definitions")?
+            .to_string()
+            .contains("amq.delayed")
+    );
+    purge(&broker, "amq.delayed.later")?;
+    wait_until_full(&broker, false)
+}
+
+#[test]
+fn stream_in_a_full_virtual_host_is_shortened_by_a_policy_and_by_a_purge() -> Result<()> {
+    let folder = DataFolder::new()?;
+    let broker = broker_with(&folder, STORED, 1 << 30)?;
+    let mut connection = connect(&broker, "team")?;
+    connection.declare_queue_with("log", |arguments| {
+        arguments.put("x-queue-type", "stream");
+    })?;
+    connection.publish_all((0..20).map(|_| (to_queue("log"), true, vec![0; 10_000])))?;
+    connection.wait_for_confirms(20)?;
+    set_limit(&broker, STORED, 100_000)?;
+    wait_until_full(&broker, true)?;
+    let policy = json!({"pattern": "log", "definition": {"max-length-bytes": 55_000}});
+    broker.put("/api/policies/team/short", &policy)?;
+    wait_until_full(&broker, false)?;
+    ensure!(length(&mut connection, "log")? == 5);
+
+    broker.put(
+        "/api/users/reader",
+        &json!({"password": "reader", "tags": ""}),
+    )?;
+    let permissions = json!({"configure": "", "write": "", "read": ".*"});
+    broker.put("/api/permissions/team/reader", &permissions)?;
+    let mut reader = Connection::open_as(broker.address, "reader", "reader", "team")?;
+    ensure!(reader.purge_queue("log").is_err());
+    ensure!(connection.purge_queue("log")? == 5);
+    connection.publish(to_queue("log"), true, b"")?;
+    expect_confirm(&mut connection)?;
+    broker.kill()?;
+    let broker = Broker::start(&folder)?;
+    let kept = broker.api("/api/warren/queues/team/log/messages")?;
+    ensure!(kept[0]["offset"] == 20 && kept[1].is_null(), "{kept}");
+    Ok(())
+}
+
+#[test]
+fn blocked_client_that_dies_with_unsent_data_is_noticed() -> Result<()> {
+    let folder = DataFolder::new()?;
+    let broker = broker_with(&folder, STORED, 0)?;
+    let mut publisher = connect(&broker, "team")?;
+    // With unread data, the client's kernel would reset the connection when the client closes it.
+    ensure!(publish(&mut publisher)?.is_some());
+    publisher.set_send_timeout(Duration::from_millis(100))?;
+    while publisher
+        .publish(to_queue(QUEUE), true, &vec![0; 1 << 20])
+        .is_ok()
+    {}
+    drop(publisher);
+    wait_until(HANG, || Ok(broker.api("/api/connections")? == json!([])))
+}
+
+#[test]
+fn number_of_headers_is_limited_only_by_their_bytes() -> Result<()> {
+    let folder = DataFolder::new()?;
+    let broker = broker_with(&folder, STORED, 1 << 30)?;
+    let mut connection = connect(&broker, "team")?;
+    let headers = TableBuilder::build(|table| {
+        for number in 0..15_000 {
+            table.put(&number.to_string(), true);
+        }
+    });
+    publish_headers(&mut connection, to_queue(QUEUE), &headers)?;
+    let peeked = broker.api("/api/warren/queues/team/orders/messages")?;
+    ensure!(peeked[0]["properties"]["headers"]["14999"] == true);
+
+    let many_keys = TableBuilder::build(|table| {
+        table.array("CC", |keys| {
+            for _ in 0..1_025 {
+                keys.push(QUEUE);
+            }
+        });
+    });
+    let refusal = publish_headers(&mut connection, to_queue(QUEUE), &many_keys).err();
+    ensure!(refusal.is_some_and(|error| error.to_string().contains("1024 routing keys")));
+    Ok(())
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use warren_operator::api::Rights;
+use warren_operator::api::{ObjectReason, Rights};
 use warren_operator::declarations::inventory::{Inventory, Records};
 use warren_operator::declarations::object::BrokerObject;
 use warren_operator::declarations::sync::namespace::{
@@ -11,7 +11,7 @@ use warren_operator::declarations::sync::namespace::{
 
 use super::*;
 
-impl World {
+impl ManagedBroker {
     pub(super) async fn declare(&mut self, desired: &DesiredNamespace) -> Result<SyncReport> {
         let mut sync = NamespaceSync::new(&self.api, &self.uid, "shop", &mut self.cache);
         sync.declare("uid", desired).await?;
@@ -50,87 +50,97 @@ fn long_objects(count: usize) -> Vec<BrokerObject> {
 
 #[tokio::test]
 async fn leftovers_count_against_the_limit_and_users_come_first() -> Result<()> {
-    let mut world = World::new()?;
+    let mut managed = ManagedBroker::new()?;
     let leftovers = Records {
         own: long_objects(22),
         inherited: Vec::new(),
     };
-    inventory().write(&world.api, &leftovers).await?;
+    inventory().write(&managed.api, &leftovers).await?;
     let mut desired = namespace(
         &["app"],
         json!({"queues": [{"vhost": "shop", "name": "q"}]}),
     )?;
     desired.keeps_topology = true;
-    let report = world.declare(&desired).await?;
-    assert_eq!(reasons(&report.topology), [("queue q in shop", "TooLong")]);
-    assert!(!world.exists("/api/queues/shop/q").await?);
-    assert!(world.exists("/api/users/app").await?);
-    assert!(inventory().read(&world.api).await?.own[0].is_user());
+    let report = managed.declare(&desired).await?;
+    assert_eq!(
+        reasons(&report.topology),
+        [("queue q in shop", ObjectReason::TooLong)]
+    );
+    assert!(!managed.exists("/api/queues/shop/q").await?);
+    assert!(managed.exists("/api/users/app").await?);
+    assert!(inventory().read(&managed.api).await?.own[0].is_user());
     Ok(())
 }
 
 #[tokio::test]
 async fn users_are_revoked_although_the_inventory_cannot_grow() -> Result<()> {
-    let mut world = World::new()?;
-    world.declare(&namespace(&["old"], json!({}))?).await?;
-    let mut full = inventory().read(&world.api).await?;
+    let mut managed = ManagedBroker::new()?;
+    managed.declare(&namespace(&["old"], json!({}))?).await?;
+    let mut full = inventory().read(&managed.api).await?;
     full.own.extend(long_objects(63));
-    inventory().write(&world.api, &full).await?;
+    inventory().write(&managed.api, &full).await?;
     let names: Vec<String> = (0..100).map(|number| format!("{number:0200}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let result = world.declare(&namespace(&names, json!({}))?).await;
+    let result = managed.declare(&namespace(&names, json!({}))?).await;
     let error = result.err().context("the inventory has room")?;
     ensure!(error.to_string().contains("the limit is 64"), "{error}");
-    assert!(!world.exists("/api/users/old").await?);
-    assert!(!world.exists(&format!("/api/users/{}", names[0])).await?);
+    assert!(!managed.exists("/api/users/old").await?);
+    assert!(!managed.exists(&format!("/api/users/{}", names[0])).await?);
     Ok(())
 }
 
 fn queue_with_policy(type_: &str, definition: &Value) -> Result<DesiredNamespace> {
-    let topology = json!({
-        "queues": [{"vhost": "shop", "name": "q", "arguments": {"x-queue-type": type_}}],
-        "policies": [{"vhost": "shop", "name": "q", "pattern": "^q$", "applyTo": "queues", "definition": definition}],
-    });
-    namespace(&[], topology)
+    let queue = json!({"vhost": "shop", "name": "q", "type": type_, "policy": definition});
+    namespace(&[], json!({"queues": [queue]}))
 }
 
 #[tokio::test]
 async fn policy_for_another_type_of_queue_is_reported() -> Result<()> {
     let (suitable, quorum_only) = (json!({"max-length": 9}), json!({"delivery-limit": 3}));
-    let mut world = World::new()?;
-    let report = world
+    let mut managed = ManagedBroker::new()?;
+    let report = managed
         .declare(&queue_with_policy("classic", &suitable)?)
         .await?;
     assert_eq!(report.topology, []);
 
-    let report = world
+    let report = managed
         .declare(&queue_with_policy("quorum", &quorum_only)?)
         .await?;
-    assert_eq!(reasons(&report.topology), [("queue q in shop", "Refused")]);
-    let queue = world
+    assert_eq!(
+        reasons(&report.topology),
+        [("queue q in shop", ObjectReason::ArgumentsDiffer)]
+    );
+    let queue = managed
         .request_by_user(Method::GET, "/api/queues/shop/q", Value::Null)
         .await?;
     assert_eq!(queue["effective_policy_definition"], suitable);
 
-    let report = world
+    let report = managed
         .declare(&queue_with_policy("classic", &quorum_only)?)
         .await?;
-    assert_eq!(reasons(&report.topology), [("policy q in shop", "Refused")]);
+    assert_eq!(
+        reasons(&report.topology),
+        [("policy q in shop", ObjectReason::Refused)]
+    );
+    let queue = managed
+        .request_by_user(Method::GET, "/api/queues/shop/q", Value::Null)
+        .await?;
+    assert_eq!(queue["effective_policy_definition"], suitable);
     Ok(())
 }
 
 #[tokio::test]
 async fn policies_apply_to_quorum_queues_and_streams() -> Result<()> {
-    let mut world = World::new()?;
+    let mut managed = ManagedBroker::new()?;
     for type_ in ["quorum", "stream"] {
         let desired = queue_with_policy(type_, &json!({"max-length-bytes": 1_000_000}))?;
         for _ in 0..2 {
-            assert_eq!(world.declare(&desired).await?.topology, []);
-            world
+            assert_eq!(managed.declare(&desired).await?.topology, []);
+            managed
                 .request_by_user(Method::DELETE, "/api/policies/shop/q", Value::Null)
                 .await?;
         }
-        world
+        managed
             .request_by_user(Method::DELETE, "/api/queues/shop/q", Value::Null)
             .await?;
     }
@@ -151,9 +161,9 @@ async fn disposable_queue_and_delayed_exchange_are_deleted_unless_protected() ->
     .into();
     let message =
         json!({"properties": {}, "routing_key": "q", "payload": "x", "payload_encoding": "string"});
-    let mut world = World::new()?;
-    assert_eq!(world.declare(&desired).await?.topology, []);
-    world
+    let mut managed = ManagedBroker::new()?;
+    assert_eq!(managed.declare(&desired).await?.topology, []);
+    managed
         .request_by_user(
             Method::POST,
             "/api/exchanges/shop/amq.default/publish",
@@ -161,12 +171,191 @@ async fn disposable_queue_and_delayed_exchange_are_deleted_unless_protected() ->
         )
         .await?;
     for protected in [&desired.disposable, &BTreeSet::new()] {
-        assert!(!world.release(protected).await?);
-        assert!(world.exists("/api/queues/shop/q").await?);
-        assert!(world.exists("/api/exchanges/shop/x").await?);
+        assert!(!managed.release(protected).await?);
+        assert!(managed.exists("/api/queues/shop/q").await?);
+        assert!(managed.exists("/api/exchanges/shop/x").await?);
     }
-    world.declare(&desired).await?;
-    assert!(world.release(&BTreeSet::new()).await?);
-    assert!(!world.exists("/api/vhosts/shop").await?);
+    managed.declare(&desired).await?;
+    assert!(managed.release(&BTreeSet::new()).await?);
+    assert!(!managed.exists("/api/vhosts/shop").await?);
+    Ok(())
+}
+
+#[tokio::test]
+async fn operator_ends_only_its_own_pauses() -> Result<()> {
+    let mut managed = ManagedBroker::new()?;
+    let queues = ["own", "other"].map(|name| json!({"vhost": "shop", "name": name}));
+    let running = namespace(&[], json!({ "queues": queues }))?;
+    let paused = DesiredNamespace {
+        paused: ["own".to_owned(), "other".to_owned()].into(),
+        ..running.clone()
+    };
+    managed.declare(&running).await?;
+    managed
+        .request_by_user(Method::PUT, "/api/queues/shop/other/pause", Value::Null)
+        .await?;
+    for (desired, own) in [(&paused, "paused"), (&running, "running")] {
+        assert_eq!(managed.declare(desired).await?.topology, []);
+        for (name, state) in [("own", own), ("other", "paused")] {
+            let path = format!("/api/queues/shop/{name}");
+            let queue = managed.request_by_user(Method::GET, &path, Value::Null);
+            assert_eq!(queue.await?["state"], state, "{name}");
+        }
+    }
+    let list = "/api/global-parameters/warren_paused_shop_0";
+    assert!(!managed.exists(list).await?);
+    Ok(())
+}
+
+#[tokio::test]
+async fn queue_that_an_application_has_declared_differently_stays_untouched() -> Result<()> {
+    let mut managed = ManagedBroker::new()?;
+    let nothing = namespace(&[], json!({}))?;
+    managed.declare(&nothing).await?;
+    let path = "/api/queues/shop/q";
+    let durable = json!({"durable": true});
+    managed.request_by_user(Method::PUT, path, durable).await?;
+    let mut desired = queue_with_policy("quorum", &json!({"max-length": 9}))?;
+    desired.disposable = [MessageStore::Queue("q".into())].into();
+    desired.paused = ["q".to_owned()].into();
+    assert_eq!(
+        reasons(&managed.declare(&desired).await?.topology),
+        [("queue q in shop", ObjectReason::ArgumentsDiffer)]
+    );
+    let queue = managed
+        .request_by_user(Method::GET, path, Value::Null)
+        .await?;
+    assert_ne!(queue["state"], "paused");
+    managed.declare(&nothing).await?;
+    assert!(managed.exists(path).await?);
+    Ok(())
+}
+
+#[tokio::test]
+async fn dead_letters_for_a_missing_queue_are_reported() -> Result<()> {
+    let policy = json!({"dead-letter-exchange": "", "dead-letter-routing-key": "typo"});
+    let desired = queue_with_policy("classic", &policy)?;
+    assert_eq!(
+        reasons(&ManagedBroker::new()?.declare(&desired).await?.topology),
+        [("policy q in shop", ObjectReason::ExchangeMissing)]
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn subscription_exchange_changes_its_type_unless_an_application_has_bound_to_it() -> Result<()>
+{
+    let with_type = |type_: &str| {
+        let arguments = json!({"x-source-vhost": "bank"});
+        let exchange = json!({"vhost": "shop", "name": "bank/x", "type": type_, "internal": true, "arguments": arguments});
+        namespace(&[], json!({"exchanges": [exchange]}))
+    };
+    let mut managed = ManagedBroker::new()?;
+    managed.declare(&with_type("topic")?).await?;
+    let queue = "/api/queues/shop/temporary";
+    managed
+        .request_by_user(Method::PUT, queue, json!({"durable": true}))
+        .await?;
+    let binding = "/api/bindings/shop/e/bank%2Fx/q/temporary";
+    let key = json!({"routing_key": "k"});
+    managed.request_by_user(Method::POST, binding, key).await?;
+    assert_eq!(
+        reasons(&managed.declare(&with_type("direct")?).await?.topology),
+        [("exchange bank/x in shop", ObjectReason::ArgumentsDiffer)]
+    );
+    managed
+        .request_by_user(Method::DELETE, queue, Value::Null)
+        .await?;
+    assert_eq!(managed.declare(&with_type("direct")?).await?.topology, []);
+    let exchange = "/api/exchanges/shop/bank%2Fx";
+    let exchange = managed
+        .request_by_user(Method::GET, exchange, Value::Null)
+        .await?;
+    assert_eq!(exchange["type"], "direct");
+    Ok(())
+}
+
+#[tokio::test]
+async fn withdrawn_virtual_host_closes_the_connections_to_it() -> Result<()> {
+    let with_vhosts = |vhosts: &[&str]| {
+        let permissions: Vec<_> = vhosts.iter().map(|vhost| json!({"vhost": vhost})).collect();
+        let users = json!([{"name": "app", "permissions": permissions}]);
+        declared(users, "secret", json!({"vhosts": [{"name": "bank"}]}))
+    };
+    let mut managed = ManagedBroker::new()?;
+    managed.synchronize(&with_vhosts(&["/", "bank"])?).await?;
+    let open = |vhost| Connection::open_as(managed.broker.address, "app", "secret", vhost);
+    let _connections = (open("/")?, open("bank")?);
+    wait_for_connections(&managed, json!([{"vhost": "/"}, {"vhost": "bank"}])).await?;
+    managed.synchronize(&with_vhosts(&["/"])?).await?;
+    wait_for_connections(&managed, json!([{"vhost": "/"}])).await
+}
+
+async fn wait_for_connections(managed: &ManagedBroker, expected: Value) -> Result<()> {
+    let path = "/api/connections?columns=vhost&sort=vhost";
+    let listed = async {
+        while managed
+            .request_by_user(Method::GET, path, Value::Null)
+            .await?
+            != expected
+        {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        Ok(())
+    };
+    tokio::time::timeout(HANG, listed).await?
+}
+
+#[tokio::test]
+async fn objects_that_an_application_has_declared_first_outlast_their_queue() -> Result<()> {
+    let mut managed = ManagedBroker::new()?;
+    let nothing = namespace(&[], json!({}))?;
+    managed.declare(&nothing).await?;
+    let binding = "/api/bindings/shop/e/x/q/q";
+    for (method, path, body) in [
+        (
+            Method::PUT,
+            "/api/exchanges/shop/x",
+            json!({"type": "topic", "durable": true}),
+        ),
+        (Method::PUT, "/api/queues/shop/q", json!({"durable": true})),
+        (Method::POST, binding, json!({"routing_key": "k"})),
+    ] {
+        managed.request_by_user(method, path, body).await?;
+    }
+    let queue = json!({"vhost": "shop", "name": "q", "type": "classic", "bindings": [{"exchange": "x", "routingKey": "k"}]});
+    let exchange = json!({"vhost": "shop", "name": "x", "type": "topic"});
+    let desired = namespace(&[], json!({"queues": [queue], "exchanges": [exchange]}))?;
+    assert_eq!(managed.declare(&desired).await?.topology, []);
+    managed.declare(&nothing).await?;
+    let bindings = managed
+        .request_by_user(Method::GET, binding, Value::Null)
+        .await?;
+    assert_eq!(bindings[0]["routing_key"], "k");
+    Ok(())
+}
+
+#[tokio::test]
+async fn retained_queue_keeps_its_policy_and_messages_beside_a_queue_that_differs() -> Result<()> {
+    let mut managed = ManagedBroker::new()?;
+    let (policy, nothing) = (json!({"max-length": 9}), namespace(&[], json!({}))?);
+    managed
+        .declare(&queue_with_policy("quorum", &policy)?)
+        .await?;
+    let message =
+        json!({"properties": {}, "routing_key": "q", "payload": "x", "payload_encoding": "string"});
+    let publish = "/api/exchanges/shop/amq.default/publish";
+    managed
+        .request_by_user(Method::POST, publish, message)
+        .await?;
+    let mut differing = queue_with_policy("classic", &json!({}))?;
+    differing.disposable = [MessageStore::Queue("q".into())].into();
+    for desired in [&nothing, &differing, &nothing] {
+        managed.declare(desired).await?;
+        let queue = managed
+            .request_by_user(Method::GET, "/api/queues/shop/q", Value::Null)
+            .await?;
+        assert_eq!(queue["effective_policy_definition"], policy);
+    }
     Ok(())
 }

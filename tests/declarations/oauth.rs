@@ -5,13 +5,13 @@ use std::ffi::OsStr;
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use warren_operator::api::MessageQueue;
-use warren_operator::auth::default_user::DefaultUser;
-use warren_operator::auth::issuer_ca::ConfigMaps;
-use warren_operator::observe::{Observed, ObservedTls};
-use warren_operator::resources::Objects;
-use warren_operator::validate::{Plan, validate};
-use warren_operator::watch::optional_apis::InstalledApis;
-use warren_tests::harness::{AUDIENCE, Key, Provider};
+use warren_operator::message_queue::auth::default_user::DefaultUser;
+use warren_operator::message_queue::auth::issuer_ca::ConfigMaps;
+use warren_operator::message_queue::observe::{Observed, ObservedTls};
+use warren_operator::message_queue::resources::Objects;
+use warren_operator::message_queue::validate::{Plan, validate};
+use warren_operator::message_queue::watch::optional_apis::InstalledApis;
+use warren_testkit::{AUDIENCE, IdentityProvider, Key};
 
 use super::*;
 
@@ -44,7 +44,7 @@ fn mount(folder: &DataFolder, auth: Value, issuer_config_maps: ConfigMaps) -> Re
         apis: InstalledApis::default(),
         replication: None,
     };
-    let settings = warren_operator::config::Settings {
+    let settings = warren_operator::message_queue::settings::Settings {
         broker_image: "broker".into(),
         broker_image_pull_secrets: Vec::new(),
         cluster_domain: "cluster.local".into(),
@@ -76,7 +76,7 @@ fn mount(folder: &DataFolder, auth: Value, issuer_config_maps: ConfigMaps) -> Re
 #[test]
 fn token_of_a_declared_issuer_grants_its_scopes() -> Result<()> {
     let key = Key::ed25519("k")?;
-    let provider = Provider::start(&[&key])?;
+    let provider = IdentityProvider::start(&[&key])?;
     let issuer = json!({
         "issuer": provider.issuer, "audience": AUDIENCE, "algorithms": ["EdDSA"], "usernameClaims": ["sub"],
         "caConfigMapRef": {"name": "corporate-ca"}, "scopeAliases": {"reader": ["rabbitmq.read:*/orders"]},

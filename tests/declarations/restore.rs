@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use warren_operator::api::ObjectReason;
 use warren_operator::declarations::sync::namespace::{
     DesiredNamespace, MessageStore, NamespaceSync,
 };
@@ -10,7 +11,7 @@ use warren_operator::declarations::sync::namespace::{
 use super::namespace::namespace;
 use super::*;
 
-impl World {
+impl ManagedBroker {
     /// Gives the broker to a MessageQueue with another UID.
     fn replace_message_queue(&mut self) {
         self.uid.push_str("-next");
@@ -62,79 +63,79 @@ fn team(names: &[&str]) -> Result<DesiredNamespace> {
 }
 
 /// A broker that has [`team`] from an earlier MessageQueue, with a message in each queue.
-async fn restored(names: &[&str]) -> Result<World> {
-    let mut world = World::new()?;
-    let report = world.declare(&team(names)?).await?;
+async fn restored(names: &[&str]) -> Result<ManagedBroker> {
+    let mut managed = ManagedBroker::new()?;
+    let report = managed.declare(&team(names)?).await?;
     ensure!(report.topology.is_empty(), "{report:?}");
     for name in names {
-        world.publish_in_shop(name).await?;
+        managed.publish_in_shop(name).await?;
     }
-    world.replace_message_queue();
-    Ok(world)
+    managed.replace_message_queue();
+    Ok(managed)
 }
 
 #[tokio::test]
 async fn team_without_objects_for_the_new_message_queue_loses_nothing() -> Result<()> {
-    let mut world = restored(&["a"]).await?;
+    let mut managed = restored(&["a"]).await?;
     for _ in 0..2 {
-        assert!(!world.release(&BTreeSet::new()).await?);
-        world.check_intact("a").await?;
+        assert!(!managed.release(&BTreeSet::new()).await?);
+        managed.check_intact("a").await?;
     }
     Ok(())
 }
 
 #[tokio::test]
 async fn queues_are_adopted_one_by_one_and_only_adopted_ones_are_deleted() -> Result<()> {
-    let mut world = restored(&["a", "b", "c"]).await?;
-    let report = world.declare(&team(&["a"])?).await?;
+    let mut managed = restored(&["a", "b", "c"]).await?;
+    let report = managed.declare(&team(&["a"])?).await?;
     assert!(report.deleted.is_empty(), "{report:?}");
     assert_eq!(report.inherited.len(), 10, "{report:?}");
-    let report = world.declare(&team(&["a", "b"])?).await?;
+    let report = managed.declare(&team(&["a", "b"])?).await?;
     assert_eq!(report.inherited.len(), 5, "{report:?}");
     for name in ["a", "b", "c"] {
-        world.check_intact(name).await?;
+        managed.check_intact(name).await?;
     }
 
     // The team deletes its objects while no operator runs.
-    world.cache = SyncCache::default();
-    assert!(!world.release(&BTreeSet::new()).await?);
+    managed.cache = SyncCache::default();
+    assert!(!managed.release(&BTreeSet::new()).await?);
     for path in ["queues/shop/a", "queues/shop/b", "users/a"] {
-        assert!(!world.exists(&format!("/api/{path}")).await?, "{path}");
+        assert!(!managed.exists(&format!("/api/{path}")).await?, "{path}");
     }
-    world.check_intact("c").await
+    managed.check_intact("c").await
 }
 
 #[tokio::test]
 async fn adopted_queue_loses_the_policy_and_bindings_that_its_declaration_lacks() -> Result<()> {
-    let mut world = restored(&["a", "b"]).await?;
+    let mut managed = restored(&["a", "b"]).await?;
     let topology = json!({"queues": [{"vhost": "shop", "name": "a"}]});
-    world.declare(&namespace(&[], topology)?).await?;
-    assert!(!world.exists("/api/policies/shop/a").await?);
-    assert_eq!(world.get("/api/bindings/shop/e/a/q/a").await?, json!([]));
-    assert!(world.exists("/api/queues/shop/a").await?);
-    assert!(world.exists("/api/exchanges/shop/a").await?);
-    world.check_intact("b").await
+    managed.declare(&namespace(&[], topology)?).await?;
+    assert!(!managed.exists("/api/policies/shop/a").await?);
+    assert_eq!(managed.get("/api/bindings/shop/e/a/q/a").await?, json!([]));
+    assert!(managed.exists("/api/queues/shop/a").await?);
+    assert!(managed.exists("/api/exchanges/shop/a").await?);
+    managed.check_intact("b").await
 }
 
 #[tokio::test]
 async fn second_restore_inherits_adopted_and_inherited_objects() -> Result<()> {
-    let mut world = restored(&["a", "b"]).await?;
-    world.declare(&team(&["a"])?).await?;
-    world.replace_message_queue();
-    let report = world.declare(&team(&[])?).await?;
+    let mut managed = restored(&["a", "b"]).await?;
+    managed.declare(&team(&["a"])?).await?;
+    managed.replace_message_queue();
+    let report = managed.declare(&team(&[])?).await?;
     assert_eq!(report.inherited.len(), 10, "{report:?}");
-    world.check_intact("a").await?;
-    world.check_intact("b").await
+    managed.check_intact("a").await?;
+    managed.check_intact("b").await
 }
 
 #[tokio::test]
 async fn earlier_deletion_policy_does_not_apply_to_an_adopted_queue() -> Result<()> {
-    let mut world = restored(&["a"]).await?;
+    let mut managed = restored(&["a"]).await?;
     let mut retaining = team(&["a"])?;
     retaining.disposable.clear();
-    world.declare(&retaining).await?;
-    assert!(!world.release(&BTreeSet::new()).await?);
-    assert!(world.exists("/api/queues/shop/a").await?);
+    managed.declare(&retaining).await?;
+    assert!(!managed.release(&BTreeSet::new()).await?);
+    assert!(managed.exists("/api/queues/shop/a").await?);
     Ok(())
 }
 
@@ -148,72 +149,72 @@ async fn adopted_delayed_exchange_stays_for_an_inherited_queue() -> Result<()> {
         });
         namespace(&[], topology)
     };
-    let mut world = World::new()?;
-    world.declare(&with_queue("old")?).await?;
-    world.replace_message_queue();
+    let mut managed = ManagedBroker::new()?;
+    managed.declare(&with_queue("old")?).await?;
+    managed.replace_message_queue();
     let mut desired = with_queue("new")?;
     desired.disposable = [
         MessageStore::Queue("new".into()),
         MessageStore::Exchange("x".into()),
     ]
     .into();
-    world.declare(&desired).await?;
-    world.release(&BTreeSet::new()).await?;
-    assert!(!world.exists("/api/queues/shop/new").await?);
-    assert!(world.exists("/api/exchanges/shop/x").await?);
+    managed.declare(&desired).await?;
+    managed.release(&BTreeSet::new()).await?;
+    assert!(!managed.exists("/api/queues/shop/new").await?);
+    assert!(managed.exists("/api/exchanges/shop/x").await?);
     Ok(())
 }
 
 #[tokio::test]
 async fn refused_namespace_loses_its_inherited_users_and_keeps_its_queues() -> Result<()> {
-    let mut world = restored(&["a"]).await?;
-    let mut sync = NamespaceSync::new(&world.api, &world.uid, "shop", &mut world.cache);
+    let mut managed = restored(&["a"]).await?;
+    let mut sync = NamespaceSync::new(&managed.api, &managed.uid, "shop", &mut managed.cache);
     sync.revoke().await?;
     assert_eq!(sync.into_report().deleted, ["user a"]);
-    assert!(!world.release(&BTreeSet::new()).await?);
-    assert!(world.exists("/api/queues/shop/a").await?);
+    assert!(!managed.release(&BTreeSet::new()).await?);
+    assert!(managed.exists("/api/queues/shop/a").await?);
     Ok(())
 }
 
 #[tokio::test]
 async fn inherited_user_loses_its_permissions_in_other_namespaces() -> Result<()> {
-    let mut world = restored(&["a"]).await?;
+    let mut managed = restored(&["a"]).await?;
     let publish = json!({"configure": "", "write": "^orders$", "read": ""});
-    world
+    managed
         .request_by_user(Method::PUT, "/api/vhosts/billing", json!({}))
         .await?;
-    world
+    managed
         .request_by_user(Method::PUT, "/api/permissions/billing/a", publish)
         .await?;
-    world.release(&BTreeSet::new()).await?;
-    assert!(!world.exists("/api/permissions/billing/a").await?);
-    world.check_intact("a").await
+    managed.release(&BTreeSet::new()).await?;
+    assert!(!managed.exists("/api/permissions/billing/a").await?);
+    managed.check_intact("a").await
 }
 
 #[tokio::test]
 async fn message_queue_takes_over_an_inherited_user_of_a_team() -> Result<()> {
-    let mut world = restored(&["a"]).await?;
+    let mut managed = restored(&["a"]).await?;
     let users = json!([{"name": "a", "permissions": [{"read": ".*"}]}]);
-    world
+    managed
         .synchronize(&declared(users, "one", json!({}))?)
         .await?;
-    world.release(&BTreeSet::new()).await?;
-    assert!(world.exists("/api/permissions/%2F/a").await?);
+    managed.release(&BTreeSet::new()).await?;
+    assert!(managed.exists("/api/permissions/%2F/a").await?);
     Ok(())
 }
 
 #[tokio::test]
 async fn inherited_objects_are_forgotten_after_an_administrator_deletes_them() -> Result<()> {
-    let mut world = restored(&["a"]).await?;
+    let mut managed = restored(&["a"]).await?;
     for path in ["/api/vhosts/shop", "/api/users/a"] {
-        world
+        managed
             .request_by_user(Method::DELETE, path, Value::Null)
             .await?;
     }
-    assert!(world.release(&BTreeSet::new()).await?);
+    assert!(managed.release(&BTreeSet::new()).await?);
     for list in ["namespace", "disposable"] {
         let path = format!("/api/global-parameters/warren_{list}_shop_0");
-        assert!(!world.exists(&path).await?, "{path}");
+        assert!(!managed.exists(&path).await?, "{path}");
     }
     Ok(())
 }
@@ -223,17 +224,20 @@ async fn objects_that_the_new_manifest_lacks_stay_and_are_reported() -> Result<(
     let mut topology = shop();
     topology["deletionPolicy"] = "Delete".into();
     let all = declared(json!([{"name": "app"}]), "one", topology)?;
-    let mut world = World::new()?;
-    world.synchronize(&all).await?;
-    world.replace_message_queue();
+    let mut managed = ManagedBroker::new()?;
+    managed.synchronize(&all).await?;
+    managed.replace_message_queue();
     for _ in 0..2 {
-        let report = world.synchronize(&DesiredState::empty()).await?;
+        let report = managed.synchronize(&DesiredState::empty()).await?;
         assert!(report.deleted.is_empty(), "{report:?}");
-        assert_eq!(reasons(&report.users), [("user app", "Inherited")]);
+        assert_eq!(
+            reasons(&report.users),
+            [("user app", ObjectReason::Inherited)]
+        );
         assert_eq!(report.topology.len(), 6, "{report:?}");
     }
-    assert_eq!(world.synchronize(&all).await?, SyncReport::default());
-    let report = world.synchronize(&DesiredState::empty()).await?;
+    assert_eq!(managed.synchronize(&all).await?, SyncReport::default());
+    let report = managed.synchronize(&DesiredState::empty()).await?;
     assert_eq!(report.deleted.len(), 7, "{report:?}");
     Ok(())
 }

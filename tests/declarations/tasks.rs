@@ -12,12 +12,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::{sleep, timeout};
 use tower::service_fn;
-use warren_operator::api::{Auth, MessageQueue, MessageQueueSpec, Topology};
-use warren_operator::auth::default_user::NextPassword;
+use warren_operator::api::names::QueueRef;
+use warren_operator::api::{Auth, MessageQueue, MessageQueueSpec, ObjectReason, Topology};
+use warren_operator::broker_api::credentials::NextPassword;
 use warren_operator::declarations::backup::BackupSpec;
 use warren_operator::declarations::password::is_hash_of;
 use warren_operator::declarations::tasks::{DeclarationSpec, DeclarationStatus, DeclarationTasks};
-use warren_operator::names::QueueRef;
 
 use super::*;
 
@@ -96,8 +96,8 @@ async fn wait_for(what: &str, holds: impl AsyncFn() -> bool) -> Result<Duration>
 }
 
 /// Compares with the password hash. Failed logins would delay the next ones.
-async fn has_password(world: &World, password: &str) -> bool {
-    let user = world
+async fn has_password(managed: &ManagedBroker, password: &str) -> bool {
+    let user = managed
         .request_by_user(Method::GET, "/api/users/app", Value::Null)
         .await
         .unwrap_or_default();
@@ -106,10 +106,10 @@ async fn has_password(world: &World, password: &str) -> bool {
 }
 
 /// Input of the task for `hello`, whose broker is ready.
-fn spec(world: &World, auth: Value) -> Result<DeclarationSpec> {
+fn spec(managed: &ManagedBroker, auth: Value) -> Result<DeclarationSpec> {
     Ok(DeclarationSpec {
-        uid: world.uid.clone(),
-        endpoint: Some(world.endpoint()),
+        uid: managed.uid.clone(),
+        endpoint: Some(managed.endpoint()),
         pods: vec!["hello-0".into()],
         mounted_versions: vec![Some("1".into())],
         external_secret: None,
@@ -134,7 +134,7 @@ fn hello() -> MessageQueue {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn passwords_are_rotated_and_deleted_objects_are_restored() -> Result<()> {
-    let (world, server) = (World::new()?, ApiServer::default());
+    let (managed, server) = (ManagedBroker::new()?, ApiServer::default());
     let (changed, mut told) = unbounded_channel();
     let tasks = DeclarationTasks::new(server.client(), changed);
     let user =
@@ -142,20 +142,20 @@ async fn passwords_are_rotated_and_deleted_objects_are_restored() -> Result<()> 
     let topology = serde_json::from_value(json!({"queues": [{"name": "q"}]}))?;
     let spec = DeclarationSpec {
         topology,
-        ..spec(&world, json!({"users": [user]}))?
+        ..spec(&managed, json!({"users": [user]}))?
     };
     let queue = hello();
     let flaws = || tasks.status(&queue).map(|state| state.users);
 
     tasks.set(&hello_ref(), spec.clone());
     wait_for("the missing Secret is reported", async || {
-        flaws().is_some_and(|flaws| reasons(&flaws) == [("user app", "SecretMissing")])
+        flaws().is_some_and(|flaws| reasons(&flaws) == [("user app", ObjectReason::SecretMissing)])
     })
     .await?;
     // "one", then "two".
     for (encoded, password) in [("b25l", "one"), ("dHdv", "two")] {
         server.set(encoded);
-        let elapsed = wait_for(password, async || has_password(&world, password).await).await?;
+        let elapsed = wait_for(password, async || has_password(&managed, password).await).await?;
         eprintln!("password {password} after {elapsed:?}");
     }
     wait_for("nothing is wrong", async || {
@@ -163,7 +163,7 @@ async fn passwords_are_rotated_and_deleted_objects_are_restored() -> Result<()> 
     })
     .await?;
     assert!(
-        world.logs_in("app", "two") && world.logs_in("app", "one"),
+        managed.logs_in("app", "two") && managed.logs_in("app", "one"),
         "the previous password is not valid"
     );
     assert!(
@@ -171,11 +171,11 @@ async fn passwords_are_rotated_and_deleted_objects_are_restored() -> Result<()> 
         "the MessageQueue is not reconciled"
     );
 
-    world
+    managed
         .request_by_user(Method::DELETE, "/api/queues/%2F/q", Value::Null)
         .await?;
     let elapsed = wait_for("the queue", async || {
-        world.exists("/api/queues/%2F/q").await.is_ok_and(|is| is)
+        managed.exists("/api/queues/%2F/q").await.is_ok_and(|is| is)
     })
     .await?;
     eprintln!("queue after {elapsed:?}");
@@ -202,7 +202,7 @@ async fn passwords_are_rotated_and_deleted_objects_are_restored() -> Result<()> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn next_password_is_reported_once_the_broker_accepts_it() -> Result<()> {
-    let (world, server) = (World::new()?, ApiServer::default());
+    let (managed, server) = (ManagedBroker::new()?, ApiServer::default());
     let (changed, mut told) = unbounded_channel();
     let tasks = DeclarationTasks::new(server.client(), changed);
     let next = NextPassword("tomorrow".into());
@@ -210,12 +210,12 @@ async fn next_password_is_reported_once_the_broker_accepts_it() -> Result<()> {
     let spec = DeclarationSpec {
         next_password: Some(next.clone()),
         topology,
-        ..spec(&world, json!({}))?
+        ..spec(&managed, json!({}))?
     };
     tasks.set(&hello_ref(), spec);
     assert!(told.recv().await.is_some(), "a pass is over");
     assert_eq!(tasks.accepted_password(&hello_ref()), None);
-    std::fs::write(world.folder.path().join(NEXT_PASSWORD), "tomorrow")?;
+    std::fs::write(managed.folder.path().join(NEXT_PASSWORD), "tomorrow")?;
     wait_for("the next password", async || {
         tasks.accepted_password(&hello_ref()).as_ref() == Some(&next)
     })
@@ -229,18 +229,18 @@ async fn next_password_is_reported_once_the_broker_accepts_it() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_of_an_old_declaration_is_not_reported_for_a_new_one() -> Result<()> {
-    let (world, server) = (World::new()?, ApiServer::default());
+    let (managed, server) = (ManagedBroker::new()?, ApiServer::default());
     server.set("b25l");
     let tasks = DeclarationTasks::new(server.client(), unbounded_channel().0);
     let queue = hello();
     let user = |name: &str| json!({"name": name, "passwordSecretRef": {"name": "s"}});
-    let first = spec(&world, json!({"users": [user("app")]}))?;
+    let first = spec(&managed, json!({"users": [user("app")]}))?;
     tasks.set(&hello_ref(), first.clone());
     wait_for("nothing is wrong", async || {
         tasks.status(&queue) == Some(DeclarationStatus::default())
     })
     .await?;
-    let second = spec(&world, json!({"users": [user("app"), user("more")]}))?;
+    let second = spec(&managed, json!({"users": [user("app"), user("more")]}))?;
     tasks.set(&hello_ref(), second);
     assert_eq!(
         tasks.status(&queue),
@@ -251,28 +251,28 @@ async fn status_of_an_old_declaration_is_not_reported_for_a_new_one() -> Result<
         tasks.status(&queue) == Some(DeclarationStatus::default())
     })
     .await?;
-    assert!(world.exists("/api/users/more").await?);
+    assert!(managed.exists("/api/users/more").await?);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unreachable_broker_is_reported() -> Result<()> {
-    let (world, server) = (World::new()?, ApiServer::default());
+    let (managed, server) = (ManagedBroker::new()?, ApiServer::default());
     let tasks = DeclarationTasks::new(server.client(), unbounded_channel().0);
     let mut spec = spec(
-        &world,
+        &managed,
         json!({"users": [{"name": "app", "passwordSecretRef": {"name": "s"}}]}),
     )?;
     // The operator has no CA for the broker's certificate.
     spec.endpoint = Some(Endpoint {
         ca_certificates: Some(String::new()),
-        ..world.endpoint()
+        ..managed.endpoint()
     });
     tasks.set(&hello_ref(), spec);
     let is_reported = async || {
         tasks
             .status(&hello())
-            .is_some_and(|state| reasons(&state.users) == [("broker", "BrokerSilent")])
+            .is_some_and(|state| reasons(&state.users) == [("broker", ObjectReason::BrokerSilent)])
     };
     wait_for("the unreachable broker is reported", is_reported).await?;
     let state = tasks.status(&hello()).context("it was there")?;
@@ -282,15 +282,15 @@ async fn unreachable_broker_is_reported() -> Result<()> {
 }
 
 /// A proxy between the operator and the broker that returns the requested paths.
-async fn start_proxy(world: &World) -> Result<(Endpoint, UnboundedReceiver<String>)> {
+async fn start_proxy(managed: &ManagedBroker) -> Result<(Endpoint, UnboundedReceiver<String>)> {
     let (listener, broker) = (
         TcpListener::bind("127.0.0.1:0").await?,
-        world.broker.management,
+        managed.broker.management,
     );
     let (tell, asked) = unbounded_channel();
     let endpoint = Endpoint {
         address: listener.local_addr()?.to_string(),
-        ..world.endpoint()
+        ..managed.endpoint()
     };
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
@@ -320,12 +320,12 @@ async fn start_proxy(world: &World) -> Result<(Endpoint, UnboundedReceiver<Strin
 
 #[tokio::test(flavor = "multi_thread")]
 async fn synchronised_broker_gets_only_version_requests() -> Result<()> {
-    let (mut world, server) = (World::new()?, ApiServer::default());
+    let (mut managed, server) = (ManagedBroker::new()?, ApiServer::default());
     server.set("b25l");
-    world
+    managed
         .synchronize(&declared(json!([{"name": "app"}]), "one", shop())?)
         .await?;
-    let (endpoint, mut asked) = start_proxy(&world).await?;
+    let (endpoint, mut asked) = start_proxy(&managed).await?;
     let tasks = DeclarationTasks::new(server.client(), unbounded_channel().0);
     let auth = json!({"users": [{"name": "app", "passwordSecretRef": {"name": "s"}}]});
     let topology = serde_json::from_value(shop())?;
@@ -334,7 +334,7 @@ async fn synchronised_broker_gets_only_version_requests() -> Result<()> {
         DeclarationSpec {
             endpoint: Some(endpoint),
             topology,
-            ..spec(&world, auth)?
+            ..spec(&managed, auth)?
         },
     );
     let mut before = String::new();
@@ -355,14 +355,14 @@ async fn synchronised_broker_gets_only_version_requests() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn changed_config_map_reconciles_the_message_queue() -> Result<()> {
-    let (world, server) = (World::new()?, ApiServer::default());
+    let (managed, server) = (ManagedBroker::new()?, ApiServer::default());
     let (changed, mut told) = unbounded_channel();
     let tasks = DeclarationTasks::new(server.client(), changed);
     let copied =
         |version: Option<&str>| [("corporate-ca".to_owned(), version.map(str::to_owned))].into();
     let spec = DeclarationSpec {
         copied_config_maps: copied(None),
-        ..spec(&world, json!({}))?
+        ..spec(&managed, json!({}))?
     };
     tasks.set(&hello_ref(), spec.clone());
     assert!(told.recv().await.is_some(), "a pass is over");

@@ -11,16 +11,16 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use http::Method;
 use serde_json::{Value, json};
-use warren_operator::api::{ObjectProblem, User};
-use warren_operator::auth::credentials::Credentials;
+use warren_operator::api::{ObjectProblem, ObjectReason, User};
+use warren_operator::broker_api::credentials::Credentials;
 use warren_operator::broker_api::{BrokerApi, Endpoint};
 use warren_operator::declarations::desired::{DesiredState, DesiredUser, Login};
 use warren_operator::declarations::password::Password;
 use warren_operator::declarations::sync::{SyncCache, SyncReport, synchronize};
-use warren_tests::harness::{Broker, Connection, DataFolder, HANG};
+use warren_testkit::{Broker, Connection, DataFolder, HANG};
 
 /// A broker with the operator's user, and the operator's state.
-struct World {
+struct ManagedBroker {
     broker: Broker,
     api: BrokerApi,
     /// UID of the MessageQueue.
@@ -36,7 +36,7 @@ const UID: &str = "first";
 /// File with the next password of the operator's user.
 const NEXT_PASSWORD: &str = "next-password";
 
-impl World {
+impl ManagedBroker {
     fn new() -> Result<Self> {
         let folder = DataFolder::new()?;
         let file = |name: &str, text: &str| -> Result<String> {
@@ -150,7 +150,7 @@ fn shop() -> Value {
     json!({
         "vhosts": [{"name": "shop", "description": "orders"}],
         "exchanges": [{"vhost": "shop", "name": "events", "type": "topic"}],
-        "queues": [{"vhost": "shop", "name": "orders/new", "arguments": {"x-message-ttl": 60000, "x-queue-type": "quorum"}}],
+        "queues": [{"vhost": "shop", "name": "orders/new", "type": "quorum", "arguments": {"x-message-ttl": 60000}}],
         "bindings": [
             {"vhost": "shop", "source": "events", "destination": "orders/new", "routingKey": "order.#"},
             {"vhost": "shop", "source": "events", "destination": "orders/new", "routingKey": "a b/c", "arguments": {"n": 1}},
@@ -159,24 +159,24 @@ fn shop() -> Value {
     })
 }
 
-fn reasons(problems: &[ObjectProblem]) -> Vec<(&str, &str)> {
+fn reasons(problems: &[ObjectProblem]) -> Vec<(&str, ObjectReason)> {
     problems
         .iter()
-        .map(|problem| (problem.object.as_str(), problem.reason.as_str()))
+        .map(|problem| (problem.object.as_str(), problem.reason))
         .collect()
 }
 
 #[tokio::test]
 async fn declared_objects_are_created_once_and_restored_after_deletion() -> Result<()> {
-    let mut world = World::new()?;
+    let mut managed = ManagedBroker::new()?;
     let declared = declared(json!([]), "", shop())?;
-    let first = world.synchronize(&declared).await?;
+    let first = managed.synchronize(&declared).await?;
     assert_eq!(first.written.len(), 6, "{first:?}");
     assert_eq!(first.topology, []);
-    assert_eq!(world.synchronize(&declared).await?, SyncReport::default());
+    assert_eq!(managed.synchronize(&declared).await?, SyncReport::default());
     // A new operator process has no cache. It must change no object.
-    world.cache = SyncCache::default();
-    assert_eq!(world.synchronize(&declared).await?, SyncReport::default());
+    managed.cache = SyncCache::default();
+    assert_eq!(managed.synchronize(&declared).await?, SyncReport::default());
     for (path, count) in [
         ("/api/queues/shop/orders%2Fnew", 3),
         ("/api/exchanges/shop/events", 3),
@@ -185,38 +185,38 @@ async fn declared_objects_are_created_once_and_restored_after_deletion() -> Resu
         ("/api/vhosts/shop", 6),
     ] {
         let path = path.replace("%2E%23", ".%2523");
-        world
+        managed
             .request_by_user(Method::DELETE, &path, Value::Null)
             .await
             .context(path.clone())?;
-        let repaired = world.synchronize(&declared).await?;
+        let repaired = managed.synchronize(&declared).await?;
         assert_eq!(
             (repaired.written.len(), repaired.topology.len()),
             (count, 0),
             "{path}: {repaired:?}"
         );
-        assert_eq!(world.synchronize(&declared).await?, SyncReport::default());
+        assert_eq!(managed.synchronize(&declared).await?, SyncReport::default());
     }
     Ok(())
 }
 
 #[tokio::test]
 async fn default_queue_type_applies_to_new_queues_and_reports_existing_ones() -> Result<()> {
-    let mut world = World::new()?;
+    let mut managed = ManagedBroker::new()?;
     let manual = json!({"description": "by hand", "tags": "a,b"});
-    let created = world.request_by_user(Method::PUT, "/api/vhosts/shop", manual);
+    let created = managed.request_by_user(Method::PUT, "/api/vhosts/shop", manual);
     created.await?;
     let mut queues = vec![json!({"vhost": "shop", "name": "temporary", "autoDelete": true})];
-    let conflict = vec![("queue classic in shop", "Refused")];
+    let conflict = vec![("queue classic in shop", ObjectReason::ArgumentsDiffer)];
     for (kind, problems) in [("classic", vec![]), ("quorum", conflict)] {
         queues.push(json!({"vhost": "shop", "name": kind}));
         let vhost = json!({"name": "shop", "defaultQueueType": kind});
         let declared = declared(json!([]), "", json!({"vhosts": [vhost], "queues": queues}))?;
         assert_eq!(
-            reasons(&world.synchronize(&declared).await?.topology),
+            reasons(&managed.synchronize(&declared).await?.topology),
             problems
         );
-        let vhost = world.request_by_user(Method::GET, "/api/vhosts/shop", Value::Null);
+        let vhost = managed.request_by_user(Method::GET, "/api/vhosts/shop", Value::Null);
         let vhost = vhost.await?;
         assert_eq!(vhost["default_queue_type"], kind);
         assert_eq!(vhost["description"], "by hand");
@@ -224,34 +224,97 @@ async fn default_queue_type_applies_to_new_queues_and_reports_existing_ones() ->
     }
     for kind in ["classic", "quorum"] {
         let path = format!("/api/queues/shop/{kind}");
-        let queue = world.request_by_user(Method::GET, &path, Value::Null);
+        let queue = managed.request_by_user(Method::GET, &path, Value::Null);
         assert_eq!(queue.await?["type"], kind);
     }
     Ok(())
 }
 
 #[tokio::test]
+async fn policy_of_a_queue_follows_its_settings() -> Result<()> {
+    let mut managed = ManagedBroker::new()?;
+    let with_queue = |queue: Value| declared(json!([]), "", json!({"queues": [queue]}));
+    let queue = json!({"name": "q", "type": "quorum", "deadLetters": {"after": 3}, "bindings": [{"exchange": "amq.topic"}]});
+    let first = managed.synchronize(&with_queue(queue)?).await?;
+    assert_eq!(
+        (first.written.len(), first.topology.len()),
+        (4, 0),
+        "{first:?}"
+    );
+    let found = managed
+        .request_by_user(Method::GET, "/api/queues/%2F/q", Value::Null)
+        .await?;
+    assert_eq!(found["effective_policy_definition"]["delivery-limit"], 2);
+
+    let only_for_streams = json!({"name": "q", "type": "quorum", "policy": {"max-age": "1D"}});
+    let report = managed.synchronize(&with_queue(only_for_streams)?).await?;
+    assert_eq!(
+        reasons(&report.topology),
+        [("policy q in /", ObjectReason::Refused)]
+    );
+
+    // The default Retain keeps the binding and the dead letters, but not the policy.
+    let plain = with_queue(json!({"name": "q", "type": "quorum"}))?;
+    assert_eq!(
+        managed.synchronize(&plain).await?.deleted,
+        ["policy q in /"]
+    );
+    assert!(managed.exists("/api/queues/%2F/q.dead-letters").await?);
+    Ok(())
+}
+
+#[tokio::test]
+async fn removed_queue_with_messages_keeps_its_dead_letters() -> Result<()> {
+    let mut managed = ManagedBroker::new()?;
+    let with_queues = |queues: Value| {
+        declared(
+            json!([]),
+            "",
+            json!({"deletionPolicy": "Delete", "queues": queues}),
+        )
+    };
+    managed
+        .synchronize(&with_queues(json!([{"name": "q", "deadLetters": {}}]))?)
+        .await?;
+    managed.publish("q").await?;
+    let none = with_queues(json!([]))?;
+    let report = managed.synchronize(&none).await?;
+    assert_eq!(
+        reasons(&report.topology),
+        [("queue q in /", ObjectReason::NotDeleted)]
+    );
+    assert!(report.deleted.is_empty(), "{report:?}");
+
+    managed
+        .request_by_user(Method::DELETE, "/api/queues/%2F/q/contents", Value::Null)
+        .await?;
+    let expected = ["queue q in /", "queue q.dead-letters in /", "policy q in /"];
+    assert_eq!(managed.synchronize(&none).await?.deleted, expected);
+    Ok(())
+}
+
+#[tokio::test]
 async fn changed_objects_are_repaired_or_reported() -> Result<()> {
-    let mut world = World::new()?;
+    let mut managed = ManagedBroker::new()?;
     let declared = declared(json!([]), "", shop())?;
-    world.synchronize(&declared).await?;
+    managed.synchronize(&declared).await?;
     let longer = json!({"pattern": "^o", "definition": {"max-length": 10}});
-    world
+    managed
         .request_by_user(Method::PUT, "/api/policies/shop/short", longer)
         .await?;
     assert_eq!(
-        world.synchronize(&declared).await?.written,
+        managed.synchronize(&declared).await?.written,
         ["policy short in shop"]
     );
-    let policy = world
+    let policy = managed
         .request_by_user(Method::GET, "/api/policies/shop/short", Value::Null)
         .await?;
     assert_eq!(policy["definition"], json!({"max-length": 9}));
 
-    world
+    managed
         .request_by_user(Method::DELETE, "/api/exchanges/shop/events", Value::Null)
         .await?;
-    world
+    managed
         .request_by_user(
             Method::PUT,
             "/api/exchanges/shop/events",
@@ -259,10 +322,10 @@ async fn changed_objects_are_repaired_or_reported() -> Result<()> {
         )
         .await?;
     for _ in 0..6 {
-        let refused = world.synchronize(&declared).await?;
+        let refused = managed.synchronize(&declared).await?;
         assert_eq!(
             reasons(&refused.topology),
-            [("exchange events in shop", "Refused")]
+            [("exchange events in shop", ObjectReason::ArgumentsDiffer)]
         );
         let message = &refused.topology[0].message;
         assert!(
@@ -271,10 +334,10 @@ async fn changed_objects_are_repaired_or_reported() -> Result<()> {
             "{message}"
         );
     }
-    world
+    managed
         .request_by_user(Method::DELETE, "/api/exchanges/shop/events", Value::Null)
         .await?;
-    let healed = world.synchronize(&declared).await?;
+    let healed = managed.synchronize(&declared).await?;
     assert_eq!(
         (healed.written.len(), healed.topology.len()),
         (3, 0),
@@ -285,14 +348,17 @@ async fn changed_objects_are_repaired_or_reported() -> Result<()> {
 
 #[tokio::test]
 async fn rejected_object_is_retried() -> Result<()> {
-    let mut world = World::new()?;
+    let mut managed = ManagedBroker::new()?;
     let binding = json!({"bindings": [{"source": "amq.topic", "destination": "later"}]});
     let declared = declared(json!([]), "", binding)?;
     assert_eq!(
-        reasons(&world.synchronize(&declared).await?.topology),
-        [("binding from amq.topic to later by '' in /", "Refused")]
+        reasons(&managed.synchronize(&declared).await?.topology),
+        [(
+            "binding from amq.topic to later by '' in /",
+            ObjectReason::Refused
+        )]
     );
-    world
+    managed
         .request_by_user(
             Method::PUT,
             "/api/queues/%2F/later",
@@ -300,7 +366,7 @@ async fn rejected_object_is_retried() -> Result<()> {
         )
         .await?;
     let mut passes = 0;
-    while !world.synchronize(&declared).await?.topology.is_empty() {
+    while !managed.synchronize(&declared).await?.topology.is_empty() {
         passes += 1;
         ensure!(passes < 5, "the object is not retried");
     }
@@ -310,13 +376,13 @@ async fn rejected_object_is_retried() -> Result<()> {
 #[tokio::test]
 async fn only_declared_objects_are_deleted_and_only_if_allowed() -> Result<()> {
     for (policy, is_kept) in [("Retain", true), ("Delete", false)] {
-        let mut world = World::new()?;
+        let mut managed = ManagedBroker::new()?;
         let mut topology = shop();
         topology["deletionPolicy"] = policy.into();
-        world
+        managed
             .synchronize(&declared(json!([]), "", topology)?)
             .await?;
-        world
+        managed
             .request_by_user(
                 Method::PUT,
                 "/api/queues/%2F/theirs",
@@ -325,29 +391,29 @@ async fn only_declared_objects_are_deleted_and_only_if_allowed() -> Result<()> {
             .await?;
         let less = declared(json!([]), "", json!({"deletionPolicy": policy}))?;
         // A new operator process still knows the declared objects.
-        world.cache = SyncCache::default();
-        let gone = world.synchronize(&less).await?;
+        managed.cache = SyncCache::default();
+        let gone = managed.synchronize(&less).await?;
         assert_eq!(
             (gone.deleted.is_empty(), gone.topology),
             (is_kept, Vec::new())
         );
-        assert_eq!(world.exists("/api/vhosts/shop").await?, is_kept);
-        assert!(world.exists("/api/queues/%2F/theirs").await?);
-        assert_eq!(world.synchronize(&less).await?, SyncReport::default());
+        assert_eq!(managed.exists("/api/vhosts/shop").await?, is_kept);
+        assert!(managed.exists("/api/queues/%2F/theirs").await?);
+        assert_eq!(managed.synchronize(&less).await?, SyncReport::default());
     }
     Ok(())
 }
 
 #[tokio::test]
 async fn queue_with_messages_and_virtual_host_with_queues_are_not_deleted() -> Result<()> {
-    let mut world = World::new()?;
+    let mut managed = ManagedBroker::new()?;
     let mut topology = shop();
     topology["deletionPolicy"] = "Delete".into();
-    world
+    managed
         .synchronize(&declared(json!([]), "", topology)?)
         .await?;
     let message = json!({"properties": {}, "routing_key": "orders/new", "payload": "x", "payload_encoding": "string"});
-    world
+    managed
         .request_by_user(
             Method::POST,
             "/api/exchanges/shop/amq.default/publish",
@@ -356,10 +422,10 @@ async fn queue_with_messages_and_virtual_host_with_queues_are_not_deleted() -> R
         .await?;
     let none = declared(json!([]), "", json!({"deletionPolicy": "Delete"}))?;
     for _ in 0..2 {
-        let kept = world.synchronize(&none).await?;
+        let kept = managed.synchronize(&none).await?;
         let expected = [
-            ("queue orders/new in shop", "NotDeleted"),
-            ("virtual host shop", "NotDeleted"),
+            ("queue orders/new in shop", ObjectReason::NotDeleted),
+            ("virtual host shop", ObjectReason::NotDeleted),
         ];
         assert_eq!(reasons(&kept.topology), expected);
         assert!(
@@ -368,14 +434,14 @@ async fn queue_with_messages_and_virtual_host_with_queues_are_not_deleted() -> R
             kept.topology
         );
     }
-    world
+    managed
         .request_by_user(
             Method::DELETE,
             "/api/queues/shop/orders%2Fnew/contents",
             Value::Null,
         )
         .await?;
-    let gone = world.synchronize(&none).await?;
+    let gone = managed.synchronize(&none).await?;
     assert_eq!(
         (gone.deleted, gone.topology),
         (
@@ -392,18 +458,18 @@ async fn queue_with_messages_and_virtual_host_with_queues_are_not_deleted() -> R
 /// Declares this topology and then removes it. Returns the objects that were not deleted, with
 /// reasons.
 async fn remove_declaration(
-    world: &mut World,
+    managed: &mut ManagedBroker,
     topology: Value,
-    meanwhile: impl AsyncFnOnce(&World) -> Result<()>,
+    meanwhile: impl AsyncFnOnce(&ManagedBroker) -> Result<()>,
 ) -> Result<Vec<ObjectProblem>> {
     let mut topology = topology;
     topology["deletionPolicy"] = "Delete".into();
-    let made = world
+    let made = managed
         .synchronize(&declared(json!([]), "", topology)?)
         .await?;
     assert_eq!(made.topology, []);
-    meanwhile(world).await?;
-    Ok(world
+    meanwhile(managed).await?;
+    Ok(managed
         .synchronize(&declared(
             json!([]),
             "",
@@ -415,26 +481,29 @@ async fn remove_declaration(
 
 #[tokio::test]
 async fn stream_with_messages_is_not_deleted() -> Result<()> {
-    let mut world = World::new()?;
-    let topology = json!({"queues": [{"name": "log", "arguments": {"x-queue-type": "stream"}}]});
-    let kept = remove_declaration(&mut world, topology, async |world| {
-        world.publish("log").await
+    let mut managed = ManagedBroker::new()?;
+    let topology = json!({"queues": [{"name": "log", "type": "stream"}]});
+    let kept = remove_declaration(&mut managed, topology, async |managed| {
+        managed.publish("log").await
     })
     .await?;
-    assert_eq!(reasons(&kept), [("queue log in /", "NotDeleted")]);
-    assert!(world.exists("/api/queues/%2F/log").await?);
+    assert_eq!(
+        reasons(&kept),
+        [("queue log in /", ObjectReason::NotDeleted)]
+    );
+    assert!(managed.exists("/api/queues/%2F/log").await?);
     Ok(())
 }
 
 #[tokio::test]
 async fn queue_with_unacknowledged_messages_is_not_deleted() -> Result<()> {
-    let mut world = World::new()?;
-    let mut worker = Connection::open_as(world.broker.address, "operator", "sesame", "/")?;
+    let mut managed = ManagedBroker::new()?;
+    let mut worker = Connection::open_as(managed.broker.address, "operator", "sesame", "/")?;
     let kept = remove_declaration(
-        &mut world,
+        &mut managed,
         json!({"queues": [{"name": "jobs"}]}),
-        async |world| {
-            world.publish("jobs").await?;
+        async |managed| {
+            managed.publish("jobs").await?;
             // The test has no consumer, so only the unacknowledged message protects the queue.
             ensure!(
                 worker.get_to_acknowledge("jobs")?.is_some(),
@@ -444,15 +513,18 @@ async fn queue_with_unacknowledged_messages_is_not_deleted() -> Result<()> {
         },
     );
     let kept = kept.await?;
-    assert_eq!(reasons(&kept), [("queue jobs in /", "NotDeleted")]);
+    assert_eq!(
+        reasons(&kept),
+        [("queue jobs in /", ObjectReason::NotDeleted)]
+    );
     drop(worker);
-    assert!(world.exists("/api/queues/%2F/jobs").await?);
+    assert!(managed.exists("/api/queues/%2F/jobs").await?);
     Ok(())
 }
 
 #[tokio::test]
 async fn objects_in_use_are_not_deleted() -> Result<()> {
-    let mut world = World::new()?;
+    let mut managed = ManagedBroker::new()?;
     let topology = json!({
         "exchanges": [
             {"name": "events", "type": "topic"},
@@ -460,15 +532,15 @@ async fn objects_in_use_are_not_deleted() -> Result<()> {
         ],
         "vhosts": [{"name": "shop"}],
     });
-    let kept = remove_declaration(&mut world, topology, async |world| {
-        world
+    let kept = remove_declaration(&mut managed, topology, async |managed| {
+        managed
             .request_by_user(
                 Method::PUT,
                 "/api/queues/%2F/theirs",
                 json!({"durable": true}),
             )
             .await?;
-        world
+        managed
             .request_by_user(
                 Method::POST,
                 "/api/bindings/%2F/e/events/q/theirs",
@@ -476,7 +548,7 @@ async fn objects_in_use_are_not_deleted() -> Result<()> {
             )
             .await?;
         let delayed = json!({"type": "x-delayed-message", "durable": true, "arguments": {"x-delayed-type": "direct"}});
-        world
+        managed
             .request_by_user(Method::PUT, "/api/exchanges/shop/theirs", delayed)
             .await?;
         Ok(())
@@ -487,30 +559,30 @@ async fn objects_in_use_are_not_deleted() -> Result<()> {
         "exchange later in /",
         "virtual host shop",
     ]
-    .map(|object| (object, "NotDeleted"));
+    .map(|object| (object, ObjectReason::NotDeleted));
     assert_eq!(reasons(&kept), expected);
     Ok(())
 }
 
 #[tokio::test]
 async fn binding_that_is_too_long_does_not_stop_others() -> Result<()> {
-    let mut world = World::new()?;
+    let mut managed = ManagedBroker::new()?;
     let long = json!({"source": "amq.headers", "destination": "q", "arguments": {"a": "x".repeat(13_000)}});
     let topology = json!({"queues": [{"name": "q"}], "bindings": [long]});
-    let found = world
+    let found = managed
         .synchronize(&declared(json!([]), "", topology)?)
         .await?;
     assert_eq!(
         (found.written, reasons(&found.topology).len()),
         (vec!["queue q in /".to_owned()], 1)
     );
-    assert_eq!(found.topology[0].reason, "TooLong");
+    assert_eq!(found.topology[0].reason, ObjectReason::TooLong);
     Ok(())
 }
 
 #[tokio::test]
 async fn users_have_exactly_the_declared_password_tags_and_permissions() -> Result<()> {
-    let mut world = World::new()?;
+    let mut managed = ManagedBroker::new()?;
     let users = json!([{
         "name": "app",
         "tags": ["monitoring"],
@@ -518,57 +590,57 @@ async fn users_have_exactly_the_declared_password_tags_and_permissions() -> Resu
         "topicPermissions": [{"exchange": "amq.topic", "write": "^a", "read": ""}],
     }]);
     let first = declared(users.clone(), "one", json!({}))?;
-    assert_eq!(world.synchronize(&first).await?.users, []);
-    assert_eq!(world.synchronize(&first).await?, SyncReport::default());
-    world.cache = SyncCache::default();
-    assert_eq!(world.synchronize(&first).await?, SyncReport::default());
-    assert!(world.logs_in("app", "one") && !world.logs_in("app", "two"));
+    assert_eq!(managed.synchronize(&first).await?.users, []);
+    assert_eq!(managed.synchronize(&first).await?, SyncReport::default());
+    managed.cache = SyncCache::default();
+    assert_eq!(managed.synchronize(&first).await?, SyncReport::default());
+    assert!(managed.logs_in("app", "one") && !managed.logs_in("app", "two"));
     // A login does not change the password hash.
-    assert_eq!(world.synchronize(&first).await?, SyncReport::default());
+    assert_eq!(managed.synchronize(&first).await?, SyncReport::default());
 
     let second = declared(users, "two", json!({}))?;
-    assert_eq!(world.synchronize(&second).await?.written, ["user app"]);
-    assert!(world.logs_in("app", "two") && !world.logs_in("app", "one"));
+    assert_eq!(managed.synchronize(&second).await?.written, ["user app"]);
+    assert!(managed.logs_in("app", "two") && !managed.logs_in("app", "one"));
 
     let everything = json!({"configure": ".*", "write": ".*", "read": ".*"});
-    world
+    managed
         .request_by_user(Method::PUT, "/api/vhosts/other", json!({}))
         .await?;
-    world
+    managed
         .request_by_user(
             Method::PUT,
             "/api/permissions/other/app",
             everything.clone(),
         )
         .await?;
-    world
+    managed
         .request_by_user(Method::PUT, "/api/permissions/%2F/app", everything)
         .await?;
-    world
+    managed
         .request_by_user(
             Method::DELETE,
             "/api/topic-permissions/%2F/app",
             Value::Null,
         )
         .await?;
-    world
+    managed
         .request_by_user(
             Method::PUT,
             "/api/users/app",
             json!({"password": "three", "tags": "administrator"}),
         )
         .await?;
-    let repaired = world.synchronize(&second).await?;
+    let repaired = managed.synchronize(&second).await?;
     assert_eq!(repaired.written.len(), 4, "{repaired:?}");
-    let rights = world
+    let rights = managed
         .request_by_user(Method::GET, "/api/users/app/permissions", Value::Null)
         .await?;
     assert_eq!(
         rights,
         json!([{"user": "app", "vhost": "/", "configure": "", "write": "^a", "read": ".*"}])
     );
-    assert!(world.logs_in("app", "two") && !world.logs_in("app", "three"));
-    let tags = world
+    assert!(managed.logs_in("app", "two") && !managed.logs_in("app", "three"));
+    let tags = managed
         .request_by_user(Method::GET, "/api/users/app?columns=tags", Value::Null)
         .await?;
     assert_eq!(tags, json!({"tags": ["monitoring"]}));
@@ -578,7 +650,7 @@ async fn users_have_exactly_the_declared_password_tags_and_permissions() -> Resu
 #[tokio::test]
 async fn replaced_password_stays_valid_for_the_overlap_and_foreign_password_does_not() -> Result<()>
 {
-    let mut world = World::new()?;
+    let mut managed = ManagedBroker::new()?;
     let with = |password: &str| -> Result<DesiredState> {
         let users = json!([{"name": "app", "permissions": [{}]}]);
         Ok(DesiredState {
@@ -586,46 +658,46 @@ async fn replaced_password_stays_valid_for_the_overlap_and_foreign_password_does
             ..declared(users, password, json!({}))?
         })
     };
-    world.synchronize(&with("one")?).await?;
-    world.synchronize(&with("two")?).await?;
-    assert!(world.logs_in("app", "one") && world.logs_in("app", "two"));
+    managed.synchronize(&with("one")?).await?;
+    managed.synchronize(&with("two")?).await?;
+    assert!(managed.logs_in("app", "one") && managed.logs_in("app", "two"));
     let mut tagged = with("two")?;
     tagged.users[0].rights.tags = vec!["monitoring".into()];
-    world.synchronize(&tagged).await?;
+    managed.synchronize(&tagged).await?;
     assert!(
-        world.logs_in("app", "one"),
+        managed.logs_in("app", "one"),
         "a change of tags changed the password"
     );
-    world
+    managed
         .request_by_user(
             Method::PUT,
             "/api/users/app",
             json!({"password": "theirs", "tags": ""}),
         )
         .await?;
-    world.synchronize(&with("two")?).await?;
-    assert!(world.logs_in("app", "two") && !world.logs_in("app", "theirs"));
-    world
+    managed.synchronize(&with("two")?).await?;
+    assert!(managed.logs_in("app", "two") && !managed.logs_in("app", "theirs"));
+    managed
         .synchronize(&DesiredState {
             password_overlap: Duration::ZERO,
             ..with("three")?
         })
         .await?;
-    assert!(world.logs_in("app", "three") && !world.logs_in("app", "two"));
+    assert!(managed.logs_in("app", "three") && !managed.logs_in("app", "two"));
     Ok(())
 }
 
 #[tokio::test]
 async fn removed_user_is_deleted_and_others_stay() -> Result<()> {
-    let mut world = World::new()?;
-    world
+    let mut managed = ManagedBroker::new()?;
+    managed
         .request_by_user(
             Method::PUT,
             "/api/users/theirs",
             json!({"password": "x", "tags": ""}),
         )
         .await?;
-    world
+    managed
         .synchronize(&declared(
             json!([{"name": "app", "permissions": [{}]}]),
             "one",
@@ -640,35 +712,35 @@ async fn removed_user_is_deleted_and_others_stay() -> Result<()> {
     let unread = || Login::Unknown("Secret s cannot be read".into());
     for login in [Login::Missing("Secret s is not there".into()), unread()] {
         unknown.users[0].login = login;
-        world.synchronize(&unknown).await?;
+        managed.synchronize(&unknown).await?;
         assert!(
-            world.logs_in("app", "one"),
+            managed.logs_in("app", "one"),
             "a user with a missing Secret was deleted"
         );
     }
     unknown.users[0].login = Login::Missing("Secret s is not there".into());
     assert_eq!(
-        reasons(&world.synchronize(&unknown).await?.users),
-        [("user app", "SecretMissing")]
+        reasons(&managed.synchronize(&unknown).await?.users),
+        [("user app", ObjectReason::SecretMissing)]
     );
     assert_eq!(
-        world.synchronize(&DesiredState::default()).await?.deleted,
+        managed.synchronize(&DesiredState::default()).await?.deleted,
         ["user app"]
     );
-    assert!(!world.logs_in("app", "one"));
+    assert!(!managed.logs_in("app", "one"));
     unknown.users[0].login = unread();
     assert_eq!(
-        reasons(&world.synchronize(&unknown).await?.users),
-        [("user app", "SecretUnreadable")],
+        reasons(&managed.synchronize(&unknown).await?.users),
+        [("user app", ObjectReason::SecretUnreadable)],
         "the user is missing"
     );
-    assert!(world.exists("/api/users/theirs").await?);
+    assert!(managed.exists("/api/users/theirs").await?);
     Ok(())
 }
 
 #[tokio::test]
 async fn service_account_is_a_user_without_a_password() -> Result<()> {
-    let mut world = World::new()?;
+    let mut managed = ManagedBroker::new()?;
     let name = "system:serviceaccount:shop:billing";
     let mut declared = declared(
         json!([{"name": name, "permissions": [{"read": "^b"}]}]),
@@ -676,21 +748,21 @@ async fn service_account_is_a_user_without_a_password() -> Result<()> {
         json!({}),
     )?;
     declared.users[0].login = Login::Token;
-    let made = world.synchronize(&declared).await?;
+    let made = managed.synchronize(&declared).await?;
     assert_eq!((made.written.len(), made.users.len()), (2, 0), "{made:?}");
-    assert_eq!(world.synchronize(&declared).await?, SyncReport::default());
-    assert!(!world.logs_in(name, ""));
+    assert_eq!(managed.synchronize(&declared).await?, SyncReport::default());
+    assert!(!managed.logs_in(name, ""));
     let path = "/api/users/system%3Aserviceaccount%3Ashop%3Abilling";
-    world
+    managed
         .request_by_user(Method::PUT, path, json!({"password": "x", "tags": ""}))
         .await?;
-    assert!(world.logs_in(name, "x"));
+    assert!(managed.logs_in(name, "x"));
     assert_eq!(
-        world.synchronize(&declared).await?.written,
+        managed.synchronize(&declared).await?.written,
         [format!("user {name}")]
     );
     assert!(
-        !world.logs_in(name, "x"),
+        !managed.logs_in(name, "x"),
         "a password of another client remains"
     );
     Ok(())
@@ -698,13 +770,16 @@ async fn service_account_is_a_user_without_a_password() -> Result<()> {
 
 #[tokio::test]
 async fn permission_in_a_missing_virtual_host_is_reported() -> Result<()> {
-    let mut world = World::new()?;
+    let mut managed = ManagedBroker::new()?;
     let users = json!([{"name": "app", "permissions": [{"vhost": "shop"}]}]);
-    let flawed = world
+    let flawed = managed
         .synchronize(&declared(users.clone(), "one", json!({}))?)
         .await?;
-    assert_eq!(reasons(&flawed.users), [("user app", "VirtualHostMissing")]);
-    let healed = world
+    assert_eq!(
+        reasons(&flawed.users),
+        [("user app", ObjectReason::VirtualHostMissing)]
+    );
+    let healed = managed
         .synchronize(&declared(
             users,
             "one",
@@ -717,17 +792,17 @@ async fn permission_in_a_missing_virtual_host_is_reported() -> Result<()> {
 
 #[tokio::test]
 async fn two_hundred_queues_are_created_in_one_pass() -> Result<()> {
-    let mut world = World::new()?;
+    let mut managed = ManagedBroker::new()?;
     let queues: Vec<Value> = (0..256)
         .map(|number| json!({"name": format!("{number:0200}")}))
         .collect();
     let many = declared(json!([]), "", json!({"queues": queues}))?;
-    assert_eq!(world.synchronize(&many).await?.written.len(), 256);
+    assert_eq!(managed.synchronize(&many).await?.written.len(), 256);
     let start = Instant::now();
-    assert_eq!(world.synchronize(&many).await?, SyncReport::default());
+    assert_eq!(managed.synchronize(&many).await?, SyncReport::default());
     eprintln!("256 queues checked in {:?}", start.elapsed());
-    world.cache = SyncCache::default();
-    let gone = world
+    managed.cache = SyncCache::default();
+    let gone = managed
         .synchronize(&declared(
             json!([]),
             "",

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use warren_storage::Random;
-use warren_tests::harness::Cluster;
-use warren_tools::sample::sample_size;
+use warren_testkit::Cluster;
+use warren_testkit::sample::sample_size;
 
 use crate::kills::CONFIG;
 use crate::load::MixedLoad;
-use crate::world::start_seed;
+use crate::shared_state::start_seed;
 
 /// Confirmed copies before each fault, and during a fault that leaves a majority of the nodes connected.
 pub(crate) const PROGRESS: u64 = 500;
@@ -37,10 +37,10 @@ impl Trial {
     /// Waits until the cluster works, and for a random time.
     pub(crate) fn wait_for_next_fault(&mut self) -> Result<()> {
         self.cluster.wait_until_repaired()?;
-        self.load.world.brokers_run(self.cluster.addresses());
+        self.load.shared.brokers_run(self.cluster.addresses());
         self.load.wait_for_confirms(PROGRESS)?;
         thread::sleep(Duration::from_millis(self.random.below(300) as u64));
-        self.load.world.fault_begins();
+        self.load.shared.fault_begins();
         Ok(())
     }
 
@@ -55,7 +55,7 @@ impl Trial {
     /// Stops the clients, checks their messages, and describes the result.
     pub(crate) fn stop(self) -> Result<String> {
         self.cluster.wait_until_repaired()?;
-        self.load.world.brokers_run(self.cluster.addresses());
+        self.load.shared.brokers_run(self.cluster.addresses());
         let leader = self.cluster.node(self.cluster.leader()?)?;
         let verdict = self.load.stop(leader.address).with_context(|| {
             let queues = leader

@@ -8,13 +8,13 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use warren_tests::harness::{Cluster, Connection, DataFolder, to_queue};
-use warren_tools::packages::install_missing;
-use warren_tools::sample::sample_size;
+use warren_testkit::machine::packages::install_missing;
+use warren_testkit::sample::sample_size;
+use warren_testkit::{Cluster, Connection, DataFolder, HANG, to_queue, wait_until};
 
 use crate::cluster::Trial;
 use crate::kills::CONFIG;
-use crate::world::start_seed;
+use crate::shared_state::start_seed;
 
 /// Size of a volume. The log of the mixed load needs a fraction of it.
 const VOLUME_MIB: u32 = 256;
@@ -121,7 +121,6 @@ fn follower_without_space_copies_the_leaders_log() -> Result<()> {
     Ok(())
 }
 
-/// A sync takes longer than a leader waits for its disk if another one is faster.
 #[test]
 fn cluster_with_slow_disks_elects_a_leader_and_keeps_it() -> Result<()> {
     let mut cluster = Cluster::start(3)?;
@@ -139,6 +138,37 @@ fn cluster_with_slow_disks_elects_a_leader_and_keeps_it() -> Result<()> {
         client.wait_for_confirms_after(number - 1, number)?;
     }
     ensure!(cluster.leader()? == leader, "the leader has changed");
+    Ok(())
+}
+
+#[test]
+fn leader_survives_one_slow_sync_and_hands_over_after_many() -> Result<()> {
+    let cluster = Cluster::start(3)?;
+    let leader = cluster.leader()?;
+    let mut client = Connection::with_channel(cluster.node(leader)?.address)?;
+    client.declare_queue("orders", true, false)?;
+    client.confirm_select()?;
+    let mut confirmed = 0;
+    let mut publish = || {
+        client.publish(to_queue("orders"), true, b"message")?;
+        confirmed += 1;
+        client.wait_for_confirms_after(confirmed - 1, confirmed)
+    };
+    let slow = cluster.node(leader)?.delay_syncs(Duration::from_secs(1))?;
+    publish()?;
+    drop(slow);
+    publish().context("one slow sync has ended the connection")?;
+
+    let _slow = cluster
+        .node(leader)?
+        .delay_syncs(Duration::from_millis(400))?;
+    wait_until(HANG, || Ok(publish().is_err())).context("the slow leader stays")?;
+    cluster.leader_after(leader)?;
+    ensure!(
+        cluster
+            .node(leader)?
+            .has_logged("much slower than that of another node")
+    );
     Ok(())
 }
 

@@ -5,10 +5,11 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
-use warren_tests::harness::{Cluster, Connection, to_queue};
+use warren_replication::Slots;
+use warren_testkit::{Broker, Cluster, Connection, DataFolder, HANG, to_queue, wait_until};
 
 use crate::kills::CONFIG;
-use crate::world::{body, next_confirm};
+use crate::shared_state::{body, next_confirm};
 
 const QUEUE: &str = "damaged";
 
@@ -20,20 +21,59 @@ const MESSAGES: u64 = 300;
 enum Damage {
     /// The file lacks its second half.
     Truncated,
-    /// The file has no header.
+    /// Both copies of the header are zeros.
     NoHeader,
     /// There is no file.
     Missing,
 }
 
+/// Messages that are published before their confirms arrive. A record of the log has no more.
+const BATCH: u64 = 20;
+
+/// Publishes [`MESSAGES`] messages from number `first` on, and waits for their confirms.
+fn publish(broker: &Broker, first: u64) -> Result<()> {
+    let mut connection = Connection::with_channel(broker.address)?;
+    connection.declare_queue(QUEUE, true, false)?;
+    connection.confirm_select()?;
+    for batch in 1..=MESSAGES / BATCH {
+        let numbers = first + (batch - 1) * BATCH..first + batch * BATCH;
+        connection.publish_all(numbers.map(|number| (to_queue(QUEUE), true, body(0, number))))?;
+        while next_confirm(&mut connection)?.delivery_tag < batch * BATCH {}
+    }
+    Ok(())
+}
+
+/// Returns the segments of a log, oldest first.
+fn segments(folder: &DataFolder) -> Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(folder.path().join("log"))? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with("wal-") {
+            files.push(entry.path());
+        }
+    }
+    files.sort_unstable();
+    Ok(files)
+}
+
+/// Overwrites the block of 4 KiB in which the body of a message begins. The message has to be in the first segment.
+fn zero_block(folder: &DataFolder, number: u64) -> Result<()> {
+    let segment = &segments(folder)?[0];
+    let (bytes, body) = (fs::read(segment)?, body(0, number));
+    let start = bytes.windows(body.len()).position(|bytes| bytes == body);
+    let start = start.context("the message is in another segment")? as u64;
+    let file = File::options().write(true).open(segment)?;
+    Ok(file.write_all_at(&[0; 4096], start / 4096 * 4096)?)
+}
+
 /// A cluster with one queue.
-struct World {
+struct ClusterWithQueue {
     cluster: Cluster,
     /// Number of confirmed messages.
     confirmed: u64,
 }
 
-impl World {
+impl ClusterWithQueue {
     fn start() -> Result<Self> {
         let cluster = Cluster::start_with(3, CONFIG, "")?;
         let confirmed = 0;
@@ -48,11 +88,7 @@ impl World {
     }
 
     fn publish(&mut self) -> Result<()> {
-        let mut connection = self.connect()?;
-        connection.confirm_select()?;
-        let numbers = self.confirmed..self.confirmed + MESSAGES;
-        connection.publish_all(numbers.map(|number| (to_queue(QUEUE), true, body(0, number))))?;
-        while next_confirm(&mut connection)?.delivery_tag < MESSAGES {}
+        publish(self.cluster.node(self.cluster.leader()?)?, self.confirmed)?;
         self.confirmed += MESSAGES;
         Ok(())
     }
@@ -71,6 +107,29 @@ impl World {
         Ok(())
     }
 
+    /// Reads all messages, and returns the numbers of the confirmed ones that are missing.
+    fn lost_messages(&self) -> Result<Vec<u64>> {
+        let mut connection = self.connect()?;
+        let mut lost = Vec::new();
+        let mut next = 0;
+        while let Some(message) = connection.get_to_acknowledge(QUEUE)? {
+            while message.body != body(0, next) {
+                lost.push(next);
+                next += 1;
+                ensure!(next < self.confirmed, "a message has changed");
+            }
+            next += 1;
+        }
+        lost.extend(next..self.confirmed);
+        Ok(lost)
+    }
+
+    fn has_problem(&self, kind: &str) -> Result<bool> {
+        let leader = self.cluster.node(self.cluster.leader()?)?;
+        let problems = leader.api("/api/warren/problems")?;
+        Ok(problems.to_string().contains(kind))
+    }
+
     fn stop(&mut self, nodes: &[usize]) -> Result<()> {
         for node in nodes {
             self.cluster.take(*node)?.stop()?;
@@ -80,65 +139,104 @@ impl World {
 
     /// Returns the last segment of a node.
     fn last_segment(&self, node: usize) -> Result<PathBuf> {
-        let log = self.cluster.folder(node).path().join("log");
-        let files = fs::read_dir(log)?.map(|entry| Ok(entry?.path()));
-        let mut files = files.collect::<Result<Vec<_>>>()?;
-        files.retain(|file| file.to_string_lossy().contains("wal-"));
-        files.into_iter().max().context("a log has segments")
+        let mut segments = segments(self.cluster.folder(node))?;
+        segments.pop().context("a log has segments")
     }
 }
 
 /// Without the damaged records, the node must not lead one that has missed them.
 #[test]
 fn node_without_the_end_of_its_log_loses_no_message() -> Result<()> {
-    let mut world = World::start()?;
+    let mut setup = ClusterWithQueue::start()?;
     for damage in [Damage::Truncated, Damage::NoHeader, Damage::Missing] {
-        world.publish()?;
-        world.cluster.wait_until_complete()?;
-        let leader = world.cluster.leader()?;
-        let followers = world.cluster.followers()?;
+        setup.publish()?;
+        setup.cluster.wait_until_complete()?;
+        let leader = setup.cluster.leader()?;
+        let followers = setup.cluster.followers()?;
         let [damaged, old] = followers[..] else {
             anyhow::bail!("{followers:?} follow");
         };
-        world.stop(&[old])?;
-        world.publish()?;
-        world.stop(&[damaged, leader])?;
+        setup.stop(&[old])?;
+        setup.publish()?;
+        setup.stop(&[damaged, leader])?;
 
-        let segment = world.last_segment(damaged)?;
+        let segment = setup.last_segment(damaged)?;
         let file = File::options().write(true).open(&segment)?;
         match damage {
             Damage::Truncated => file.set_len(file.metadata()?.len() / 2)?,
-            Damage::NoHeader => file.write_all_at(&[0; 4096], 0)?,
+            Damage::NoHeader => file.write_all_at(&[0; 8192], 0)?,
             Damage::Missing => fs::remove_file(segment)?,
         }
         for node in [damaged, old, leader] {
-            world.cluster.start_node(node)?;
+            setup.cluster.start_node(node)?;
         }
-        world.check(&format!("{damage:?}"))?;
+        setup.check(&format!("{damage:?}"))?;
     }
     Ok(())
+}
+
+/// Without this file, the node cannot know whether its log has lost its end.
+#[test]
+fn node_without_its_synced_end_counts_as_damaged_until_it_is_proven() -> Result<()> {
+    let mut setup = ClusterWithQueue::start()?;
+    setup.publish()?;
+    setup.cluster.wait_until_complete()?;
+    setup.stop(&[0, 1, 2])?;
+    let folder = setup.cluster.folder(0).path().to_owned();
+    let is_damaged = || {
+        let (_, content) = Slots::read(&fs::read(folder.join("members"))?)?;
+        anyhow::Ok(content.damage.is_some())
+    };
+    ensure!(!is_damaged()?, "the node is damaged before the fault");
+    let synced_end = folder.join("log/synced-end");
+    fs::remove_file(&synced_end)?;
+    setup.cluster.start_node(0)?;
+    wait_until(HANG, || Ok(synced_end.exists()))?;
+    ensure!(is_damaged()?, "the node has not saved its damage");
+    setup.cluster.start_node(1)?;
+    setup.cluster.start_node(2)?;
+    setup.check("no synced end")?;
+    wait_until(HANG, || Ok(!is_damaged()?))
+}
+
+#[test]
+fn segment_of_another_cluster_is_replaced() -> Result<()> {
+    let other = DataFolder::new()?;
+    Broker::start_with_config(&other, CONFIG)?.stop()?;
+    let mut setup = ClusterWithQueue::start()?;
+    while segments(setup.cluster.folder(0))?.len() < 2 {
+        setup.publish()?;
+        setup.cluster.wait_until_complete()?;
+    }
+    setup.stop(&[0])?;
+    fs::copy(
+        &segments(&other)?[0],
+        &segments(setup.cluster.folder(0))?[0],
+    )?;
+    setup.cluster.start_node(0)?;
+    setup.check("a foreign segment")
 }
 
 /// No node has an intact log, and one of them does not notice it at its start.
 #[test]
 fn nodes_with_different_damage_repair_each_other() -> Result<()> {
-    let mut world = World::start()?;
+    let mut setup = ClusterWithQueue::start()?;
     // A node does not read the records before its checkpoint.
-    while !world
+    while !setup
         .cluster
         .folder(0)
         .path()
         .join("log/checkpoint")
         .exists()
     {
-        world.publish()?;
-        world.cluster.wait_until_complete()?;
+        setup.publish()?;
+        setup.cluster.wait_until_complete()?;
     }
-    world.publish()?;
-    world.cluster.wait_until_complete()?;
-    world.stop(&[0, 1, 2])?;
+    setup.publish()?;
+    setup.cluster.wait_until_complete()?;
+    setup.stop(&[0, 1, 2])?;
     for node in 0..3 {
-        let segment = world.last_segment(node)?;
+        let segment = setup.last_segment(node)?;
         let end = fs::read(&segment)?.iter().rposition(|byte| *byte != 0);
         let end = end.context("the segment is empty")? as u64;
         let place = [30_000, end - 2_000, end - 4_000][node];
@@ -146,7 +244,167 @@ fn nodes_with_different_damage_repair_each_other() -> Result<()> {
         file.write_all_at(&[0xa5; 200], place)?;
     }
     for node in 0..3 {
-        world.cluster.start_node(node)?;
+        setup.cluster.start_node(node)?;
     }
-    world.check("a damaged record on each node")
+    setup.check("a damaged record on each node")
+}
+
+/// A single broker has continued without a block of its log, or without its last segment.
+#[test]
+fn broker_that_has_lost_messages_becomes_a_cluster() -> Result<()> {
+    for loses_segment in [false, true] {
+        let folder = DataFolder::new()?;
+        let broker = Broker::start_with_config(&folder, CONFIG)?;
+        let mut confirmed = 0;
+        while confirmed == 0 || (loses_segment && segments(&folder)?.len() < 2) {
+            publish(&broker, confirmed)?;
+            confirmed += MESSAGES;
+        }
+        broker.kill()?;
+        if loses_segment {
+            fs::remove_file(segments(&folder)?.pop().context("a segment")?)?;
+        } else {
+            zero_block(&folder, 150)?;
+        }
+        let broker = Broker::start_with_config(&folder, CONFIG)?;
+        ensure!(broker.metric("warren_log_lost_parts_total")? > 0.0);
+        broker.stop()?;
+
+        let folders = vec![folder, DataFolder::new()?, DataFolder::new()?];
+        let cluster = Cluster::start_on(folders, CONFIG, "")?;
+        let mut setup = ClusterWithQueue { cluster, confirmed };
+        setup.cluster.wait_until_complete()?;
+        setup.publish()?;
+        let leader = setup.cluster.leader()?;
+        setup.cluster.kill(leader)?;
+        setup.cluster.leader_after(leader)?;
+        let lost = setup.lost_messages()?;
+        ensure!(!lost.is_empty() && !lost.contains(&0), "{lost:?}");
+        ensure!(lost.iter().all(|number| *number < confirmed), "{lost:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn first_block_of_another_segment_on_each_node_costs_nothing() -> Result<()> {
+    let mut setup = ClusterWithQueue::start()?;
+    while segments(setup.cluster.folder(0))?.len() < 3 {
+        setup.publish()?;
+    }
+    setup.cluster.wait_until_complete()?;
+    setup.stop(&[0, 1, 2])?;
+    for node in 0..3 {
+        let segment = &segments(setup.cluster.folder(node))?[node];
+        let file = File::options().write(true).open(segment)?;
+        file.write_all_at(&[0; 4096], 0)?;
+    }
+    for node in 0..3 {
+        setup.cluster.start_node(node)?;
+    }
+    setup.check("a zeroed first block on each node")
+}
+
+#[test]
+fn same_block_on_all_nodes_costs_only_its_records() -> Result<()> {
+    for restarts_all in [true, false] {
+        let mut setup = ClusterWithQueue::start()?;
+        setup.publish()?;
+        setup.cluster.wait_until_complete()?;
+        let mut restarted = vec![setup.cluster.leader()?];
+        if restarts_all {
+            restarted.extend(setup.cluster.followers()?);
+        }
+        for node in 0..3 {
+            zero_block(setup.cluster.folder(node), 150)?;
+        }
+        for node in &restarted {
+            setup.cluster.kill(*node)?;
+        }
+        for node in restarted {
+            setup.cluster.start_node(node)?;
+        }
+        setup.cluster.wait_until_complete()?;
+        setup.publish()?;
+        let lost = setup.lost_messages()?;
+        // The block is in at most two batches.
+        let is_near = |number: &u64| number.abs_diff(150) < 2 * BATCH;
+        ensure!(lost.contains(&150) && lost.iter().all(is_near), "{lost:?}");
+        ensure!(setup.has_problem("messages_damaged")?);
+    }
+    Ok(())
+}
+
+/// The node with the intact checkpoint lacks the last records, so it cannot lead.
+#[test]
+fn one_intact_checkpoint_is_sufficient() -> Result<()> {
+    let mut setup = ClusterWithQueue::start()?;
+    let checkpoint =
+        |setup: &ClusterWithQueue, node| setup.cluster.folder(node).path().join("log/checkpoint");
+    while !checkpoint(&setup, setup.cluster.leader()?).exists() {
+        setup.publish()?;
+    }
+    wait_until(HANG, || {
+        Ok((0..3).all(|node| checkpoint(&setup, node).exists()))
+    })?;
+    let leader = setup.cluster.leader()?;
+    let [intact, follower] = setup.cluster.followers()?[..] else {
+        anyhow::bail!("a cluster of three has two followers");
+    };
+    setup.stop(&[intact])?;
+    setup.publish()?;
+    setup.stop(&[follower, leader])?;
+    for node in [follower, leader] {
+        let file = File::options().write(true).open(checkpoint(&setup, node))?;
+        file.write_all_at(&[0xa5; 200], 300)?;
+    }
+    for node in 0..3 {
+        setup.cluster.start_node(node)?;
+    }
+    setup.check("two damaged checkpoints")
+}
+
+#[test]
+fn only_the_queue_of_a_damaged_message_waits_for_the_node_that_has_it() -> Result<()> {
+    let mut setup = ClusterWithQueue::start()?;
+    // A node reads the messages before its checkpoint only for their delivery.
+    let checkpoint =
+        |setup: &ClusterWithQueue, node| setup.cluster.folder(node).path().join("log/checkpoint");
+    while !checkpoint(&setup, setup.cluster.leader()?).exists() {
+        setup.publish()?;
+    }
+    wait_until(HANG, || {
+        Ok((0..3).all(|node| checkpoint(&setup, node).exists()))
+    })?;
+    setup.cluster.wait_until_complete()?;
+    setup.stop(&[0, 1, 2])?;
+    for node in 0..3 {
+        setup.cluster.start_node(node)?;
+    }
+    setup.cluster.wait_until_complete()?;
+    let leader = setup.cluster.leader()?;
+    let [intact, follower] = setup.cluster.followers()?[..] else {
+        anyhow::bail!("a cluster of three has two followers");
+    };
+    setup.stop(&[intact])?;
+    for node in [leader, follower] {
+        zero_block(setup.cluster.folder(node), 150)?;
+    }
+
+    let mut connection = setup.connect()?;
+    let mut received = 0;
+    while connection.get_to_acknowledge(QUEUE)?.is_some() {
+        received += 1;
+    }
+    ensure!(received <= 150, "{received} messages");
+    wait_until(HANG, || setup.has_problem("message_unavailable"))?;
+    setup.publish()?;
+
+    setup.cluster.start_node(intact)?;
+    wait_until(HANG, || Ok(!setup.has_problem("message_unavailable")?))?;
+    for number in received..setup.confirmed {
+        let message = connection.get_to_acknowledge(QUEUE)?;
+        let is_next = message.is_some_and(|message| message.body == body(0, number));
+        ensure!(is_next, "message {number} is lost or changed");
+    }
+    Ok(())
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use warren_amqp::{ToServer, basic};
-use warren_tests::harness::{Broker, Connection, DataFolder, HANG, to_queue};
+use warren_testkit::{Broker, Connection, DataFolder, HANG, to_queue};
 
 const VOLUME_MIB: u32 = 64;
 const BODY_BYTES: usize = 16 << 10;
@@ -20,7 +20,16 @@ const FULL: &str = "the volume is full";
 fn reject_all(broker: &Broker) -> Result<()> {
     let mut connection = Connection::with_channel(broker.address)?;
     connection.declare_queues(QUEUES)?;
-    connection.declare_fanout("copies", &QUEUES)?;
+    // A message for several queues exists once. Each of these queues writes a dead letter of its own.
+    let steps = QUEUES.map(|queue| format!("before-{queue}"));
+    for (step, queue) in steps.iter().zip(QUEUES) {
+        connection.declare_queue_with(step, |table| {
+            table.put("x-message-ttl", 0);
+            table.put("x-dead-letter-exchange", "");
+            table.put("x-dead-letter-routing-key", queue);
+        })?;
+    }
+    connection.declare_fanout("copies", &steps.each_ref().map(String::as_str))?;
     connection.declare_queue_with("work", |table| {
         table.put("x-dead-letter-exchange", "copies");
     })?;

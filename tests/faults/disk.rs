@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use anyhow::{Context, Result, ensure};
-use warren_tests::harness::{Broker, Connection, DataFolder, Settings, to_queue};
-use warren_tools::sample::sample_size;
+use warren_testkit::sample::sample_size;
+use warren_testkit::{Broker, Connection, DataFolder, Settings, to_queue};
 
-use crate::world::{Outgoing, STOP, World, in_thread, join};
+use crate::shared_state::{Outgoing, STOP, SharedState, in_thread, join};
 
 const QUEUE: &str = "q";
 const PUBLISHERS: u64 = 2;
@@ -28,21 +28,21 @@ fn failed_write_ends_the_process_and_loses_no_confirmed_message() -> Result<()> 
         ..Settings::default()
     };
     let folder = DataFolder::new()?;
-    let world = Arc::new(World::default());
+    let shared = Arc::new(SharedState::default());
     let mut broker = Broker::start_with(&folder, settings)?;
     Connection::with_channel(broker.address)?.declare_queue(QUEUE, true, false)?;
-    world.broker_runs(broker.address);
+    shared.broker_runs(broker.address);
     let publishers = (0..PUBLISHERS).map(|publisher| {
-        in_thread(&world, move |world| {
-            world.publish_until_stopped(publisher, outgoing)
+        in_thread(&shared, move |shared| {
+            shared.publish_until_stopped(publisher, outgoing)
         })
     });
     let publishers: Vec<_> = publishers.collect();
-    let consumer = in_thread(&world, consume_until_stopped);
+    let consumer = in_thread(&shared, consume_until_stopped);
     let rounds = sample_size(3, 10);
     for round in 1..=rounds {
-        world.wait_for_confirms(200 * round)?;
-        world.broker_ends();
+        shared.wait_for_confirms(200 * round)?;
+        shared.broker_ends();
         broker.limit_file_size(0)?;
         let (status, log) = broker.wait_for_exit_and_log()?;
         ensure!(!status.success(), "the broker exited with 0");
@@ -57,13 +57,13 @@ fn failed_write_ends_the_process_and_loses_no_confirmed_message() -> Result<()> 
             "the reason is missing: {log}"
         );
         broker = Broker::start_with(&folder, settings)?;
-        world.broker_runs(broker.address);
+        shared.broker_runs(broker.address);
     }
-    world.publishers_stop.store(true, Ordering::Relaxed);
+    shared.publishers_stop.store(true, Ordering::Relaxed);
     join(publishers)?;
-    stop_consumer(&world, &broker)?;
+    stop_consumer(&shared, &broker)?;
     join(vec![consumer])?;
-    let verdict = world.history().verdict();
+    let verdict = shared.history().verdict();
     println!(
         "{rounds} failed disks; {} confirmed, {} redelivered",
         verdict.confirmed, verdict.redeliveries
@@ -72,8 +72,8 @@ fn failed_write_ends_the_process_and_loses_no_confirmed_message() -> Result<()> 
     Ok(())
 }
 
-fn consume_until_stopped(world: &World) -> Result<()> {
-    world.work_until(World::consumers_stopped, |connection| {
+fn consume_until_stopped(shared: &SharedState) -> Result<()> {
+    shared.work_until(SharedState::consumers_stopped, |connection| {
         connection.consume(QUEUE, false, 100)?;
         loop {
             let message = connection.receive_message()?;
@@ -82,7 +82,7 @@ fn consume_until_stopped(world: &World) -> Result<()> {
                     .ack(message.delivery_tag, true)
                     .context("acknowledge");
             }
-            world.delivered(QUEUE, &message)?;
+            shared.delivered(QUEUE, &message)?;
             if message.delivery_tag.is_multiple_of(50) {
                 connection.ack(message.delivery_tag, true)?;
             }
@@ -91,9 +91,9 @@ fn consume_until_stopped(world: &World) -> Result<()> {
 }
 
 /// Stops the consumer after it has received every confirmed message.
-fn stop_consumer(world: &World, broker: &Broker) -> Result<()> {
-    world.wait_for_deliveries()?;
-    world.consumers_stop.store(true, Ordering::Relaxed);
+fn stop_consumer(shared: &SharedState, broker: &Broker) -> Result<()> {
+    shared.wait_for_deliveries()?;
+    shared.consumers_stop.store(true, Ordering::Relaxed);
     Connection::with_channel(broker.address)?
         .publish(to_queue(QUEUE), true, STOP)
         .context("publish")

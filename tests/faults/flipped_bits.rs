@@ -5,14 +5,15 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use warren_replication::SLOT_LEN;
 use warren_storage::Random;
-use warren_tests::harness::{Broker, Cluster, Connection, DataFolder, Settings, to_queue};
-use warren_tools::sample::sample_size;
+use warren_testkit::sample::sample_size;
+use warren_testkit::{Broker, Cluster, Connection, DataFolder, Settings, to_queue};
 
 use crate::cluster::Trial;
 use crate::kills::CONFIG;
 use crate::load::MixedLoad;
-use crate::world::{body, next_confirm, start_seed};
+use crate::shared_state::{body, next_confirm, start_seed};
 
 /// Flipped bits before each restart of a node in a cluster.
 pub(crate) const FLIPS: u64 = 50;
@@ -24,46 +25,91 @@ fn settings() -> Settings<'static> {
     }
 }
 
-/// Returns the files with durable data of a broker.
-fn data_files(folder: &Path) -> Result<Vec<PathBuf>> {
-    let mut files = vec![folder.join("members")];
+/// Returns the files in the log directory whose names begin with `prefix`.
+fn log_files(folder: &Path, prefix: &str) -> Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
     for entry in fs::read_dir(folder.join("log"))? {
-        let path = entry?.path();
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        if name.starts_with("wal-") || name.starts_with("checkpoint") {
-            files.push(path.clone());
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with(prefix) {
+            files.push(entry.path());
         }
     }
     files.sort_unstable();
     Ok(files)
 }
 
-/// Flips a random bit of all files together. Returns false if the broker has deleted the file meanwhile.
+/// Returns the length of a file, or 0 if the broker has deleted it.
+fn file_len(file: &Path) -> u64 {
+    fs::metadata(file).map_or(0, |metadata| metadata.len())
+}
+
+/// Flips a random bit in the files of a node of a cluster. Returns false if the node has deleted the file meanwhile.
 pub(crate) fn flip_bit(folder: &Path, random: &mut Random) -> Result<bool> {
-    let files = data_files(folder)?;
-    let len = |file: &PathBuf| fs::metadata(file).map_or(0, |metadata| metadata.len());
-    let total: u64 = files.iter().map(len).sum();
-    let mut at = random.below(usize::try_from(total)?) as u64;
-    for path in &files {
-        let len = len(path);
-        if at >= len {
-            at -= len;
-            continue;
+    // No other node has a copy of the member file, so its second slot stays intact.
+    let mut parts = vec![(folder.join("members"), SLOT_LEN as u64)];
+    for prefix in ["wal-", "checkpoint", "synced-end"] {
+        for file in log_files(folder, prefix)? {
+            let len = file_len(&file);
+            parts.push((file, len));
         }
-        let Ok(file) = File::options().read(true).write(true).open(path) else {
-            return Ok(false);
-        };
-        let mut byte = [0];
-        file.read_exact_at(&mut byte, at)?;
-        byte[0] ^= 1 << random.below(8);
-        file.write_all_at(&byte, at)?;
-        return Ok(true);
+    }
+    let total: u64 = parts.iter().map(|(_, len)| len).sum();
+    let mut at = random.below(usize::try_from(total)?) as u64;
+    for (path, len) in parts {
+        if at < len {
+            return flip_bit_at(&path, at, random);
+        }
+        at -= len;
     }
     Ok(false)
 }
 
+/// Flips a random bit of the byte `at`. Returns false if the file does not exist.
+fn flip_bit_at(path: &Path, at: u64, random: &mut Random) -> Result<bool> {
+    let Ok(file) = File::options().read(true).write(true).open(path) else {
+        return Ok(false);
+    };
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, at)?;
+    byte[0] ^= 1 << random.below(8);
+    file.write_all_at(&byte, at)?;
+    Ok(true)
+}
+
+/// Flips a bit in one copy of the checkpoint, and in one copy of each segment's header.
+fn flip_bits_with_a_copy(folder: &Path, random: &mut Random) -> Result<()> {
+    let checkpoints = ["checkpoint", "checkpoint.copy"].map(|name| folder.join("log").join(name));
+    if checkpoints.iter().all(|file| file.exists()) {
+        let file = &checkpoints[random.below(2)];
+        let at = random.below(usize::try_from(file_len(file))?);
+        flip_bit_at(file, at as u64, random)?;
+    }
+    for segment in log_files(folder, "wal-")? {
+        let at = random.pick(&[0, 4096]) + random.below(84);
+        flip_bit_at(&segment, at as u64, random)?;
+    }
+    Ok(())
+}
+
+/// Flips `count` bits in the bodies of messages, which are filled with one letter each.
+fn flip_bits_of_bodies(folder: &Path, count: u64, random: &mut Random) -> Result<()> {
+    let files = log_files(folder, "wal-")?;
+    let contents: Vec<Vec<u8>> = files.iter().map(fs::read).collect::<Result<_, _>>()?;
+    let mut flipped = 0;
+    while flipped < count {
+        let file = random.below(files.len());
+        let at = random.below(contents[file].len() - 8);
+        let bytes = &contents[file][at..at + 8];
+        if bytes[0].is_ascii_lowercase() && bytes.iter().all(|byte| *byte == bytes[0]) {
+            flip_bit_at(&files[file], at as u64 + 4, random)?;
+            flipped += 1;
+        }
+    }
+    Ok(())
+}
+
 #[test]
-fn flipped_bits_cost_a_single_broker_nothing() -> Result<()> {
+fn damage_with_a_second_copy_costs_a_single_broker_nothing() -> Result<()> {
     let seed = start_seed();
     println!("seed {seed}");
     let mut random = Random(seed);
@@ -73,20 +119,20 @@ fn flipped_bits_cost_a_single_broker_nothing() -> Result<()> {
     let flips = sample_size(15, 1_000);
     for flip in 0..flips {
         load.wait_for_confirms(200)?;
-        load.world.broker_ends();
+        load.shared.broker_ends();
         if flip % 2 == 0 {
             broker.kill()?;
         } else {
             broker.stop()?;
         }
-        flip_bit(folder.path(), &mut random)?;
+        flip_bits_with_a_copy(folder.path(), &mut random)?;
         broker = Broker::start_with(&folder, settings())
             .with_context(|| format!("after flip {flip} with seed {seed}"))?;
-        load.world.broker_runs(broker.address);
+        load.shared.broker_runs(broker.address);
     }
     let verdict = load.stop(broker.address)?;
     ensure!(verdict.is_good(), "{verdict:?}");
-    println!("{flips} flipped bits: {verdict}");
+    println!("{flips} starts with flipped bits: {verdict}");
     Ok(())
 }
 
@@ -107,9 +153,7 @@ fn heavy_damage_costs_a_single_broker_only_damaged_messages() -> Result<()> {
             .publish_all(numbers.map(|number| (to_queue("damaged"), true, body(round, number))))?;
         while next_confirm(&mut connection)?.delivery_tag < MESSAGES {}
         broker.stop()?;
-        for _ in 0..200 {
-            flip_bit(folder.path(), &mut random)?;
-        }
+        flip_bits_of_bodies(folder.path(), 200, &mut random)?;
 
         let broker = Broker::start_with(&folder, settings())?;
         let mut connection = Connection::with_channel(broker.address)?;
@@ -130,13 +174,10 @@ fn heavy_damage_costs_a_single_broker_only_damaged_messages() -> Result<()> {
             "{missing} of {MESSAGES} messages lost, {damaged} reported, and {lost_parts} parts of the log"
         );
         ensure!(
-            missing <= 200,
-            "more messages are lost than bits were flipped"
+            (1..=200).contains(&missing),
+            "200 flipped bits have cost {missing} messages"
         );
-        ensure!(
-            missing == 0 || damaged + lost_parts > 0.0,
-            "the loss is not reported"
-        );
+        ensure!(damaged + lost_parts > 0.0, "the loss is not reported");
     }
     Ok(())
 }

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use warren_amqp::ToClient;
-use warren_tests::harness::{Broker, Connection, Event, to_queue};
+use warren_testkit::{Broker, Connection, Event, to_queue};
 
-use crate::world::{STOP, World, in_thread, join, wait_until};
+use crate::shared_state::{STOP, SharedState, in_thread, join, wait_until};
 
 pub(crate) const QUEUE: &str = "q";
 pub(crate) const BODY_BYTES: u64 = 16 << 10;
@@ -30,16 +30,20 @@ pub(crate) struct Flood {
 }
 
 impl Flood {
-    pub(crate) fn start(world: &Arc<World>, broker: &Broker, persistent: bool) -> Result<Self> {
+    pub(crate) fn start(
+        shared: &Arc<SharedState>,
+        broker: &Broker,
+        persistent: bool,
+    ) -> Result<Self> {
         let mut connection = Connection::with_channel(broker.address)?;
         connection.confirm_select()?;
         let mut sender = connection.sender()?;
         let [sent, blocked, unblocked] = [(); 3].map(|()| Arc::new(AtomicU64::new(0)));
         let sending = {
             let sent = sent.clone();
-            in_thread(world, move |world| {
+            in_thread(shared, move |shared| {
                 for number in 1..=MESSAGES {
-                    world.history().sends(&[QUEUE], PUBLISHER, number);
+                    shared.history().sends(&[QUEUE], PUBLISHER, number);
                     sender
                         .publish(to_queue(QUEUE), persistent, &body(number))
                         .context("publish")?;
@@ -50,8 +54,8 @@ impl Flood {
         };
         let reading = {
             let (blocked, unblocked) = (blocked.clone(), unblocked.clone());
-            in_thread(world, move |world| {
-                read(world, &mut connection, &blocked, &unblocked)
+            in_thread(shared, move |shared| {
+                read(shared, &mut connection, &blocked, &unblocked)
             })
         };
         Ok(Self {
@@ -90,15 +94,15 @@ impl Flood {
     /// Waits until all messages are confirmed, which needs a consumer. Returns a summary.
     pub(crate) fn wait_for_all_confirms(
         &self,
-        world: &World,
+        shared: &SharedState,
         broker: &mut Broker,
     ) -> Result<String> {
         let begin = Instant::now();
-        while world.history().confirmed_count() < MESSAGES {
-            let before = world.history().confirmed_count();
+        while shared.history().confirmed_count() < MESSAGES {
+            let before = shared.history().confirmed_count();
             wait_until("confirms go on", || {
                 ensure!(broker.is_running()?, "the broker has ended");
-                Ok(world.history().confirmed_count() > before)
+                Ok(shared.history().confirmed_count() > before)
             })?;
         }
         let blocked = self.blocked.load(Ordering::Relaxed);
@@ -125,7 +129,7 @@ impl Flood {
 
 /// Records confirms, `connection.blocked` and `connection.unblocked` until the last confirm.
 fn read(
-    world: &World,
+    shared: &SharedState,
     connection: &mut Connection,
     blocked: &AtomicU64,
     unblocked: &AtomicU64,
@@ -147,7 +151,7 @@ fn read(
                 };
                 confirmed = ack.delivery_tag;
                 (first..=confirmed)
-                    .for_each(|number| world.history().confirms(&[QUEUE], PUBLISHER, number));
+                    .for_each(|number| shared.history().confirms(&[QUEUE], PUBLISHER, number));
             }
             other => bail!("expected a confirm, got {other:?}"),
         }
@@ -162,7 +166,7 @@ fn body(number: u64) -> Vec<u8> {
 }
 
 /// Consumes until the stop message.
-fn consume(world: &World, mut connection: Connection) -> Result<()> {
+fn consume(shared: &SharedState, mut connection: Connection) -> Result<()> {
     connection.consume(QUEUE, false, 200)?;
     loop {
         let message = connection.receive_message()?;
@@ -172,7 +176,7 @@ fn consume(world: &World, mut connection: Connection) -> Result<()> {
                 .context("acknowledge");
         }
         let number = str::from_utf8(&message.body)?.trim_end().parse()?;
-        world
+        shared
             .history()
             .delivers(QUEUE, PUBLISHER, number, message.redelivered);
         if message.delivery_tag.is_multiple_of(50) {
@@ -183,25 +187,25 @@ fn consume(world: &World, mut connection: Connection) -> Result<()> {
 
 /// Starts a consumer for all confirmed messages and the stop message.
 pub(crate) fn start_consumer(
-    world: &Arc<World>,
+    shared: &Arc<SharedState>,
     broker: &Broker,
 ) -> Result<JoinHandle<Result<()>>> {
     let connection = Connection::with_channel(broker.address)?;
-    Ok(in_thread(world, move |world| consume(world, connection)))
+    Ok(in_thread(shared, move |shared| consume(shared, connection)))
 }
 
 pub(crate) fn stop_consumer(
-    world: &World,
+    shared: &SharedState,
     broker: &Broker,
     consumer: JoinHandle<Result<()>>,
 ) -> Result<()> {
-    world.wait_for_deliveries()?;
+    shared.wait_for_deliveries()?;
     let mut connection = Connection::with_channel(broker.address)?;
     connection.confirm_select()?;
     connection.publish(to_queue(QUEUE), true, STOP)?;
     ensure!(connection.wait_for_confirms(1)? == 1);
     join(vec![consumer])?;
-    let verdict = world.history().verdict();
+    let verdict = shared.history().verdict();
     ensure!(verdict.is_good() && verdict.confirmed > 0, "{verdict:?}");
     Ok(())
 }

@@ -13,14 +13,14 @@ use anyhow::{Context, Error, Result, ensure};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 use warren_storage::Random;
-use warren_tests::harness::{Cluster, Connection, DataFolder, to_queue};
-use warren_tools::command::output_with_input;
-use warren_tools::programs::Programs;
-use warren_tools::sample::sample_size;
+use warren_testkit::command::output_with_input;
+use warren_testkit::machine::programs::Programs;
+use warren_testkit::sample::sample_size;
+use warren_testkit::{Cluster, Connection, DataFolder, to_queue};
 
 use crate::flipped_bits::{FLIPS, flip_bit};
 use crate::kills::CONFIG;
-use crate::world::{join, start_seed, wait_until, with_connection};
+use crate::shared_state::{join, start_seed, wait_until, with_connection};
 
 const NODES: usize = 3;
 /// Queues during each fault.

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use warren_storage::Random;
-use warren_tests::harness::{Broker, Connection, DataFolder, Settings};
-use warren_tools::sample::sample_size;
+use warren_testkit::sample::sample_size;
+use warren_testkit::{Broker, Connection, DataFolder, Settings};
 
 use crate::load::{MixedLoad, QUEUES};
-use crate::world::start_seed;
+use crate::shared_state::start_seed;
 
 /// Kills with `make test` and with `make faults`.
 const KILLS: (u64, u64) = (25, 200);
@@ -48,7 +48,7 @@ fn kills_under_mixed_load_lose_no_confirmed_message() -> Result<()> {
     for kill in 1..=kills {
         thread::sleep(Duration::from_millis(20 + random.below(700) as u64));
         load.wait_for_confirms(PROGRESS)?;
-        load.world.broker_ends();
+        load.shared.broker_ends();
         broker.kill()?;
         if kill.is_multiple_of(KILLS_PER_EARLY_KILL) {
             let delay = Duration::from_micros(random.below(20_000) as u64);
@@ -57,7 +57,7 @@ fn kills_under_mixed_load_lose_no_confirmed_message() -> Result<()> {
         most = most.max(folder.occupied_bytes()?);
         broker = Broker::start_with(&folder, settings())?;
         slowest = slowest.max(broker.start_duration);
-        load.world.broker_runs(broker.address);
+        load.shared.broker_runs(broker.address);
     }
 
     let verdict = load.stop(broker.address)?;

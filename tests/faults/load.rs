@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use warren_amqp::basic;
-use warren_tests::harness::{Connection, Message, Verdict, to_queue};
+use warren_testkit::{Connection, Message, Verdict, to_queue};
 
-use crate::world::{Outgoing, STOP, World, in_thread, join, next_confirm, wait_until};
+use crate::shared_state::{Outgoing, STOP, SharedState, in_thread, join, next_confirm, wait_until};
 
 const PUBLISHERS: u64 = 3;
 
@@ -43,7 +43,7 @@ const CONSUMERS: [(&str, AckMode); 4] = [
 
 /// Running clients.
 pub(crate) struct MixedLoad {
-    pub(crate) world: Arc<World>,
+    pub(crate) shared: Arc<SharedState>,
     publishers: Vec<JoinHandle<Result<()>>>,
     consumers: Vec<JoinHandle<Result<()>>>,
     /// Clients that use `basic.get`.
@@ -54,7 +54,7 @@ impl MixedLoad {
     /// Declares the queues, and starts clients of the brokers at these addresses.
     pub(crate) fn start(addresses: Vec<SocketAddr>) -> Result<Self> {
         let mut load = Self::start_with_fixed_queues(addresses)?;
-        let changes = in_thread(&load.world, change_queues_until_stopped);
+        let changes = in_thread(&load.shared, change_queues_until_stopped);
         load.publishers.push(changes);
         Ok(load)
     }
@@ -65,50 +65,50 @@ impl MixedLoad {
         let mut connection = Connection::with_channel(*address)?;
         connection.declare_queues(QUEUES)?;
         connection.declare_fanout(FANOUT, &[STEADY, RECONNECTING])?;
-        let world = Arc::new(World::default());
+        let shared = Arc::new(SharedState::default());
         if addresses.len() > 1 {
             // A failed node may end a connection that the leader of the cluster keeps for a moment.
             for queue in [POLLED, LONG] {
-                world.history().allow_late_redeliveries(queue);
+                shared.history().allow_late_redeliveries(queue);
             }
         }
-        world.brokers_run(addresses);
+        shared.brokers_run(addresses);
         let publisher = |publisher| {
-            in_thread(&world, move |world| {
-                world.publish_until_stopped(publisher, outgoing)
+            in_thread(&shared, move |shared| {
+                shared.publish_until_stopped(publisher, outgoing)
             })
         };
         let consumer = |(queue, ack_mode)| {
-            in_thread(&world, move |world| {
-                consume_until_stopped(world, queue, ack_mode)
+            in_thread(&shared, move |shared| {
+                consume_until_stopped(shared, queue, ack_mode)
             })
         };
         Ok(Self {
             publishers: (0..PUBLISHERS).map(publisher).collect(),
             consumers: CONSUMERS.map(consumer).into(),
             pollers: vec![
-                in_thread(&world, poll_until_stopped),
-                in_thread(&world, drain_long_queue_until_stopped),
+                in_thread(&shared, poll_until_stopped),
+                in_thread(&shared, drain_long_queue_until_stopped),
             ],
-            world,
+            shared,
         })
     }
 
     /// Waits until the broker has confirmed `copies` further messages, and returns the time that it took.
     pub(crate) fn wait_for_confirms(&self, copies: u64) -> Result<Duration> {
         let begin = Instant::now();
-        self.world.wait_for_confirms(copies)?;
+        self.shared.wait_for_confirms(copies)?;
         Ok(begin.elapsed())
     }
 
     /// Stops all clients after the broker at `address` has delivered all confirmed messages.
     pub(crate) fn stop(self, address: SocketAddr) -> Result<Verdict> {
-        let world = &self.world;
-        world.publishers_stop.store(true, Ordering::Relaxed);
+        let shared = &self.shared;
+        shared.publishers_stop.store(true, Ordering::Relaxed);
         join(self.publishers)?;
-        let delivered = world.wait_for_deliveries();
-        delivered.with_context(|| format!("{:?}", world.history().verdict()))?;
-        world.consumers_stop.store(true, Ordering::Relaxed);
+        let delivered = shared.wait_for_deliveries();
+        delivered.with_context(|| format!("{:?}", shared.history().verdict()))?;
+        shared.consumers_stop.store(true, Ordering::Relaxed);
         join(self.pollers)?;
         let mut connection = Connection::with_channel(address)?;
         for (queue, _) in CONSUMERS {
@@ -116,7 +116,7 @@ impl MixedLoad {
         }
         join(self.consumers)?;
         wait_until_queues_are_empty(&mut connection)?;
-        Ok(world.history().verdict())
+        Ok(shared.history().verdict())
     }
 }
 
@@ -170,17 +170,17 @@ enum AckMode {
 }
 
 /// Consumes from a queue over new connections until consumers stop.
-fn consume_until_stopped(world: &World, queue: &str, ack_mode: AckMode) -> Result<()> {
-    world.work_until(World::consumers_stopped, |connection| {
+fn consume_until_stopped(shared: &SharedState, queue: &str, ack_mode: AckMode) -> Result<()> {
+    shared.work_until(SharedState::consumers_stopped, |connection| {
         // The broker may not have noticed the end of the previous consumer, or may receive its `basic.consume` only
         // now. Requeueing its messages later would change their order.
         connection.consume_exclusively(queue, 100)?;
-        consume_over(world, connection, queue, ack_mode)
+        consume_over(shared, connection, queue, ack_mode)
     })
 }
 
 fn consume_over(
-    world: &World,
+    shared: &SharedState,
     connection: &mut Connection,
     queue: &str,
     ack_mode: AckMode,
@@ -193,12 +193,12 @@ fn consume_over(
             // Requeued messages may not have been redelivered yet.
             while !requeued.is_empty() {
                 let message = connection.receive_message()?;
-                requeued.remove(&world.delivered(queue, &message)?);
+                requeued.remove(&shared.delivered(queue, &message)?);
                 connection.ack(message.delivery_tag, true)?;
             }
             return connection.ack(tag, true).context("acknowledge");
         }
-        let name = world.delivered(queue, &message)?;
+        let name = shared.delivered(queue, &message)?;
         match ack_mode {
             AckMode::Batches | AckMode::BatchesThenDisconnect if tag.is_multiple_of(10) => {
                 connection.ack(tag, true)?
@@ -228,10 +228,10 @@ fn consume_over(
 
 /// Gets messages and requeues some. At the end, gets until the queue is empty, because the broker
 /// may requeue delivered messages.
-fn poll_until_stopped(world: &World) -> Result<()> {
-    world.work_until(World::consumers_stopped, |connection| {
+fn poll_until_stopped(shared: &SharedState) -> Result<()> {
+    shared.work_until(SharedState::consumers_stopped, |connection| {
         loop {
-            let stopping = world.consumers_stopped();
+            let stopping = shared.consumers_stopped();
             let Some(message) = connection.get_to_acknowledge(POLLED)? else {
                 if stopping {
                     return Ok(());
@@ -239,7 +239,7 @@ fn poll_until_stopped(world: &World) -> Result<()> {
                 thread::sleep(Duration::from_millis(1));
                 continue;
             };
-            world.delivered(POLLED, &message)?;
+            shared.delivered(POLLED, &message)?;
             if message.delivery_tag.is_multiple_of(15) && !message.redelivered {
                 connection.requeue(message.delivery_tag, false)?;
             } else {
@@ -250,17 +250,17 @@ fn poll_until_stopped(world: &World) -> Result<()> {
 }
 
 /// Lets the long queue grow and consumes part of it. Consumes all of it at the end.
-fn drain_long_queue_until_stopped(world: &World) -> Result<()> {
-    world.work_until(World::consumers_stopped, |connection| {
+fn drain_long_queue_until_stopped(shared: &SharedState) -> Result<()> {
+    shared.work_until(SharedState::consumers_stopped, |connection| {
         loop {
-            let stopping = world.consumers_stopped();
-            let (at, count) = if world.publishers_stopped() {
+            let stopping = shared.consumers_stopped();
+            let (at, count) = if shared.publishers_stopped() {
                 (1, u32::MAX)
             } else {
                 LONG_MESSAGES
             };
             if connection.declare_queue(LONG, true, true)?.0 >= at {
-                drain_long_queue(world, connection, count)?;
+                drain_long_queue(shared, connection, count)?;
             } else if stopping {
                 return Ok(());
             } else {
@@ -270,12 +270,12 @@ fn drain_long_queue_until_stopped(world: &World) -> Result<()> {
     })
 }
 
-fn drain_long_queue(world: &World, connection: &mut Connection, count: u32) -> Result<()> {
+fn drain_long_queue(shared: &SharedState, connection: &mut Connection, count: u32) -> Result<()> {
     for _ in 0..count {
         let Some(Message { delivery_tag, .. }) = connection
             .get_to_acknowledge(LONG)?
             .map_or(Ok(None), |message| {
-                world.delivered(LONG, &message).map(|_| Some(message))
+                shared.delivered(LONG, &message).map(|_| Some(message))
             })?
         else {
             break;
@@ -298,14 +298,14 @@ enum QueueState {
 
 /// Declares, fills, purges and deletes queues. After each kill, checks them against their known
 /// state.
-fn change_queues_until_stopped(world: &World) -> Result<()> {
+fn change_queues_until_stopped(shared: &SharedState) -> Result<()> {
     const NAMES: [&str; 4] = ["come-1", "come-2", "come-3", "come-4"];
     let mut state = [QueueState::Absent; NAMES.len()];
     let mut round = 0;
-    world.work_until(World::publishers_stopped, |connection| {
+    shared.work_until(SharedState::publishers_stopped, |connection| {
         connection.confirm_select()?;
         let mut confirmed = 0;
-        while !world.publishers_stopped() {
+        while !shared.publishers_stopped() {
             let index = round % NAMES.len();
             round += 1;
             change_queue(

@@ -6,10 +6,10 @@ use std::sync::atomic::Ordering;
 
 use anyhow::{Result, ensure};
 use warren_amqp::ToClient;
-use warren_tests::harness::{Broker, Connection, DataFolder, MemoryGroup, Settings, to_queue};
+use warren_testkit::{Broker, Connection, DataFolder, MemoryGroup, Settings, to_queue};
 
 use crate::flood::{BODY_BYTES, Flood, QUEUE, start_consumer, stop_consumer};
-use crate::world::{World, wait_until};
+use crate::shared_state::{SharedState, wait_until};
 
 const MIB: u64 = 1 << 20;
 
@@ -17,7 +17,7 @@ const MIB: u64 = 1 << 20;
 const LIMIT: u64 = 128 * MIB;
 
 /// Starts a broker with a queue in this control group.
-fn small_broker(folder: &DataFolder, group: &MemoryGroup) -> Result<Broker> {
+pub(crate) fn small_broker(folder: &DataFolder, group: &MemoryGroup) -> Result<Broker> {
     let broker = Broker::start_with(
         folder,
         Settings {
@@ -46,14 +46,16 @@ fn count_log_lines(broker: &Broker, words: &str) -> usize {
 }
 
 #[test]
-fn transient_backlog_raises_the_memory_alarm_until_it_is_consumed() -> Result<()> {
+fn backlog_that_cannot_go_to_disk_raises_the_memory_alarm_until_it_is_consumed() -> Result<()> {
     let (group, folder) = (MemoryGroup::new(LIMIT)?, DataFolder::new()?);
+    folder.prevent_paging()?;
     let mut broker = small_broker(&folder, &group)?;
-    let world = Arc::<World>::default();
+    let shared = Arc::<SharedState>::default();
     let mut bystander = Connection::with_channel(broker.address)?;
     ensure!(!has_memory_alarm(&broker)?);
-    let flood = Flood::start(&world, &broker, false)?;
+    let flood = Flood::start(&shared, &broker, false)?;
     flood.wait_until_blocked(LIMIT)?;
+    ensure!(count_log_lines(&broker, "cannot write transient messages to disk") == 1);
     let sent = flood.sent.load(Ordering::Relaxed);
     println!(
         "blocked after {} MiB; resident: {} MiB",
@@ -76,10 +78,10 @@ fn transient_backlog_raises_the_memory_alarm_until_it_is_consumed() -> Result<()
     // Connections that only consume are not blocked.
     bystander.declare_queue("other", true, false)?;
     ensure!(bystander.get("other")?.is_none());
-    let consumer = start_consumer(&world, &broker)?;
-    println!("{}", flood.wait_for_all_confirms(&world, &mut broker)?);
+    let consumer = start_consumer(&shared, &broker)?;
+    println!("{}", flood.wait_for_all_confirms(&shared, &mut broker)?);
     flood.join()?;
-    stop_consumer(&world, &broker, consumer)?;
+    stop_consumer(&shared, &broker, consumer)?;
     wait_until("the alarm ends", || Ok(!has_memory_alarm(&broker)?))?;
     let (begun, ended) = (
         count_log_lines(&broker, "memory alarm: memory use is above the watermark"),
@@ -97,6 +99,7 @@ fn transient_backlog_raises_the_memory_alarm_until_it_is_consumed() -> Result<()
 fn broker_stops_reading_from_publishers_at_very_low_memory() -> Result<()> {
     // The first limit only has to hold the messages beside the program, whose pages need about 30 MiB in a debug build.
     let (group, folder) = (MemoryGroup::new(2 * LIMIT)?, DataFolder::new()?);
+    folder.prevent_paging()?;
     let broker = small_broker(&folder, &group)?;
     let mut publisher = Connection::with_channel(broker.address)?;
     publisher.confirm_select()?;

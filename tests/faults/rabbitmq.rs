@@ -10,12 +10,12 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use tempfile::TempDir;
 use warren_storage::Random;
-use warren_tests::harness::{Connection, HANG, wait_until};
-use warren_tools::rabbitmq::{Chroot, ClusterPorts};
+use warren_testkit::services::rabbitmq::{Chroot, ClusterPorts};
+use warren_testkit::{Connection, HANG, wait_until};
 
 use crate::cluster::PROGRESS;
 use crate::load::MixedLoad;
-use crate::world::start_seed;
+use crate::shared_state::start_seed;
 
 const SERVERS: usize = 3;
 const KILLS: usize = 50;
@@ -99,7 +99,7 @@ fn rabbitmq_cluster_with_killed_servers() -> Result<()> {
     let mut random = Random(seed);
     let mut slowest = Duration::ZERO;
     // RabbitMQ may close connections at any time after a kill.
-    load.world.fault_begins();
+    load.shared.fault_begins();
     for kill in 1..=KILLS {
         load.wait_for_confirms(PROGRESS)?;
         thread::sleep(Duration::from_millis(random.below(300) as u64));

@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use anyhow::{Result, bail, ensure};
-use warren_tests::harness::{Broker, Connection, DataFolder};
+use warren_testkit::{Broker, Connection, DataFolder};
 
 use crate::flood::{BODY_BYTES, Flood, MESSAGES, QUEUE, start_consumer, stop_consumer};
-use crate::world::{World, join};
+use crate::shared_state::{SharedState, join};
 
 const VOLUME_MIB: u32 = 64;
 
 /// Starts a broker with a queue on a volume of 64 MiB.
-fn small_broker() -> Result<(DataFolder, Broker, Arc<World>)> {
+fn small_broker() -> Result<(DataFolder, Broker, Arc<SharedState>)> {
     let folder = DataFolder::on_volume(VOLUME_MIB)?;
     let broker = Broker::start(&folder)?;
     Connection::with_channel(broker.address)?.declare_queue(QUEUE, true, false)?;
@@ -21,8 +21,8 @@ fn small_broker() -> Result<(DataFolder, Broker, Arc<World>)> {
 
 #[test]
 fn full_volume_blocks_publishers_until_messages_are_consumed() -> Result<()> {
-    let (_folder, mut broker, world) = small_broker()?;
-    let flood = Flood::start(&world, &broker, true)?;
+    let (_folder, mut broker, shared) = small_broker()?;
+    let flood = Flood::start(&shared, &broker, true)?;
     flood.wait_until_blocked(u64::from(VOLUME_MIB) << 20)?;
     let sent = flood.sent.load(Ordering::Relaxed);
     println!(
@@ -31,12 +31,12 @@ fn full_volume_blocks_publishers_until_messages_are_consumed() -> Result<()> {
         broker.resident_bytes()? >> 10
     );
     // New connections work, and consuming frees space.
-    let consumer = start_consumer(&world, &broker)?;
-    println!("{}", flood.wait_for_all_confirms(&world, &mut broker)?);
+    let consumer = start_consumer(&shared, &broker)?;
+    println!("{}", flood.wait_for_all_confirms(&shared, &mut broker)?);
     flood.join()?;
-    stop_consumer(&world, &broker, consumer)?;
+    stop_consumer(&shared, &broker, consumer)?;
     ensure!(
-        world.history().verdict().redeliveries == 0,
+        shared.history().verdict().redeliveries == 0,
         "a message was delivered twice"
     );
     Ok(())
@@ -44,8 +44,8 @@ fn full_volume_blocks_publishers_until_messages_are_consumed() -> Result<()> {
 
 #[test]
 fn broker_restarts_on_a_full_volume_without_loss() -> Result<()> {
-    let (folder, broker, world) = small_broker()?;
-    let flood = Flood::start(&world, &broker, true)?;
+    let (folder, broker, shared) = small_broker()?;
+    let flood = Flood::start(&shared, &broker, true)?;
     flood.wait_until_blocked(u64::from(VOLUME_MIB) << 20)?;
     broker.kill()?;
     // Both threads have lost their socket and may return an error.
@@ -56,13 +56,13 @@ fn broker_restarts_on_a_full_volume_without_loss() -> Result<()> {
         bail!("the reading thread panicked")
     };
     let broker = Broker::start(&folder)?;
-    let consumer = start_consumer(&world, &broker)?;
-    stop_consumer(&world, &broker, consumer)
+    let consumer = start_consumer(&shared, &broker)?;
+    stop_consumer(&shared, &broker, consumer)
 }
 
 #[test]
 fn volume_full_of_other_files_blocks_publishers() -> Result<()> {
-    let (folder, mut broker, world) = small_broker()?;
+    let (folder, mut broker, shared) = small_broker()?;
     let filler = folder.path().join("filler");
     // The copy fails when the volume is full, as intended.
     ensure!(
@@ -72,15 +72,15 @@ fn volume_full_of_other_files_blocks_publishers() -> Result<()> {
         )
         .is_err()
     );
-    let flood = Flood::start(&world, &broker, true)?;
+    let flood = Flood::start(&shared, &broker, true)?;
     flood.wait_until_blocked(u64::from(VOLUME_MIB) << 20)?;
-    let consumer = start_consumer(&world, &broker)?;
+    let consumer = start_consumer(&shared, &broker)?;
     ensure!(broker.is_running()?, "the broker has ended");
-    ensure!(world.history().confirmed_count() < MESSAGES);
+    ensure!(shared.history().confirmed_count() < MESSAGES);
     std::fs::remove_file(&filler)?;
-    while world.history().confirmed_count() < MESSAGES {
-        world.wait_for_confirms(1)?;
+    while shared.history().confirmed_count() < MESSAGES {
+        shared.wait_for_confirms(1)?;
     }
     join(vec![flood.sending, flood.reading])?;
-    stop_consumer(&world, &broker, consumer)
+    stop_consumer(&shared, &broker, consumer)
 }

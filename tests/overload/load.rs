@@ -7,12 +7,13 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use serde_json::json;
 use warren_amqp::content::encode_header;
 use warren_amqp::{
     BasicProperties, Table, TableBuilder, ToServer, basic, channel, confirm, queue, tx,
 };
 use warren_storage::Random;
-use warren_tests::harness::{Connection, Event, to_exchange, to_queue};
+use warren_testkit::{Broker, Connection, Event, request_as, to_exchange, to_queue};
 
 /// Connections for each kind of load.
 const CONNECTIONS: u64 = 8;
@@ -22,6 +23,25 @@ const UNREAD_CONNECTIONS: usize = 40;
 
 /// Further connections for each connection of [`Load::UnfinishedFrames`].
 const PARTIAL_CONNECTIONS: usize = 150;
+
+/// Size of a large body, just below the default of `max_message_bytes`.
+const LARGE_BODY: usize = 15 << 20;
+
+/// Large messages that each connection publishes. More would only fill the disk.
+const LARGE_MESSAGES: u64 = 2;
+
+/// Queues in a chain of dead letters.
+const CHAIN_QUEUES: usize = 100;
+
+/// Shovels of [`Load::Shovels`]. A policymaker may have 50.
+const SHOVELS: usize = 48;
+
+/// The ports of a broker.
+#[derive(Debug, Clone, Copy)]
+struct Ports {
+    amqp: SocketAddr,
+    management: SocketAddr,
+}
 
 /// A kind of load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,6 +74,14 @@ pub(crate) enum Load {
     DeduplicationKeys,
     /// Consumers with long tags.
     Consumers,
+    /// Large transient and persistent messages to hundreds of queues.
+    LargeFanout,
+    /// Large messages that expire in many queues at once, and go to many others.
+    LargeDeadLetters,
+    /// Messages that expire in one queue after the other, so that their header `x-death` grows.
+    DeadLetterChains,
+    /// Shovels in all acknowledgement modes that read a large message from a stream, for a full queue or an open one.
+    Shovels,
 }
 
 /// Threads that cause load as one user.
@@ -63,18 +91,22 @@ pub(crate) struct Tenant {
 }
 
 impl Tenant {
-    pub(crate) fn start(address: SocketAddr, loads: &[Load], seed: u64) -> Self {
+    pub(crate) fn start(broker: &Broker, loads: &[Load], seed: u64) -> Self {
+        let ports = Ports {
+            amqp: broker.address,
+            management: broker.management,
+        };
         let stopping = Arc::new(AtomicBool::new(false));
         let numbered = loads
             .iter()
-            .flat_map(|load| (0..CONNECTIONS).map(move |number| (*load, number)));
+            .flat_map(|load| (0..load.connections()).map(move |number| (*load, number)));
         let start = |(load, number): (Load, u64)| {
             let stopping = Arc::clone(&stopping);
             std::thread::spawn(move || {
                 let mut random = Random(seed + number);
                 while !stopping.load(Ordering::Relaxed) {
                     // The broker may refuse the load and close the connection.
-                    let _refused = load.run(address, number, &mut random, &stopping);
+                    let _refused = load.run(ports, number, &mut random, &stopping);
                 }
             })
         };
@@ -96,7 +128,7 @@ impl Tenant {
 }
 
 impl Load {
-    pub(crate) const ALL: [Self; 14] = [
+    pub(crate) const ALL: [Self; 18] = [
         Self::Declarations,
         Self::Wildcards,
         Self::Fanout,
@@ -111,26 +143,45 @@ impl Load {
         Self::NumberedPublishers,
         Self::DeduplicationKeys,
         Self::Consumers,
+        Self::LargeFanout,
+        Self::LargeDeadLetters,
+        Self::DeadLetterChains,
+        Self::Shovels,
     ];
 
     /// The kinds whose queues, messages and consumers stay until the tenant deletes them.
-    pub(crate) const LASTING: [Self; 6] = [
+    pub(crate) const LASTING: [Self; 10] = [
         Self::Declarations,
         Self::Backlog,
         Self::Unacknowledged,
         Self::NumberedPublishers,
         Self::DeduplicationKeys,
         Self::Consumers,
+        Self::LargeFanout,
+        Self::LargeDeadLetters,
+        Self::DeadLetterChains,
+        Self::Shovels,
     ];
+
+    /// Returns the number of connections that cause the load. Those with large messages are fewer, because the broker
+    /// would close most of them before their messages are complete.
+    fn connections(self) -> u64 {
+        match self {
+            Self::LargeFanout | Self::LargeDeadLetters | Self::DeadLetterChains => 2,
+            Self::Shovels => 1,
+            _ => CONNECTIONS,
+        }
+    }
 
     /// Causes load on a new connection until the broker closes it or the tenant stops.
     fn run(
         self,
-        address: SocketAddr,
+        ports: Ports,
         number: u64,
         random: &mut Random,
         stopping: &AtomicBool,
     ) -> Result<()> {
+        let address = ports.amqp;
         if self == Self::WrongPasswords {
             let password = random.next_u64().to_string();
             return Connection::open_as(address, "tenant", &password, "tenant").map(drop);
@@ -143,6 +194,19 @@ impl Load {
             _ => format!("{self:?}{number}"),
         };
         self.prepare(&mut connection, &name)?;
+        match self {
+            Self::LargeFanout | Self::LargeDeadLetters => {
+                // The first message of one connection is transient, and that of the other one persistent.
+                for count in 0..LARGE_MESSAGES {
+                    publish_large(&mut connection, &name, (number + count).is_multiple_of(2))?;
+                }
+            }
+            Self::Shovels => {
+                create_shovels(ports.management, &name)?;
+                publish_large(&mut connection, &name, true)?;
+            }
+            _ => {}
+        }
         let _others = self.open_others(address, &name, stopping)?;
         while !stopping.load(Ordering::Relaxed) {
             self.step(&mut connection, &name, random)?;
@@ -182,6 +246,32 @@ impl Load {
                 let names: Vec<_> = names.iter().map(String::as_str).collect();
                 connection.declare_queues(names.iter().copied())?;
                 connection.declare_fanout(name, &names)
+            }
+            Self::LargeFanout => declare_fanout(connection, name, 300, |_| ()),
+            Self::LargeDeadLetters => {
+                let next = format!("{name}-next");
+                declare_fanout(connection, &next, 4, |table| {
+                    table.put("x-max-length", 1);
+                })?;
+                declare_fanout(connection, name, 32, |table| {
+                    table
+                        .put("x-message-ttl", 100)
+                        .put("x-dead-letter-exchange", next.as_str());
+                })
+            }
+            Self::DeadLetterChains => declare_chain(connection, name),
+            Self::Shovels => {
+                connection.declare_queue_with(&format!("{name}-full"), |table| {
+                    table
+                        .put("x-max-length", 0)
+                        .put("x-overflow", "reject-publish");
+                })?;
+                connection.declare_queue_with(&format!("{name}-open"), |table| {
+                    table.put("x-max-length", 1);
+                })?;
+                declare_fanout(connection, name, 1, |table| {
+                    table.put("x-queue-type", "stream");
+                })
             }
             Self::Unacknowledged => {
                 connection.declare_queue(name, true, false)?;
@@ -313,9 +403,120 @@ impl Load {
                 let consume = ToServer::BasicConsume(consume);
                 connection.call(1, consume).map(drop)
             }
+            Self::DeadLetterChains => {
+                let first = chain_queue(name, 0);
+                let messages =
+                    (0..100).map(|number| (to_queue(&first), number % 2 == 0, Vec::new()));
+                connection.publish_all(messages)?;
+                connection.declare_queue(&first, true, true).map(drop)
+            }
+            // The earlier messages are the load. The connection waits until the broker closes it.
+            Self::LargeFanout | Self::LargeDeadLetters | Self::Shovels => {
+                ensure!(!matches!(connection.receive()?, Event::End));
+                Ok(())
+            }
             Self::WrongPasswords => Ok(()),
         }
     }
+}
+
+/// Declares a fanout exchange with `count` queues that have these arguments.
+fn declare_fanout(
+    connection: &mut Connection,
+    name: &str,
+    count: usize,
+    arguments: impl Fn(&mut TableBuilder<'_>),
+) -> Result<()> {
+    let names: Vec<_> = (0..count).map(|queue| format!("{name}-{queue}")).collect();
+    let arguments = TableBuilder::build(arguments);
+    for queue in &names {
+        declare_without_waiting(connection, queue, &arguments)?;
+    }
+    connection.declare_fanout(name, &[])?;
+    for queue in &names {
+        let bind = queue::Bind {
+            queue,
+            exchange: name,
+            routing_key: "",
+            no_wait: true,
+            arguments: Table::default(),
+        };
+        connection.send(1, ToServer::QueueBind(bind))?;
+    }
+    connection.declare_queue(&names[0], true, true).map(drop)
+}
+
+fn declare_without_waiting(
+    connection: &mut Connection,
+    queue: &str,
+    arguments: &[u8],
+) -> Result<()> {
+    let declare = queue::Declare {
+        queue,
+        passive: false,
+        durable: true,
+        exclusive: false,
+        auto_delete: false,
+        no_wait: true,
+        arguments: Table::new(arguments),
+    };
+    Ok(connection.send(1, ToServer::QueueDeclare(declare))?)
+}
+
+/// Declares queues whose messages expire at once and go to the next one. The last queue keeps them.
+fn declare_chain(connection: &mut Connection, name: &str) -> Result<()> {
+    for number in 0..CHAIN_QUEUES {
+        let next = chain_queue(name, number + 1);
+        let arguments = TableBuilder::build(|table| {
+            table
+                .put("x-message-ttl", 0)
+                .put("x-dead-letter-exchange", "")
+                .put("x-dead-letter-routing-key", next.as_str());
+        });
+        declare_without_waiting(connection, &chain_queue(name, number), &arguments)?;
+    }
+    connection
+        .declare_queue(&chain_queue(name, CHAIN_QUEUES), true, false)
+        .map(drop)
+}
+
+/// Returns a name of 255 bytes, which `x-death` contains twice.
+fn chain_queue(name: &str, number: usize) -> String {
+    format!("{:q<255}", format!("{name}-{number}-"))
+}
+
+/// Publishes a large message to an exchange, and waits until the broker has read it.
+fn publish_large(connection: &mut Connection, exchange: &str, is_persistent: bool) -> Result<()> {
+    connection.set_send_timeout(Duration::from_secs(5))?;
+    connection.publish(
+        to_exchange(exchange, ""),
+        is_persistent,
+        &vec![0; LARGE_BODY],
+    )?;
+    connection
+        .declare_queue(&format!("{exchange}-0"), true, true)
+        .map(drop)
+}
+
+/// Creates shovels that read the stream of [`Load::Shovels`] from its beginning.
+fn create_shovels(management: SocketAddr, name: &str) -> Result<()> {
+    for number in 0..SHOVELS {
+        let ack_mode = ["on-confirm", "on-publish", "no-ack"][number % 3];
+        let destination = ["full", "open"][number % 2];
+        let shovel = json!({"value": {
+            "src-uri": "amqp:///tenant",
+            "src-queue": format!("{name}-0"),
+            "src-consumer-args": {"x-stream-offset": "first"},
+            "dest-uri": "amqp:///tenant",
+            "dest-queue": format!("{name}-{destination}"),
+            "ack-mode": ack_mode,
+        }});
+        let path = format!("/api/parameters/shovel/tenant/{name}-{number}");
+        let (status, answer) =
+            request_as("tenant:tenant", management, "PUT", &path, Some(&shovel))?;
+        ensure!(status < 300, "{status} {answer}");
+    }
+    Ok(())
 }
 
 /// Publishes the first message of a new publisher to 32 full queues.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 use warren_amqp::basic;
-use warren_tests::harness::{Connection, HANG, to_queue, wait_until};
+use warren_testkit::{Connection, HANG, to_queue, wait_until};
 
 /// The publisher of this tenant.
 pub(crate) struct Neighbour {

@@ -12,12 +12,11 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use warren_storage::Random;
-use warren_tests::harness::{Broker, DataFolder, HANG, MemoryGroup, Settings, wait_until};
-use warren_tools::sample::{first_seed, sample_size};
-
 use load::{Load, Tenant};
 use neighbour::Neighbour;
+use warren_storage::Random;
+use warren_testkit::sample::{first_seed, sample_size};
+use warren_testkit::{Broker, DataFolder, HANG, MemoryGroup, Settings, wait_until};
 
 const MIB: u64 = 1 << 20;
 
@@ -37,7 +36,7 @@ const NOISE: u64 = 4 * MIB;
 const DEFINITIONS: &str = r#"{
   "vhosts": [{"name": "tenant"}, {"name": "other"}],
   "users": [
-    {"name": "tenant", "password": "tenant", "tags": []},
+    {"name": "tenant", "password": "tenant", "tags": ["policymaker"]},
     {"name": "other", "password": "other", "tags": []},
     {"name": "admin", "password": "admin", "tags": ["administrator"]}
   ],
@@ -105,7 +104,7 @@ fn run(limit: u64, loads: &[Load], seed: u64) -> Result<String> {
 /// longest time that another tenant waited for a confirm.
 fn survive(broker: &mut Broker, loads: &[Load], seed: u64) -> Result<(u64, Duration)> {
     let neighbour = Neighbour::start(broker.address)?;
-    let tenant = Tenant::start(broker.address, loads, seed);
+    let tenant = Tenant::start(broker, loads, seed);
     let mut peak = 0;
     let end = Instant::now() + DURATION;
     while Instant::now() < end {
@@ -142,7 +141,8 @@ fn spend_in_order(limit: u64, loads: &[Load], seed: u64) -> Result<Duration> {
     let mut broker = Broker::start_with(&folder, settings)?;
     // The first connection and message need some memory that stays.
     Neighbour::start(broker.address)?.stop()?;
-    let before = broker.resident_bytes()?;
+    let before = broker.anonymous_bytes()?;
+    let allowed = before + broker.resident_bytes()? / 10 + NOISE;
     let mut random = Random(seed);
     let mut longest_wait = Duration::ZERO;
     for load in loads {
@@ -157,9 +157,8 @@ fn spend_in_order(limit: u64, loads: &[Load], seed: u64) -> Result<Duration> {
     }
     delete(&broker, "vhosts/tenant")?;
     delete(&broker, "users/tenant")?;
-    let allowed = before + before / 10 + NOISE;
-    let returned = wait_until(HANG, || Ok(broker.resident_bytes()? <= allowed));
-    let after = broker.resident_bytes()?;
+    let returned = wait_until(HANG, || Ok(broker.anonymous_bytes()? <= allowed));
+    let after = broker.anonymous_bytes()?;
     returned.with_context(|| {
         format!("the broker used {before} bytes before the tenant, and {after} after it")
     })?;
@@ -170,7 +169,7 @@ fn spend_in_order(limit: u64, loads: &[Load], seed: u64) -> Result<Duration> {
 /// Spends a kind of allowance for [`STEP`], while another tenant publishes. Returns its longest wait for a confirm.
 fn spend(broker: &mut Broker, load: Load, seed: u64) -> Result<Duration> {
     let neighbour = Neighbour::start(broker.address)?;
-    let tenant = Tenant::start(broker.address, &[load], seed);
+    let tenant = Tenant::start(broker, &[load], seed);
     std::thread::sleep(STEP);
     ensure!(broker.is_running()?, "the broker ended during {load:?}");
     // The load continues meanwhile, so a neighbour that it blocks never gets these confirms.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use warren_core::limits::COPIED_MESSAGE_BYTES;
 use warren_core::queue::{
     Delivery, Event, GotMessage, PositionRange, PublishBatch, Receipt, Settlement, ShardInput,
     Subscription,
@@ -25,6 +26,8 @@ struct Queued {
     len: usize,
     /// False if the message may get lost at a restart.
     is_logged: bool,
+    /// True from a loss of committed records until the next delivery.
+    may_be_lost: bool,
     /// The leadership in which it was published.
     session: u64,
     is_confirmed: bool,
@@ -47,6 +50,8 @@ pub(crate) struct Clients {
     /// Number of each publisher's last message.
     numbers: BTreeMap<u64, u64>,
     session: u64,
+    /// The last session whose records may be lost.
+    sessions_with_loss: u64,
     /// Number of the last connection.
     connections: u64,
     publishers: BTreeMap<ConnectionId, u64>,
@@ -55,6 +60,8 @@ pub(crate) struct Clients {
     no_ack: BTreeSet<ConsumerKey>,
     /// Queues with a consumer in this session.
     consumed: BTreeSet<u32>,
+    /// The length of all random messages, so that one can take the place of another. `None`: the lengths differ.
+    pub(crate) fixed_len: Option<usize>,
     pub(crate) confirmed: usize,
     pub(crate) delivered: usize,
     pub(crate) redelivered: usize,
@@ -71,9 +78,21 @@ impl Clients {
         for (queue, messages) in &mut self.queues {
             for message in messages {
                 message.held = None;
+                if message.session <= self.sessions_with_loss {
+                    message.may_be_lost = true;
+                    message.is_gone = false;
+                    message.was_delivered = false;
+                    message.may_be_flagged = true;
+                }
                 message.may_be_flagged |= consumed.contains(queue);
             }
         }
+    }
+
+    /// Notes that the next leader lacks committed records, and that a later one may have them again. Each earlier message may
+    /// be lost, or return after its acknowledgement. It must still be unchanged, in its queue and in order.
+    pub(crate) fn accept_loss(&mut self) {
+        self.sessions_with_loss = self.session;
     }
 
     /// Lets a random client act. `has_space`: whether publishers may publish.
@@ -86,6 +105,7 @@ impl Clients {
                     0 => 1_000 + random.below(4_000),
                     _ => 8 + random.below(300),
                 };
+                let len = self.fixed_len.unwrap_or(len);
                 let publisher = 1 + random.below(3) as u64;
                 let (queues, count) = (random.pick(TARGETS), 1 + random.below(3));
                 self.publish(leader, publisher, queues, count, len, true);
@@ -114,6 +134,11 @@ impl Clients {
         self.connections += 1;
         let connection = ConnectionId(self.connections);
         self.publishers.insert(connection, publisher);
+        let ids = (first..first + count as u64).map(|number| MessageId::new(publisher, number));
+        let mut shared = Vec::new();
+        if queues.len() > 1 && len > COPIED_MESSAGE_BYTES {
+            shared.extend(ids.clone().map(|id| message::share(id, len)));
+        }
         for shard in SHARDS {
             let queues = queues
                 .iter()
@@ -124,9 +149,11 @@ impl Clients {
                 continue;
             }
             let mut commands = Vec::new();
-            for number in first..first + count as u64 {
-                let id = MessageId::new(publisher, number);
-                message::encode(id, len, &queues, &mut commands);
+            for (index, id) in ids.clone().enumerate() {
+                match shared.get(index) {
+                    Some(shared) => message::encode_link(shared, &queues, &mut commands),
+                    None => message::encode(id, len, &queues, &mut commands),
+                }
                 queues
                     .iter()
                     .for_each(|queue| self.add(*queue, id, len, is_logged));
@@ -141,8 +168,11 @@ impl Clients {
             let batch = PublishBatch {
                 logged: is_logged,
                 commands: Bytes::from(commands),
+                linked: shared.clone(),
+                queue_bytes: 0,
                 count: count as u32,
                 receipts: vec![receipt],
+                copies: Vec::new(),
             };
             let result = leader.input(shard, ShardInput::Publish(batch));
             self.handle(leader, result);
@@ -154,6 +184,7 @@ impl Clients {
             id,
             len,
             is_logged,
+            may_be_lost: false,
             session: self.session,
             is_confirmed: false,
             was_delivered: false,
@@ -372,6 +403,7 @@ impl Clients {
             "{queue:?}: redelivered flag on the first delivery: {message:?}"
         );
         message.was_delivered = true;
+        message.may_be_lost = false;
         let needs_ack = !self.no_ack.contains(&consumer);
         message.acknowledged_in = (!needs_ack).then_some(self.session);
         message.held = needs_ack.then_some((consumer, *position));
@@ -413,7 +445,7 @@ impl Clients {
             for message in messages {
                 let is_done = message.acknowledged_in.is_some() || message.is_gone;
                 assert!(
-                    is_done || !message.is_confirmed || !message.is_logged,
+                    is_done || !message.is_confirmed || !message.is_logged || message.may_be_lost,
                     "queue {queue} has lost {message:?}"
                 );
             }
@@ -428,7 +460,7 @@ impl Queued {
             return;
         }
         let is_durable = self.is_logged && (self.is_confirmed || self.was_delivered);
-        let may_be_gone = !is_durable && self.session < session;
+        let may_be_gone = (!is_durable || self.may_be_lost) && self.session < session;
         assert!(
             may_be_gone || self.acknowledged_in.is_some(),
             "{queue:?} delivers {delivered:?} and not {self:?}"

@@ -6,13 +6,11 @@ use std::time::Duration;
 
 use warren_replication::{LogTerms, Member, MemberFile, Node, SharedMember, Start, Timeouts, View};
 
-use crate::clock;
-
-/// The times of the broker are longer, because a simulation has only some seconds.
-pub(crate) const TIMEOUTS: Timeouts = Timeouts {
+/// The times of the broker are longer, because a simulation has only a minute.
+const TIMEOUTS: Timeouts = Timeouts {
     replace_voter: Duration::from_millis(1_500),
-    replace_learner: Duration::from_secs(3),
-    partner: Duration::from_secs(1),
+    replace_learner: Duration::from_secs(6),
+    records: Duration::from_secs(4),
     full: Duration::from_secs(2),
 };
 
@@ -20,13 +18,7 @@ pub(crate) const TIMEOUTS: Timeouts = Timeouts {
 pub(crate) struct Consensus(Rc<RefCell<Member>>);
 
 impl Consensus {
-    pub(crate) fn new(content: MemberFile, log: LogTerms, nodes: usize) -> Self {
-        let start = Start {
-            now: clock::now(),
-            election_timeout: clock::election_timeout(),
-            configured_nodes: nodes,
-            skipped_terms: clock::skipped_terms(),
-        };
+    pub(crate) fn new(content: MemberFile, log: LogTerms, start: Start) -> Self {
         let member = Member::start(content, log, start, TIMEOUTS);
         Self(Rc::new(RefCell::new(member)))
     }
@@ -43,12 +35,10 @@ impl Consensus {
 
 impl SharedMember for Consensus {
     fn step<T>(&self, change: impl FnOnce(&mut Member) -> T) -> T {
-        let mut member = self.0.borrow_mut();
-        member.set_time(clock::now());
-        change(&mut member)
+        change(&mut self.0.borrow_mut())
     }
 
     fn read<T>(&self, read: impl FnOnce(&Member) -> T) -> T {
-        self.step(|member| read(member))
+        read(&self.0.borrow())
     }
 }

@@ -7,15 +7,18 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use warren_core::queue::{Shard, ShardInput, ShardOutput, Snapshot};
+use warren_core::ShardId;
+use warren_core::command::{PendingLinks, place_compaction};
+use warren_core::queue::{
+    CompactionLimits, CompactionPlanner, RunLimits, Shard, ShardInput, ShardOutput, Snapshot,
+};
 use warren_replication::{Member, RecordId, SharedMember};
 use warren_storage::faulty::interleaved;
 use warren_storage::{
     AppendedRecord, CheckpointPlan, FaultyDisk, Kind, Log, LogEnd, LogError, LogReader, Position,
-    Random, Reclaimed, Record, Retention, Tag,
+    Random, Reclaimed, Record, Recovered, Retention, Tag,
 };
 
-use crate::cluster::Mistake;
 use crate::consensus::Consensus;
 use crate::message::MessageId;
 use crate::shards::{self, ClientEvents, LogBodies, Shards, location};
@@ -41,9 +44,9 @@ enum Mark {
     Settled(Acknowledged),
 }
 
-/// A message to a shard. See `broker/src/node_log/log.rs`.
+/// A message to a shard. See `broker/node/src/node_log/log.rs`.
 enum ShardSignal {
-    /// One of the shard's records is committed.
+    /// One of the shard's entries is committed, or a compaction record.
     Committed(AppendedRecord),
     /// Take a snapshot.
     Checkpoint,
@@ -62,8 +65,13 @@ struct ShardTask {
 /// A checkpoint that waits for snapshots.
 struct PendingCheckpoint {
     point: LogEnd,
+    members: warren_storage::Snapshot,
+    /// Bytes of messages whose links may follow the snapshots, by segment.
+    links: BTreeMap<u32, u64>,
     /// Number of shards with a request for their snapshot.
     requested: usize,
+    /// True if all shards had applied all compaction records before the first request.
+    may_compact: bool,
     snapshots: BTreeMap<u16, (RecordId, Snapshot)>,
 }
 
@@ -77,6 +85,7 @@ pub(crate) struct LogThread {
     written: Vec<AppendedRecord>,
     /// The end of the log after the last sync.
     synced: LogEnd,
+    is_full: bool,
 }
 
 pub(crate) struct Leader {
@@ -85,18 +94,43 @@ pub(crate) struct Leader {
     thread: Option<LogThread>,
     reader: LogReader<FaultyDisk>,
     retention: Retention<FaultyDisk>,
-    bodies: LogBodies,
+    pub(crate) bodies: LogBodies,
     shards: BTreeMap<u16, ShardTask>,
     checkpoint: Option<PendingCheckpoint>,
+    planner: CompactionPlanner,
+    /// The time of the last plan in milliseconds.
+    planned_ms: u64,
+    /// Number of messages that compaction has selected because they were scattered.
+    pub(crate) gathered: usize,
+    pending_links: PendingLinks,
+    /// The committed records that the shards have received.
+    pub(crate) released: Vec<RecordId>,
+    /// True if the replay has continued without damaged records, and so without later settlements.
+    pub(crate) has_skipped_damage: bool,
 }
 
 /// Maximum number of segments whose messages are rewritten after a checkpoint. As in the broker, they need an eighth of the
 /// space that publishers leave free.
 const COMPACTED_SEGMENTS: usize = 3;
 
+/// Maximum number of references in one compaction.
+const COMPACTED_REFERENCES: usize = 200;
+
+/// Bytes of scattered messages in one compaction, if the volume has [`GATHERING_SPACE`] free bytes.
+const GATHERED_BYTES: u64 = 2_000;
+const GATHERING_SPACE: u64 = 100_000;
+
+/// The definition of scattered messages for short queues in small segments.
+const RUNS: RunLimits = RunLimits {
+    gap: 40,
+    messages: 3,
+    bytes: 1_000,
+};
+
 impl LogThread {
     /// Appends up to `count` waiting records, and writes them to the disk. A record without space keeps waiting.
     pub(crate) fn write(&mut self, count: usize) {
+        self.is_full = false;
         for _ in 0..count {
             let Some(record) = self.queue.pop_front() else {
                 break;
@@ -105,6 +139,7 @@ impl LogThread {
                 Ok(position) => self.add_written(record.tag(), position),
                 Err(LogError::NoSpace { .. }) => {
                     self.queue.push_front(record);
+                    self.is_full = true;
                     break;
                 }
                 Err(error) => panic!("the log fails on a working disk: {error}"),
@@ -121,6 +156,20 @@ impl LogThread {
             self.consensus.step(|member| member.change_members(id));
         }
         self.written.push(AppendedRecord { tag, id, position });
+    }
+
+    /// Returns whether no record waits for the thread.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    /// Returns whether the next record waits for disk space.
+    pub(crate) fn is_full(&self) -> bool {
+        self.is_full
+    }
+
+    pub(crate) fn has_unsynced_records(&self) -> bool {
+        !self.written.is_empty()
     }
 
     pub(crate) fn sync(&mut self) {
@@ -151,9 +200,17 @@ impl Leader {
     /// Replays the log and starts the shards.
     pub(crate) fn start(mut log: Log<FaultyDisk>, consensus: Consensus) -> Self {
         let mut replayed = shards::empty_shards();
-        log.replay(|found| shards::replay(found, &mut replayed))
-            .expect("the log of a new leader is readable");
-        let mut bodies = LogBodies(log.reader());
+        let mut has_skipped_damage = false;
+        log.replay(|found| {
+            has_skipped_damage |= matches!(found, Recovered::Damaged { .. });
+            shards::replay(found, &mut replayed);
+        })
+        .expect("the log of a new leader is readable");
+        let mut bodies = LogBodies {
+            log: log.reader(),
+            others: Vec::new(),
+            damaged: 0,
+        };
         let shards = start_shards(replayed, &mut bodies);
         consensus.step(|member| member.serve(log.end()));
         Self {
@@ -165,11 +222,18 @@ impl Leader {
                 consensus: consensus.clone(),
                 queue: VecDeque::new(),
                 written: Vec::new(),
+                is_full: false,
             }),
             consensus,
             bodies,
             shards,
             checkpoint: None,
+            planner: CompactionPlanner::default(),
+            planned_ms: 0,
+            gathered: 0,
+            pending_links: PendingLinks::default(),
+            released: Vec::new(),
+            has_skipped_damage,
         }
     }
 
@@ -247,6 +311,8 @@ impl Leader {
                 task.shard
                     .apply_compaction(location(record.position), &payload)
                     .expect("a compaction can be read");
+                task.committed = record.id;
+                self.planner.add_record(location(record.position));
             }
             ShardSignal::Committed(record) => {
                 task.in_flight -= 1;
@@ -267,8 +333,14 @@ impl Leader {
     /// Sends committed records to their shards.
     fn release_committed(&mut self) {
         while let Some(record) = self.consensus.step(Member::next_committed) {
-            if record.tag.kind.is_for_shard() {
-                let signals = &mut task(&mut self.shards, record.tag.shard).signals;
+            let receivers = match record.tag.kind {
+                Kind::Entry => &[record.tag.shard][..],
+                Kind::Compaction => &shards::SHARDS,
+                _ => continue,
+            };
+            self.released.push(record.id);
+            for shard in receivers {
+                let signals = &mut task(&mut self.shards, *shard).signals;
                 signals.push_back(ShardSignal::Committed(record));
             }
         }
@@ -303,7 +375,12 @@ impl Leader {
                 break;
             };
             let kind = Kind::Entry;
-            let record = Record::new(Tag { kind, shard }, entry).expect("it is short");
+            let entry = entry.seal();
+            self.pending_links.add(&entry);
+            let record = Record::placed(Tag { kind, shard }, entry.len(), move |at, stamp| {
+                entry.place(location(at).stamped(stamp))
+            });
+            let record = record.expect("it is short");
             task.in_flight += 1;
             running(&mut self.thread).queue.push_back(record);
             is_due = false;
@@ -318,14 +395,13 @@ impl Leader {
         }
         self.release_committed();
         self.retention.use_spare_segment(true);
-        let point = if Mistake::ReplayFromSyncedEnd.is_planted() {
-            running(&mut self.thread).synced
-        } else {
-            self.consensus.read(Member::committed_end)
-        };
+        let point = self.consensus.read(Member::committed_end);
         self.checkpoint = Some(PendingCheckpoint {
             point,
+            members: self.consensus.read(Member::members_snapshot),
+            links: self.pending_links.live(),
             requested: 0,
+            may_compact: self.shards.values().all(|task| task.compactions.is_empty()),
             snapshots: BTreeMap::new(),
         });
     }
@@ -363,7 +439,11 @@ impl Leader {
             .consensus
             .read(|member| (member.last_of_followers(oldest), member.kept_bytes(space)));
         self.retention.keep_after(&followers, limit);
-        let plan = shards::checkpoint_plan(pending.point, &pending.snapshots);
+        let mut plan = shards::checkpoint_plan(pending.point, &pending.snapshots);
+        plan.snapshots.push(pending.members.clone());
+        for (segment, bytes) in &pending.links {
+            *plan.live.entry(*segment).or_default() += bytes;
+        }
         let written = self.write_checkpoint(plan, meanwhile);
         self.retention.use_spare_segment(false);
         let reclaimed = match written {
@@ -374,7 +454,7 @@ impl Leader {
         self.consensus.step(|member| member.add_checkpoint(oldest));
         let retained = reclaimed.retained.iter().map(|retained| retained.segment);
         let compacted = retained.filter(compacted).take(COMPACTED_SEGMENTS);
-        self.compact(&compacted.collect(), &pending);
+        self.compact(compacted.collect(), &pending);
         Some(reclaimed)
     }
 
@@ -399,19 +479,37 @@ impl Leader {
         written
     }
 
-    fn compact(&mut self, segments: &BTreeSet<u32>, pending: &PendingCheckpoint) {
-        let is_running = self
-            .shards
-            .values()
-            .any(|task| !task.compactions.is_empty());
-        if is_running {
+    /// Empties `segments` and gathers scattered messages, as `broker/node/src/node_log/compactor.rs` does.
+    fn compact(&mut self, segments: BTreeSet<u32>, pending: &PendingCheckpoint) {
+        if !pending.may_compact {
             return;
         }
-        for (shard, payload) in shards::compactions(&self.reader, segments, &pending.snapshots) {
-            let kind = Kind::Compaction;
-            let record = Record::new(Tag { kind, shard }, vec![payload.clone()]);
+        let space = self.retention.space().expect("the disk works");
+        let has_space = space.available > GATHERING_SPACE;
+        let limits = CompactionLimits {
+            segments,
+            gathered_bytes: if has_space { GATHERED_BYTES } else { 0 },
+            references: COMPACTED_REFERENCES,
+            runs: RUNS,
+        };
+        let snapshots: Vec<_> = pending.snapshots.values().map(|(_, it)| it).collect();
+        // An hour passes between two plans, so that all queues wait.
+        self.planned_ms += 3_600_000;
+        let plan = self.planner.plan(&snapshots, &limits, self.planned_ms);
+        self.gathered += plan.gathered_messages as usize;
+        for payload in shards::compactions(&self.reader, plan) {
+            let tag = Tag {
+                kind: Kind::Compaction,
+                shard: ShardId::METADATA.0,
+            };
+            let parts = [payload.clone()];
+            let record = Record::placed(tag, payload.len(), move |at, stamp| {
+                place_compaction(&parts, location(at).stamped(stamp))
+            });
             self.append(record.expect("it is short"));
-            task(&mut self.shards, shard).compactions.push_back(payload);
+            for task in self.shards.values_mut() {
+                task.compactions.push_back(payload.clone());
+            }
         }
     }
 

@@ -1,9 +1,8 @@
 //! Messages whose contents follow from their number and length, so that each byte can be checked.
 
 use bytes::Bytes;
-use warren_core::command::{Attributes, PublishHead};
+use warren_core::command::{Attributes, PublishHead, SharedMessage, add_checksum};
 use warren_core::{Message, QueueId};
-
 use warren_storage::Random;
 
 /// A message's number. The upper half is the publisher, the lower half counts that publisher's
@@ -25,9 +24,10 @@ pub(crate) fn encode(id: MessageId, len: usize, queues: &[u32], out: &mut Vec<u8
     let key = format!("k{}", id.0 % 1_000);
     let header = (id.0 ^ 0xffff).to_le_bytes();
     let ids = queues.iter().map(|queue| QueueId(*queue));
+    let start = out.len();
     PublishHead {
         exchange_len: EXCHANGE.len() as u8,
-        routing_key_len: key.len() as u8,
+        routing_key_len: key.len() as u16,
         header_len: header.len() as u32,
         body_len: len as u32,
         attributes: Attributes::default(),
@@ -36,6 +36,20 @@ pub(crate) fn encode(id: MessageId, len: usize, queues: &[u32], out: &mut Vec<u8
     for part in [EXCHANGE, key.as_bytes(), &header, &body(id, len)] {
         out.extend_from_slice(part);
     }
+    add_checksum(out, start);
+}
+
+/// Returns a message for several queues.
+pub(crate) fn share(id: MessageId, len: usize) -> SharedMessage {
+    let mut command = Vec::new();
+    encode(id, len, &[], &mut command);
+    SharedMessage::new(Bytes::from(command)).expect("it has no queues")
+}
+
+/// Appends a link to a shared message to `out`.
+pub(crate) fn encode_link(message: &SharedMessage, queues: &[u32], out: &mut Vec<u8>) {
+    let ids = queues.iter().map(|queue| QueueId(*queue));
+    message.encode_link(Attributes::default(), ids, out);
 }
 
 fn body(id: MessageId, len: usize) -> Vec<u8> {

@@ -1,8 +1,9 @@
 //! A node without others, its clients, and its disk, which can lose power after each change.
 
 use std::convert::Infallible;
+use std::time::Duration;
 
-use warren_replication::{MemberFile, NodeId, SharedMember};
+use warren_replication::{MemberFile, NodeId, ProcessId, SharedMember, Start};
 use warren_storage::{FaultyDisk, Log, Options, Random, Record};
 
 use crate::clients::Clients;
@@ -40,7 +41,17 @@ impl Node {
         let mut file = MemberFile::new(NodeId(1));
         file.found(1);
         file.term = log.last().term;
-        let consensus = Consensus::new(file, log.terms().clone(), 0);
+        let start = Start {
+            now: Duration::ZERO,
+            election_timeout: Duration::from_secs(1),
+            listed: Vec::new(),
+            process: ProcessId(openings),
+            time_of_day: Duration::ZERO,
+            random: openings,
+            damage: None,
+            proof: None,
+        };
+        let consensus = Consensus::new(file, log.terms().clone(), start);
         let Ok(()) = consensus.step(|member| member.save_with(|_| Ok::<_, Infallible>(())));
         log.begin_term(consensus.view().term);
         let mut leader = Leader::start(log, consensus);
@@ -105,6 +116,8 @@ impl Node {
             self.coverage
                 .add("deleted segments", reclaimed.deleted as usize);
             self.coverage.add("compactions", compactions);
+            let gathered = std::mem::take(&mut self.leader.gathered);
+            self.coverage.add("gathered messages", gathered);
         }
     }
 

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 /// Numbers of events, which show that the simulations cover enough.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Coverage(BTreeMap<&'static str, usize>);
+pub(crate) struct Coverage(BTreeMap<String, usize>);
 
 impl Coverage {
-    pub(crate) fn add(&mut self, event: &'static str, count: usize) {
-        *self.0.entry(event).or_default() += count;
+    pub(crate) fn add(&mut self, event: &str, count: usize) {
+        *self.0.entry(event.to_owned()).or_default() += count;
     }
 
     pub(crate) fn of(&self, event: &str) -> usize {
@@ -21,7 +21,7 @@ impl Coverage {
 
 /// Returns `count` seeds from 0. `WARREN_SEED` sets another first seed, and `WARREN_SEEDS` another count.
 pub(crate) fn seeds(count: u64) -> Range<u64> {
-    let first = warren_tools::sample::first_seed(0);
+    let first = warren_testkit::sample::first_seed(0);
     first..first + variable("WARREN_SEEDS").unwrap_or(count)
 }
 
@@ -48,7 +48,7 @@ pub(crate) fn run_all(seeds: Range<u64>, name: &str, run: impl Fn(u64) -> Covera
             resume_unwind(panic)
         });
         for (event, count) in more.0 {
-            coverage.add(event, count);
+            coverage.add(&event, count);
         }
     }
     coverage

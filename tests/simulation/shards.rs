@@ -1,15 +1,17 @@
 //! The shards of both simulations: their queues, their recovery from the log, and the content of
 //! checkpoints and compactions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use warren_core::command::{Reference, encode_compaction};
+use warren_core::command::{MovedMessage, encode_compaction};
 use warren_core::queue::{
-    Event, QueueKind, QueueSettings, Shard, ShardInput, ShardOutput, Snapshot,
+    CompactionPlan, Event, LiveRecord, QueueKind, QueueSettings, Shard, ShardInput, ShardOutput,
+    Snapshot, live_bytes,
 };
-use warren_core::{BodyReader, ConnectionId, Location, Message, QueueId};
-use warren_replication::RecordId;
+use warren_core::{BodyReader, ConnectionId, Location, Message, Place, QueueId};
+use warren_replication::{MEMBERS_SHARD, RecordId};
+use warren_storage::segment::file_name;
 use warren_storage::{
     CheckpointPlan, FaultyDisk, Kind, Log, LogEnd, LogReader, Options, Position, Recovered,
 };
@@ -19,7 +21,7 @@ pub(crate) const QUEUES: [(u32, u16); 4] = [(1, 1), (2, 1), (3, 2), (4, 3)];
 
 pub(crate) const SHARDS: [u16; 3] = [1, 2, 3];
 
-/// Bytes of messages in one compaction record. The message that reaches the limit is the last.
+/// Bytes of messages in one compaction record. A larger message has a record of its own.
 const COMPACTION_BYTES: usize = 1_000;
 
 /// Settings of a queue. The last queue has limits, so that the log and snapshots contain times,
@@ -77,20 +79,46 @@ pub(crate) fn empty_shards() -> Shards {
         .collect()
 }
 
-/// Applies a part of the log, as `broker/src/node_log/log.rs` and `broker/src/node_log/recovery.rs` do.
+/// Applies a part of the log, as `broker/node/src/node_log/log.rs` and `broker/node/src/node_log/recovery.rs` do.
 pub(crate) fn replay(found: Recovered, shards: &mut Shards) {
     match found {
+        Recovered::Snapshot(snapshot) if snapshot.shard == MEMBERS_SHARD => {}
         Recovered::Snapshot(snapshot) => {
             let (last, shard) = shards.get_mut(&snapshot.shard).expect("all shards exist");
             *last = snapshot.last;
             *shard = Shard::restore(&snapshot.payload).expect("a snapshot can be read");
         }
-        Recovered::Damaged { .. } => panic!("the simulated disk damages no synced record"),
+        Recovered::Damaged {
+            tag,
+            position,
+            stamp,
+            payload,
+        } => {
+            for (id, (_, shard)) in shards {
+                // Compacted messages are still at their old place.
+                if tag.is_none_or(|tag| tag.kind == Kind::Entry && tag.shard == *id) {
+                    shard.salvage(location(position).stamped(stamp), &payload, 0);
+                }
+            }
+        }
         Recovered::Record { tag, .. } if matches!(tag.kind, Kind::Term | Kind::Members) => {}
+        Recovered::Record {
+            tag,
+            position,
+            payload,
+            ..
+        } if tag.kind == Kind::Compaction => {
+            for (_, shard) in shards.values_mut() {
+                shard
+                    .apply_compaction(location(position), &payload)
+                    .expect("a compaction can be read");
+            }
+        }
         Recovered::Record {
             tag,
             id,
             position,
+            stamp,
             payload,
         } => {
             let (last, shard) = shards.get_mut(&tag.shard).expect("all shards exist");
@@ -99,12 +127,9 @@ pub(crate) fn replay(found: Recovered, shards: &mut Shards) {
                 Kind::Entry => {
                     *last = id;
                     shard
-                        .replay(location(position), &payload)
+                        .replay(location(position).stamped(stamp), &payload)
                         .expect("an entry can be applied");
                 }
-                Kind::Compaction => shard
-                    .apply_compaction(location(position), &payload)
-                    .expect("a compaction can be read"),
                 kind => panic!("unexpected record {kind:?}"),
             }
         }
@@ -136,7 +161,7 @@ pub(crate) fn after_new_term(snapshot: &[u8]) -> Vec<u8> {
     encoded
 }
 
-/// Completes a shard's replay, as `broker/src/node_log/recovery.rs` does.
+/// Completes a shard's replay, as `broker/node/src/node_log/recovery.rs` does.
 pub(crate) fn begin_term(id: u16, shard: &mut Shard, bodies: &mut LogBodies) {
     shard.become_leader();
     for (queue, _) in QUEUES.into_iter().filter(|(_, shard)| *shard == id) {
@@ -175,52 +200,62 @@ fn position(location: Location) -> Position {
 }
 
 /// Reads bodies back from the log.
-pub(crate) struct LogBodies(pub(crate) LogReader<FaultyDisk>);
+pub(crate) struct LogBodies {
+    pub(crate) log: LogReader<FaultyDisk>,
+    /// The volumes of the other nodes, which supply damaged messages. The broker waits until it reaches them.
+    pub(crate) others: Vec<FaultyDisk>,
+    /// Number of messages that have failed their check.
+    pub(crate) damaged: usize,
+}
 
 impl BodyReader for LogBodies {
     fn read(&mut self, at: Location) -> Option<Message> {
-        let record = self
-            .0
-            .read_part(position(at))
-            .expect("a queued message is in the log");
-        Some(Message::from_publish(record).expect("a queued message is a publish"))
+        if let Some((_, message)) = read_intact(&self.log, at) {
+            return Some(message);
+        }
+        self.damaged += 1;
+        self.others.iter().find_map(|disk| {
+            let segment = disk.contents(&file_name(at.segment))?;
+            let command = segment.get(at.offset as usize..)?.get(..at.len as usize)?;
+            Message::from_log(&Bytes::copy_from_slice(command), place(&self.log, at)?).ok()
+        })
     }
 }
 
-/// Reads the live messages in `segments`. Returns payloads of compaction records with their shards.
-pub(crate) fn compactions(
-    reader: &LogReader<FaultyDisk>,
-    segments: &BTreeSet<u32>,
-    snapshots: &BTreeMap<u16, (RecordId, Snapshot)>,
-) -> Vec<(u16, Bytes)> {
+fn place(log: &LogReader<FaultyDisk>, at: Location) -> Option<Place> {
+    Some(at.stamped(log.stamp(position(at))?.stamp))
+}
+
+/// Returns a publish command and its message. `None`: it is damaged.
+fn read_intact(log: &LogReader<FaultyDisk>, at: Location) -> Option<(Bytes, Message)> {
+    let command = log.read_part(position(at)).ok()?;
+    let message = Message::from_log(&command, place(log, at)?).ok()?;
+    Some((command, message))
+}
+
+/// Reads the messages of a plan. Returns the payloads of its compaction records.
+pub(crate) fn compactions(reader: &LogReader<FaultyDisk>, mut plan: CompactionPlan) -> Vec<Bytes> {
     let mut payloads = Vec::new();
-    for (shard, (_, snapshot)) in snapshots {
-        let mut batch: Vec<(Vec<Reference>, Bytes)> = Vec::new();
-        let mut bytes = 0;
-        for record in snapshot.live_records(segments) {
-            let command = reader
-                .read_part(position(record.location))
-                .expect("the message is in the log");
-            bytes += command.len();
-            batch.push((record.references, command));
-            if bytes >= COMPACTION_BYTES {
-                payloads.push((*shard, compaction_payload(&batch)));
-                batch.clear();
-                bytes = 0;
-            }
-        }
+    while let Some(messages) = plan.next_record(COMPACTION_BYTES) {
+        let intact = messages.into_iter().filter_map(|message| {
+            let (command, _) = read_intact(reader, message.location)?;
+            Some((message, command))
+        });
+        let batch: Vec<(LiveRecord, Bytes)> = intact.collect();
         if !batch.is_empty() {
-            payloads.push((*shard, compaction_payload(&batch)));
+            payloads.push(compaction_payload(reader, &batch));
         }
     }
     payloads
 }
 
-fn compaction_payload(batch: &[(Vec<Reference>, Bytes)]) -> Bytes {
+fn compaction_payload(log: &LogReader<FaultyDisk>, batch: &[(LiveRecord, Bytes)]) -> Bytes {
     let mut payload = Vec::new();
-    let items = batch
-        .iter()
-        .map(|(references, command)| (&references[..], &command[..]));
+    let items = batch.iter().map(|(record, command)| MovedMessage {
+        references: &record.references,
+        from: place(log, record.location).expect("the message was read"),
+        command,
+    });
     encode_compaction(items, &mut payload);
     Bytes::from(payload)
 }
@@ -230,10 +265,7 @@ pub(crate) fn checkpoint_plan(
     replay_from: LogEnd,
     snapshots: &BTreeMap<u16, (RecordId, Snapshot)>,
 ) -> CheckpointPlan {
-    let mut live: BTreeMap<u32, u64> = BTreeMap::new();
-    for (segment, bytes) in snapshots.values().flat_map(|(_, snapshot)| snapshot.live()) {
-        *live.entry(segment).or_default() += bytes;
-    }
+    let live = live_bytes(snapshots.values().map(|(_, snapshot)| snapshot));
     let encoded = |(shard, (last, snapshot)): (&u16, &(RecordId, Snapshot))| {
         let payload = Bytes::from(snapshot.encode());
         warren_storage::Snapshot {

@@ -9,10 +9,11 @@
 //! Small simulations test a power cut after each change of the disk, with every possible outcome if
 //! there are few. Long ones test random outcomes. `WARREN_SEED=<n>` repeats one of them.
 //!
-//! The module [`cluster`] simulates several nodes with an unreliable network.
+//! The module [`cluster`] simulates several nodes with an unreliable network. The module [`claims`] simulates
+//! workers behind sidecars.
 
+mod claims;
 mod clients;
-mod clock;
 mod cluster;
 mod consensus;
 mod leader;
@@ -22,7 +23,7 @@ mod power_cut;
 mod seeds;
 mod shards;
 
-use warren_storage::{FaultyDisk, Random};
+use warren_storage::{FaultyDisk, Random, synced_end};
 
 use crate::clients::TARGETS;
 use crate::node::Node;
@@ -44,6 +45,10 @@ fn every_crash(block_len: usize, steps: impl FnOnce(&mut Node)) -> (usize, Cover
     let mut disks = 0;
     for changes in 0..=node.disk.changes() {
         let then = node.disk.at(changes);
+        // Each version of this file would multiply the disks. With the newest one, recovery demands the most.
+        if let Some(newest) = then.contents(synced_end::FILE_NAME) {
+            then.set_contents(synced_end::FILE_NAME, &newest);
+        }
         disks += every_disk(&then, &mut subsets, |disk| {
             node.check(disk, changes, &mut random);
         });
@@ -55,7 +60,7 @@ fn every_crash(block_len: usize, steps: impl FnOnce(&mut Node)) -> (usize, Cover
 const BLOCK_LENS: [usize; 2] = [512, 4096];
 
 /// A small length, so that the log often completes, deletes and reuses segments.
-const SEGMENT_LEN: u32 = 8192;
+const SEGMENT_LEN: u32 = 12_288;
 
 impl Node {
     /// Publishes `count` messages with bodies of `len` bytes to each of the queues.
@@ -244,7 +249,7 @@ fn random_end(then: &FaultyDisk, random: &mut Random) -> FaultyDisk {
 fn run_with_restarts(seed: u64) -> Coverage {
     let mut random = Random(seed);
     let block_len = random.pick(&[512, 4096]);
-    let mut node = Node::new(block_len, 4096 * (2 + random.below(4) as u32));
+    let mut node = Node::new(block_len, 4096 * (3 + random.below(4) as u32));
     for _ in 0..2 + random.below(5) {
         for _ in 0..50 + random.below(400) {
             random_step(&mut node, &mut random);
@@ -279,6 +284,7 @@ fn long_runs_survive_random_crashes() {
     let enough = counts.of("redelivered") > 2_000
         && counts.of("checkpoints") > 200
         && counts.of("deleted segments") > 500
-        && counts.of("compactions") > 500;
+        && counts.of("compactions") > 500
+        && counts.of("gathered messages") > 200;
     assert!(enough || !is_complete, "too few events: {counts:?}");
 }

@@ -8,34 +8,24 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use serde::Serialize;
 use serde_json::Value;
-use warren_tools::command::output_of;
-use warren_tools::connection::Connection;
-use warren_tools::members::are_complete;
-use warren_tools::rabbitmq::{Chroot, ClusterPorts};
-use warren_tools::trial::certificates::SERVER;
+use warren_testkit::cluster::members::are_complete;
+use warren_testkit::command::output_of;
+use warren_testkit::connection::Connection;
+use warren_testkit::pki::certificates::SERVER;
+use warren_testkit::services::rabbitmq::{Chroot, ClusterPorts};
 
+use crate::control_group::ControlGroup;
 use crate::cores::Cores;
-use crate::scenario::Group;
+use crate::nats::Nats;
+use crate::product::Product;
+use crate::scenario::{Group, MEMORY_LIMIT};
 use crate::usage::{find, resident};
 
 /// Timeout for the start and the end of a broker.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval at which the port is checked. A check takes some microseconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
-
-/// A compared broker.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Product {
-    /// Warren.
-    Warren,
-    /// RabbitMQ.
-    RabbitMq,
-    /// LavinMQ, if it is installed.
-    LavinMq,
-}
 
 /// Paths of the brokers, and their CPUs.
 #[derive(Debug)]
@@ -46,6 +36,8 @@ pub(crate) struct Installation {
     pub(crate) rabbitmq: Chroot,
     /// LavinMQ's program.
     pub(crate) lavinmq: Option<PathBuf>,
+    /// NATS, if the run measures it.
+    pub(crate) nats: Option<Nats>,
     /// Parent of the data directories.
     pub(crate) data: PathBuf,
     /// CPUs of broker and load.
@@ -71,6 +63,8 @@ pub(crate) struct Broker {
     pub(crate) start_duration: Duration,
     group: Group,
     data: PathBuf,
+    /// `None` without a memory limit.
+    control_group: Option<ControlGroup>,
 }
 
 impl Installation {
@@ -78,28 +72,13 @@ impl Installation {
     pub(crate) fn certificates(&self) -> PathBuf {
         self.data.join("certificates")
     }
-}
 
-impl Product {
-    /// Brokers with which Warren is compared.
-    pub(crate) const PEERS: [Self; 2] = [Self::RabbitMq, Self::LavinMq];
-
-    /// Name for scripts.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Warren => "warren",
-            Self::RabbitMq => "rabbitmq",
-            Self::LavinMq => "lavinmq",
-        }
-    }
-
-    /// Name for readers.
-    pub(crate) fn title(self) -> &'static str {
-        match self {
-            Self::Warren => "Warren",
-            Self::RabbitMq => "RabbitMQ",
-            Self::LavinMq => "LavinMQ",
-        }
+    /// Returns NATS.
+    ///
+    /// # Errors
+    /// The run does not measure NATS.
+    pub(crate) fn nats(&self) -> Result<&Nats> {
+        self.nats.as_ref().context("NATS is not prepared")
     }
 }
 
@@ -125,26 +104,11 @@ impl Broker {
         std::fs::create_dir_all(&data).with_context(|| format!("make {}", data.display()))?;
         // Writes of an earlier broker must not disturb this measurement.
         output_of(&mut Command::new("sync"))?;
-        Self::start_in(product, group, installation, data)
-    }
-
-    /// Kills the broker and starts it again with its data.
-    ///
-    /// # Errors
-    /// As for [`Self::start`].
-    pub(crate) fn restart(mut self, installation: &Installation) -> Result<Self> {
-        self.end()?;
-        let data = std::mem::take(&mut self.data);
-        Self::start_in(self.product, self.group, installation, data)
-    }
-
-    fn start_in(
-        product: Product,
-        group: Group,
-        installation: &Installation,
-        data: PathBuf,
-    ) -> Result<Self> {
-        let output = installation.data.join("output");
+        let control_group = if group == Group::Limited {
+            Some(ControlGroup::new(MEMORY_LIMIT)?)
+        } else {
+            None
+        };
         let mut broker = Self {
             product,
             processes: Vec::new(),
@@ -154,15 +118,34 @@ impl Broker {
             start_duration: Duration::ZERO,
             group,
             data,
+            control_group,
         };
-        broker
-            .start_processes(installation, &output)
-            .and_then(|()| broker.wait_until_ready(installation))
+        broker.launch(installation)?;
+        Ok(broker)
+    }
+
+    /// Kills the broker and starts it again with its data.
+    ///
+    /// # Errors
+    /// As for [`Self::start`].
+    pub(crate) fn restart(&mut self, installation: &Installation) -> Result<()> {
+        self.end()?;
+        self.processes.clear();
+        self.launch(installation)
+    }
+
+    fn launch(&mut self, installation: &Installation) -> Result<()> {
+        let output = installation.data.join("output");
+        self.started = Instant::now();
+        self.start_processes(installation, &output)
+            .and_then(|()| self.wait_until_ready(installation))
             .with_context(|| {
                 let output = std::fs::read_to_string(output).unwrap_or_default();
-                format!("{} did not start; its output:\n{output}", product.name())
-            })?;
-        Ok(broker)
+                format!(
+                    "{} did not start.\nIts output:\n{output}",
+                    self.product.name()
+                )
+            })
     }
 
     fn start_processes(&mut self, installation: &Installation, output: &Path) -> Result<()> {
@@ -191,15 +174,25 @@ impl Broker {
             let command = match self.product {
                 Product::Warren => warren(installation, self.group, &data, server),
                 Product::LavinMq => lavinmq(installation, &data)?,
-                Product::RabbitMq if servers == 1 => rabbitmq(installation, &data),
+                Product::RabbitMq if servers == 1 => rabbitmq(installation, self.group, &data)?,
                 Product::RabbitMq => {
-                    let server =
-                        installation
-                            .rabbitmq
-                            .clustered_server(&data, &ports, server.into())?;
-                    pinned(installation, &server)
+                    installation
+                        .rabbitmq
+                        .clustered_server(&data, &ports, server.into())?
+                }
+                Product::Nats => {
+                    installation
+                        .nats()?
+                        .server(&data, Self::ADDRESS.port(), server, servers)?
                 }
             };
+            let mut command = pinned(installation, self.group, &command);
+            if let Some(control_group) = &self.control_group {
+                command = control_group.around(&command);
+            }
+            command
+                .env_remove("WARREN_CONFIG")
+                .env_remove("WARREN_LOGGING_FILTER");
             self.processes.push(spawn(command)?);
         }
         Ok(())
@@ -209,13 +202,17 @@ impl Broker {
         self.wait_for(|| Ok(TcpStream::connect(Self::ADDRESS).is_ok()))?;
         self.start_duration = self.started.elapsed();
         // An open port does not mean that the broker answers.
-        Connection::with_channel(Self::ADDRESS)?;
+        if self.product != Product::Nats {
+            Connection::with_channel(Self::ADDRESS)?;
+        }
         let servers = usize::from(self.group.servers());
         if servers > 1 {
             self.wait_for_cluster(installation)?;
         }
         self.pids = match self.product {
-            Product::Warren | Product::LavinMq => self.processes.iter().map(Child::id).collect(),
+            Product::Warren | Product::LavinMq | Product::Nats => {
+                self.processes.iter().map(Child::id).collect()
+            }
             Product::RabbitMq => find(RABBITMQ_COMM),
         };
         ensure!(
@@ -232,8 +229,8 @@ impl Broker {
         let servers = self.group.servers();
         let product = self.product;
         self.wait_for(|| {
-            if product == Product::RabbitMq {
-                // A server opens this port after it has joined.
+            if product != Product::Warren {
+                // RabbitMQ opens this port after it has joined. The load generator for NATS waits for the elections.
                 let ports = Self::ADDRESS.port()..Self::ADDRESS.port() + servers;
                 let is_open = |port| TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_ok();
                 return Ok(ports.into_iter().all(is_open));
@@ -266,6 +263,16 @@ impl Broker {
         &self.pids
     }
 
+    /// The data directory.
+    pub(crate) fn data(&self) -> &Path {
+        &self.data
+    }
+
+    /// The control group, if the broker has a memory limit.
+    pub(crate) fn control_group(&self) -> Option<&ControlGroup> {
+        self.control_group.as_ref()
+    }
+
     /// Resident memory of all processes in bytes.
     ///
     /// # Errors
@@ -295,16 +302,19 @@ impl Drop for Broker {
     fn drop(&mut self) {
         // The broker may have ended already. The next start empties a remaining directory.
         self.end().ok();
-        if !self.data.as_os_str().is_empty() {
-            std::fs::remove_dir_all(&self.data).ok();
-        }
+        std::fs::remove_dir_all(&self.data).ok();
     }
 }
 
 /// Runs a command on the CPUs of the broker.
-fn pinned(installation: &Installation, command: &Command) -> Command {
+fn pinned(installation: &Installation, group: Group, command: &Command) -> Command {
+    let cores = if group == Group::AllCpus {
+        installation.cores.with_all_for_broker()
+    } else {
+        installation.cores.clone()
+    };
     let mut pinned = Command::new("taskset");
-    pinned.args(installation.cores.of_broker());
+    pinned.args(cores.of_broker());
     pinned.arg(command.get_program()).args(command.get_args());
     pinned
 }
@@ -332,10 +342,6 @@ fn warren(installation: &Installation, group: Group, data: &Path, server: u16) -
         set(format!("cluster.listen={}", address(5680)));
         set(format!("cluster.bootstrap={}", server == 0));
     }
-    let mut command = pinned(installation, &command);
-    command
-        .env_remove("WARREN_CONFIG")
-        .env_remove("WARREN_LOGGING_FILTER");
     command
 }
 
@@ -347,9 +353,14 @@ fn lavinmq(installation: &Installation, data: &Path) -> Result<Command> {
         .arg(data)
         .arg("--control-unix-path")
         .arg(data.join("control"));
-    Ok(pinned(installation, &command))
+    Ok(command)
 }
 
-fn rabbitmq(installation: &Installation, data: &Path) -> Command {
-    pinned(installation, &installation.rabbitmq.server(data, &[]))
+fn rabbitmq(installation: &Installation, group: Group, data: &Path) -> Result<Command> {
+    if group == Group::Limited {
+        // RabbitMQ cannot see the control group from its root directory.
+        let config = format!("total_memory_available_override_value = {MEMORY_LIMIT}\n");
+        std::fs::write(data.join("rabbitmq.conf"), config).context("write rabbitmq.conf")?;
+    }
+    Ok(installation.rabbitmq.server(data, &[]))
 }

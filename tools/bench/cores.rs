@@ -45,6 +45,17 @@ impl Cores {
         })
     }
 
+    /// Lets the broker use the CPUs of the load, too.
+    pub(crate) fn with_all_for_broker(&self) -> Self {
+        let mut broker = [&self.broker[..], &self.load[..]].concat();
+        broker.sort_unstable();
+        broker.dedup();
+        Self {
+            broker,
+            load: self.load.clone(),
+        }
+    }
+
     /// Arguments of `taskset` before the broker's command.
     pub(crate) fn of_broker(&self) -> [String; 2] {
         [

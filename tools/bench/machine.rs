@@ -6,8 +6,8 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use serde::Serialize;
 use sha2::{Digest, Sha256};
-use warren_tools::command::output_of;
-use warren_tools::release::workspace;
+use warren_testkit::command::output_of;
+use warren_testkit::release::workspace;
 
 use crate::broker::Installation;
 
@@ -34,6 +34,8 @@ pub(crate) struct Machine {
     pub(crate) rabbitmq: String,
     /// Version of LavinMQ, if it is installed.
     pub(crate) lavinmq: Option<String>,
+    /// Version of NATS, if the run measures it.
+    pub(crate) nats: Option<String>,
     /// Version of PerfTest.
     pub(crate) perf_test: Option<String>,
 }
@@ -48,6 +50,7 @@ impl Machine {
             warren,
             rabbitmq,
             lavinmq,
+            nats,
             data,
             cores,
         } = installation;
@@ -110,6 +113,7 @@ impl Machine {
                 .map(version)
                 .transpose()?
                 .map(|version| version.trim().to_owned()),
+            nats: nats.as_ref().map(|nats| nats.version.clone()),
             perf_test,
         })
     }

@@ -1,12 +1,29 @@
-//! `bench`: compares Warren with RabbitMQ under equal loads, and with the machine's limits.
+//! `bench`: compares Warren with other brokers under equal loads, and with the machine's limits.
+//!
+//! # Modules
+//!
+//! A module imports only from the rows below its own.
+//!
+//! | modules | contain |
+//! | --- | --- |
+//! | `run`, `plot` | the runs of the scenarios; the chart of a report |
+//! | `report` | tables, JSON and the page for the documentation |
+//! | `machine` | the description of the machine and of the versions |
+//! | `broker` | start and stop of the compared brokers |
+//! | `scenario`, `nats`, `perf_test`, `machine_limits` | the table of scenarios; other load generators; the limits of disk and network |
+//! | `load`, `sample` | the load generator; measured values |
+//! | `product`, `cores`, `control_group`, `usage` | the names of the brokers; CPUs, memory limits and resource usage of processes |
 
 mod broker;
+mod control_group;
 mod cores;
 mod load;
 mod machine;
 mod machine_limits;
+mod nats;
 mod perf_test;
 mod plot;
+mod product;
 mod report;
 mod run;
 mod sample;
@@ -17,25 +34,26 @@ use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use broker::Installation;
 use clap::{Args, Parser, Subcommand};
-use warren_tools::command::find_installed;
-use warren_tools::packages::install_missing;
-use warren_tools::rabbitmq::Chroot;
-use warren_tools::release::{Profile, Release, target_folder, workspace};
-use warren_tools::sandbox;
-
-use broker::{Installation, Product};
 use cores::{Cores, Sharing};
 use load::{Edge, Latency, Load, Outcome};
 use machine::Machine;
+use nats::Nats;
 use perf_test::PerfTest;
+use product::Product;
 use report::Report;
 use run::Bench;
 use scenario::{Group, Scenario};
 use usage::{Disk, processor_time};
+use warren_testkit::command::find_installed;
+use warren_testkit::machine::packages::install_missing;
+use warren_testkit::machine::sandbox;
+use warren_testkit::release::{Profile, Release, target_folder, workspace};
+use warren_testkit::services::rabbitmq::Chroot;
 
 /// Measure brokers.
 #[derive(Parser)]
@@ -46,7 +64,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Compare Warren with RabbitMQ. Needs root. Installs and builds missing tools the first
+    /// Compare Warren with RabbitMQ, NATS and LavinMQ. Needs root. Installs and builds missing tools the first
     /// time.
     Run(RunArguments),
     /// Run a load on a running broker and print its rate. A lost, duplicate or disordered message
@@ -70,7 +88,7 @@ Pin the broker and the load generator to cores of their own (`taskset -c 0`, `ta
 
 #[derive(Args)]
 struct RunArguments {
-    /// Run only the loads on one queue, three times, in under six minutes.
+    /// Run only the loads on one queue, three times, in about ten minutes.
     #[arg(long)]
     quick: bool,
     /// Test the benchmark itself: run each kind of load on Warren for a second.
@@ -82,6 +100,9 @@ struct RunArguments {
     /// Number of runs of each scenario, instead of the default for its group.
     #[arg(long)]
     repeats: Option<u32>,
+    /// Omit the repeats that would end after this number of minutes. Each scenario still runs once.
+    #[arg(long)]
+    minutes: Option<u32>,
     /// Measure only Warren.
     #[arg(long)]
     alone: bool,
@@ -140,9 +161,10 @@ fn run(arguments: &RunArguments) -> Result<ExitCode> {
     std::fs::create_dir_all(&installation.data).context("create the data directory")?;
     let machine = Machine::describe(&installation, version)?;
     let mut products = vec![Product::Warren];
-    if !arguments.alone && !arguments.smoke_test {
+    if arguments.has_peers() {
         products.push(Product::RabbitMq);
         products.extend(installation.lavinmq.as_ref().map(|_| Product::LavinMq));
+        products.extend(installation.nats.as_ref().map(|_| Product::Nats));
     }
     let mut bench = Bench::new(
         installation,
@@ -166,20 +188,33 @@ fn run(arguments: &RunArguments) -> Result<ExitCode> {
         begin.elapsed().as_secs_f64(),
         arguments.results.display()
     );
-    Ok(if report.failures.is_empty() {
-        ExitCode::SUCCESS
-    } else {
+    // The failure of another broker is a result.
+    let has_failed = report
+        .failures
+        .iter()
+        .any(|failure| failure.product == Product::Warren);
+    Ok(if has_failed {
         ExitCode::FAILURE
+    } else {
+        ExitCode::SUCCESS
     })
 }
 
 impl RunArguments {
+    /// Returns whether the run measures other brokers than Warren.
+    fn has_peers(&self) -> bool {
+        !self.alone && !self.smoke_test
+    }
+
     /// Number of runs of each group.
     fn plan(&self) -> run::Repeats {
         run::Repeats {
             all: self.repeats,
             quick: self.quick,
             smoke_test: self.smoke_test,
+            time_limit: self
+                .minutes
+                .map(|minutes| Duration::from_mins(minutes.into())),
         }
     }
 }
@@ -226,6 +261,10 @@ fn prepare(
         .iter()
         .any(|scenario| scenario.group == Group::PerfTest);
     let perf_test = is_judged.then(PerfTest::prepare).transpose()?;
+    let has_nats = arguments.has_peers()
+        && scenarios
+            .iter()
+            .any(|scenario| scenario.includes(Product::Nats));
     let installation = Installation {
         warren: arguments
             .warren
@@ -233,6 +272,7 @@ fn prepare(
             .map_or_else(|| Release::broker_program(Profile::Release), Ok)?,
         rabbitmq: Chroot::of_rabbitmq()?,
         lavinmq: find_installed("lavinmq"),
+        nats: has_nats.then(Nats::prepare).transpose()?,
         data: arguments.results.join("data"),
         cores: Cores::shared_out(arguments.cores)?,
     };
@@ -260,7 +300,12 @@ fn write(report: &Report, arguments: &RunArguments) -> Result<()> {
     }
     write!(out, "{lines}")?;
     for failure in &report.failures {
-        writeln!(out, "failed: {failure}")?;
+        let product = failure.product.name();
+        writeln!(
+            out,
+            "failed: {product} {}: {}",
+            failure.scenario, failure.reason
+        )?;
     }
     Ok(())
 }

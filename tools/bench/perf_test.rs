@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use warren_tools::cache::{Lock, cache_folder};
-use warren_tools::command::output_of;
-use warren_tools::packages::install_missing;
-use warren_tools::release::workspace;
+use warren_testkit::cache::{Lock, cache_folder};
+use warren_testkit::command::output_of;
+use warren_testkit::machine::packages::install_missing;
+use warren_testkit::release::workspace;
 
 use crate::load::{Latency, Load, Outcome, QueueType};
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use crate::broker::Product;
+use crate::product::Product;
 use crate::report::{Report, grouped};
 use crate::sample::{Metric, Spread};
 

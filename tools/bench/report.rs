@@ -3,11 +3,14 @@
 
 use serde::Serialize;
 
-use crate::broker::Product;
 use crate::machine::Machine;
 use crate::machine_limits::Limits;
-use crate::sample::{Metric, Row, Sample, Spread, rows};
+use crate::product::Product;
+use crate::sample::{Failure, Metric, Row, Sample, Spread, rows};
 use crate::scenario::{Group, Scenario};
+
+/// The part of the page that explains the measurements.
+const METHOD: &str = include_str!("method.txt");
 
 /// All results of a run.
 #[derive(Debug, Serialize)]
@@ -17,7 +20,7 @@ pub(crate) struct Report {
     pub(crate) samples: Vec<Sample>,
     /// The machine's limits at each measurement.
     pub(crate) limits: Vec<Limits>,
-    pub(crate) failures: Vec<String>,
+    pub(crate) failures: Vec<Failure>,
     #[serde(skip)]
     pub(crate) scenarios: Vec<Scenario>,
 }
@@ -29,11 +32,18 @@ impl Report {
         scenarios: Vec<Scenario>,
         samples: Vec<Sample>,
         limits: Vec<Limits>,
-        failures: Vec<String>,
+        failures: Vec<Failure>,
     ) -> Self {
+        let mut rows = rows(&samples);
+        // If the first broker fails a scenario, its rows begin with the samples of a later one.
+        rows.sort_by_key(|row| {
+            scenarios
+                .iter()
+                .position(|scenario| scenario.name == row.scenario)
+        });
         Self {
             machine,
-            rows: rows(&samples),
+            rows,
             samples,
             limits,
             failures,
@@ -68,6 +78,48 @@ impl Report {
         Product::PEERS.into_iter().filter(is_measured)
     }
 
+    /// Returns whether `product` has a value in `row`, or has failed its scenario.
+    fn has_run(&self, row: &Row, product: Product) -> bool {
+        row.values.contains_key(&product) || self.has_failed(row, product)
+    }
+
+    fn has_failed(&self, row: &Row, product: Product) -> bool {
+        self.failures
+            .iter()
+            .any(|failure| failure.scenario == row.scenario && failure.product == product)
+    }
+
+    /// A sentence with the number of runs behind `rows`.
+    fn runs(&self, rows: &[&Row]) -> String {
+        let samples = self
+            .samples
+            .iter()
+            .filter(|sample| rows.iter().any(|row| row.scenario == sample.scenario));
+        match samples.map(|sample| sample.repeat + 1).max() {
+            Some(runs) if runs > 1 => format!("Medians of {runs} runs."),
+            _ => "One run.".to_owned(),
+        }
+    }
+
+    /// The section about scenarios that a broker did not complete, if there are any.
+    fn failure_section(&self) -> String {
+        if self.failures.is_empty() {
+            return String::new();
+        }
+        let mut text = "\n## Failures\n\n".to_owned();
+        for failure in &self.failures {
+            let scenario = self.scenario(failure.scenario);
+            text += &format!(
+                "- {}, \"{}\", run {}: {}\n",
+                failure.product.title(),
+                scenario.map_or(failure.scenario, |scenario| scenario.title),
+                failure.repeat + 1,
+                failure.reason
+            );
+        }
+        text
+    }
+
     /// Tables in Markdown, one for each group.
     pub(crate) fn tables(&self) -> String {
         let mut text = String::new();
@@ -80,12 +132,13 @@ impl Report {
             if rows.is_empty() {
                 continue;
             }
-            let peers: Vec<_> = self.peers().filter(|peer| group.includes(*peer)).collect();
+            let mut peers = Product::PEERS.to_vec();
+            peers.retain(|peer| rows.iter().any(|row| self.has_run(row, *peer)));
             let titles: String = peers
                 .iter()
                 .map(|peer| format!(" {} | times better |", peer.title()))
                 .collect();
-            text += &format!("\n### {}\n\n", heading(group));
+            text += &format!("\n### {}\n\n{}\n\n", heading(group), self.runs(&rows));
             text += &format!("| what | number | Warren |{titles} machine's limit |\n");
             text += &format!(
                 "| --- | --- | ---: |{} ---: |\n",
@@ -102,7 +155,11 @@ impl Report {
     fn line(&self, row: &Row, peers: &[Product]) -> String {
         let scenario = self.scenario(row.scenario);
         let title = scenario.map_or(row.scenario, |scenario| scenario.title);
-        let value = |product| cell(row.values.get(&product).copied());
+        let value = |product| match row.values.get(&product) {
+            Some(spread) => cell(*spread),
+            None if self.has_failed(row, product) => "[failed](#failures)".to_owned(),
+            None => "–".to_owned(),
+        };
         let mut line = format!(
             "| {title} | {} | {} |",
             row.metric.title(),
@@ -128,25 +185,17 @@ impl Report {
             program,
             rabbitmq,
             lavinmq,
+            nats,
             perf_test,
         } = &self.machine;
         let lavinmq = lavinmq.as_deref().unwrap_or("not installed");
         let judge = perf_test.as_deref().unwrap_or("not run");
-        let failures = if self.failures.is_empty() {
-            String::new()
-        } else {
-            format!(
-                "\n## What failed\n\n{}\n",
-                self.failures
-                    .iter()
-                    .map(|line| format!("- {line}\n"))
-                    .collect::<String>()
-            )
-        };
+        let nats = nats.as_deref().unwrap_or("not run");
+        let failures = self.failure_section();
         format!(
             "# Benchmarks
 
-Written by `make bench PUBLISH=1`; not edited. All numbers of this page come from one run.
+Written by `make bench PUBLISH=1`; not edited. All tables of this page come from one invocation.
 
 ![Warren beside RabbitMQ](benchmarks.svg)
 
@@ -158,30 +207,10 @@ Written by `make bench PUBLISH=1`; not edited. All numbers of this page come fro
 | Warren | commit {commit}, binary {program} |
 | RabbitMQ | {rabbitmq}; its defaults and `+sbwt none` |
 | LavinMQ | {lavinmq} |
+| NATS | {nats}; JetStream with `sync_interval: always` |
 | PerfTest | {judge} |
 
-## How to read it
-
-Each broker runs alone, with an empty directory on the same file system, the same CPUs and the same network namespace. Numbers are
-medians of the repeats, with minimum and maximum in parentheses. \"Times better\" compares the medians: above 1, Warren is better.
-Persistent messages go to quorum queues in RabbitMQ, because its classic queues confirm before the data is on disk. All brokers get the
-same queue arguments. \"Window\" is the maximum number of unconfirmed messages.
-
-\"Machine's limit\" is what minimal code reaches on the same machine immediately before:
-
-- messages per second: bytes through one loopback connection, divided by the bytes that a message needs in both directions. For persistent
-  messages, it is the rate of writing one window with `fdatasync` (the mean of several hundred), if that is lower
-- latencies: one write of 1 KiB with its `fdatasync`, at the same rate
-- bytes written: the body
-
-\"Bytes written\" is the disk's own counter. It includes the journal of the file system and the writes of other processes.
-
-\"Our generator\" is `bench load`. It uses one thread for each connection, encodes its frames once, and checks that every message arrives.
-PerfTest is RabbitMQ's load generator. With small messages it needs more CPU time than the broker, which limits the results.
-
-[Warren's sidecar](kubernetes/sidecar.md) shares the CPUs of the load, because it runs in the pod of the client. It connects to the
-broker over TLS. The direct connections beside it have no TLS.
-
+{METHOD}
 {}
 ## Numbers
 {}{failures}",
@@ -247,6 +276,8 @@ fn heading(group: Group) -> &'static str {
         Group::OneQueue => "One queue, one producer, one consumer (our generator)",
         Group::PerfTest => "The same, driven by PerfTest",
         Group::Wide => "Other shapes",
+        Group::AllCpus => "All CPUs for the broker (the load runs on half of them)",
+        Group::Limited => "Large messages and backlogs with a memory limit of 512 MiB",
         Group::Backlog => "A long queue",
         Group::Connections => "Many idle connections (10,000 to Warren, 2,000 to the others)",
         Group::Queues => "Many idle durable queues (50,000 in Warren, 2,000 in the others)",
@@ -257,14 +288,12 @@ fn heading(group: Group) -> &'static str {
     }
 }
 
-fn cell(spread: Option<Spread>) -> String {
-    match spread {
-        None => "–".to_owned(),
-        Some(Spread { median, min, max }) if min >= max => grouped(median),
-        Some(Spread { median, min, max }) => {
-            format!("{} ({}–{})", grouped(median), grouped(min), grouped(max))
-        }
+fn cell(spread: Spread) -> String {
+    let Spread { median, min, max } = spread;
+    if min >= max {
+        return grouped(median);
     }
+    format!("{} ({}–{})", grouped(median), grouped(min), grouped(max))
 }
 
 /// Formats a number for scripts, with a useful number of digits.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::broker::Product;
+use crate::product::Product;
 
 /// The meaning of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -36,6 +36,10 @@ pub(crate) enum Metric {
     AddedP99,
     /// Bytes written to the disk for each message.
     Written,
+    /// Bytes read from the disk for each message.
+    Read,
+    /// Steal time of the machine during a load, in percent. It describes the machine and not the broker.
+    Steal,
     /// Milliseconds from the start to the open port.
     Start,
     /// Milliseconds from a start with a long queue until its length is known.
@@ -63,6 +67,17 @@ pub(crate) struct Sample {
     pub(crate) load_average: f64,
 }
 
+/// A run of a scenario that a broker did not complete.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(crate) struct Failure {
+    pub(crate) scenario: &'static str,
+    pub(crate) product: Product,
+    /// Number of the run, from 0.
+    pub(crate) repeat: u32,
+    /// The reason, in one line.
+    pub(crate) reason: String,
+}
+
 /// Median, minimum and maximum of several values.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub(crate) struct Spread {
@@ -87,6 +102,9 @@ impl Row {
     pub(crate) fn ratio(&self, peer: Product) -> Option<f64> {
         let ours = self.values.get(&Product::Warren)?.median;
         let theirs = self.values.get(&peer)?.median;
+        if self.metric == Metric::Steal || ours <= 0.0 {
+            return None;
+        }
         Some(if self.metric.is_better_if_larger() {
             ours / theirs
         } else {
@@ -111,6 +129,8 @@ impl Metric {
             Self::AddedP50 => "added to delivery p50, µs",
             Self::AddedP99 => "added to delivery p99, µs",
             Self::Written => "bytes written/message",
+            Self::Read => "bytes read/message",
+            Self::Steal => "machine's steal time, %",
             Self::Start => "start, ms",
             Self::Restart => "restart, ms",
             Self::Resident => "resident, MB",
@@ -134,6 +154,8 @@ impl Metric {
             Self::AddedP50 => "-added-p50-us",
             Self::AddedP99 => "-added-p99-us",
             Self::Written => "-written-bytes",
+            Self::Read => "-read-bytes",
+            Self::Steal => "-steal-percent",
             Self::Start => "-ms",
             Self::Restart => "-restart-ms",
             Self::Resident => "-resident-mb",

@@ -1,7 +1,7 @@
 //! The table of all scenarios.
 
-use crate::broker::Product;
 use crate::load::{Load, QueueType};
+use crate::product::Product;
 
 /// A measurement that runs on every broker of its group.
 #[derive(Debug, Clone)]
@@ -17,12 +17,15 @@ pub(crate) struct Scenario {
 }
 
 /// Scenarios of a smoke test: one for each kind of work.
-const SMOKE_TEST: [&str; 12] = [
+const SMOKE_TEST: [&str; 15] = [
     "start",
     "transient-16",
     "persistent-1024",
     "perftest-persistent-1024",
+    "latency-10000-same-cpus",
     "backlog",
+    "fan-out-1m",
+    "cold-backlog",
     "connections",
     "queues",
     "cluster-persistent-1024",
@@ -35,8 +38,20 @@ const SMOKE_TEST: [&str; 12] = [
 /// Number of messages, connections or queues in a smoke test.
 const SMOKE_TEST_COUNT: u64 = 100;
 
+/// Length of the largest body in a smoke test.
+const SMOKE_TEST_SIZE: usize = 1024;
+
+/// Memory limit of the brokers in [`Group::Limited`].
+pub(crate) const MEMORY_LIMIT: u64 = 512 << 20;
+
+/// Reads per second of a usual network volume.
+pub(crate) const VOLUME_READS_PER_SECOND: u64 = 3_000;
+
+/// Bytes per second of a usual network volume.
+pub(crate) const VOLUME_BYTES_PER_SECOND: u64 = 125 << 20;
+
 /// Scenarios that run in order on the same broker.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Group {
     /// The start, and loads on one queue with one producer and one consumer. A quick run measures
     /// only this group.
@@ -45,6 +60,10 @@ pub(crate) enum Group {
     PerfTest,
     /// Loads with more queues, producers or consumers.
     Wide,
+    /// Loads on a broker that may use all CPUs.
+    AllCpus,
+    /// Large messages and backlogs on a broker with a memory limit. Each scenario gets a new broker.
+    Limited,
     /// A long queue.
     Backlog,
     /// Many idle connections.
@@ -66,6 +85,17 @@ pub(crate) enum Work {
     Throughput(Load),
     /// Measures the latency of confirms and deliveries.
     Latency(Load),
+    /// Measures the latency while the load runs on the CPUs of the broker, and the other CPUs are idle.
+    LatencyOnSameCpus(Load),
+    /// Publishes to queues without consumers, and then consumes.
+    Stored(Load),
+    /// Publishes two loads at the same time, empties the page cache, and consumes one of them from a throttled disk.
+    Cold {
+        /// The messages that are consumed.
+        backlog: Load,
+        /// The traffic between them.
+        other: Load,
+    },
     /// Publishes to a queue without consumers, restarts the broker, and consumes.
     Backlog(Load),
     /// Opens idle connections.
@@ -90,11 +120,37 @@ pub(crate) enum Work {
     SidecarConnections(u64),
 }
 
+impl Scenario {
+    /// Returns whether the scenario runs on `product`.
+    pub(crate) fn includes(&self, product: Product) -> bool {
+        match product {
+            Product::Warren => true,
+            Product::RabbitMq => self.group != Group::Sidecar,
+            // A cluster of LavinMQ needs etcd.
+            Product::LavinMq => !matches!(self.group, Group::Sidecar | Group::Cluster),
+            Product::Nats => self.group != Group::PerfTest && self.work.is_comparable_with_nats(),
+        }
+    }
+}
+
 impl Work {
+    /// Returns whether a stream of NATS does the same work: it stores, confirms and delivers the messages of one queue.
+    fn is_comparable_with_nats(&self) -> bool {
+        match self {
+            Self::Start => true,
+            Self::Throughput(load) | Self::Latency(load) | Self::LatencyOnSameCpus(load) => {
+                load.persistent && load.queues == 1
+            }
+            _ => false,
+        }
+    }
+
     /// Messages per second. 0: as many as possible.
     pub(crate) fn rate(&self) -> u64 {
         match self {
-            Self::Latency(load) | Self::SidecarLatency(load, _) => load.rate,
+            Self::Latency(load) | Self::LatencyOnSameCpus(load) | Self::SidecarLatency(load, _) => {
+                load.rate
+            }
             _ => 0,
         }
     }
@@ -102,25 +158,18 @@ impl Work {
 
 impl Group {
     /// All groups in the order of a run.
-    pub(crate) const ALL: [Self; 8] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::OneQueue,
         Self::PerfTest,
         Self::Wide,
+        Self::AllCpus,
+        Self::Limited,
         Self::Backlog,
         Self::Connections,
         Self::Queues,
         Self::Cluster,
         Self::Sidecar,
     ];
-
-    /// Returns whether the group runs on `product`. Only Warren has a sidecar, and a cluster of LavinMQ needs etcd.
-    pub(crate) fn includes(self, product: Product) -> bool {
-        match self {
-            Self::Sidecar => product == Product::Warren,
-            Self::Cluster => product != Product::LavinMq,
-            _ => true,
-        }
-    }
 
     /// Number of servers that form the broker.
     pub(crate) fn servers(self) -> u16 {
@@ -142,11 +191,19 @@ pub(crate) fn smoke_test() -> Vec<Scenario> {
             Work::Start => {}
             Work::Throughput(load)
             | Work::Latency(load)
+            | Work::LatencyOnSameCpus(load)
             | Work::SidecarThroughput(load)
             | Work::SidecarLatency(load, _) => {
                 (load.warm_up, load.seconds) = (0.25, 1.0);
             }
-            Work::Backlog(load) => load.count = SMOKE_TEST_COUNT,
+            Work::Backlog(load) | Work::Stored(load) => {
+                load.count = SMOKE_TEST_COUNT;
+                load.size = SMOKE_TEST_SIZE;
+            }
+            Work::Cold { backlog, other } => {
+                backlog.count = SMOKE_TEST_COUNT;
+                other.count = SMOKE_TEST_COUNT;
+            }
             Work::Connections { warren, peer } | Work::Queues { warren, peer } => {
                 (*warren, *peer) = (SMOKE_TEST_COUNT, SMOKE_TEST_COUNT);
             }
@@ -181,6 +238,31 @@ fn persistent(size: usize, window: u64) -> Load {
     }
 }
 
+/// Persistent messages for all `queues`. RabbitMQ stores a body once for classic queues, and once for each quorum queue.
+fn large_fan_out(size: usize, queues: u64, count: u64) -> Load {
+    Load {
+        queue_type: Some(QueueType::Classic),
+        fanout: true,
+        queues,
+        consumers: queues,
+        prefetch: 1,
+        count,
+        ..persistent(size, 1)
+    }
+}
+
+/// One of two loads with the same rate, so that their messages alternate on their way to the broker.
+fn interleaved(size: usize, queue_prefix: &str) -> Load {
+    Load {
+        queue_type: Some(QueueType::Classic),
+        queue_prefix: queue_prefix.to_owned(),
+        rate: 2_000,
+        count: 20_000,
+        prefetch: 1_000,
+        ..persistent(size, 1_000)
+    }
+}
+
 /// All scenarios in the order of the report.
 pub(crate) fn all() -> Vec<Scenario> {
     let scenario = |name, title, group, work| Scenario {
@@ -192,11 +274,18 @@ pub(crate) fn all() -> Vec<Scenario> {
     let one = |name, title, work| scenario(name, title, Group::OneQueue, work);
     let by_perf_test = |name, title, load| scenario(name, title, Group::PerfTest, load);
     let wide = |name, title, work| scenario(name, title, Group::Wide, work);
+    let all_cpus =
+        |name, title, load| scenario(name, title, Group::AllCpus, Work::Throughput(load));
+    let limited = |name, title, work| scenario(name, title, Group::Limited, work);
     let cluster = |name, title, work| scenario(name, title, Group::Cluster, work);
     let sidecar = |name, title, work| scenario(name, title, Group::Sidecar, work);
     let at_rate = |rate| Load {
         rate,
         ..persistent(16, 200)
+    };
+    let at_10_000 = Load {
+        rate: 10_000,
+        ..persistent(1024, 1_000)
     };
     let transient_at_rate = Load {
         rate: 2000,
@@ -289,10 +378,12 @@ pub(crate) fn all() -> Vec<Scenario> {
         wide(
             "latency-10000",
             "Persistent, 1 KiB, 10,000/s, window 1,000",
-            Work::Latency(Load {
-                rate: 10_000,
-                ..persistent(1024, 1_000)
-            }),
+            Work::Latency(at_10_000.clone()),
+        ),
+        wide(
+            "latency-10000-same-cpus",
+            "Persistent, 1 KiB, 10,000/s, load on the broker's CPUs",
+            Work::LatencyOnSameCpus(at_10_000),
         ),
         wide(
             "fan-out",
@@ -322,6 +413,49 @@ pub(crate) fn all() -> Vec<Scenario> {
             "bodies-64k",
             "Transient, 64 KiB",
             Work::Throughput(transient(64 << 10)),
+        ),
+        all_cpus(
+            "all-cpus-transient-1024",
+            "Transient, 1 KiB",
+            transient(1024),
+        ),
+        all_cpus(
+            "all-cpus-persistent-1024",
+            "Persistent, 1 KiB, window 1,000",
+            persistent(1024, 1_000),
+        ),
+        all_cpus(
+            "all-cpus-queues-100",
+            "100 queues, a producer and a consumer each",
+            spread(100, 100, 100),
+        ),
+        limited(
+            "fan-out-1m",
+            "Fan-out of 40 × 1 MiB to 32 queues, persistent",
+            Work::Stored(large_fan_out(1 << 20, 32, 40)),
+        ),
+        limited(
+            "fan-out-15m",
+            "Fan-out of 5 × 15 MiB to 32 queues, persistent",
+            Work::Stored(large_fan_out(15 << 20, 32, 5)),
+        ),
+        limited(
+            "transient-backlog",
+            "250,000 × 4 KiB queued, transient, then drained",
+            Work::Stored(Load {
+                count: 250_000,
+                ack: 100,
+                prefetch: 400,
+                ..transient(4096)
+            }),
+        ),
+        limited(
+            "cold-backlog",
+            "Cold backlog: 20,000 × 1 KiB between messages of 32 KiB",
+            Work::Cold {
+                backlog: interleaved(1024, "backlog"),
+                other: interleaved(32 << 10, "other"),
+            },
         ),
         scenario(
             "backlog",
@@ -369,6 +503,11 @@ pub(crate) fn all() -> Vec<Scenario> {
             "cluster-latency-2000",
             "Three servers: persistent, 16 B, 2,000/s",
             Work::Latency(at_rate(2000)),
+        ),
+        cluster(
+            "cluster-latency-2000-same-cpus",
+            "Three servers: persistent, 16 B, 2,000/s, load on the same CPUs",
+            Work::LatencyOnSameCpus(at_rate(2000)),
         ),
         sidecar(
             "without-sidecar-16",
@@ -422,6 +561,15 @@ mod tests {
         };
         assert_eq!(kinds(smoke_test()), kinds(all()));
         assert_eq!(smoke_test().len(), SMOKE_TEST.len());
+    }
+
+    #[test]
+    fn nats_runs_only_confirmed_loads_on_one_queue() {
+        let mut scenarios = all();
+        scenarios.retain(|scenario| scenario.includes(Product::Nats));
+        let has = |name| scenarios.iter().any(|scenario| scenario.name == name);
+        assert!(has("persistent-1024") && has("cluster-latency-2000"));
+        assert!(!has("transient-16") && !has("perftest-window-1") && !has("fan-out-1m"));
     }
 
     #[test]

@@ -11,6 +11,10 @@ use rustix::param::clock_ticks_per_second;
 /// Bytes of a sector in the kernel's statistics, independent of the disk's sector size.
 const SECTOR_LEN: u64 = 512;
 
+/// Positions of the read and the written sectors among the counters of a disk.
+const READ_SECTORS: usize = 2;
+const WRITTEN_SECTORS: usize = 6;
+
 /// The disk of a directory.
 ///
 /// Only the disk's counters are exact. Those of a process count dirtied memory, which is up to a
@@ -18,7 +22,8 @@ const SECTOR_LEN: u64 = 512;
 #[derive(Debug)]
 pub(crate) struct Disk {
     folder: File,
-    counters: PathBuf,
+    /// Directory of the disk or partition in sysfs.
+    sysfs: PathBuf,
 }
 
 impl Disk {
@@ -32,14 +37,14 @@ impl Disk {
             .metadata()
             .context("find the disk of a directory")?
             .dev();
-        let counters = PathBuf::from(format!(
-            "/sys/dev/block/{}:{}/stat",
+        let sysfs = PathBuf::from(format!(
+            "/sys/dev/block/{}:{}",
             major(device),
             minor(device)
         ));
-        Ok(counters.exists().then_some(Self {
+        Ok(sysfs.exists().then_some(Self {
             folder: file,
-            counters,
+            sysfs,
         }))
     }
 
@@ -48,14 +53,45 @@ impl Disk {
     /// # Errors
     /// The sync fails.
     pub(crate) fn written(&self) -> Result<u64> {
-        syncfs(&self.folder).context("sync the disk")?;
-        let counters =
-            std::fs::read_to_string(&self.counters).context("read the counters of a disk")?;
+        self.sync()?;
+        self.bytes(WRITTEN_SECTORS)
+    }
+
+    /// Bytes that all processes have read from the disk.
+    ///
+    /// # Errors
+    /// The counters cannot be read.
+    pub(crate) fn read(&self) -> Result<u64> {
+        self.bytes(READ_SECTORS)
+    }
+
+    /// Writes all changes of the file system to the disk.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub(crate) fn sync(&self) -> Result<()> {
+        syncfs(&self.folder).context("sync the disk")
+    }
+
+    /// `<major>:<minor>` of the whole disk, because control groups cannot throttle a partition.
+    ///
+    /// # Errors
+    /// The number cannot be read.
+    pub(crate) fn device(&self) -> Result<String> {
+        let is_partition = self.sysfs.join("partition").exists();
+        let path = self.sysfs.join(if is_partition { "../dev" } else { "dev" });
+        let device = std::fs::read_to_string(path).context("read the number of a disk")?;
+        Ok(device.trim().to_owned())
+    }
+
+    fn bytes(&self, position: usize) -> Result<u64> {
+        let counters = std::fs::read_to_string(self.sysfs.join("stat"))
+            .context("read the counters of a disk")?;
         let sectors: Option<u64> = counters
             .split_whitespace()
-            .nth(6)
+            .nth(position)
             .and_then(|sectors| sectors.parse().ok());
-        Ok(sectors.context("the disk reports no written sectors")? * SECTOR_LEN)
+        Ok(sectors.context("the disk does not count its sectors")? * SECTOR_LEN)
     }
 }
 
@@ -104,6 +140,43 @@ pub(crate) fn find(comm: &str) -> Vec<u32> {
     .collect()
 }
 
+/// Times of all CPUs since the machine started, in ticks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct MachineTime {
+    total: u64,
+    /// Time in which the host of a virtual machine did not run a CPU that had work.
+    steal: u64,
+}
+
+impl MachineTime {
+    /// Reads the current times.
+    ///
+    /// # Errors
+    /// `/proc/stat` is missing or has another format.
+    pub(crate) fn now() -> Result<Self> {
+        let stat = std::fs::read_to_string("/proc/stat").context("read the times of the CPUs")?;
+        Self::parse(&stat).context("/proc/stat has no steal time")
+    }
+
+    /// Steal time since `earlier`, in percent of the time of all CPUs.
+    pub(crate) fn steal_percent_since(self, earlier: Self) -> f64 {
+        let total = self.total.saturating_sub(earlier.total).max(1);
+        100.0 * self.steal.saturating_sub(earlier.steal) as f64 / total as f64
+    }
+
+    fn parse(stat: &str) -> Option<Self> {
+        // Steal time is the eighth number. The later ones repeat parts of the first two.
+        let numbers = stat.split_whitespace().skip(1).take(8);
+        let ticks: Vec<u64> = numbers
+            .map(|number| number.parse().ok())
+            .collect::<Option<_>>()?;
+        Some(Self {
+            total: ticks.iter().sum(),
+            steal: *ticks.get(7)?,
+        })
+    }
+}
+
 /// The one-minute load average.
 pub(crate) fn load_average() -> f64 {
     let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
@@ -140,6 +213,14 @@ mod tests {
         let line = "42 (a) (b c)) S 7 42 42 0 -1 4194560 1 2 3 4 150 60 7 8 20 0 1 0 98765 0 0";
         assert_eq!(ticks(line), Some(210));
         assert_eq!(ticks("42 (sleep) S 7 42"), None);
+    }
+
+    #[test]
+    fn steal_time_is_a_share_of_all_times() {
+        let before = MachineTime::parse("cpu  10 0 10 70 0 0 0 10 5 0\ncpu0 1").unwrap();
+        let after = MachineTime::parse("cpu  60 0 40 170 0 0 0 30 50 0\ncpu0 1").unwrap();
+        assert!((after.steal_percent_since(before) - 10.0).abs() < 1e-9);
+        assert_eq!(MachineTime::parse("cpu  1 2 3"), None);
     }
 
     #[test]

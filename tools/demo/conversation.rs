@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use warren_tools::client::{Access, Client, Program, Sidecar};
-use warren_tools::cluster::Cluster;
+use warren_testkit::applications::client::{Access, Client, Program, Sidecar};
+use warren_testkit::kubernetes::Kubernetes;
 
 const PRODUCER: Program<'_> = program("producer", include_str!("producer.py"));
 const CONSUMER: Program<'_> = program("consumer", include_str!("consumer.py"));
@@ -25,17 +25,17 @@ const fn program(name: &'static str, source: &'static str) -> Program<'static> {
 pub(crate) enum Location<'a> {
     /// In a new pod for each program, with the URI from this Secret.
     Pod {
-        cluster: &'a Cluster,
+        kubernetes: &'a Kubernetes,
         namespace: &'a str,
         binding: &'a str,
     },
     /// In a new pod for each program, with localhost as the URI.
     BesideSidecar {
-        cluster: &'a Cluster,
+        kubernetes: &'a Kubernetes,
         namespace: &'a str,
         sidecar: Sidecar<'a>,
     },
-    /// On this machine, outside the cluster.
+    /// On this machine, outside Kubernetes.
     Outside { access: &'a Access },
 }
 
@@ -59,15 +59,15 @@ impl Location<'_> {
     fn start(&self, program: Program<'_>) -> Result<Client<'_>> {
         match self {
             Self::Pod {
-                cluster,
+                kubernetes,
                 namespace,
                 binding,
-            } => Client::in_pod(cluster, namespace, binding, program),
+            } => Client::in_pod(kubernetes, namespace, binding, program),
             Self::BesideSidecar {
-                cluster,
+                kubernetes,
                 namespace,
                 sidecar,
-            } => Client::beside_sidecar(cluster, namespace, *sidecar, program),
+            } => Client::beside_sidecar(kubernetes, namespace, *sidecar, program),
             Self::Outside { access } => Client::here(access, program),
         }
         .with_context(|| format!("start the {}", program.name))

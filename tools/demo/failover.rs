@@ -3,22 +3,23 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use warren_tools::client::Client;
-use warren_tools::cluster::Cluster;
-use warren_tools::installation::wait_until_ready;
-use warren_tools::replicas::Replicas;
-use warren_tools::workers::{Interruption, found, publisher, reader};
+use warren_testkit::applications::client::Client;
+use warren_testkit::applications::workers::{Interruption, found, publisher, reader};
+use warren_testkit::installation::replicas::Replicas;
+use warren_testkit::installation::wait_until_ready;
+use warren_testkit::kubernetes::Kubernetes;
 
 use crate::conversation::MessageCounts;
-use crate::{BINDING, NAMESPACE, QUEUE, step};
+use crate::sample::{BINDING, NAMESPACE, QUEUE};
+use crate::step::step;
 
 /// Messages that are published before the leader ends, and again after it.
 const CONFIRMS: &str = "500";
 
 /// Deletes the leader's pod, and counts the messages that another broker has. Also returns the pod of the new leader.
-pub(crate) fn run_failover(cluster: &Cluster) -> Result<(MessageCounts, String)> {
+pub(crate) fn run_failover(kubernetes: &Kubernetes) -> Result<(MessageCounts, String)> {
     let replicas = Replicas {
-        cluster,
+        kubernetes,
         namespace: NAMESPACE,
         queue: QUEUE,
     };
@@ -44,13 +45,13 @@ fn delete_leader(
     replicas: Replicas<'_>,
     leader: &str,
 ) -> Result<(String, (MessageCounts, String))> {
-    let start = |program| Client::in_pod(replicas.cluster, NAMESPACE, BINDING, program);
+    let start = |program| Client::in_pod(replicas.kubernetes, NAMESPACE, BINDING, program);
     let prefix = format!("order-{}", std::process::id());
     let arguments = [prefix.as_str(), CONFIRMS];
     let publisher = start(publisher("publisher", &arguments))?;
     let observed = Interruption::observe(publisher, || replicas.kill(leader))?;
     let next_leader = replicas.leader_after(leader)?;
-    wait_until_ready(replicas.cluster, NAMESPACE, &format!("pod/{leader}"))?;
+    wait_until_ready(replicas.kubernetes, NAMESPACE, &format!("pod/{leader}"))?;
     replicas.wait_for(3)?;
     let found: BTreeSet<_> = found(start(reader(&["orders", "take"]))?)?
         .into_iter()

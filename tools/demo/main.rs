@@ -1,10 +1,22 @@
 //! `demo`: starts Kubernetes, installs Warren, sends messages with a stock AMQP client, and prints
 //! commands to try next.
+//!
+//! # Modules
+//!
+//! A module imports only from the rows below its own.
+//!
+//! | modules | contain |
+//! | --- | --- |
+//! | `failover`, `scaling` | the loss of a leader; the autoscaling of consumers |
+//! | `conversation` | messages from a producer to consumers |
+//! | `sample`, `step` | the names of the MessageQueue; the output of a step |
 #![expect(clippy::print_stdout, reason = "the demo's purpose is its output")]
 
 mod conversation;
 mod failover;
+mod sample;
 mod scaling;
+mod step;
 
 use std::panic::resume_unwind;
 use std::process::ExitCode;
@@ -14,28 +26,24 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use clap::Parser;
 use conversation::{Location, MessageCounts, run_producer_and_consumer, run_programs};
+use sample::{BINDING, NAMESPACE, QUEUE, SAMPLE};
 use scaling::ScalingResult;
 use serde_json::json;
-use warren_tools::client::{PortForward, Sidecar, access_at, python};
-use warren_tools::cluster::{Cluster, DEFAULT_NAME, Options};
-use warren_tools::image::pika;
-use warren_tools::installation::{install, wait_until_ready};
-use warren_tools::release::{BuiltImage, Profile, Release, workspace};
+use step::step;
+use warren_testkit::applications::client::{PortForward, Sidecar, access_at, python};
+use warren_testkit::applications::pika_image;
+use warren_testkit::installation::{install, wait_until_ready};
+use warren_testkit::kubernetes::{DEFAULT_NAME, Kubernetes, Options};
+use warren_testkit::release::{BuiltImage, Profile, Release, workspace};
 
 /// Show Warren at work: a Kubernetes cluster, the operator, a MessageQueue, and Python clients
 /// that use it.
 #[derive(Parser)]
 struct Arguments {
-    /// Name of the local cluster. The demo starts it if it does not run.
+    /// Name of the local Kubernetes. The demo starts it if it does not run.
     #[arg(long, default_value = DEFAULT_NAME)]
     name: String,
 }
-
-/// Names of the sample's MessageQueue and its objects.
-const NAMESPACE: &str = "default";
-const QUEUE: &str = "hello";
-const BINDING: &str = "hello-default-user";
-const SAMPLE: &str = "deploy/samples/messagequeue.yaml";
 
 fn main() -> ExitCode {
     let Arguments { name } = Arguments::parse();
@@ -71,27 +79,27 @@ fn main() -> ExitCode {
 }
 
 fn inspection_commands(name: &str) -> String {
-    let command = cluster_command(name);
+    let command = kubernetes_command(name);
     format!(
-        "If the cluster runs, inspect it with:\n  {command} kubectl describe mq,pod\n  {command} kubectl logs {QUEUE}-0\n  \
+        "If Kubernetes runs, inspect it with:\n  {command} kubectl describe mq,pod\n  {command} kubectl logs {QUEUE}-0\n  \
          {command} kubectl -n warren logs deploy/warren\nTo start from nothing: {command} down"
     )
 }
 
-fn cluster_command(name: &str) -> String {
-    format!("cargo run --profile quick --bin cluster -- --name {name}")
+fn kubernetes_command(name: &str) -> String {
+    format!("cargo run --profile quick --bin kubernetes -- --name {name}")
 }
 
 fn demonstrate(name: &str, start: Instant) -> Result<ScalingResult> {
     // Downloads and linking leave CPUs idle, so the images are built while Kubernetes is.
     let release = thread::spawn(|| Release::build(Profile::Quick));
-    let cluster = step("Start Kubernetes, and compile Warren meanwhile", || {
-        let cluster = Cluster::up(&Options {
+    let kubernetes = step("Start Kubernetes, and compile Warren meanwhile", || {
+        let kubernetes = Kubernetes::up(&Options {
             name: name.to_owned(),
             ..Options::default()
         })?;
-        let nodes = cluster.kubectl(&["get", "nodes", "--no-headers"])?;
-        Ok((format!("cluster {name}\n{nodes}"), cluster))
+        let nodes = kubernetes.kubectl(&["get", "nodes", "--no-headers"])?;
+        Ok((format!("cluster {name}\n{nodes}"), kubernetes))
     })?;
     let release = step("Build the images of broker and operator", || {
         let release = release
@@ -105,12 +113,12 @@ fn demonstrate(name: &str, start: Instant) -> Result<ScalingResult> {
     step(
         "Get a Python with pika, a client made for RabbitMQ, for a pod and for this machine",
         || {
-            cluster.load_image(&pika::archive()?)?;
-            Ok((format!("{}\n{}", pika::NAME, python()?.display()), ()))
+            kubernetes.load_image(&pika_image::archive()?)?;
+            Ok((format!("{}\n{}", pika_image::NAME, python()?.display()), ()))
         },
     )?;
     step("helm upgrade --install warren charts/warren", || {
-        let restarted = install(&cluster, &release)?;
+        let restarted = install(&kubernetes, &release)?;
         let summary = if restarted {
             "the operator runs, and the brokers were restarted"
         } else {
@@ -119,11 +127,11 @@ fn demonstrate(name: &str, start: Instant) -> Result<ScalingResult> {
         Ok((summary.to_owned(), ()))
     })?;
     step(&format!("kubectl apply -f {SAMPLE}"), || {
-        Ok((apply(&cluster)?, ()))
+        Ok((apply(&kubernetes)?, ()))
     })?;
 
     let location = Location::Pod {
-        cluster: &cluster,
+        kubernetes: &kubernetes,
         namespace: NAMESPACE,
         binding: BINDING,
     };
@@ -131,20 +139,20 @@ fn demonstrate(name: &str, start: Instant) -> Result<ScalingResult> {
         summary(run_programs(location)?)
     })?;
     // The first ServiceAccount restarts the broker, which would end the port-forward.
-    let localhost = use_localhost(&cluster)?;
-    let forward = PortForward::to(&cluster, NAMESPACE, QUEUE, 5671)?;
-    let access = access_at(&cluster, NAMESPACE, BINDING, &forward.address)?;
+    let localhost = use_localhost(&kubernetes)?;
+    let forward = PortForward::to(&kubernetes, NAMESPACE, QUEUE, 5671)?;
+    let access = access_at(&kubernetes, NAMESPACE, BINDING, &forward.address)?;
     let outside = step(
         "Python on this machine does the same, through kubectl port-forward",
         || summary(run_programs(Location::Outside { access: &access })?),
     )?;
-    let scaling = scaling::run_scaling(&cluster, NAMESPACE, QUEUE, BINDING, &access)?;
-    let (replicas, leader) = failover::run_failover(&cluster)?;
+    let scaling = scaling::run_scaling(&kubernetes, NAMESPACE, QUEUE, BINDING, &access)?;
+    let (replicas, leader) = failover::run_failover(&kubernetes)?;
     let metrics = metrics_path(&leader);
     step(&format!("kubectl get --raw {metrics}"), || {
-        Ok((read_metrics(&cluster, &metrics)?, ()))
+        Ok((read_metrics(&kubernetes, &metrics)?, ()))
     })?;
-    print_next_steps(&cluster, &metrics, start.elapsed());
+    print_next_steps(&kubernetes, &metrics, start.elapsed());
     Ok(ScalingResult {
         counts: [inside, outside, localhost, scaling.counts, replicas]
             .into_iter()
@@ -153,30 +161,18 @@ fn demonstrate(name: &str, start: Instant) -> Result<ScalingResult> {
     })
 }
 
-/// Prints the title of a step, runs it, and prints its result and duration.
-fn step<T>(title: &str, action: impl FnOnce() -> Result<(String, T)>) -> Result<T> {
-    println!("\n{title}");
-    let start = Instant::now();
-    let (summary, value) = action().with_context(|| title.to_owned())?;
-    for line in summary.lines() {
-        println!("    {line}");
-    }
-    println!("    {:.1} s", start.elapsed().as_secs_f64());
-    Ok(value)
-}
-
 fn describe(image: &BuiltImage) -> String {
     format!("{} ({:.1} MB)", image.name, image.size as f64 / 1e6)
 }
 
 /// Applies the sample and waits until it is Ready.
-fn apply(cluster: &Cluster) -> Result<String> {
+fn apply(kubernetes: &Kubernetes) -> Result<String> {
     let sample = workspace().join(SAMPLE).display().to_string();
     let start = Instant::now();
-    let summary = cluster.kubectl(&["apply", "-f", &sample])?;
-    wait_until_ready(cluster, NAMESPACE, &format!("mq/{QUEUE}"))?;
+    let summary = kubernetes.kubectl(&["apply", "-f", &sample])?;
+    wait_until_ready(kubernetes, NAMESPACE, &format!("mq/{QUEUE}"))?;
     let elapsed = start.elapsed();
-    let table = cluster.kubectl(&["get", "mq"])?;
+    let table = kubernetes.kubectl(&["get", "mq"])?;
     Ok(format!(
         "{summary}Ready {:.1} s after apply; kubectl get mq:\n{table}",
         elapsed.as_secs_f64()
@@ -184,7 +180,7 @@ fn apply(cluster: &Cluster) -> Result<String> {
 }
 
 /// Admits the ServiceAccount `default`, and runs producer and consumer in pods without credentials.
-fn use_localhost(cluster: &Cluster) -> Result<MessageCounts> {
+fn use_localhost(kubernetes: &Kubernetes) -> Result<MessageCounts> {
     let sidecar = Sidecar {
         queue: QUEUE,
         account: "default",
@@ -196,12 +192,12 @@ fn use_localhost(cluster: &Cluster) -> Result<MessageCounts> {
     step(
         &format!("kubectl patch mq {QUEUE} --type=merge -p '{patch}'"),
         || {
-            cluster.kubectl(&["patch", "mq", QUEUE, "--type=merge", "-p", &patch])?;
+            kubernetes.kubectl(&["patch", "mq", QUEUE, "--type=merge", "-p", &patch])?;
             Ok((format!("pods of this account may use {QUEUE}"), ()))
         },
     )?;
     let location = Location::BesideSidecar {
-        cluster,
+        kubernetes,
         namespace: NAMESPACE,
         sidecar,
     };
@@ -235,7 +231,7 @@ fn metrics_path(pod: &str) -> String {
 }
 
 /// Returns the current values of some of a broker's metrics.
-fn read_metrics(cluster: &Cluster, path: &str) -> Result<String> {
+fn read_metrics(kubernetes: &Kubernetes, path: &str) -> Result<String> {
     const NAMES: [&str; 5] = [
         "rabbitmq_connections_opened_total",
         "rabbitmq_global_messages_received_total",
@@ -243,7 +239,7 @@ fn read_metrics(cluster: &Cluster, path: &str) -> Result<String> {
         "rabbitmq_global_messages_redelivered_total",
         "rabbitmq_queue_messages",
     ];
-    let text = cluster.kubectl(&["get", "--raw", path])?;
+    let text = kubernetes.kubectl(&["get", "--raw", path])?;
     let of_name = |name: &&str| {
         let value = |line: &&str| {
             line.strip_prefix(name)
@@ -261,11 +257,14 @@ fn read_metrics(cluster: &Cluster, path: &str) -> Result<String> {
         .join("\n"))
 }
 
-fn print_next_steps(cluster: &Cluster, metrics: &str, elapsed: Duration) {
-    let (kubeconfig, bin) = (cluster.kubeconfig().display(), cluster.bin().display());
-    let clean = match cluster.name() {
-        DEFAULT_NAME => "make clean-cluster".to_owned(),
-        name => format!("{} down", cluster_command(name)),
+fn print_next_steps(kubernetes: &Kubernetes, metrics: &str, elapsed: Duration) {
+    let (kubeconfig, bin) = (
+        kubernetes.kubeconfig().display(),
+        kubernetes.bin().display(),
+    );
+    let clean = match kubernetes.name() {
+        DEFAULT_NAME => "make clean-kubernetes".to_owned(),
+        name => format!("{} down", kubernetes_command(name)),
     };
     println!(
         "

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use anyhow::Result;
 use serde_json::json;
-use warren_tools::client::Access;
-use warren_tools::cluster::Cluster;
-use warren_tools::installation::{CLUSTER_HANG, TIMEOUT};
-use warren_tools::workers::{Sent, Sizes, Work, Workers};
+use warren_testkit::applications::client::Access;
+use warren_testkit::applications::workers::{Sent, Sizes, Work, Workers};
+use warren_testkit::installation::{KUBERNETES_HANG, TIMEOUT};
+use warren_testkit::kubernetes::Kubernetes;
 
 use crate::conversation::MessageCounts;
-use crate::step;
+use crate::step::step;
 
 /// Name of the Deployment and its queue.
 const NAME: &str = "workers";
@@ -42,14 +42,14 @@ pub(crate) struct ScalingResult {
 
 /// Lets the MessageQueue `queue` of `namespace` scale a Deployment, and publishes messages to it.
 pub(crate) fn run_scaling(
-    cluster: &Cluster,
+    kubernetes: &Kubernetes,
     namespace: &str,
     queue: &str,
     binding: &str,
     access: &Access,
 ) -> Result<ScalingResult> {
     let workers = Workers {
-        cluster,
+        kubernetes,
         namespace,
         name: NAME,
     };
@@ -57,10 +57,10 @@ pub(crate) fn run_scaling(
     let run = std::process::id();
     let first = step("One message for an idle queue", || {
         let sent = workers.send(access, &format!("first-{run}"), 1)?;
-        let woken = sizes.wait_for(CLUSTER_HANG, |replicas| replicas == 1)?;
+        let woken = sizes.wait_for(KUBERNETES_HANG, |replicas| replicas == 1)?;
         // The operator learns the rate of a pod from this message.
         let rate = "--for=jsonpath={.status.consumers[0].messagesPerSecondAndPod}";
-        cluster.kubectl(&[
+        kubernetes.kubectl(&[
             "-n",
             namespace,
             "wait",
@@ -78,13 +78,13 @@ pub(crate) fn run_scaling(
         &format!("{BURST} messages at once, persistent and confirmed"),
         || {
             let sent = workers.send(access, &format!("burst-{run}"), BURST)?;
-            let grown = sizes.wait_for(CLUSTER_HANG, |replicas| replicas > 1)?;
+            let grown = sizes.wait_for(KUBERNETES_HANG, |replicas| replicas > 1)?;
             let said = format!(
                 "all are confirmed after {:.1} s\nthe Deployment asks for {} pods after {:.1} s\n{}",
                 sent.last_at - sent.first_at,
                 grown.replicas,
                 grown.at - sent.first_at,
-                cluster.kubectl(&[
+                kubernetes.kubectl(&[
                     "-n",
                     namespace,
                     "get",
@@ -102,9 +102,10 @@ pub(crate) fn run_scaling(
     })
 }
 
-/// Applies the Deployment and adds it to the MessageQueue's consumers.
+/// Applies the Deployment and adds it to the MessageQueue's consumers. Without a declared queue, the operator would start
+/// a pod to declare it.
 fn declare(workers: Workers<'_>, queue: &str, binding: &str) -> Result<Sizes> {
-    let consumers = json!({"spec": {"consumers": [{
+    let consumers = json!({"spec": {"topology": {"queues": [{"name": NAME}]}, "consumers": [{
         "name": NAME,
         "queue": NAME,
         "target": {"kind": "Deployment", "name": NAME},
@@ -119,14 +120,14 @@ fn declare(workers: Workers<'_>, queue: &str, binding: &str) -> Result<Sizes> {
             workers.apply(binding, WORK)?;
             let kubectl = |arguments: &[&str]| {
                 workers
-                    .cluster
+                    .kubernetes
                     .kubectl(&[&["-n", workers.namespace], arguments].concat())
             };
             kubectl(&["patch", "mq", queue, "--type=merge", "-p", &patch])?;
-            let is_scaled = format!("--for=jsonpath={{.status.consumers[0].name}}={NAME}");
-            kubectl(&["wait", &is_scaled, &format!("mq/{queue}"), TIMEOUT])?;
+            let is_idle = "--for=jsonpath={.status.consumers[0].reason}=Idle";
+            kubectl(&["wait", is_idle, &format!("mq/{queue}"), TIMEOUT])?;
             let mut sizes = workers.sizes()?;
-            sizes.wait_for(CLUSTER_HANG, |replicas| replicas == 0)?;
+            sizes.wait_for(KUBERNETES_HANG, |replicas| replicas == 0)?;
             Ok((
                 format!(
                     "the Deployment {NAME} has no pods; each will need {:.0} ms for a message",
@@ -145,7 +146,7 @@ fn finish(
     sizes: &mut Sizes,
     sent: &[Sent],
 ) -> Result<(String, ScalingResult)> {
-    let gone = sizes.wait_for(CLUSTER_HANG, |replicas| replicas == 0)?;
+    let gone = sizes.wait_for(KUBERNETES_HANG, |replicas| replicas == 0)?;
     let results = workers.results(access)?;
     let count: usize = sent.iter().map(|sent| sent.count as usize).sum();
     let counts = MessageCounts {

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use warren_tools::command::output_of;
-use warren_tools::programs::Programs;
-use warren_tools::release::workspace;
+use warren_testkit::command::output_of;
+use warren_testkit::machine::programs::Programs;
+use warren_testkit::release::workspace;
 
 /// Packages the chart. Its default images are those of the registry and path `images`.
 pub(crate) fn package(images: &str, dist: &Path) -> Result<()> {
@@ -37,7 +37,7 @@ pub(crate) fn package(images: &str, dist: &Path) -> Result<()> {
 
 fn with_images(text: &str, images: &str) -> Result<String> {
     let mut text = text.to_owned();
-    for part in crate::PARTS {
+    for part in crate::names::PARTS {
         let default = format!("warrenmq/{part}");
         ensure!(
             text.matches(&default).count() == 1,

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use warren_tools::command::output_of;
-use warren_tools::image::Architecture;
-use warren_tools::release::VERSION;
+use warren_images::Architecture;
+use warren_testkit::command::output_of;
+use warren_testkit::release::VERSION;
 
 /// Writes `warren-krew-<version>.yaml`, which names the packed programs in `dist` with their checksums.
 pub(crate) fn write(repository: &str, dist: &Path) -> Result<()> {

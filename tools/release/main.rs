@@ -10,10 +10,20 @@
 //! | `warren-krew-<version>.yaml` | the manifest of the kubectl plugin |
 //! | `warren-<part>-<version>.cdx.json` | the dependencies of a program, as CycloneDX |
 //! | `SHA256SUMS` | the checksums of the other files |
+//!
+//! # Modules
+//!
+//! A module imports only from the rows below its own.
+//!
+//! | modules | contain |
+//! | --- | --- |
+//! | `programs`, `chart`, `bundle`, `krew`, `sbom` | one kind of file each |
+//! | `names` | the names of images and of the repository |
 
 mod bundle;
 mod chart;
 mod krew;
+mod names;
 mod programs;
 mod sbom;
 
@@ -24,12 +34,10 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
-use warren_tools::command::output_of;
-use warren_tools::image::Architecture;
-use warren_tools::release::{BuiltImage, VERSION, target_folder, workspace};
-
-/// The parts of Warren. Each is a program and an image.
-const PARTS: [&str; 2] = ["broker", "operator"];
+use names::{PARTS, repository};
+use warren_images::Architecture;
+use warren_testkit::command::output_of;
+use warren_testkit::release::{BuiltImage, VERSION, target_folder, workspace};
 
 /// Build all files of a release into target/dist.
 #[derive(Parser)]
@@ -67,13 +75,6 @@ fn main() -> Result<()> {
         sbom::write(part, &dist)?;
     }
     write_checksums(&dist)
-}
-
-/// Returns the GitHub repository of a release, which has the name of its images on ghcr.io.
-fn repository(images: &str) -> &str {
-    images
-        .strip_prefix("ghcr.io/")
-        .unwrap_or("OWNER/REPOSITORY")
 }
 
 /// Returns `target/dist` without the files of an earlier run.

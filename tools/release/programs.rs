@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use warren_tools::command::{is_installed, output_of};
-use warren_tools::image::Architecture;
-use warren_tools::release::{target_folder, workspace};
+use warren_images::Architecture;
+use warren_testkit::command::{is_installed, output_of};
+use warren_testkit::release::{target_folder, workspace};
 
 /// Links and compiles C for arm64 on another architecture. Debian's package is `gcc-aarch64-linux-gnu`.
 const ARM64_COMPILER: &str = "aarch64-linux-gnu-gcc";
@@ -43,7 +43,8 @@ pub(crate) fn compile(architecture: Architecture) -> Result<PathBuf> {
     let (target, triple) = (target_folder(), triple(architecture));
     let status = Command::new("cargo")
         .args(["build", "--release", "--locked", "--target", triple])
-        .args(["--package", "warren-broker", "--package", "warren-operator"])
+        .args(["--package", "warren-broker", "--package", "warren-sidecar"])
+        .args(["--package", "warren-operator"])
         .arg("--target-dir")
         .arg(&target)
         .env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", linker())

@@ -10,8 +10,8 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use warren_tools::command::output_of;
-use warren_tools::release::{VERSION, workspace};
+use warren_testkit::command::output_of;
+use warren_testkit::release::{VERSION, workspace};
 
 /// The part of the output of `cargo metadata` that the document needs.
 #[derive(Deserialize)]

@@ -22,5 +22,5 @@ runs:
       with:
         path: /var/cache/warren
         # A cache with an existing key is never saved, and the corpora of the fuzzers grow in each scheduled run.
-        key: warren-${{ inputs.cache }}-${{ hashFiles('tools/src/cluster/programs/**/go.sum', 'Cargo.lock') }}-${{ env.WARREN_SEED }}
+        key: warren-${{ inputs.cache }}-${{ hashFiles('tools/kubernetes/programs/**/go.sum', 'Cargo.lock') }}-${{ env.WARREN_SEED }}
         restore-keys: warren-${{ inputs.cache }}-

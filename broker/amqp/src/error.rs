@@ -1,7 +1,5 @@
 //! Reply codes of AMQP, and errors from decoding the payload of a frame.
 
-use crate::table::TableError;
-
 pub(crate) type Result<T> = core::result::Result<T, DecodeError>;
 
 /// Reason for closing a channel or connection, or for returning a message (AMQP 0-9-1 §1.7,
@@ -232,6 +230,58 @@ impl DecodeError {
             Self::UnknownMethod { .. } => ReplyCode::NotImplemented,
             Self::WrongDirection { .. } => ReplyCode::CommandInvalid,
             Self::WeightNotZero { .. } => ReplyCode::UnexpectedFrame,
+        }
+    }
+}
+
+/// Errors from decoding or validating a table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum TableError {
+    /// An entry exceeds the end of its table.
+    #[error("field table: an entry is cut short")]
+    Truncated,
+    /// RabbitMQ does not define this type.
+    #[error("field table: unknown type octet {0:#04x}")]
+    UnknownType(u8),
+    /// The name of an entry is not UTF-8.
+    #[error("field table: a name is not UTF-8")]
+    NameNotUtf8,
+    /// A floating-point value is infinite or not a number. RabbitMQ does not support these values
+    /// either.
+    #[error("field table: a floating point value is not finite")]
+    NotFinite,
+    /// The table has more nested levels than [`TableLimits::depth`](crate::TableLimits::depth).
+    #[error("field table: nested deeper than {limit} levels")]
+    TooDeep {
+        /// The exceeded limit.
+        limit: usize,
+    },
+    /// The table has more entries than [`TableLimits::entries`](crate::TableLimits::entries).
+    #[error("field table: more than {limit} entries")]
+    TooManyEntries {
+        /// The exceeded limit.
+        limit: usize,
+    },
+    /// The table is longer than [`TableLimits::bytes`](crate::TableLimits::bytes).
+    #[error("field table: {size} bytes, more than {limit}")]
+    TooLarge {
+        /// Length of the table in bytes.
+        size: usize,
+        /// The exceeded limit.
+        limit: usize,
+    },
+}
+
+impl TableError {
+    /// Returns the code for closing the connection: 541 if RabbitMQ could not decode the table
+    /// either, 502 for an invalid name, and 506 for an exceeded limit.
+    pub const fn reply_code(&self) -> ReplyCode {
+        match self {
+            Self::Truncated | Self::UnknownType(_) | Self::NotFinite => ReplyCode::InternalError,
+            Self::NameNotUtf8 => ReplyCode::SyntaxError,
+            Self::TooDeep { .. } | Self::TooManyEntries { .. } | Self::TooLarge { .. } => {
+                ReplyCode::ResourceError
+            }
         }
     }
 }

@@ -29,12 +29,21 @@ pub struct TableLimits {
     pub bytes: usize,
 }
 
-/// Limits for tables of authenticated clients.
+/// Limits for the arguments of authenticated clients.
 pub const TABLE: TableLimits = TableLimits {
     depth: 16,
     entries: 1_024,
     bytes: 64 * 1_024,
 };
+
+/// Returns the limits for the headers of a message. Only their size in `bytes` limits their number.
+pub const fn headers(bytes: usize) -> TableLimits {
+    TableLimits {
+        depth: TABLE.depth,
+        entries: usize::MAX,
+        bytes,
+    }
+}
 
 /// Limits for `client-properties` of `connection.start-ok`, the only table before authentication.
 pub const TABLE_BEFORE_LOGIN: TableLimits = TableLimits {

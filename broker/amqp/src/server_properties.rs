@@ -5,7 +5,10 @@ use alloc::vec::Vec;
 use crate::table::{TableBuilder, Value};
 
 /// Version of RabbitMQ that clients see. They enable features by it.
-const COMPATIBLE_VERSION: &str = "4.3.0";
+///
+/// It is the last one with a prefetch limit for a whole channel, which Warren has. With a later version, a Celery worker
+/// takes tasks from each of its queues while it is busy, and delayed tasks keep it from taking others.
+const COMPATIBLE_VERSION: &str = "3.13.7";
 
 const CAPABILITIES: [&str; 9] = [
     "publisher_confirms",
@@ -18,6 +21,9 @@ const CAPABILITIES: [&str; 9] = [
     "per_consumer_qos",
     "direct_reply_to",
 ];
+
+/// The capability of clients and servers that know the class [`claim`](crate::claim).
+pub const CLAIM_CAPABILITY: &str = "warren.claims";
 
 /// Returns the table of a server that clients treat like RabbitMQ. Clients enable features by product
 /// and version, so both name RabbitMQ. `platform` names the program, and `extensions` its capabilities

@@ -6,7 +6,6 @@ use core::str;
 
 use crate::error::{DecodeError, Result};
 use crate::limits::SHORT_STRING_MAX;
-use crate::table::Table;
 
 /// The last byte of every frame.
 pub(crate) const FRAME_END: u8 = 0xCE;
@@ -107,12 +106,6 @@ impl<'a> Reader<'a> {
     pub(crate) fn longstr(&mut self, field: Name) -> Result<&'a [u8]> {
         let length = self.long(field)?;
         self.bytes(to_usize(length), field)
-    }
-
-    /// Reads a field table without validating its entries.
-    #[inline]
-    pub(crate) fn table(&mut self, field: Name) -> Result<Table<'a>> {
-        self.longstr(field).map(Table::new)
     }
 
     /// Returns the bytes that were not read yet.
@@ -279,4 +272,10 @@ pub(crate) fn put_frame(out: &mut Vec<u8>, kind: u8, channel: u16, payload: &[u8
     out.extend_from_slice(&[kind, c1, c0, s3, s2, s1, s0]);
     out.extend_from_slice(truncate(payload, size));
     out.push(FRAME_END);
+}
+
+/// Returns the bytes that were read: `before` without its end `after`.
+pub(crate) fn between<'a>(before: &'a [u8], after: &[u8]) -> &'a [u8] {
+    let len = before.len().saturating_sub(after.len());
+    before.get(..len).unwrap_or_default()
 }

@@ -3,11 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
-
-/// A member of the cluster. Its number is stored with the data and never reused for an empty disk.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct NodeId(pub u64);
+use crate::node_id::NodeId;
 
 /// The durable index of each node, and the committed index that follows from them (Raft §5.3).
 ///
@@ -48,11 +44,6 @@ impl CommitAuditor {
         let matched = self.matched.entry(node).or_default();
         *matched = index.max(*matched);
         self.update();
-    }
-
-    /// Records that `node` has lost its records behind `index`. They do not count for later commits.
-    pub fn lost(&mut self, node: NodeId, index: u64) {
-        self.matched.insert(node, index);
     }
 
     /// Returns the highest index that was durable on a majority, or 0.
@@ -111,19 +102,6 @@ mod tests {
         auditor.matched(NodeId(1), 5);
         auditor.matched(NodeId(1), 4);
         assert_eq!(auditor.committed(), 5);
-    }
-
-    #[test]
-    fn lost_records_do_not_count_for_later_commits() {
-        let mut auditor = CommitAuditor::new([1, 2, 3].map(NodeId));
-        auditor.matched(NodeId(1), 9);
-        auditor.matched(NodeId(2), 7);
-        auditor.lost(NodeId(2), 4);
-        assert_eq!(auditor.committed(), 7, "it was committed before");
-        auditor.matched(NodeId(3), 6);
-        assert_eq!(auditor.committed(), 7);
-        auditor.matched(NodeId(2), 8);
-        assert_eq!(auditor.committed(), 8);
     }
 
     #[test]

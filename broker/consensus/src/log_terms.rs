@@ -97,6 +97,38 @@ impl LogTerms {
         self.last = last.index;
     }
 
+    /// Appends the records of `log` up to `last`, which `log` contains, and then keeps only the last `terms_max` terms.
+    ///
+    /// If `log` does not continue these records, its own replace them.
+    pub(crate) fn extend_from(&mut self, log: &Self, last: RecordId, terms_max: usize) {
+        // The log may have deleted the records between, but they have the same term.
+        if self.end().term == log.oldest().term && self.last < log.oldest().index {
+            self.last = log.oldest().index;
+        }
+        if !log.contains(self.end()) {
+            *self = Self::new(log.oldest());
+        }
+        let later = log.first.partition_point(|first| first.index <= self.last);
+        for first in &log.first[later..] {
+            if first.index <= last.index {
+                self.first.push(*first);
+            }
+        }
+        self.last = self.last.max(last.index);
+        let surplus = self.first.len().saturating_sub(terms_max);
+        self.first.drain(..surplus);
+    }
+
+    /// Returns the oldest known record, and the first record of each later term.
+    pub(crate) fn first_records(&self) -> &[RecordId] {
+        &self.first
+    }
+
+    /// Creates terms from their [first records](Self::first_records) and the last index. `None`: they do not ascend.
+    pub(crate) fn from_first_records(first: Vec<RecordId>, last: u64) -> Option<Self> {
+        Self::try_from(ReceivedTerms { first, last }).ok()
+    }
+
     /// Returns whether the log contains this record. The answer is false for records before the
     /// oldest known one.
     pub fn contains(&self, record: RecordId) -> bool {
@@ -139,14 +171,24 @@ impl LogTerms {
     /// Returns the last record that both logs contain. `None`: one log begins behind the end of the
     /// other one.
     pub fn last_common(&self, other: &Self) -> Option<RecordId> {
-        let mut runs = (0..self.first.len()).rev().map(|number| self.run(number));
-        runs.find_map(|run| run.last_common(&other.run_of(run.term)?))
+        for number in (0..self.first.len()).rev() {
+            let run = self.run(number);
+            if let Some(other_run) = other.run_of(run.term)
+                && let Some(common) = run.last_common(&other_run)
+            {
+                return Some(common);
+            }
+        }
+        None
     }
 
     /// Returns the known records of a term.
     fn run_of(&self, term: u64) -> Option<Run> {
-        let number = self.first.binary_search_by_key(&term, |first| first.term);
-        number.ok().map(|number| self.run(number))
+        let number = self
+            .first
+            .binary_search_by_key(&term, |first| first.term)
+            .ok()?;
+        Some(self.run(number))
     }
 
     fn run(&self, number: usize) -> Run {
@@ -258,6 +300,21 @@ mod tests {
         assert_eq!(terms, [Some(0), Some(1), Some(1), Some(4), Some(4), None]);
         log.trim(id(1, 2));
         assert_eq!((log.at(1), log.at(2)), (None, Some(id(1, 2))));
+    }
+
+    #[test]
+    fn history_outlives_the_deleted_records_of_a_log() {
+        let mut history = log(&[(1, 3), (2, 4)]);
+        let mut trimmed = log(&[(1, 3), (2, 6), (5, 8), (6, 9)]);
+        trimmed.trim(id(2, 6));
+        history.extend_from(&trimmed, id(5, 7), 10);
+        assert_eq!(history, log(&[(1, 3), (2, 6), (5, 7)]));
+        history.extend_from(&trimmed, id(6, 9), 2);
+        assert_eq!((history.oldest(), history.end()), (id(5, 7), id(6, 9)));
+
+        let mut with_gap = log(&[(1, 2)]);
+        with_gap.extend_from(&trimmed, id(6, 9), 10);
+        assert_eq!(with_gap, trimmed, "the end of term 1 is unknown");
     }
 
     #[test]

@@ -25,24 +25,35 @@ pub enum Body {
         ballot: Ballot,
         /// The last record in the candidate's log.
         end: RecordId,
+        /// True if the receiver is a voter according to the candidate's log.
+        is_voter: bool,
     },
     /// The sender votes for the receiver.
     Vote {
         /// Type of the vote.
         ballot: Ballot,
+        /// The weight of the vote.
+        support: Support,
     },
     /// The sender leads. A leader sends this message every [`HEARTBEAT`](crate::HEARTBEAT).
     Heartbeat {
         /// The time of sending on the leader's clock.
         sent: Duration,
         /// The last record that the leader has committed in its term. Index 0: none.
-        #[serde(default)]
         committed: RecordId,
+        /// The receiver's process, if it has acknowledged a committed record that is newer than the process.
+        proves: Option<ProcessId>,
     },
     /// Answers a heartbeat.
     HeartbeatAnswer {
         /// The time in the heartbeat.
         sent: Duration,
+        /// The sender's process.
+        process: ProcessId,
+        /// The trust in this process.
+        standing: Standing,
+        /// True if the sender has stored all records that it has received, and could store more.
+        is_idle: bool,
     },
     /// Acknowledges records. The follower's log is equal to the leader's up to `index`, and synced.
     Acknowledge {
@@ -69,11 +80,40 @@ impl Body {
     /// messages do not wait for the disk, because the leader's lease depends on them.
     pub(crate) fn is_binding(&self) -> bool {
         match self {
-            Self::Vote { ballot } => *ballot != Ballot::PreVote,
+            Self::Vote { ballot, .. } => *ballot != Ballot::PreVote,
             Self::Acknowledge { .. } => true,
             _ => false,
         }
     }
+}
+
+/// A random number that identifies one run of the broker. A node has another one after each restart.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ProcessId(pub u64);
+
+/// The trust in a follower's process, which decides whether it counts for its leader's majority.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Standing {
+    /// The process counts only if the leader has proven it, or has needed its vote.
+    Unproven,
+    /// See [`Node::is_proven`](crate::Node::is_proven).
+    Proven,
+    /// The process has [stopped](crate::Node::stopped), and never counts again.
+    Stopped,
+}
+
+/// The weight of a vote, which depends on the trust in the voter's volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Support {
+    /// The voter's process.
+    pub process: ProcessId,
+    /// See [`Node::is_proven`](crate::Node::is_proven).
+    pub is_proven: bool,
+    /// True if the vote counts in an election [after the wait](Ballot::AfterWait). The voter has no damage, and knows no node
+    /// with a newer log than the candidate's.
+    pub may_omit_others: bool,
+    /// False if the voter has lost records that the candidate may lack.
+    pub has_compared: bool,
 }
 
 /// Type of a vote.
@@ -85,6 +125,10 @@ pub enum Ballot {
     Election,
     /// A vote after the leader of the previous term has resigned. It does not wait for silence.
     HandOver,
+    /// A vote after a majority that is not proven has [waited](crate::WAIT) for the other nodes in vain.
+    AfterWait,
+    /// The vote of the only voter, which asks no other node: the configuration lists none, or a person has decided so.
+    Alone,
 }
 
 /// Describes consecutive records that a leader sends to a follower. All of them have the same term,

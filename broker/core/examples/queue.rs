@@ -201,14 +201,17 @@ impl World {
         self.put(ShardInput::Publish(PublishBatch {
             logged,
             commands,
+            linked: Vec::new(),
+            queue_bytes: 0,
             count: BATCH,
             receipts,
+            copies: Vec::new(),
         }));
     }
 
     fn commit(&mut self) {
         while let Some(entry) = self.shard.take_entry(0) {
-            let len = entry.iter().map(|slice| slice.len() as u32).sum();
+            let len = entry.max_len() as u32;
             if self.offset > 64 << 20 {
                 (self.segment, self.offset) = (self.segment + 1, 0);
             }

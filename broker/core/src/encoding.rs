@@ -10,6 +10,7 @@ pub(crate) const fn bit_if(bit: u8, condition: bool) -> u8 {
 }
 
 /// Appends a varint.
+#[inline]
 pub(crate) fn put_varint(mut value: u64, out: &mut Vec<u8>) {
     while value >= 0x80 {
         out.push((value as u8 & 0x7f) | 0x80);

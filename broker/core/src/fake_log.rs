@@ -1,24 +1,86 @@
 //! A log in memory for tests. Each payload has its own segment.
 
+use std::collections::BTreeSet;
+use std::task::Poll;
 use std::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::command::EntryError;
-use crate::location::{BodyReader, Location};
-use crate::message::Message;
+use crate::body_reader::{BodyReader, MemoryPurpose};
+use crate::command::{
+    Entry, EntryError, Message, MovedMessage, encode_compaction, place_compaction,
+};
+use crate::identity::QueueId;
+use crate::location::Location;
+use crate::queue::LiveRecord;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FakeLog {
     payloads: Vec<Bytes>,
     reads: usize,
+    /// True while another node may have the damaged messages.
+    pub(crate) awaits_repair: bool,
+    /// Bytes that large messages may still reserve. `None`: any number.
+    pub(crate) free_memory: Option<u32>,
+    /// The messages in the page cache. `None`: all of them.
+    pub(crate) cached: Option<BTreeSet<Location>>,
+    /// The loads that have started.
+    pub(crate) loads: Vec<(QueueId, Location)>,
+    /// The batches of [`BodyReader::read_ahead`].
+    pub(crate) requested: Vec<Vec<Location>>,
+    /// The lengths that [`BodyReader::read_start`] has read. It has to wait unless `cached` is `None`.
+    pub(crate) start_reads: Vec<u32>,
 }
 
 impl FakeLog {
-    /// Appends a payload and returns its location.
-    pub(crate) fn append(&mut self, slices: &[Bytes]) -> Location {
-        self.payloads.push(Bytes::from(slices.concat()));
-        self.location(self.payloads.len() - 1)
+    /// Appends an entry and returns its location.
+    pub(crate) fn append(&mut self, entry: &Entry) -> Location {
+        let entry = entry.clone().seal();
+        self.append_placed(entry.len(), |at| entry.place(at))
+    }
+
+    /// Appends a compaction record with the bytes that the log has for `records` now. Returns its location and payload.
+    pub(crate) fn compact(&mut self, records: &[LiveRecord]) -> (Location, Bytes) {
+        let commands: Vec<Bytes> = records
+            .iter()
+            .map(|record| self.bytes(record.location))
+            .collect();
+        let moved = records
+            .iter()
+            .zip(&commands)
+            .map(|(record, command)| MovedMessage {
+                references: &record.references,
+                from: record.location.into(),
+                command,
+            });
+        let mut payload = Vec::new();
+        encode_compaction(moved, &mut payload);
+        let payload = Bytes::from(payload);
+        let at = self.append_placed(payload.len(), |at| {
+            place_compaction(core::slice::from_ref(&payload), at)
+        });
+        (at, payload)
+    }
+
+    fn append_placed(
+        &mut self,
+        len: usize,
+        place: impl FnOnce(Location) -> Vec<Bytes>,
+    ) -> Location {
+        let at = Location {
+            segment: self.payloads.len() as u32,
+            offset: 0,
+            len: len as u32,
+        };
+        self.payloads.push(Bytes::from(place(at).concat()));
+        at
+    }
+
+    /// Overwrites the bytes at `to` with those at `from`, like a disk that writes a block to a wrong place.
+    pub(crate) fn misdirect(&mut self, from: Location, to: Location) {
+        let mut payload = self.payloads[to.segment as usize].to_vec();
+        payload[to.offset as usize..][..to.len as usize].copy_from_slice(&self.bytes(from));
+        self.payloads[to.segment as usize] = payload.into();
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -66,9 +128,45 @@ impl FakeLog {
 }
 
 impl BodyReader for FakeLog {
+    fn awaits_repair(&self, _: Location) -> bool {
+        self.awaits_repair
+    }
+
+    fn read_now(&mut self, at: Location, _: bool) -> Poll<Option<Message>> {
+        match &self.cached {
+            Some(cached) if !cached.contains(&at) => Poll::Pending,
+            _ => Poll::Ready(self.read(at)),
+        }
+    }
+
+    fn read_start(&mut self, part: Location, may_wait: bool) -> Option<Bytes> {
+        if !may_wait && self.cached.is_some() {
+            return None;
+        }
+        self.start_reads.push(part.len);
+        Some(self.bytes(part))
+    }
+
+    fn reserve(&mut self, bytes: u32, _: MemoryPurpose) -> bool {
+        match &mut self.free_memory {
+            Some(free) if *free < bytes => return false,
+            Some(free) => *free -= bytes,
+            None => {}
+        }
+        true
+    }
+
+    fn load(&mut self, queue: QueueId, at: Location) {
+        self.loads.push((queue, at));
+    }
+
+    fn read_ahead(&mut self, messages: Vec<Location>) {
+        self.requested.push(messages);
+    }
+
     fn read(&mut self, at: Location) -> Option<Message> {
         self.reads += 1;
-        match Message::from_publish(self.bytes(at)) {
+        match Message::from_log(&self.bytes(at), at) {
             Err(EntryError::Checksum) => None,
             message => Some(message.expect("the location contains a publish command")),
         }

@@ -1,13 +1,20 @@
 //! Identifiers that sessions, shards and the metadata exchange.
 
-/// A client connection, unique in the process.
+/// A client connection, unique in the process. Later connections have higher numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId(pub u64);
 
 impl ConnectionId {
     /// The node itself, which publishes dead letters and delayed messages.
     pub const NODE: Self = Self(0);
+
+    /// Stands for the failed connections whose messages wait for claims.
+    pub(crate) const FAILED: Self = Self(u64::MAX);
 }
+
+/// The secret with which a client claims the messages of a consumer after a reconnect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ClaimToken(pub u64);
 
 /// A queue of the node. The number of a deleted logged queue is not reused. The number of a deleted
 /// transient queue is reused after all unused numbers.

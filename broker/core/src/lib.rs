@@ -1,13 +1,40 @@
 //! The rules of the broker as state machines without I/O.
 //!
-//! - [`session`]: one AMQP connection. Its outputs are frames, shard inputs and topology requests.
-//! - [`topology`]: virtual hosts, exchanges, queue records, bindings and permissions. Routing reads
-//!   an immutable snapshot.
-//! - [`queue`]: the queues of one shard with their messages and consumers, and the commands to log.
-//! - [`dead_letter`]: routes dead letters and delayed messages to their next queues.
-//!
 //! The crate opens no sockets or files, reads no clock, draws no random numbers and spawns no
 //! tasks. Callers pass in all of these as values.
+//!
+//! # Order of calls
+//!
+//! Each state machine has one owner, which carries its outputs to the others. A persistent message takes this way:
+//!
+//! 1. [`Session::receive`](session::Session::receive) decodes the bytes of a connection, and routes the publish with a
+//!    snapshot of the [`Topology`](topology::Topology).
+//! 2. [`SessionOutput::next_shard_inputs`](session::SessionOutput::next_shard_inputs) returns the inputs for each shard. The
+//!    owner of the shard calls [`Shard::tick`](queue::Shard::tick) with the time, and then [`Shard::handle`](queue::Shard::handle).
+//! 3. [`Shard::take_entry`](queue::Shard::take_entry) returns the commands for the log. After their commit,
+//!    [`Shard::committed`](queue::Shard::committed) enqueues the message and delivers it.
+//! 4. [`Session::handle_shard_event`](session::Session::handle_shard_event) takes the events of the shard, from which the
+//!    sessions encode confirms and deliveries.
+//!
+//! A declaration goes from the session to [`Topology::prepare`](topology::Topology::prepare). Its caller logs and
+//! [applies](topology::Topology::apply) the changes, and answers with
+//! [`Session::handle_metadata_answer`](session::Session::handle_metadata_answer).
+//!
+//! # Modules
+//!
+//! A module imports only from the rows below its own.
+//!
+//! | modules | contain |
+//! | --- | --- |
+//! | [`dead_letter`] | the router that takes dead letters and delayed messages to their next queues |
+//! | [`session`] | one AMQP connection. Its outputs are frames, shard inputs and topology requests |
+//! | `shard_inputs` | the batches in which sessions and the router publish to shards |
+//! | [`topology`], [`queue`] | virtual hosts, exchanges, bindings and permissions; the queues of one shard with their messages and consumers |
+//! | `body_reader` | [`BodyReader`], through which a shard reads the log |
+//! | [`command`] | the format of a shard's commands in the log, and the [`Message`] in a publish command |
+//! | `queue_settings`, `location` | the settings that the topology computes and a queue applies; places in the log |
+//! | `header`, `value_text`, `stable_hash`, `encoding` | changes of content headers; texts and hashes of field values; numbers in the log |
+//! | `identity`, `error`, [`limits`], `time`, `secret`, `spare_capacity` | ids, AMQP exceptions, limits, time, passwords, and the shrinking of lists |
 
 #![no_std]
 
@@ -15,6 +42,7 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
+mod body_reader;
 pub mod command;
 pub mod dead_letter;
 mod encoding;
@@ -25,17 +53,21 @@ mod header;
 mod identity;
 pub mod limits;
 mod location;
-mod message;
 pub mod queue;
+mod queue_settings;
 mod secret;
 pub mod session;
 mod shard_inputs;
+mod spare_capacity;
+mod stable_hash;
 mod time;
 pub mod topology;
+mod value_text;
 
+pub use body_reader::{BodyReader, MemoryPurpose};
+pub use command::Message;
 pub use error::Exception;
-pub use identity::{ChannelKey, ConnectionId, ConsumerKey, QueueId, ShardId};
-pub use location::{BodyReader, Location};
-pub use message::Message;
+pub use identity::{ChannelKey, ClaimToken, ConnectionId, ConsumerKey, QueueId, ShardId};
+pub use location::{Location, Place};
 pub use secret::Secret;
 pub use time::Instant;

@@ -15,15 +15,54 @@ pub const DELIVERY_CREDIT_MIN_MESSAGES: u32 = 256;
 /// return delivery credit for this number of bytes.
 pub const DELIVERY_CREDIT_MIN_BYTES: u64 = 32 << 10;
 
+/// Estimated memory of a delivery on its way to a session, without its message.
+pub const DELIVERY_BYTES: u64 = 128;
+
 /// Milliseconds after which a queue tries again to deliver a message that was too large for the
 /// memory of deliveries.
 pub const DELIVERY_RETRY_MILLIS: u64 = 20;
 
-/// Messages that a queue keeps behind their ordering keys during a memory alarm. Later ones stay in line, even if their key
-/// is free.
-pub const BEHIND_KEYS_DURING_ALARM: u64 = 16_384;
+/// Default milliseconds for which a queue keeps the messages of a sidecar after its connection has failed, or after a new leader has
+/// begun. Then other consumers get them.
+pub const CLAIM_TIMEOUT_MILLIS: u64 = 10_000;
 
-/// Bytes of commands in one log entry. The command that reaches the limit is the last one.
+/// Consumers of failed connections whose messages a shard keeps for their claims. The messages of further ones return to their
+/// queues at once.
+pub const DISCONNECTED_CLAIMANTS: usize = 4_096;
+
+/// Messages that a queue with an ordering key reads after a restart, to find the first one of each key. Later ones cannot be claimed.
+pub const CLAIM_SCAN_MESSAGES: usize = 16_384;
+
+/// The same limit in bytes. Other queues wait for these reads.
+pub const CLAIM_SCAN_BYTES: usize = 32 << 20;
+
+/// Busy ordering keys and messages behind them that the queues of a shard keep during a memory alarm. Later messages stay in
+/// line, even if their key is free.
+pub const KEY_ENTRIES_DURING_ALARM: u64 = 16_384;
+
+/// Minimum of the equal share of [`KEY_ENTRIES_DURING_ALARM`] that each queue may have, also if others have used them up.
+pub const KEY_ENTRIES_OF_QUEUE: u64 = 16;
+
+/// Arrival times that a queue keeps for each priority, for the age of its oldest message. Each needs 16 bytes. A queue that
+/// needs more merges two of them, and the age becomes less exact.
+pub const ARRIVAL_MARKS: usize = 32;
+
+/// Messages that arrive within this time share one of [`ARRIVAL_MARKS`].
+pub const ARRIVAL_MARK_MILLIS: u64 = 1_000;
+
+/// A first settlement within this time after the delivery counts as immediate. It allows for the network and for the
+/// dispatch in the client.
+pub const IMMEDIATE_SETTLEMENT_MILLIS: u64 = 50;
+
+/// Bytes at the start of a message on disk that statistics read for its property `timestamp`. The second length applies if
+/// the header is longer than the first. A message whose header ends behind both has no `head_message_timestamp`.
+pub const HEAD_READ_BYTES: [u32; 2] = [4 << 10, 256 << 10];
+
+/// Reads for `head_message_timestamp` that may wait for the disk, in one request to a shard. Further queues have no
+/// timestamp until a later request.
+pub const HEAD_READ_WAITS: u32 = 16;
+
+/// Bytes of commands and linked messages in one log entry. The command that reaches the limit is the last one.
 pub const ENTRY_BYTES: usize = 256 << 10;
 
 /// Commands in one log entry. The publish batch that reaches the limit is the last one.
@@ -41,6 +80,9 @@ pub const DEAD_LETTERS_IN_FLIGHT: usize = 256;
 /// limit.
 pub const DEAD_LETTERS_WAITING: usize = 64 << 10;
 
+/// The least of that limit, for a queue in a shard with many queues and little memory.
+pub const DEAD_LETTERS_WAITING_MIN: usize = 16;
+
 /// Waiting dead letters of a full queue. Publishes that are rejected beyond the limit are not
 /// dead-lettered.
 pub const REFUSED_DEAD_LETTERS: usize = 4_096;
@@ -54,6 +96,18 @@ pub const QUORUM_PRIORITY_MAX: u8 = 31;
 
 /// Bytes of recently committed messages that a shard caches. Older messages are read from the log.
 pub const MESSAGE_CACHE_BYTES: usize = 1 << 20;
+
+/// Messages that a cold queue first requests from the disk. Each further batch may have twice as many.
+pub const READ_AHEAD_MIN_MESSAGES: u16 = 16;
+
+/// Maximum messages that a cold queue requests from the disk at once. It is at most two batches ahead of its consumers.
+pub const READ_AHEAD_MESSAGES: u16 = 512;
+
+/// Bytes of a batch for each message that it may have, so at most 1 MiB. The message that reaches the limit is the last one.
+pub const READ_AHEAD_BYTES_PER_MESSAGE: u32 = 2 << 10;
+
+/// Messages of one priority or of a stream that a queue examines to find the next batch.
+pub const READ_AHEAD_SCAN: usize = 8_192;
 
 /// Used queues that a connection tracks individually. Beyond the limit it tracks shards, and
 /// detaches from all their queues.
@@ -84,7 +138,17 @@ pub const BODY_GROWTH: usize = 16;
 /// the channel with 406 beyond the limit. A single publish may exceed it.
 pub const TRANSACTION_BYTES: u64 = 64 << 20;
 
-/// Bytes of commands in one publish batch. The publish that reaches the limit is the last one.
+/// Maximum size of a message that each of its shards gets a copy of, in bytes with names, properties and the ids
+/// of its queues. A link would not be much shorter. A larger message exists once for all its queues.
+pub const COPIED_MESSAGE_BYTES: usize = 256;
+
+/// Estimated memory of a new message in a queue, without the message itself.
+pub const SLOT_BYTES: usize = 32;
+
+/// Estimated memory of the first message of a priority in a queue, without the message itself.
+pub const PRIORITY_BYTES: usize = 512;
+
+/// Bytes of commands and linked messages in one publish batch. The publish that reaches the limit is the last one.
 pub const PUBLISH_BATCH_BYTES: usize = 64 << 10;
 
 /// Default maximum size of a message body in bytes. The broker closes the channel with 406 when the
@@ -163,6 +227,9 @@ pub use warren_amqp::limits::{
     FRAME_MAX_BEFORE_OPEN, FRAME_MAX_DEFAULT as FRAME_MAX, FRAME_MIN_SIZE as FRAME_MIN,
 };
 
+/// Default consumer timeout of quorum queues in milliseconds: 30 minutes, as in RabbitMQ.
+pub const CONSUMER_TIMEOUT_MILLIS: u64 = 1_800_000;
+
 /// Default heartbeat interval in `connection.tune` in seconds, as in RabbitMQ.
 pub const HEARTBEAT_SECS: u16 = 60;
 
@@ -171,6 +238,14 @@ pub const HANDSHAKE_MILLIS: u64 = 10_000;
 
 /// Time in milliseconds in which a client must answer `connection.close`.
 pub const CLOSE_MILLIS: u64 = 5_000;
+
+/// Time in milliseconds between two checks for channels that stay at their prefetch limit. Messages wait for such a channel
+/// at most twice as long, and then go to other consumers.
+pub const FULL_CHANNEL_MILLIS: u64 = 100;
+
+/// Bindings of one subscriber that a message may compare. Beyond them, its copies are dropped, so that a subscriber cannot
+/// slow down the publishers of another virtual host.
+pub const SUBSCRIBER_ROUTING_COST: usize = 500;
 
 /// Consumers of one channel. The broker rejects further ones with 406.
 pub const CONSUMERS_PER_CHANNEL: usize = 10_000;
@@ -269,6 +344,13 @@ pub const PATTERN_PROGRAM_BYTES: usize = 128 << 10;
 /// Bindings, and parts of binding keys, that one message may be compared with. The broker rejects
 /// topic bindings that would need more, with 406, and messages that do, with 406.
 pub const ROUTING_COST: usize = 250_000;
+
+/// Routing keys in the headers `CC` and `BCC` of a message. Each one is routed like a message of its own. The broker rejects
+/// a message with more, with 406.
+pub const CC_BCC_ROUTING_KEYS: usize = 1_024;
+
+/// Bytes of headers that count as one compared binding, at each exchange that reads the headers.
+pub const HEADER_BYTES_PER_BINDING: usize = 256;
 
 /// Work of routing in one turn, as compared bindings. After it, the session handles no further frames
 /// until the caller has taken the output, so that other connections have their turn.

@@ -1,6 +1,4 @@
-//! Locations in the log, and access to their messages.
-
-use crate::message::Message;
+//! Locations in the log.
 
 /// A byte range in a segment of the node's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -13,7 +11,29 @@ pub struct Location {
     pub len: u32,
 }
 
+/// All that the checksum of a logged message is bound to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Place {
+    /// The bytes in the log.
+    pub at: Location,
+    /// A number from the log, which differs if another leader or another log has written to the same location. A reader must
+    /// not take it from the bytes that it checks.
+    pub stamp: u32,
+}
+
+/// The place in a log whose locations are written only once, such as one in memory.
+impl From<Location> for Place {
+    fn from(at: Location) -> Self {
+        at.stamped(0)
+    }
+}
+
 impl Location {
+    /// Returns the place of this location with the log's `stamp` for it.
+    pub fn stamped(self, stamp: u32) -> Place {
+        Place { at: self, stamp }
+    }
+
     /// Returns the range of `len` bytes at offset `from` of this one. Returns `None` if it exceeds
     /// this range.
     pub fn part(self, from: u32, len: u32) -> Option<Self> {
@@ -34,20 +54,11 @@ impl Location {
     /// Returns the offset of `other` in this range. Returns `None` if this range does not contain
     /// it.
     pub(crate) fn offset_of(self, other: Self) -> Option<u32> {
-        let within = self.segment == other.segment && other.end() <= self.end();
-        other.offset.checked_sub(self.offset).filter(|_| within)
+        if self.segment != other.segment || other.end() > self.end() {
+            return None;
+        }
+        other.offset.checked_sub(self.offset)
     }
-}
-
-/// Reads logged messages. Each call that may deliver messages receives one.
-pub trait BodyReader {
-    /// Returns the message of the publish command at `at`, see [`Message::from_publish`]. Returns
-    /// `None` if its bytes have changed on the disk and no other node has a good copy. The queue then
-    /// removes the message.
-    ///
-    /// If the log is not readable, the state of the node is unknown, and the implementation ends the
-    /// process.
-    fn read(&mut self, at: Location) -> Option<Message>;
 }
 
 #[cfg(test)]

@@ -4,17 +4,20 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::command::{Attributes, PublishHead, add_checksum};
+use crate::command::{Attributes, PublishHead, SharedMessage, add_checksum};
 use crate::identity::{ChannelKey, QueueId, ShardId};
-use crate::limits::PUBLISH_BATCH_BYTES;
-use crate::queue::{PositionRange, PublishBatch, Receipt, Settlement, ShardInput};
+use crate::limits::{COPIED_MESSAGE_BYTES, PRIORITY_BYTES, PUBLISH_BATCH_BYTES, SLOT_BYTES};
+use crate::queue::{BatchKind, PositionRange, PublishBatch, Receipt, Settlement, ShardInput};
 use crate::topology::{Logging, Route};
+
+/// Bytes that the head and the trailer of a usual publish command fit into.
+const COMMAND_OVERHEAD: usize = 96;
 
 /// Inputs by shard, each list in order.
 #[derive(Debug, Default)]
 pub(crate) struct ShardInputs {
     lists: Vec<InputList>,
-    /// Bytes of encoded publishes in all lists.
+    /// Bytes of encoded publishes in all lists, with the memory that their queues will need.
     publish_bytes: usize,
     /// Index of the list that got the last input.
     last: usize,
@@ -37,41 +40,28 @@ struct InputList {
 struct OpenBatch {
     kind: BatchKind,
     commands: Vec<u8>,
+    linked: Vec<SharedMessage>,
+    /// Size of the messages in `linked`.
+    linked_bytes: usize,
+    queue_bytes: usize,
     count: u32,
     receipts: Vec<Receipt>,
+    copies: Vec<QueueId>,
 }
 
-/// Common property of the publishes in a batch.
-///
-/// Publishes to logged and to transient queues never share a batch. Otherwise transient queues
-/// would wait for the log, or publishes would overtake earlier ones.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum BatchKind {
-    /// The publishes are logged.
-    Logged,
-    /// The queues are logged, the publishes are not. They wait for earlier logged publishes.
-    BehindLogged,
-    /// Neither the publishes nor the queues are logged.
-    Transient,
+impl OpenBatch {
+    /// See [`PublishBatch::size`].
+    fn size(&self) -> usize {
+        self.commands.len() + self.linked_bytes + self.queue_bytes
+    }
 }
 
 impl BatchKind {
-    pub(crate) const ALL: [Self; 3] = [Self::Logged, Self::BehindLogged, Self::Transient];
-
     fn of(logging: Logging, persistent: bool) -> Self {
         match logging {
             Logging::Nothing => Self::Transient,
             Logging::Persistent if !persistent => Self::BehindLogged,
             Logging::Persistent | Logging::Everything => Self::Logged,
-        }
-    }
-
-    /// Returns the kind of a publish to a queue.
-    pub(crate) fn for_queue(publish_logged: bool, queue_logged: bool) -> Self {
-        match (publish_logged, queue_logged) {
-            (true, _) => Self::Logged,
-            (false, true) => Self::BehindLogged,
-            (false, false) => Self::Transient,
         }
     }
 
@@ -110,9 +100,10 @@ impl Parts<'_> {
     /// Appends a publish command to `queues`.
     pub(crate) fn encode(&self, queues: impl Iterator<Item = QueueId>, out: &mut Vec<u8>) {
         let head = PublishHead {
-            // Names are short strings. Header and body are limited by frame-max and the maximum message size.
+            // Names come from short strings or from stored messages. Header and body are limited by frame-max and the
+            // maximum message size.
             exchange_len: self.exchange.len() as u8,
-            routing_key_len: self.routing_key.len() as u8,
+            routing_key_len: self.routing_key.len() as u16,
             header_len: self.header.len() as u32,
             body_len: self.body.len() as u32,
             attributes: self.attributes,
@@ -125,7 +116,60 @@ impl Parts<'_> {
     }
 }
 
+/// A message for the publish batches of its shards.
+#[derive(Debug)]
+pub(crate) struct Payload<'a> {
+    parts: Parts<'a>,
+    /// Set if the shards get links instead of copies.
+    shared: Option<SharedMessage>,
+    /// See [`bytes_per_queue`].
+    bytes_per_queue: usize,
+}
+
+/// Returns whether a message of `len` bytes exists once for its number of `queues`, instead of once for each shard.
+pub(crate) fn is_shared(len: usize, queues: usize) -> bool {
+    queues > 1 && len + queues * size_of::<QueueId>() > COPIED_MESSAGE_BYTES
+}
+
+/// Estimates the memory that each of a number of `queues` will need for a message with this `priority`.
+///
+/// A few bytes from a client can become megabytes in thousands of queues, so all limits of messages on their way count them.
+/// A message for one queue needs about as much as it has.
+pub(crate) fn bytes_per_queue(priority: Option<u8>, queues: usize) -> usize {
+    match priority {
+        _ if queues < 2 => 0,
+        Some(_) => PRIORITY_BYTES,
+        None => SLOT_BYTES,
+    }
+}
+
 impl ShardInputs {
+    /// Prepares a message for a number of `queues`, which [`Self::publish`] then names shard by shard.
+    #[inline]
+    pub(crate) fn payload<'a>(&mut self, parts: Parts<'a>, queues: usize) -> Payload<'a> {
+        let shared = if is_shared(parts.len(), queues) {
+            self.share(parts)
+        } else {
+            None
+        };
+        Payload {
+            parts,
+            shared,
+            bytes_per_queue: bytes_per_queue(parts.attributes.priority, queues),
+        }
+    }
+
+    #[inline(never)]
+    fn share(&mut self, mut parts: Parts<'_>) -> Option<SharedMessage> {
+        // The links have the number.
+        parts.attributes.number = None;
+        let mut command = Vec::with_capacity(parts.len() + COMMAND_OVERHEAD);
+        parts.encode(core::iter::empty(), &mut command);
+        add_checksum(&mut command, 0);
+        self.publish_bytes += command.len();
+        SharedMessage::new(Bytes::from(command)).ok()
+    }
+
     /// Takes the inputs for one shard, in order. Returns `None` if there are no more.
     pub(crate) fn take_next(&mut self) -> Option<(ShardId, Vec<ShardInput>)> {
         let next = self.lists.pop();
@@ -135,7 +179,11 @@ impl ShardInputs {
         next.map(InputList::finish)
     }
 
-    /// Returns the bytes of encoded publishes that were not taken.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.lists.is_empty()
+    }
+
+    /// Returns the bytes of the publishes that were not taken, see [`PublishBatch::size`].
     #[inline]
     pub(crate) fn publish_bytes(&self) -> usize {
         self.publish_bytes
@@ -158,17 +206,32 @@ impl ShardInputs {
         shard: ShardId,
         kind: BatchKind,
         queues: impl Iterator<Item = QueueId>,
-        parts: Parts<'_>,
+        payload: &Payload<'_>,
         receipt: Option<Receipt>,
     ) {
         let capacity = self.last_batch_len.min(self.expected);
         let batch = self.list(shard).batch(kind, capacity);
         let len_before = batch.commands.len();
-        parts.encode(queues, &mut batch.commands);
-        if kind == BatchKind::Logged {
-            add_checksum(&mut batch.commands, len_before);
+        let Payload { parts, shared, .. } = payload;
+        let mut queue_bytes = 0;
+        // The encoder consumes the iterator, so the queues are counted on their way through it.
+        let queues = queues.inspect(|_| queue_bytes += payload.bytes_per_queue);
+        if let Some(shared) = shared {
+            shared.encode_link(parts.attributes, queues, &mut batch.commands);
+            batch.linked.push(shared.clone());
+            batch.linked_bytes += shared.size();
+        } else {
+            if parts.len() > PUBLISH_BATCH_BYTES {
+                // The trailer would otherwise double the buffer.
+                batch.commands.reserve(parts.len() + COMMAND_OVERHEAD);
+            }
+            parts.encode(queues, &mut batch.commands);
+            if kind == BatchKind::Logged {
+                add_checksum(&mut batch.commands, len_before);
+            }
         }
         batch.count += 1;
+        batch.queue_bytes += queue_bytes;
         let len = batch.commands.len();
         if let Some(receipt) = receipt.map(|receipt| Receipt {
             index: batch.count - 1,
@@ -180,8 +243,21 @@ impl ShardInputs {
         {
             batch.receipts.push(receipt);
         }
-        self.publish_bytes += len - len_before;
+        self.publish_bytes += len - len_before + queue_bytes;
         self.last_batch_len = len;
+    }
+
+    /// Records the queues of subscribers among `routes` in the batch that got the last publish of `shard`.
+    #[cold]
+    pub(crate) fn mark_copies(&mut self, shard: ShardId, routes: &[Route]) {
+        let Some(batch) = &mut self.list(shard).open else {
+            return;
+        };
+        for route in routes.iter().filter(|route| route.is_copy) {
+            if let Err(at) = batch.copies.binary_search(&route.queue) {
+                batch.copies.insert(at, route.queue);
+            }
+        }
     }
 
     /// Settles messages. Adjacent positions share an input.
@@ -257,15 +333,19 @@ impl InputList {
         if self
             .open
             .as_ref()
-            .is_some_and(|batch| batch.kind != kind || batch.commands.len() >= PUBLISH_BATCH_BYTES)
+            .is_some_and(|batch| batch.kind != kind || batch.size() >= PUBLISH_BATCH_BYTES)
         {
             self.close_batch();
         }
         self.open.get_or_insert_with(|| OpenBatch {
             kind,
             commands: Vec::with_capacity(capacity),
+            linked: Vec::new(),
+            linked_bytes: 0,
+            queue_bytes: 0,
             count: 0,
             receipts: Vec::new(),
+            copies: Vec::new(),
         })
     }
 
@@ -273,8 +353,12 @@ impl InputList {
         if let Some(OpenBatch {
             kind,
             mut commands,
+            linked,
+            queue_bytes,
             count,
             receipts,
+            copies,
+            ..
         }) = self.open.take()
         {
             if commands.len() < commands.capacity() / 2 {
@@ -286,8 +370,11 @@ impl InputList {
             let batch = PublishBatch {
                 logged,
                 commands: Bytes::from(commands),
+                linked,
+                queue_bytes,
                 count,
                 receipts,
+                copies,
             };
             self.inputs.push(ShardInput::Publish(batch));
         }

@@ -1,10 +1,10 @@
-//! How often the shard machine allocates for a message that passes through it.
+//! How often the shard machine allocates for a message that passes through it, and the memory that it keeps.
 
 use bytes::Bytes;
 use warren_core::command::{Attributes, PublishHead};
 use warren_core::queue::{
-    Event, PositionRange, PublishBatch, QueueSettings, Receipt, Settlement, Shard, ShardInput,
-    ShardOutput, Subscription,
+    Event, PositionRange, PublishBatch, QueueKind, QueueSettings, Receipt, Settlement, Shard,
+    ShardInput, ShardOutput, Subscription,
 };
 use warren_core::{BodyReader, ConnectionId, ConsumerKey, Location, Message, QueueId};
 
@@ -50,8 +50,11 @@ fn run(logged: bool) -> PublishBatch {
     PublishBatch {
         logged,
         commands: Bytes::from(commands),
+        linked: Vec::new(),
+        queue_bytes: 0,
         count: BATCH as u32,
         receipts: vec![receipt],
+        copies: Vec::new(),
     }
 }
 
@@ -95,7 +98,7 @@ impl World {
 
     fn commit(&mut self) {
         while let Some(entry) = self.shard.take_entry(0) {
-            let len = entry.iter().map(|slice| slice.len() as u32).sum();
+            let len = entry.max_len() as u32;
             let at = Location {
                 segment: 1,
                 offset: self.offset,
@@ -159,5 +162,39 @@ fn queue_allocates_at_most_a_tenth_per_message() {
             "logged {logged}: {} allocations for {passed} messages",
             counted.count_total
         );
+    }
+}
+
+#[test]
+fn queue_frees_the_memory_of_former_consumers() {
+    const CONSUMERS: u32 = 10_000;
+    for kind in [QueueKind::Classic, QueueKind::Stream] {
+        let mut world = World::with_consumer(false);
+        let queue = QueueId(2);
+        let settings = QueueSettings {
+            kind,
+            ..QueueSettings::default()
+        };
+        world.put(ShardInput::Create { queue, settings });
+        let counted = allocation_counter::measure(|| {
+            for serial in 0..=CONSUMERS {
+                let subscription = Subscription {
+                    priority: (serial % 2 * serial) as i32,
+                    ..Subscription::default()
+                };
+                world.put(ShardInput::Subscribe {
+                    queue,
+                    consumer: ConsumerKey { serial, ..CONSUMER },
+                    subscription,
+                });
+            }
+            // The newest consumer stays.
+            for serial in 0..CONSUMERS {
+                let consumer = ConsumerKey { serial, ..CONSUMER };
+                world.put(ShardInput::Unsubscribe { queue, consumer });
+            }
+            world.output = ShardOutput::default();
+        });
+        assert!(counted.bytes_current < 4_096, "{kind:?}: {counted:?}");
     }
 }

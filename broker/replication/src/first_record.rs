@@ -20,10 +20,11 @@ impl FirstRecord {
     /// ended while the log waited for the disk.
     pub fn begin<D: Disk>(log: &mut Log<D>, member: &impl SharedMember) -> Option<Self> {
         let view = member.read(Member::view);
-        (view.leads && !view.must_restart).then(|| {
-            log.begin_term(view.term);
-            Self::Missing
-        })
+        if !view.leads || view.must_restart {
+            return None;
+        }
+        log.begin_term(view.term);
+        Some(Self::Missing)
     }
 
     /// Writes the record, or syncs it.
@@ -35,15 +36,20 @@ impl FirstRecord {
         log: &mut Log<D>,
         member: &impl SharedMember,
     ) -> Result<(), LogError> {
-        if *self == Self::Missing {
-            log.append(&Record::first_of_term())?;
-            log.write()?;
-            member.step(|member| member.written(log.last()));
-            *self = Self::Written;
-        } else if *self == Self::Written {
-            log.sync()?;
-            member.step(|member| member.synced(&[], log.end()));
-            *self = Self::Synced;
+        match self {
+            Self::Missing => {
+                log.append(&Record::first_of_term())?;
+                log.write()?;
+                // The followers can copy the record while this node syncs it.
+                member.step(|member| member.written(log.last()));
+                *self = Self::Written;
+            }
+            Self::Written => {
+                log.sync()?;
+                member.step(|member| member.synced(&[], log.end()));
+                *self = Self::Synced;
+            }
+            Self::Synced => {}
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! The log of a follower, which becomes equal to the leader's.
 
-use warren_consensus::{Accepted, Batch, NodeId};
+use warren_consensus::{Accepted, Batch, History, NodeId, OldRecords};
 use warren_storage::{CopyError, Disk, Log, LogError, Piece};
 
 use crate::member::{Member, SharedMember};
@@ -37,11 +37,13 @@ pub struct FollowerLog<D: Disk, M> {
     waiting: Option<Waiting>,
     /// The reason why the log did not accept a piece.
     refusal: Option<String>,
+    /// The name under which the log has last set records aside.
+    set_aside: Option<String>,
 }
 
 enum Waiting {
     /// Remove the records that the leader does not have, and then append the received ones.
-    Cut(NodeId, ReceivedPiece),
+    Cut(NodeId, ReceivedPiece, OldRecords),
     Append(ReceivedPiece),
 }
 
@@ -50,11 +52,15 @@ impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
     pub fn new(log: Log<D>, member: M) -> Self {
         // During a checkpoint, the leader uses the space of its spare segment. It needs copies of those records.
         log.retention().use_spare_segment(true);
+        if let Some(checkpoint) = log.checkpoint() {
+            member.step(|member| member.node.note_commit(checkpoint.replay_from.last));
+        }
         Self {
             log,
             member,
             waiting: None,
             refusal: None,
+            set_aside: None,
         }
     }
 
@@ -87,7 +93,7 @@ impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
         match accepted {
             Accepted::Write => self.append(received),
             Accepted::Known => Ok(()),
-            Accepted::Cut => self.cut(leader, received),
+            Accepted::Cut(old_records) => self.cut(leader, received, old_records),
             Accepted::Refused => {
                 self.refuse("it does not follow the log".to_owned());
                 Ok(())
@@ -95,17 +101,38 @@ impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
         }
     }
 
-    fn cut(&mut self, leader: NodeId, received: ReceivedPiece) -> Result<(), LogError> {
-        match self.log.cut(received.piece.previous) {
+    fn cut(
+        &mut self,
+        leader: NodeId,
+        received: ReceivedPiece,
+        old_records: OldRecords,
+    ) -> Result<(), LogError> {
+        let last = received.piece.previous;
+        // The copy comes before the cut, so that a crash between both loses no record.
+        if old_records == OldRecords::SetAside {
+            match self.log.set_aside(last) {
+                Ok(name) => self.set_aside = Some(name),
+                Err(error) if error.is_final() => return Err(error),
+                Err(_) => {
+                    self.waiting = Some(Waiting::Cut(leader, received, old_records));
+                    return Ok(());
+                }
+            }
+        }
+        match self.log.cut(last) {
             Ok(()) => self.copy(leader, received),
             Err(CopyError::Log(error)) if error.is_final() => Err(error),
             Err(CopyError::Log(_)) => {
-                self.waiting = Some(Waiting::Cut(leader, received));
+                // Records that had to be kept are set aside by now, so the retry only removes them.
+                self.waiting = Some(Waiting::Cut(leader, received, OldRecords::Delete));
                 Ok(())
             }
             Err(refused) => {
-                // This volume or the leader's is an old copy. Only a copy of the whole log makes them equal.
-                self.member.step(Member::begin_copy);
+                // Damage hides the place of the cut, or a checkpoint contains the records.
+                self.member.step(|member| {
+                    member.node.abandon_log(old_records);
+                    member.must_copy = true;
+                });
                 self.refuse(format!(
                     "it cannot remove records that the leader does not have: {refused}"
                 ));
@@ -123,6 +150,7 @@ impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
                 Ok(())
             }
             Err(refused) => {
+                // The consensus has counted these records when it accepted them, and has to forget them again.
                 self.member
                     .step(|member| member.node.cut(received.piece.previous));
                 self.refuse(refused.to_string());
@@ -144,12 +172,15 @@ impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
     pub fn retry(&mut self) -> Result<(), LogError> {
         match self.waiting.take() {
             None => {}
-            Some(Waiting::Cut(leader, received)) => self.cut(leader, received)?,
+            Some(Waiting::Cut(leader, received, old)) => self.cut(leader, received, old)?,
             Some(Waiting::Append(received)) => self.append(received)?,
         }
         self.member.step(|member| {
-            let since = member.full_since.unwrap_or(member.now);
-            member.full_since = self.waiting.is_some().then_some(since);
+            if self.waiting.is_some() {
+                member.full_since.get_or_insert(member.now);
+            } else {
+                member.full_since = None;
+            }
         });
         Ok(())
     }
@@ -163,6 +194,12 @@ impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
     /// pieces do not follow the log.
     pub fn take_refusal(&mut self) -> Option<String> {
         self.refusal.take()
+    }
+
+    /// Returns the name of records that the log has set aside since the last call. They may contain confirmed messages
+    /// that the cluster has lost, which the caller has to report.
+    pub fn take_set_aside(&mut self) -> Option<String> {
+        self.set_aside.take()
     }
 
     /// Syncs the copied records, and acknowledges them.
@@ -180,24 +217,40 @@ impl<D: Disk, M: SharedMember> FollowerLog<D, M> {
 impl Member {
     /// Returns whether a copied record has waited for disk space for longer than a checkpoint needs to free some.
     pub fn stays_full(&self) -> bool {
-        let full_for = |since| self.now.saturating_sub(since);
-        self.full_since.map(full_for) >= Some(self.newcomers.timeouts.full)
+        let Some(since) = self.full_since else {
+            return false;
+        };
+        self.now.saturating_sub(since) >= self.newcomers.timeouts.full
     }
 
-    /// Decides to copy the leader's log, because the volume of this node is full and the leader's log is not longer
+    /// Decides to copy the log of the `leader`, because the volume of this node is full and that log is not longer
     /// than `own_bytes`. `leader_bytes`: the length of the leader's log. Returns whether the process has to start again.
     ///
     /// This log can keep segments that the leader has deleted. To delete them, the node needs all records before the
     /// leader's checkpoint, but there is no space for them. The node then lacks committed records, which a majority
     /// without it has. So it may delete its own log.
-    pub fn copy_without_space(&mut self, leader_bytes: Option<u64>, own_bytes: u64) -> bool {
-        let has_space = leader_bytes.is_some_and(|bytes| bytes <= own_bytes);
-        // The log can end with records that have no space on the disk yet.
-        let lacks_records = self.node.last_synced() < self.node.reported_commit().index;
-        let must_copy = has_space && lacks_records && self.stays_full();
-        if must_copy {
-            self.begin_copy();
+    pub fn copy_without_space(
+        &mut self,
+        leader: &History,
+        leader_bytes: Option<u64>,
+        own_bytes: u64,
+    ) -> bool {
+        let Some(leader_bytes) = leader_bytes else {
+            return false;
+        };
+        // A longer log would not fit either, and the node would copy it again and again.
+        if leader_bytes > own_bytes {
+            return false;
         }
-        must_copy
+        // Only synced records count, because the log can end with records that have no space on the disk yet.
+        let lacks_records = self.node.last_synced() < self.node.known_commit().index;
+        if !lacks_records || !self.stays_full() {
+            return false;
+        }
+        // The records of a waiting cut are only on the disk, and may have to be set aside.
+        if self.node.is_cutting() {
+            return false;
+        }
+        self.begin_copy(leader)
     }
 }

@@ -1,7 +1,9 @@
 //! A member of a cluster, without sockets, threads and clocks.
 //!
 //! All nodes of a cluster have the same log. One of them leads: it serves clients and appends records, and the others copy
-//! them. The broker and the simulation of clusters both run this code, and perform its tasks:
+//! them. The broker and the simulation of clusters both run this code, and perform its tasks.
+//!
+//! # Order of calls
 //!
 //! 1. [`Slots::read`] reads the member file, [`LogAtStart::find`] opens the log, and [`Member::start`] takes both.
 //! 2. Call [`Member::set_time`] before each other function. Timers are due at [`Member::next_tick`].
@@ -14,26 +16,36 @@
 //!    follower reads them. [`Member::prepare_change`] adds and removes members.
 //!
 //! [`warren_consensus`] elects the leader and counts the commits. This crate exports its types.
+//!
+//! # Modules
+//!
+//! A module imports only from the rows below its own.
+//!
+//! | modules | contain |
+//! | --- | --- |
+//! | `record_sender` | the leader's end of a link to a follower |
+//! | `follower_log`, `first_record` | the log of a follower; the first record of a new leader |
+//! | `repair`, `lost_leader` | the repair of damaged records by other nodes; the detection of a leader that has ended |
+//! | `member` | [`Member`]: the role of the node, commits, changes of the members, twins and slow leaders |
+//! | `slots`, `log_at_start` | the member file and the log, as a starting process finds them |
 
 mod first_record;
 mod follower_log;
 mod log_at_start;
 mod lost_leader;
 mod member;
-mod membership;
 mod record_sender;
 mod repair;
 mod slots;
 
 pub use first_record::FirstRecord;
 pub use follower_log::{FollowerLog, ReceivedPiece};
-pub use log_at_start::LogAtStart;
+pub use log_at_start::{LogAtStart, note_lost_synced_end};
 pub use lost_leader::LostLeader;
-pub use member::{Member, Progress, SharedMember, View};
-pub use membership::{Change, Timeouts};
+pub use member::{Change, MEMBERS_SHARD, Member, Progress, Rank, SharedMember, Timeouts, View};
 pub use record_sender::{FromLeader, LinkError, RecordSender, last_for_checkpoint};
 pub use repair::{
-    DamagedLog, FoundRecords, NextStep, OfferedLog, OtherLogs, Repaired, ask_members,
+    DamagedLog, FoundRecords, MemberAnswer, NextStep, OfferedLog, OtherLogs, Repaired, ask_members,
     repair_segment,
 };
 pub use slots::{SlotWrite, Slots};

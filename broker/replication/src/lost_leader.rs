@@ -1,6 +1,6 @@
 //! Notices the end of the process that leads the cluster.
 
-use warren_consensus::NodeId;
+use warren_consensus::{NodeId, ProcessId};
 
 use crate::member::SharedMember;
 
@@ -8,8 +8,7 @@ use crate::member::SharedMember;
 #[derive(Debug, Clone, Copy)]
 pub struct LostLeader {
     node: NodeId,
-    /// A number that no other process has.
-    process: u128,
+    process: ProcessId,
     term: u64,
     /// True if the member knows that the process cannot be reached.
     is_reported: bool,
@@ -17,9 +16,12 @@ pub struct LostLeader {
 
 impl LostLeader {
     /// Notes the end of a connection to `process` of `node`. Returns `None` if the node does not lead.
-    pub fn new(node: NodeId, process: u128, member: &impl SharedMember) -> Option<Self> {
+    pub fn new(node: NodeId, process: ProcessId, member: &impl SharedMember) -> Option<Self> {
         let view = member.read(crate::Member::view);
-        (view.leader == Some(node)).then_some(Self {
+        if view.leader != Some(node) {
+            return None;
+        }
+        Some(Self {
             node,
             process,
             term: view.term,
@@ -35,7 +37,7 @@ impl LostLeader {
     #[must_use]
     pub fn check(
         mut self,
-        found: Option<(NodeId, u128)>,
+        found: Option<(NodeId, ProcessId)>,
         member: &impl SharedMember,
     ) -> Option<Self> {
         match found {

@@ -1,10 +1,8 @@
 //! The leader's end of the link on which a follower receives records.
 
-use std::mem;
-
 use bytes::Bytes;
 
-use warren_consensus::{ConnectError, LogTerms, NodeId, RecordId};
+use warren_consensus::{ConnectError, LogTerms, NodeId, ProcessId, RecordId};
 use warren_storage::{
     Disk, LogError, LogPoint, LogReader, Piece, PieceReader, ReadError, is_bad_sector,
 };
@@ -35,7 +33,7 @@ pub enum LinkError {
     #[error("segment {0} of the log has damaged records")]
     Damaged(u32),
     /// No node can repair this segment now.
-    #[error("segment {0} of the log is damaged, and a node that could repair it does not answer")]
+    #[error("segment {0} of the log is damaged, and no node can repair it now")]
     Unrepaired(u32),
     /// The disk fails, or the records are still damaged.
     #[error(transparent)]
@@ -43,6 +41,15 @@ pub enum LinkError {
     /// The disk fails.
     #[error(transparent)]
     Log(#[from] LogError),
+}
+
+/// The result of an attempt to read the next message.
+enum Next {
+    Message(FromLeader),
+    /// The follower has all records that it may get now.
+    UpToDate,
+    /// The attempt would have to wait for the disk.
+    WouldBlock,
 }
 
 /// Reads the log for a follower.
@@ -64,7 +71,7 @@ pub struct RecordSender<D: Disk, M> {
 }
 
 impl<D: Disk, M: SharedMember> RecordSender<D, M> {
-    /// Starts a link to the follower `from`, whose log has the `terms`. It begins behind the last common record.
+    /// Starts a link to the `process` of the follower `from`, whose log has the `terms`. It begins behind the last common record.
     ///
     /// # Errors
     /// The follower cannot copy records from this node.
@@ -72,13 +79,19 @@ impl<D: Disk, M: SharedMember> RecordSender<D, M> {
         member: M,
         log: LogReader<D>,
         from: NodeId,
+        process: ProcessId,
         terms: &LogTerms,
     ) -> Result<Self, ConnectError> {
-        let (link, last) = member.step(|member| member.connect(from, terms))?;
+        let (link, last) = member.step(|member| member.connect(from, process, terms))?;
         // Without the present checkpoint, the follower's volume can become full, and the next checkpoint may wait for this follower.
         let has_missed_one = terms.oldest() < member.read(|it| it.node.log().oldest());
+        let checkpoints = if has_missed_one {
+            None
+        } else {
+            Some(member.read(|it| it.progress().checkpoints))
+        };
         Ok(Self {
-            checkpoints: (!has_missed_one).then(|| member.read(|it| it.progress().checkpoints)),
+            checkpoints,
             member,
             log,
             link,
@@ -97,7 +110,10 @@ impl<D: Disk, M: SharedMember> RecordSender<D, M> {
     /// # Errors
     /// See [`LinkError`].
     pub fn next(&mut self, bytes_max: u32) -> Result<Option<FromLeader>, LinkError> {
-        Ok(self.read_next(bytes_max, true)?.flatten())
+        match self.read_next(bytes_max, true)? {
+            Next::Message(message) => Ok(Some(message)),
+            Next::UpToDate | Next::WouldBlock => Ok(None),
+        }
     }
 
     /// As [`Self::next`], but never waits for the disk, so that async tasks can call it. Returns `None` if the records are not
@@ -106,12 +122,16 @@ impl<D: Disk, M: SharedMember> RecordSender<D, M> {
     /// # Errors
     /// As for [`Self::next`].
     pub fn next_now(&mut self, bytes_max: u32) -> Result<Option<Option<FromLeader>>, LinkError> {
-        self.read_next(bytes_max, false)
+        match self.read_next(bytes_max, false)? {
+            Next::Message(message) => Ok(Some(Some(message))),
+            Next::UpToDate => Ok(Some(None)),
+            Next::WouldBlock => Ok(None),
+        }
     }
 
     /// Continues after the repair of a damaged segment.
     ///
-    /// If no node has the damaged records any more, the follower cannot copy them. It then has to copy the files of the log, as
+    /// If no node has the damaged records any more, and they are committed, the follower cannot copy them. It then has to copy the files of the log, as
     /// if the leader had deleted the segment.
     ///
     /// # Errors
@@ -121,7 +141,12 @@ impl<D: Disk, M: SharedMember> RecordSender<D, M> {
             Repaired::Completely => Ok(()),
             Repaired::NotYet => Err(LinkError::Unrepaired(segment)),
             Repaired::Partly => {
-                if let Some(end) = self.log.end_of_segment(segment) {
+                if let Some(end) = self.record_behind_damage(segment)? {
+                    // Otherwise all followers could give up their logs for one that has lost records. Without commits, this
+                    // node resigns, and the next leader does not need the records.
+                    if end.index > self.member.read(|member| member.node.committed()) {
+                        return Err(LinkError::Unrepaired(segment));
+                    }
                     self.member.step(|member| member.trimmed(end));
                 }
                 Err(LinkError::Deleted(self.last))
@@ -129,66 +154,79 @@ impl<D: Disk, M: SharedMember> RecordSender<D, M> {
         }
     }
 
-    fn read_next(
-        &mut self,
-        bytes_max: u32,
-        can_wait: bool,
-    ) -> Result<Option<Option<FromLeader>>, LinkError> {
+    /// Returns a record from which on followers need none of the damaged records of a segment.
+    fn record_behind_damage(&self, segment: u32) -> Result<Option<RecordId>, LogError> {
+        if let Some(end) = self.log.end_of_segment(segment) {
+            return Ok(Some(end));
+        }
+        let last_part = self.log.damaged_parts(segment)?.pop();
+        Ok(last_part.and_then(|part| part.last.or(part.next)))
+    }
+
+    fn read_next(&mut self, bytes_max: u32, can_wait: bool) -> Result<Next, LinkError> {
         let link = self.link;
-        let read = |member: &crate::Member| {
+        // One read returns all three, so that the end of the log belongs to the term of the link.
+        let (term, end, progress) = self.member.read(|member| {
             let node = member.node();
             (node.link_term(link), node.log().end(), member.progress())
-        };
-        let (term, end, progress) = self.member.read(read);
+        });
         let term = term.ok_or(LinkError::Ended)?;
         if !self.has_begun {
             self.has_begun = true;
-            return Ok(Some(Some(received(term, link, empty_piece(self.last)))));
+            return Ok(Next::Message(received(term, link, empty_piece(self.last))));
         }
         if self.checkpoints != Some(progress.checkpoints) {
             if !can_wait {
-                return Ok(None);
+                return Ok(Next::WouldBlock);
             }
             self.checkpoints = Some(progress.checkpoints);
             if let Some(last) = self.log.last_in_checkpoint() {
-                return Ok(Some(Some(FromLeader::Checkpoint(last))));
+                return Ok(Next::Message(FromLeader::Checkpoint(last)));
             }
         }
         if self.pieces.is_none() && can_wait {
             self.pieces = Some(self.find_last()?);
+            // Both logs can begin with the same record, because this one keeps segments for the follower.
+            if let Some(last) = self.log.last_in_checkpoint()
+                && last > self.last
+            {
+                return Ok(Next::Message(FromLeader::Checkpoint(last)));
+            }
         }
         let Some(pieces) = &mut self.pieces else {
-            return Ok(None);
+            return Ok(Next::WouldBlock);
         };
         let read = match self.next.take() {
             Some(next) => Ok(Some(Some(next))),
             None if can_wait => pieces.next(bytes_max).map(Some),
             None => pieces.next_now(bytes_max),
         };
-        match read {
-            // During a hand-over, the member does not count new records. A follower that had them and connected again would
-            // get them twice, and first cut its log before them, although it has acknowledged them.
-            Ok(Some(Some(piece))) if piece.last.index > end.index => {
-                self.next = Some(piece);
-                Ok(Some(None))
-            }
-            Ok(Some(Some(piece))) => {
-                (self.last, self.is_repaired) = (piece.last, false);
-                Ok(Some(Some(received(term, link, piece))))
-            }
-            Ok(nothing) => Ok(nothing.map(|_| None)),
-            Err(error) => Err(self.fail(error)),
+        let piece = match read {
+            Ok(Some(Some(piece))) => piece,
+            Ok(Some(None)) => return Ok(Next::UpToDate),
+            Ok(None) => return Ok(Next::WouldBlock),
+            Err(error) => return Err(self.fail(error)),
+        };
+        // During a hand-over, the member does not count new records. A follower that had them and connected again would
+        // get them twice, and first cut its log before them, although it has acknowledged them.
+        if piece.last.index > end.index {
+            self.next = Some(piece);
+            return Ok(Next::UpToDate);
         }
+        self.last = piece.last;
+        self.is_repaired = false;
+        Ok(Next::Message(received(term, link, piece)))
     }
 
-    /// Returns a reader for the records after the last one that the follower has. A damaged record hides those behind it.
+    /// Returns a reader for the records after the last one that the follower has. The log does not find a damaged one.
     fn find_last(&mut self) -> Result<PieceReader<D>, LinkError> {
         if let Some(pieces) = self.log.pieces_after(self.last)? {
             return Ok(pieces);
         }
-        let segment = self.log.segment_with(self.last);
-        let damaged = segment.filter(|_| !mem::replace(&mut self.is_repaired, true));
-        Err(damaged.map_or(LinkError::Deleted(self.last), LinkError::Damaged))
+        match self.log.segment_with(self.last) {
+            Some(segment) if !self.is_repaired => Err(self.request_repair(segment)),
+            _ => Err(LinkError::Deleted(self.last)),
+        }
     }
 
     /// Returns the reason why the log could not read the next records.
@@ -202,10 +240,17 @@ impl<D: Disk, M: SharedMember> RecordSender<D, M> {
             ReadError::Io { position, source } if is_bad_sector(source) => Some(position.segment),
             _ => None,
         };
-        match damaged.filter(|_| !mem::replace(&mut self.is_repaired, true)) {
-            Some(segment) => LinkError::Damaged(segment),
-            None => error.into(),
+        match damaged {
+            Some(segment) if !self.is_repaired => self.request_repair(segment),
+            _ => error.into(),
         }
+    }
+
+    /// Returns the error that asks the caller to repair a segment. The sender asks once for the same records, because it would
+    /// loop if the repair did not help.
+    fn request_repair(&mut self, segment: u32) -> LinkError {
+        self.is_repaired = true;
+        LinkError::Damaged(segment)
     }
 }
 
@@ -237,12 +282,13 @@ fn empty_piece(last: RecordId) -> Piece {
 #[cfg(test)]
 mod tests {
     use std::cell::RefCell;
+    use std::collections::BTreeMap;
 
-    use warren_storage::{FaultyDisk, Log, Options, Record};
+    use warren_storage::{CheckpointPlan, FaultyDisk, Log, Options, Record};
 
     use super::*;
     use crate::Member;
-    use crate::member::tests::member;
+    use crate::member::tests::{member, sync};
 
     impl SharedMember for &RefCell<Member> {
         fn step<T>(&self, change: impl FnOnce(&mut Member) -> T) -> T {
@@ -260,13 +306,13 @@ mod tests {
         log: &Log<FaultyDisk>,
         terms: &LogTerms,
     ) -> Result<RecordSender<FaultyDisk, &'a RefCell<Member>>, ConnectError> {
-        RecordSender::connect(leader, log.reader(), NodeId(2), terms)
+        RecordSender::connect(leader, log.reader(), NodeId(2), ProcessId(2), terms)
     }
 
     fn log(epoch_seed: u64) -> Log<FaultyDisk> {
         let options = Options {
-            segment_len: 8_192,
-            first_segment_len: 8_192,
+            segment_len: 12_288,
+            first_segment_len: 12_288,
             epoch_seed,
             ..Options::default()
         };
@@ -299,12 +345,40 @@ mod tests {
         let mut terms = LogTerms::default();
         terms.extend(RecordId { term: 1, index: 1 });
         let sender = connect(&member, &log, &terms).expect("it leads");
+        let uncommitted = sender.repaired(0, Repaired::Partly);
+        assert!(matches!(uncommitted, Err(LinkError::Unrepaired(0))));
+        assert!(
+            connect(&member, &log, &terms).is_ok(),
+            "the follower keeps its log"
+        );
+
+        sync(&mut member.borrow_mut(), log.last().index);
         let error = sender
             .repaired(0, Repaired::Partly)
             .expect_err("records are missing");
         assert!(matches!(error, LinkError::Deleted(_)), "{error}");
         let refused = connect(&member, &log, &terms).err();
         assert_eq!(refused, Some(ConnectError::NoCommonRecord));
+    }
+
+    #[test]
+    fn late_follower_gets_the_checkpoint_although_no_segment_is_deleted() {
+        let mut log = log(1);
+        log.begin_term(1);
+        log.append(&Record::first_of_term()).expect("it has space");
+        log.sync().expect("the disk works");
+        let plan = CheckpointPlan {
+            replay_from: log.end(),
+            snapshots: Vec::new(),
+            live: BTreeMap::new(),
+        };
+        log.retention().checkpoint(plan).expect("it has space");
+        let member = RefCell::new(member(&[], &[2]));
+        member.borrow_mut().written(log.last());
+        let mut sender = connect(&member, &log, &LogTerms::default()).expect("it leads");
+        assert!(sender.next(1_000).expect("it begins").is_some());
+        let next = sender.next(1_000).expect("readable");
+        assert!(matches!(next, Some(FromLeader::Checkpoint(last)) if last == log.last()));
     }
 
     #[test]

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use warren_consensus::{NodeId, RecordId};
+use warren_consensus::{Listed, Node, NodeId, RecordId};
 use warren_storage::{
-    DamagedPart, Disk, Log, LogError, LogReader, OpenError, Options, Recovered, disk::is_no_space,
+    DamagedPart, Disk, Log, LogError, LogReader, Missing, OpenError, Options, Recovered,
+    disk::is_no_space,
 };
 
 use crate::member::SharedMember;
@@ -19,41 +20,111 @@ pub trait OtherLogs {
 /// Without other members, this node has the only copy.
 impl<T: OtherLogs> OtherLogs for Option<T> {
     fn records(&self, part: &DamagedPart) -> FoundRecords {
-        let others = self.as_ref();
-        others.map_or(FoundRecords::Nobody, |others| others.records(part))
+        match self {
+            Some(others) => others.records(part),
+            None => FoundRecords::Nobody,
+        }
     }
 }
 
 /// The answer of all other members.
 #[derive(Debug)]
 pub enum FoundRecords {
-    /// A member has intact records.
+    /// A member has all or some of the records.
     Records(Bytes),
     /// No member has them.
     Nobody,
+    /// No member has the records or a checkpoint with their effect, and a majority has lost them. The cluster can only continue
+    /// without them.
+    Lost,
     /// A member does not answer, or may get the records later.
     Unknown,
 }
+
+/// The records of one member, or the reason why it has none. `None`: the member does not answer.
+pub type MemberAnswer = Option<Result<Bytes, Missing>>;
 
 /// Asks one member after the other for the records of `part`, until one has them. `ask` may wait for the answer.
 pub fn ask_members(
     member: &impl SharedMember,
     part: &DamagedPart,
-    mut ask: impl FnMut(NodeId, &DamagedPart) -> FoundRecords,
+    mut ask: impl FnMut(NodeId, &DamagedPart) -> MemberAnswer,
 ) -> FoundRecords {
-    // A log that ended before this node led has no record behind the part, but it has the last damaged one.
-    let before = |next: RecordId| member.read(|it| it.node.log().at(next.index.saturating_sub(1)));
-    let last = part.last.or_else(|| part.next.and_then(before));
+    if let Some(answer) = member.read(|member| answer_for_only_voter(&member.node)) {
+        return answer;
+    }
+    let last = member.read(|member| last_damaged_record(&member.node, part));
     let own = member.read(|member| member.node.id());
-    let mut answer = FoundRecords::Nobody;
-    for node in member.members().all().filter(|node| *node != own) {
+    let members = member.members();
+    let mut reasons = vec![(own, Some(Missing::Damaged))];
+    for node in members.all().filter(|node| *node != own) {
         match ask(node, &DamagedPart { last, ..*part }) {
-            FoundRecords::Nobody => {}
-            FoundRecords::Unknown => answer = FoundRecords::Unknown,
-            found => return found,
+            Some(Ok(records)) => return FoundRecords::Records(records),
+            Some(Err(missing)) => reasons.push((node, Some(missing))),
+            None => reasons.push((node, None)),
         }
     }
-    answer
+    without_records(&reasons, &members.voters)
+}
+
+/// Returns the last record of `part`, if this node knows it.
+///
+/// Another node supplies the records only if it has the last one or the next one, too. Its log can end with the part, for
+/// example if the next record is the first one of this leader. Then only the last record shows that both logs are equal.
+fn last_damaged_record(node: &Node, part: &DamagedPart) -> Option<RecordId> {
+    if let Some(last) = part.last {
+        return Some(last);
+    }
+    let next = part.next?;
+    node.log().at(next.index.saturating_sub(1))
+}
+
+/// Returns the answer for a node that is the only voter according to its volume, while the volume may be from before the
+/// growth of the cluster. Its members are not those that have the records then. `None`: ask the members.
+fn answer_for_only_voter(node: &Node) -> Option<FoundRecords> {
+    let members = node.members();
+    if members.voters != [node.id()] || node.leader() == Some(node.id()) {
+        return None;
+    }
+    // This node answers, too.
+    let mut answering = 1;
+    for listed in node.listed().values() {
+        match *listed {
+            Listed::Silent => {}
+            Listed::Node(other) if other == node.id() => {}
+            Listed::Node(other) if members.all().all(|member| member != other) => {
+                return Some(FoundRecords::Nobody);
+            }
+            Listed::Node(_) | Listed::Empty => answering += 1,
+        }
+    }
+    // A silent node may have the records.
+    if answering < node.listed().len() {
+        return Some(FoundRecords::Unknown);
+    }
+    None
+}
+
+/// Combines the reasons of all members that have no records. `None`: the member does not answer.
+fn without_records(reasons: &[(NodeId, Option<Missing>)], voters: &[NodeId]) -> FoundRecords {
+    let answers: Vec<Option<Missing>> = reasons.iter().map(|(_, reason)| *reason).collect();
+    if answers.contains(&None) {
+        return FoundRecords::Unknown;
+    }
+    // A minority may have lost records that were never committed. It has to follow the others instead.
+    let damaged_voters = reasons
+        .iter()
+        .filter(|(node, reason)| voters.contains(node) && *reason == Some(Missing::Damaged))
+        .count();
+    // A member whose checkpoint has the effect of the records has lost nothing, and the others can copy its log.
+    let is_checkpointed = answers.contains(&Some(Missing::Checkpointed));
+    if 2 * damaged_voters > voters.len() && !is_checkpointed {
+        return FoundRecords::Lost;
+    }
+    if answers.contains(&Some(Missing::Behind)) {
+        return FoundRecords::Unknown;
+    }
+    FoundRecords::Nobody
 }
 
 /// The log from which other nodes request intact records.
@@ -89,13 +160,16 @@ impl<D: Disk> OfferedLog<D> {
     ///
     /// # Errors
     /// The disk fails.
-    pub fn records(&self, part: &DamagedPart, leads: bool) -> Result<FoundRecords, LogError> {
-        let records = match self {
-            Self::Readable(log) if leads || !log.is_before(part) => log.intact_records(part)?,
-            Self::Readable(_) | Self::Closed => return Ok(FoundRecords::Unknown),
-            Self::Replaced => None,
+    pub fn records(&self, part: &DamagedPart, leads: bool) -> Result<MemberAnswer, LogError> {
+        let answer = match self {
+            Self::Readable(log) => log.offer(part)?,
+            Self::Closed => return Ok(None),
+            Self::Replaced => Err(Missing::Absent),
         };
-        Ok(records.map_or(FoundRecords::Nobody, FoundRecords::Records))
+        if leads && answer == Err(Missing::Behind) {
+            return Ok(Some(Err(Missing::Absent)));
+        }
+        Ok(Some(answer))
     }
 }
 
@@ -120,15 +194,44 @@ pub fn repair_segment<D: Disk>(
     others: &impl OtherLogs,
 ) -> Result<Repaired, LogError> {
     let mut repaired = Repaired::Completely;
-    for part in reader.damaged_parts(segment)? {
-        let answer = match others.records(&part) {
-            FoundRecords::Records(records) if reader.replace(&part, &records)? => continue,
+    for (_, answer) in unrepaired_parts(reader, segment, others)? {
+        let state = match answer {
             FoundRecords::Records(_) | FoundRecords::Unknown => Repaired::NotYet,
-            FoundRecords::Nobody => Repaired::Partly,
+            FoundRecords::Nobody | FoundRecords::Lost => Repaired::Partly,
         };
-        repaired = repaired.max(answer);
+        repaired = repaired.max(state);
     }
     Ok(repaired)
+}
+
+/// Replaces the damaged records of a segment. Returns the remaining parts, each with the last answer of the other members.
+fn unrepaired_parts<D: Disk>(
+    reader: &LogReader<D>,
+    segment: u32,
+    others: &impl OtherLogs,
+) -> Result<Vec<(DamagedPart, FoundRecords)>, LogError> {
+    let mut parts = reader.damaged_parts(segment)?;
+    loop {
+        let mut answers = Vec::new();
+        let mut has_replaced = false;
+        for part in &parts {
+            let answer = others.records(part);
+            if let FoundRecords::Records(records) = &answer {
+                has_replaced |= reader.replace(part, records)?;
+            }
+            answers.push((*part, answer));
+        }
+        if !has_replaced {
+            return Ok(answers);
+        }
+        // A member may have had only some records of a part, and another member has the rest.
+        let remaining = reader.damaged_parts(segment)?;
+        if remaining == parts {
+            // The disk does not keep the records.
+            return Ok(answers);
+        }
+        parts = remaining;
+    }
 }
 
 /// A log that cannot be opened without loss, at the start of its node.
@@ -141,12 +244,14 @@ pub struct DamagedLog<D: Disk> {
 }
 
 /// The next step of a node with a damaged log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NextStep {
     /// Ask the other nodes again.
     Repeat,
     /// Open the repaired log.
     Open,
+    /// Open the log without these [lost parts](Options::lost_parts).
+    OpenWithout(Vec<DamagedPart>),
     /// Copy the whole log of the leader.
     Copy,
 }
@@ -191,17 +296,83 @@ impl<D: Disk> DamagedLog<D> {
     /// The disk fails.
     pub fn repair(&self, others: &impl OtherLogs, has_leader: bool) -> Result<NextStep, LogError> {
         let reader = self.reader();
+        let mut lost_parts = Vec::new();
         for segment in &self.segments {
             if !reader.has_segment(*segment) {
                 // Its header is damaged. This log cannot be opened, but its reader still has records for other nodes.
                 return Ok(NextStep::Copy);
             }
-            match repair_segment(&reader, *segment, others)? {
-                Repaired::Completely => {}
-                Repaired::NotYet if !has_leader => return Ok(NextStep::Repeat),
-                Repaired::NotYet | Repaired::Partly => return Ok(NextStep::Copy),
+            for (part, answer) in unrepaired_parts(&reader, *segment, others)? {
+                match answer {
+                    // A leader has the same damage, so a copy of its log would not help.
+                    FoundRecords::Lost => lost_parts.push(part),
+                    FoundRecords::Records(_) | FoundRecords::Unknown if !has_leader => {
+                        return Ok(NextStep::Repeat);
+                    }
+                    _ => return Ok(NextStep::Copy),
+                }
             }
         }
-        Ok(NextStep::Open)
+        if lost_parts.is_empty() {
+            return Ok(NextStep::Open);
+        }
+        Ok(NextStep::OpenWithout(lost_parts))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use Missing::{Absent, Behind, Checkpointed, Damaged};
+    use warren_consensus::{Damage, LogTerms, MemberFile, ProcessId, Start};
+
+    use super::*;
+
+    #[test]
+    fn only_voter_accepts_a_loss_only_if_no_listed_node_has_joined() {
+        let mut file = MemberFile::new(NodeId(1));
+        file.membership.current.voters = vec![NodeId(1)];
+        assert!(file.is_alone(1) && !file.is_alone(3));
+        let start = Start {
+            now: Duration::ZERO,
+            election_timeout: Duration::from_secs(1),
+            listed: ["a", "b", "c"].map(str::to_owned).to_vec(),
+            process: ProcessId(1),
+            time_of_day: Duration::ZERO,
+            random: 0,
+            damage: Some(Damage { last: None }),
+            proof: None,
+        };
+        let mut node = Node::start(file, LogTerms::default(), start);
+        node.found(Duration::ZERO, "b", Listed::Empty);
+        for (third, expected) in [
+            (Listed::Silent, "Some(Unknown)"),
+            (Listed::Node(NodeId(3)), "Some(Nobody)"),
+            (Listed::Empty, "None"),
+        ] {
+            node.found(Duration::ZERO, "c", third);
+            assert_eq!(format!("{:?}", answer_for_only_voter(&node)), expected);
+        }
+    }
+
+    #[test]
+    fn loss_is_accepted_only_if_all_answer_and_a_majority_has_the_damage() {
+        let voters = [1, 2, 3].map(NodeId);
+        for (second, third, expected) in [
+            (Some(Damaged), Some(Damaged), "Lost"),
+            (Some(Damaged), Some(Behind), "Lost"),
+            (Some(Damaged), None, "Unknown"),
+            (Some(Damaged), Some(Checkpointed), "Nobody"),
+            (Some(Absent), Some(Absent), "Nobody"),
+            (Some(Behind), Some(Behind), "Unknown"),
+        ] {
+            let reasons: Vec<_> = voters
+                .into_iter()
+                .zip([Some(Damaged), second, third])
+                .collect();
+            let found = without_records(&reasons, &voters);
+            assert_eq!(format!("{found:?}"), expected, "{reasons:?}");
+        }
     }
 }

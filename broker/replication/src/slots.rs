@@ -1,7 +1,6 @@
 //! The two slots of the member file. A write always replaces the older one, so that a power cut leaves a complete slot.
 
 use warren_consensus::{MemberFile, MemberFileError, SLOT_LEN};
-use warren_storage::repair_flipped_bit;
 
 /// The content of the member file on the disk. [`MemberFile`] describes its format.
 #[derive(Debug)]
@@ -21,7 +20,7 @@ pub struct SlotWrite {
 }
 
 impl Slots {
-    /// Reads the bytes of a member file, and repairs a flipped bit in each slot.
+    /// Reads the bytes of a member file.
     ///
     /// Sync the file before the next write, because the last process may have ended between a write and its sync.
     ///
@@ -29,11 +28,14 @@ impl Slots {
     /// No slot is valid.
     pub fn read(file: &[u8]) -> Result<(Self, MemberFile), MemberFileError> {
         let mut found = file.chunks(SLOT_LEN).map(<[u8]>::to_vec);
-        let slots = [(); 2].map(|()| found.next().unwrap_or_default());
-        // The older slot may not have the last vote.
-        let repaired = slots.each_ref().map(|slot| repaired(slot));
-        let content = MemberFile::decode(&repaired.concat())?;
-        let newest = usize::from(MemberFile::decode(&repaired[0]).as_ref() != Ok(&content));
+        let first = found.next().unwrap_or_default();
+        let second = found.next().unwrap_or_default();
+        let slots = [first, second];
+        let content = MemberFile::decode(&slots.concat())?;
+        let newest = match MemberFile::decode(&slots[0]) {
+            Ok(first) if first == content => 0,
+            _ => 1,
+        };
         Ok((Self { slots, newest }, content))
     }
 
@@ -44,9 +46,11 @@ impl Slots {
 
     /// Returns the next write after which both slots have the newest content. Damage to one of them then loses no vote.
     pub fn second_copy(&mut self) -> Option<SlotWrite> {
-        let content = repaired(&self.slots[self.newest]);
-        let differs = self.slots.iter().any(|slot| *slot != content);
-        differs.then(|| self.replace_older(content))
+        let content = self.slots[self.newest].clone();
+        if self.slots.iter().all(|slot| *slot == content) {
+            return None;
+        }
+        Some(self.replace_older(content))
     }
 
     fn replace_older(&mut self, bytes: Vec<u8>) -> SlotWrite {
@@ -55,14 +59,6 @@ impl Slots {
         let offset = (self.newest * SLOT_LEN) as u64;
         SlotWrite { offset, bytes }
     }
-}
-
-fn repaired(slot: &[u8]) -> Vec<u8> {
-    let mut slot = slot.to_vec();
-    if let Some((body, crc)) = slot.split_last_chunk_mut::<4>() {
-        repair_flipped_bit(body, u32::from_le_bytes(*crc));
-    }
-    slot
 }
 
 #[cfg(test)]
@@ -94,10 +90,6 @@ mod tests {
         for term in 1..4 {
             (content.term, content.revision) = (term, term);
             apply(&slots.save(&content), &mut file);
-            let mut flipped = file.clone();
-            flipped[30] ^= 1;
-            flipped[SLOT_LEN + 100] ^= 64;
-            check(flipped, &content);
             for damaged in [0, SLOT_LEN] {
                 let mut copied = check(file.clone(), &content);
                 copied[damaged..][..SLOT_LEN].fill(1);

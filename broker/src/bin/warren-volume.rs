@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use rustix::fs::{CWD, Dir, Mode, OFlags, ResolveFlags, fchown, mkdirat, openat, openat2};
 use rustix::io::Errno;
 use rustix::process::{getgid, getuid};
-use warren_broker::config::container_data_dirs;
+use warren_config::container_data_dirs;
 
 fn main() -> ExitCode {
     let folder = env::args_os().nth(1).unwrap_or_default();

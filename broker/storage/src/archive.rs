@@ -7,16 +7,15 @@
 use std::collections::BTreeSet;
 
 use crate::checkpoint::{self, CheckpointReader, FILE_NAME, Head, UNFINISHED_NAME};
-use crate::disk::{Disk, write_synced};
-use crate::log::LogError;
+use crate::disk::Disk;
+use crate::error::{LogError, OpenError};
 use crate::log_files::LogFile;
 use crate::reader::ReadError;
-use crate::recovery::{OpenError, read_header, sequence_numbers};
+use crate::recovery::{read_header, repair_header, sequence_numbers};
 use crate::retention::Retention;
 use crate::segment::{
-    LogEnd, LogPoint, Position, SEGMENT_HEADER_LEN, SEGMENT_VERSION, SegmentHeader, file_name,
+    LogEnd, LogPoint, Position, SEGMENT_HEADER_LEN, SegmentHeader, SegmentReader,
 };
-use crate::segment_reader::SegmentReader;
 
 /// The files from which a log would be opened now. Holding this value does not keep any segment.
 pub struct RecoveryFiles<D: Disk> {
@@ -46,7 +45,8 @@ impl<D: Disk> Retention<D> {
         if let Some(last) = checkpoints.last {
             let head = CheckpointReader::open(&self.folder().disk)?.head;
             files.retained = head.retained.into_keys().collect();
-            (files.number, files.replay_from) = (last.number, last.replay_from);
+            files.number = last.number;
+            files.replay_from = last.replay_from;
         }
         Ok(files)
     }
@@ -56,8 +56,10 @@ impl<D: Disk> Retention<D> {
     /// # Errors
     /// The segment was deleted.
     pub fn segment_len(&self, segment: u32) -> Result<u32, ReadError> {
-        let found = self.folder().segment(segment);
-        Ok(found.ok_or(ReadError::Deleted { segment })?.len)
+        match self.folder().segment(segment) {
+            Some(found) => Ok(found.len),
+            None => Err(ReadError::Deleted { segment }),
+        }
     }
 
     /// Returns bytes of a segment's file without verifying them.
@@ -66,8 +68,10 @@ impl<D: Disk> Retention<D> {
     /// The segment was deleted, or the disk fails.
     pub fn read_bytes(&self, position: Position) -> Result<Vec<u8>, ReadError> {
         let segment = position.segment;
-        let found = self.folder().segment(segment);
-        let found = found.ok_or(ReadError::Deleted { segment })?;
+        let found = self
+            .folder()
+            .segment(segment)
+            .ok_or(ReadError::Deleted { segment })?;
         let mut bytes = vec![0; position.len as usize];
         let disk = &self.folder().disk;
         disk.read_at(&found.file, &mut bytes, position.offset.into())
@@ -90,6 +94,7 @@ impl<D: Disk> Retention<D> {
         while offset < end.offset
             && let Some(header) = reader.header(offset)?
         {
+            // The header's own checksum includes `synced_upto`, which differs between nodes.
             for field in [header.id.term, header.id.index, header.crc_payload.into()] {
                 digest = crc32c::crc32c_append(digest, &field.to_le_bytes());
             }
@@ -109,15 +114,11 @@ pub fn change_owner<D: Disk>(disk: &D, cluster_id: u128) -> Result<(), OpenError
         .map_err(LogError::io("list the files of", "the log directory"))?;
     for seq in sequence_numbers(&names) {
         let (header, file) = read_header(disk, seq)?;
-        // Version 1 has no owner.
-        if header.version == SEGMENT_VERSION {
-            let header = SegmentHeader {
-                cluster_id,
-                ..header
-            };
-            write_synced(disk, &file, &header.encode(), 0)
-                .map_err(LogError::io("write to", &file_name(seq)))?;
-        }
+        let header = SegmentHeader {
+            cluster_id,
+            ..header
+        };
+        repair_header(disk, &file, &header)?;
     }
     if names.iter().any(|name| name == FILE_NAME) {
         change_owner_of_checkpoint(disk, cluster_id)?;
@@ -130,7 +131,6 @@ fn change_owner_of_checkpoint<D: Disk>(disk: &D, cluster_id: u128) -> Result<(),
     let restored = checkpoint::read(disk)?;
     let head = Head {
         cluster_id,
-        previous: Some(restored.previous()?),
         kept_from: None,
         ..restored.head
     };

@@ -1,209 +1,47 @@
 //! Damage to records that were synced: the disk returns other bytes than the log has written.
 //!
-//! - A single flipped bit is repaired on the disk, wherever the log reads the record. So are two bits of a payload that has
-//!   checksums of its own.
-//! - [`LogReader::damaged_parts`] finds other damage in a segment. Other nodes of a cluster have the
+//! Checksums detect the damage, and only a second copy repairs it. The log never guesses bytes.
+//!
+//! - A record with valid checksums is damaged, too, if the log knows another term for its place.
+//! - A damaged copy of a segment's header is written again.
+//! - [`LogReader::damaged_parts`] finds damaged records in a segment. Other nodes of a cluster have the
 //!   same bytes at the same places, so one of them can [provide](LogReader::intact_records) the
 //!   records, and [`LogReader::replace`] writes them over the damaged ones.
 //! - Without another node, [recovery](crate::recovery) can skip the damaged records.
 
-use std::collections::BTreeSet;
-use std::fmt;
 use std::io::IoSlice;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::ops::Range;
+use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use warren_consensus::RecordId;
 
-use crate::bit_flip;
+use crate::damaged_part::DamagedPart;
 use crate::disk::Disk;
-use crate::folder::Segment;
-use crate::log::LogError;
+use crate::error::{LogError, OpenError};
 use crate::reader::LogReader;
-use crate::recovery::OpenError;
+use crate::recovery::{UNKNOWN_END, is_replayable, repair_header};
 use crate::segment::{
-    Decoded, Kind, LogPoint, RECORD_HEADER_LEN, RecordHeader, RecordHeaders, SEGMENT_HEADER_LEN,
-    Tag, file_name,
+    Kind, RECORD_HEADER_LEN, RecordHeader, RecordHeaders, SEGMENT_HEADER_LEN, Segment,
+    SegmentReader, file_name,
 };
-use crate::segment_reader::SegmentReader;
 
-/// Returns whether a payload is valid, although a bit of it was repaired.
-pub type CheckPayload = fn(Tag, &[u8]) -> bool;
-
-/// Consecutive damaged records of a segment.
+/// The reason why a log has none of the records that another node asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DamagedPart {
-    /// The segment's sequence number.
-    pub segment: u32,
-    /// The segment's epoch. Segments of other nodes with the same epoch have the same records.
-    pub epoch: u64,
-    /// Offset of the first damaged record.
-    pub start: u32,
-    /// Offset behind the last damaged record.
-    pub end: u32,
-    /// The last damaged record, if this is known. If another log has this record or the `next` one at
-    /// the same place, all earlier records are equal, too (Raft §5.3).
-    pub last: Option<RecordId>,
-    /// The record behind the part. `None`: the segment or the log ends with the part.
-    pub next: Option<RecordId>,
-    /// Identifies the end of a segment if a checkpoint has deleted the next one, so that `last` and `next` are unknown. It has
-    /// the number of a later segment, and the last record before that segment.
-    #[serde(default)]
-    pub later_segment: Option<(u32, RecordId)>,
-}
-
-impl DamagedPart {
-    /// Length in bytes.
-    #[expect(
-        clippy::len_without_is_empty,
-        reason = "a part has at least one record"
-    )]
-    pub fn len(&self) -> u32 {
-        self.end - self.start
-    }
-}
-
-impl fmt::Display for DamagedPart {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (file, start, end) = (file_name(self.segment), self.start, self.end);
-        write!(f, "bytes {start} to {end} of {file}")
-    }
-}
-
-/// Repairs flipped bits, and counts them.
-#[derive(Debug)]
-pub(crate) struct BitRepairs {
-    is_valid: CheckPayload,
-    count: AtomicU64,
-    /// The expected and the actual checksum of each payload without a repair. A second search would take up to half a second.
-    failed: Mutex<BTreeSet<(u32, u32)>>,
-}
-
-impl BitRepairs {
-    pub(crate) fn new(is_valid: CheckPayload) -> Self {
-        Self {
-            is_valid,
-            count: AtomicU64::new(0),
-            failed: Mutex::default(),
-        }
-    }
-
-    pub(crate) fn count(&self) -> u64 {
-        self.count.load(Relaxed)
-    }
-
-    pub(crate) fn add(&self) {
-        self.count.fetch_add(1, Relaxed);
-    }
-
-    /// Returns the header and the payload of the synced record at `offset`, and repairs a flipped bit on
-    /// the disk. Returns `None` if the record does not match its checksums.
-    pub(crate) fn record<D: Disk>(
-        &self,
-        segment_reader: &mut SegmentReader<'_, D>,
-        offset: u32,
-    ) -> Result<Option<(RecordHeader, Bytes)>, OpenError> {
-        match self.header(segment_reader, offset)? {
-            Some(header) => self.payload_of(header, segment_reader, offset),
-            None => Ok(None),
-        }
-    }
-
-    /// As [`Self::record`], for a record that may not be synced. It needs an intact header: a power cut
-    /// can leave a mixture of two headers, of which a repair would return the wrong one.
-    pub(crate) fn unsynced_record<D: Disk>(
-        &self,
-        segment_reader: &mut SegmentReader<'_, D>,
-        offset: u32,
-    ) -> Result<Option<(RecordHeader, Bytes)>, OpenError> {
-        match segment_reader.header(offset)? {
-            Some(header) => self.payload_of(header, segment_reader, offset),
-            None => Ok(None),
-        }
-    }
-
-    fn payload_of<D: Disk>(
-        &self,
-        header: RecordHeader,
-        segment_reader: &mut SegmentReader<'_, D>,
-        offset: u32,
-    ) -> Result<Option<(RecordHeader, Bytes)>, OpenError> {
-        let start = offset + RECORD_HEADER_LEN;
-        let payload = segment_reader.bytes(start, header.len)?;
-        if crc32c::crc32c(&payload) == header.crc_payload {
-            return Ok(Some((header, payload)));
-        }
-        let mut repaired = BytesMut::from(payload);
-        let Some(changed) = self.repair(&header, &mut repaired) else {
-            return Ok(None);
-        };
-        for index in changed {
-            segment_reader.write(start + index as u32, &repaired[index..=index])?;
-            self.add();
-        }
-        Ok(Some((header, repaired.freeze())))
-    }
-
-    /// Repairs one or two flipped bits of a payload, and returns the indexes of their bytes.
-    fn repair(&self, header: &RecordHeader, payload: &mut [u8]) -> Option<Vec<usize>> {
-        let is_valid = |payload: &[u8]| (self.is_valid)(header.tag, payload);
-        let checksums = (header.crc_payload, crc32c::crc32c(payload));
-        if let Some(index) = bit_flip::repair(payload, header.crc_payload) {
-            return is_valid(payload).then(|| vec![index]);
-        }
-        let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
-        if !failed.insert(checksums) {
-            return None;
-        }
-        let pair = bit_flip::repair_pair(payload, header.crc_payload, is_valid)?;
-        failed.remove(&checksums);
-        Some(pair.into())
-    }
-
-    /// Returns the header at `offset`, as [`SegmentReader::header`] does, and repairs a flipped bit on
-    /// the disk.
-    fn header<D: Disk>(
-        &self,
-        segment_reader: &mut SegmentReader<'_, D>,
-        offset: u32,
-    ) -> Result<Option<RecordHeader>, OpenError> {
-        let damaged = match segment_reader.header(offset) {
-            Ok(None) => segment_reader.header_bytes(offset)?,
-            // A flipped bit can also look like a later version.
-            Err(OpenError::Newer { .. }) => segment_reader.header_bytes(offset)?,
-            header => return header,
-        };
-        let Some(mut bytes) = damaged else {
-            return Ok(None);
-        };
-        let salt = segment_reader.salt();
-        for bit in 0..8 * bytes.len() {
-            let mask = 1 << (bit % 8);
-            bytes[bit / 8] ^= mask;
-            if matches!(
-                RecordHeader::decode(&bytes, salt, offset),
-                Decoded::Header(_)
-            ) {
-                segment_reader.write(offset, &bytes)?;
-                self.add();
-                return segment_reader.header(offset);
-            }
-            bytes[bit / 8] ^= mask;
-        }
-        segment_reader.header(offset)
-    }
+pub enum Missing {
+    /// The log ends before the records, and may get them later.
+    Behind,
+    /// The checkpoint of the log contains the effect of the records, so the log does not need them.
+    Checkpointed,
+    /// The log is damaged at the same place.
+    Damaged,
+    /// The log has other records there, or not this segment.
+    Absent,
 }
 
 impl<D: Disk> LogReader<D> {
-    /// Returns the number of flipped bits that the log has repaired since it was opened.
-    pub fn repaired_bits(&self) -> u64 {
-        self.folder().bit_repairs.count()
-    }
-
-    /// Verifies all records of a segment, and repairs flipped bits. Returns the parts that are still
+    /// Verifies all records of a segment, and repairs its header. Returns the parts that are
     /// damaged. A deleted segment has none. Reads the whole segment, so do not call this from async
     /// tasks.
     ///
@@ -226,6 +64,7 @@ impl<D: Disk> LogReader<D> {
         let Some(segment) = folder.segment(segment) else {
             return Ok(Vec::new());
         };
+        repair_header(&folder.disk, &segment.file, &segment.header())?;
         let written = folder.ends().written.point;
         let end = if written.segment == segment.seq {
             written.offset
@@ -236,7 +75,7 @@ impl<D: Disk> LogReader<D> {
         let mut parts: Vec<DamagedPart> = Vec::new();
         let mut offset = SEGMENT_HEADER_LEN;
         while offset < end {
-            let found = disk_error(folder.bit_repairs.record(&mut segment_reader, offset))?;
+            let found = disk_error(segment_reader.record(offset))?;
             if let Some((header, _)) = found.flatten() {
                 offset += header.record_len() as u32;
                 pause(header.record_len() as u32);
@@ -281,22 +120,29 @@ impl<D: Disk> LogReader<D> {
             return Some(written.last);
         }
         let next = self.folder().segment(segment.seq.saturating_add(1))?;
-        (offset == segment.len && next.continues(segment)).then_some(next.previous)
+        if offset != segment.len || !next.continues(segment) {
+            return None;
+        }
+        // The header of the next segment names the last record of this one.
+        Some(next.previous)
     }
 
     /// Returns whether this log may get the records of a part later.
     pub fn is_before(&self, part: &DamagedPart) -> bool {
-        let end = LogPoint {
-            segment: part.segment,
-            offset: part.end,
-        };
+        let end = part.end_point();
         let written = self.folder().ends().written;
+        if written.point < end {
+            return true;
+        }
         // A log that ends with other records has to replace them.
-        let has_other_end = written.point == end && part.last != Some(written.last);
-        let lacks_proof = part.later_segment.is_some_and(|(later, _)| {
-            written.point.segment < later && !self.has_same_segment(part)
-        });
-        written.point < end || has_other_end || lacks_proof
+        if written.point == end && part.last != Some(written.last) {
+            return true;
+        }
+        // Without ids, only the later segment shows that the records are equal, and this log can still get it.
+        match part.later_segment {
+            Some((later, _)) => written.point.segment < later && !self.has_same_segment(part),
+            None => false,
+        }
     }
 
     /// Returns whether this log has the same segment as a node that has deleted the next one after a checkpoint.
@@ -308,12 +154,16 @@ impl<D: Disk> LogReader<D> {
         };
         let folder = self.folder();
         let last = folder.segments().pop().map_or(0, |last| last.seq);
-        // After a checkpoint of this log, its own segment is committed, too.
-        let is_deleted = |seq| seq < last && folder.segment(seq).is_none();
-        let has_later = folder
+        if folder
             .segment(later)
-            .is_some_and(|it| it.previous == previous);
-        has_later || is_deleted(later) || is_deleted(part.segment.saturating_add(1))
+            .is_some_and(|segment| segment.previous == previous)
+        {
+            return true;
+        }
+        // After a checkpoint of this log, its own segment is committed, too.
+        [later, part.segment.saturating_add(1)]
+            .into_iter()
+            .any(|seq| seq < last && folder.segment(seq).is_none())
     }
 
     /// Returns the records at this place for a node on whose disk they are damaged. Returns `None` if
@@ -335,40 +185,129 @@ impl<D: Disk> LogReader<D> {
         let Some(last) = last_of_intact(&segment, part, &records) else {
             return Ok(None);
         };
+        // Valid checksums are not sufficient, because a former leader can have other records at the same place.
         let is_equal = self.has_same_segment(part)
             || part.last == Some(last)
             || (part.next.is_some() && part.next == record_at(&mut segment_reader, part.end)?);
         Ok(is_equal.then_some(records))
     }
 
-    /// Replaces damaged records by the `records` of another node. Returns false if these are not
-    /// valid at this place.
+    /// Returns the bytes of a part for a node on whose disk it is damaged, with zeros instead of the records that this log
+    /// lacks. If it has none of them, returns the reason.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn offer(&self, part: &DamagedPart) -> Result<Result<Bytes, Missing>, LogError> {
+        if let Some(records) = self.intact_records(part)? {
+            return Ok(Ok(records));
+        }
+        if let Some(records) = self.some_records(part)? {
+            return Ok(Ok(records));
+        }
+        if self.is_before(part) {
+            return Ok(Err(Missing::Behind));
+        }
+        let checkpoint = self.folder().checkpoints().last;
+        if checkpoint.is_some_and(|checkpoint| part.end_point() <= checkpoint.replay_from.point) {
+            return Ok(Err(Missing::Checkpointed));
+        }
+        // A log without a known end waits for a copy. Without that end, damaged records look like unused space.
+        let has_end = self.folder().ends().written.point != UNKNOWN_END;
+        if has_end && self.segment_of(part).is_some() {
+            let own_parts = self.damaged_parts(part.segment)?;
+            if own_parts
+                .iter()
+                .any(|own| own.start < part.end && part.start < own.end)
+            {
+                return Ok(Err(Missing::Damaged));
+            }
+        }
+        Ok(Err(Missing::Absent))
+    }
+
+    /// Returns the bytes of a part of which this log has only some records, with zeros instead of the others.
+    fn some_records(&self, part: &DamagedPart) -> Result<Option<Bytes>, LogError> {
+        let Some(segment) = self.segment_of(part) else {
+            return Ok(None);
+        };
+        let mut segment_reader = SegmentReader::new(&self.folder().disk, &segment);
+        let Some(bytes) = disk_error(segment_reader.bytes(part.start, part.len()))? else {
+            return Ok(None);
+        };
+        // One leader has written all records of a term. So if the other log has a later record of the same term, it also had
+        // this one.
+        let later_records = [part.last, part.next];
+        let mut records = intact_ranges(&segment, part, &bytes);
+        records.retain(|(header, _)| {
+            later_records
+                .iter()
+                .flatten()
+                .any(|later| later.term == header.id.term && later.index >= header.id.index)
+        });
+        if records.is_empty() {
+            return Ok(None);
+        }
+        let mut offered = vec![0; bytes.len()];
+        for (_, range) in records {
+            offered[range.clone()].copy_from_slice(&bytes[range]);
+        }
+        Ok(Some(offered.into()))
+    }
+
+    /// Replaces damaged records by the `records` of another node, as far as these are valid at this place. Returns false if
+    /// none of them is.
     ///
     /// # Errors
     /// The disk fails.
     pub fn replace(&self, part: &DamagedPart, records: &[u8]) -> Result<bool, LogError> {
         let folder = self.folder();
-        // Only one of them changes the files of the log at a time.
+        // Checkpoints and cuts hold this lock, too. They could otherwise delete or shorten the segment between the checks
+        // below and the writes.
         let _checkpoints = folder.checkpoints();
         let Some(segment) = self.segment_of(part) else {
             return Ok(false);
         };
-        let end = LogPoint {
-            segment: part.segment,
-            offset: part.end,
-        };
         // The log may have been cut meanwhile. Records behind its end could return after a power cut.
-        let is_behind_end = end > folder.ends().written.point;
-        if is_behind_end || last_of_intact(&segment, part, records).is_none() {
+        let is_behind_end = part.end_point() > folder.ends().written.point;
+        if is_behind_end || records.len() != part.len() as usize {
             return Ok(false);
         }
-        let slices = &mut [IoSlice::new(records)];
+        let mut ranges = Vec::new();
+        if last_of_intact(&segment, part, records).is_some() {
+            ranges.push(0..records.len());
+        } else {
+            let intact = intact_ranges(&segment, part, records);
+            ranges.extend(intact.into_iter().map(|(_, range)| range));
+        }
+        if ranges.is_empty() {
+            return Ok(false);
+        }
+        let name = file_name(part.segment);
+        for range in ranges {
+            let offset = u64::from(part.start) + range.start as u64;
+            folder
+                .disk
+                .write_at(&segment.file, &mut [IoSlice::new(&records[range])], offset)
+                .map_err(LogError::io("repair", &name))?;
+        }
         folder
             .disk
-            .write_at(&segment.file, slices, part.start.into())
-            .and_then(|()| folder.disk.sync_data(&segment.file))
-            .map_err(LogError::io("repair", &file_name(part.segment)))?;
+            .sync_data(&segment.file)
+            .map_err(LogError::io("repair", &name))?;
+        for (header, range) in intact_ranges(&segment, part, records) {
+            let bytes = part.start + range.start as u32..part.start + range.end as u32;
+            segment.restore_term(bytes, header.id.term);
+        }
         Ok(true)
+    }
+
+    /// Returns whether another node could open a copy of this log, because no record behind the checkpoint is damaged or
+    /// lost. Reads all these records.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn is_intact_behind_checkpoint(&self) -> Result<bool, LogError> {
+        Ok(disk_error(is_replayable(self.folder()))? == Some(true))
     }
 
     /// Returns whether this log has a segment with an intact header.
@@ -386,9 +325,12 @@ impl<D: Disk> LogReader<D> {
 
 /// Returns the last one of `records`. Returns `None` if they are not consecutive valid records that fill this part.
 fn last_of_intact<F>(segment: &Segment<F>, part: &DamagedPart, records: &[u8]) -> Option<RecordId> {
-    let (mut len, mut is_sealed, mut last) = (0, false, None);
+    let mut len = 0;
+    let mut is_sealed = false;
+    let mut last = None;
     for (header, payload) in RecordHeaders::new(records, segment.salt, part.start) {
-        if crc32c::crc32c(payload) != header.crc_payload {
+        let is_stale = segment.is_stale(part.start + len as u32, header.id);
+        if is_stale || crc32c::crc32c(payload) != header.crc_payload {
             return None;
         }
         len += header.record_len();
@@ -397,7 +339,36 @@ fn last_of_intact<F>(segment: &Segment<F>, part: &DamagedPart, records: &[u8]) -
     }
     // The rest of a segment behind its seal has no records.
     let is_filled = len == u64::from(part.len()) || (is_sealed && part.end == segment.len);
-    last.filter(|_| is_filled && records.len() == part.len() as usize)
+    if !is_filled || records.len() != part.len() as usize {
+        return None;
+    }
+    last
+}
+
+/// Returns the valid records among the `bytes` of a part, each with its range in them.
+fn intact_ranges<F>(
+    segment: &Segment<F>,
+    part: &DamagedPart,
+    bytes: &[u8],
+) -> Vec<(RecordHeader, Range<usize>)> {
+    let mut records = Vec::new();
+    let mut start = 0;
+    while start + RECORD_HEADER_LEN as usize <= bytes.len() {
+        let offset = part.start + start as u32;
+        match RecordHeaders::new(&bytes[start..], segment.salt, offset).next() {
+            Some((header, payload))
+                if crc32c::crc32c(payload) == header.crc_payload
+                    && !segment.is_stale(offset, header.id) =>
+            {
+                let end = start + header.record_len() as usize;
+                records.push((header, start..end));
+                start = end;
+            }
+            // A damaged header has no usable length, but each record begins at a multiple of 8.
+            _ => start += 8,
+        }
+    }
+    records
 }
 
 /// Returns the id of the record at `offset`, if there is a valid one.

@@ -6,10 +6,11 @@
 
 use std::fs::TryLockError;
 use std::io::{self, IoSlice, IoSliceMut};
+use std::num::NonZeroU64;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::FallocateFlags;
+use rustix::fs::{Advice, FallocateFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 
 #[expect(clippy::disallowed_types, reason = "only this module opens files")]
@@ -52,6 +53,15 @@ pub trait Disk: Files {
     /// the read would wait for the device; the content of `buf` is undefined then. If the file
     /// system does not support this, it reads as `read_at` does and may wait.
     fn read_cached_at(&self, file: &Self::File, buf: &mut [u8], offset: u64) -> io::Result<bool>;
+
+    /// Opens an existing file again, for reads at which the system reads no other bytes ahead. `None`: the file cannot be
+    /// opened, or the disk has no such mode.
+    fn open_for_random_reads(&self, _name: &str) -> Option<Self::File> {
+        None
+    }
+
+    /// Starts to read `len` bytes at `offset` into memory. Waits only while the request queue of the device is full.
+    fn start_read(&self, _file: &Self::File, _offset: u64, _len: u64) {}
 
     /// Writes all slices consecutively, starting at `offset`.
     fn write_at(
@@ -108,6 +118,34 @@ pub fn is_no_space(error: &io::Error) -> bool {
         error.kind(),
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
     )
+}
+
+/// Bytes that are read at once around a bad sector.
+const SECTOR_LEN: usize = 512;
+
+/// Returns whether the disk cannot read bytes that it has stored.
+pub fn is_bad_sector(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(Errno::IO.raw_os_error())
+}
+
+/// Reads `bytes` at `start`. Sectors that the disk cannot read become zeros, which do not match their checksums.
+pub(crate) fn read_around_bad_sectors<F: Files>(
+    files: &F,
+    file: &F::File,
+    bytes: &mut [u8],
+    start: u64,
+) -> io::Result<()> {
+    match files.read_at(file, bytes, start) {
+        Err(error) if is_bad_sector(&error) => {}
+        read => return read,
+    }
+    let offsets = (start..).step_by(SECTOR_LEN);
+    for (sector, offset) in bytes.chunks_mut(SECTOR_LEN).zip(offsets) {
+        if files.read_at(file, sector, offset).is_err() {
+            sector.fill(0);
+        }
+    }
+    Ok(())
 }
 
 /// Errors from opening a directory.
@@ -238,10 +276,11 @@ fn create_folder(path: &Path) -> Result<(), FolderError> {
 
 /// Syncs a directory. The empty path is the current directory.
 fn sync_folder(path: &Path) -> Result<(), FolderError> {
-    let mut path = path;
-    if path.as_os_str().is_empty() {
-        path = Path::new(".");
-    }
+    let path = if path.as_os_str().is_empty() {
+        Path::new(".")
+    } else {
+        path
+    };
     File::open(path)
         .and_then(|folder| folder.sync_all())
         .map_err(folder_error("sync the directory", path))
@@ -347,6 +386,10 @@ fn read_at(file: &File, mut buf: &mut [u8], mut offset: u64) -> io::Result<()> {
 /// Bytes that [`FileDisk::discard`] frees at once.
 const DISCARD_STEP: u64 = 4 << 20;
 
+/// Bytes of one request of [`FileDisk::start_read`]. Linux shortens longer ones to the read-ahead of the device, whose
+/// default is 128 KiB.
+const START_READ_STEP: u64 = 128 << 10;
+
 /// Maximum number of slices that the kernel accepts in one `pwritev` (`IOV_MAX`).
 const SLICES_PER_WRITE: usize = 1024;
 
@@ -417,12 +460,28 @@ impl Disk for FileDisk {
         Ok(true)
     }
 
+    fn open_for_random_reads(&self, name: &str) -> Option<File> {
+        let file = File::open(self.path.join(name)).ok()?;
+        rustix::fs::fadvise(&file, 0, None, Advice::Random).ok()?;
+        Some(file)
+    }
+
+    fn start_read(&self, file: &File, mut offset: u64, len: u64) {
+        let end = offset + len;
+        while let Some(step) = NonZeroU64::new(START_READ_STEP.min(end - offset)) {
+            // After an error, the reader of these bytes waits for them, and gets its own error.
+            let _ = rustix::fs::fadvise(file, offset, Some(step), Advice::WillNeed);
+            offset += step.get();
+        }
+    }
+
     fn write_at(
         &self,
         file: &File,
         mut slices: &mut [IoSlice<'_>],
         mut offset: u64,
     ) -> io::Result<()> {
+        // This removes empty slices at the front. A write of only those would return 0, which counts as an error below.
         IoSlice::advance_slices(&mut slices, 0);
         while !slices.is_empty() {
             let count = slices.len().min(SLICES_PER_WRITE);

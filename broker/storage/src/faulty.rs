@@ -299,8 +299,10 @@ impl Files for FaultyDisk {
     fn read_at(&self, file: &FaultyFile, buf: &mut [u8], offset: u64) -> io::Result<()> {
         let state = self.lock();
         let end = offset + buf.len() as u64;
-        let mut unreadable = state.faults.unreadable.iter();
-        if unreadable
+        if state
+            .faults
+            .unreadable
+            .iter()
             .any(|(inode, bytes)| *inode == file.inode && bytes.start < end && offset < bytes.end)
         {
             return Err(Errno::IO.into());

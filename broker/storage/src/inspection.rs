@@ -17,14 +17,13 @@ use warren_consensus::RecordId;
 
 use crate::checkpoint::{self, CheckpointReader, Head};
 use crate::disk::Files;
-use crate::folder::Segment;
-use crate::log::LogError;
-use crate::recovery::{OpenError, read_header, sequence_numbers};
+use crate::error::{LogError, OpenError};
+use crate::recovery::{differing_copies, read_header, sequence_numbers};
 use crate::segment::{
-    Kind, LogPoint, RECORD_HEADER_LEN, RecordHeader, SEGMENT_HEADER_LEN, SEGMENT_VERSION,
-    SegmentHeader, check_previous, file_name,
+    Kind, LogPoint, RECORD_HEADER_LEN, RecordHeader, SEGMENT_HEADER_LEN, Segment, SegmentHeader,
+    SegmentReader, check_previous, file_name,
 };
-use crate::segment_reader::SegmentReader;
+use crate::synced_end::SyncedEnd;
 
 /// Maximum number of faults in an [`Inspection`]. It only counts further ones.
 pub const FAULTS_MAX: usize = 1_000;
@@ -69,7 +68,7 @@ pub struct Fault {
 /// Inspects the log in `files`.
 ///
 /// # Errors
-/// A newer version wrote the directory, or the directory is not readable. Damage is not an error; see
+/// Another version wrote the directory, or the directory is not readable. Damage is not an error; see
 /// [`Inspection::faults`].
 pub fn inspect<F: Files>(files: &F) -> Result<Inspection, OpenError> {
     let mut inspector = Inspector {
@@ -78,6 +77,8 @@ pub fn inspect<F: Files>(files: &F) -> Result<Inspection, OpenError> {
         last: None,
         found: Inspection::default(),
     };
+    // A running log may be ahead of this end when its segments are read, but not behind it.
+    let synced = SyncedEnd::read(files)?;
     let listing = inspector.listing()?;
     let head = match listing.checkpoint {
         Some(Ok(reader)) => Some(inspector.inspect_checkpoint(reader)?),
@@ -89,6 +90,7 @@ pub fn inspect<F: Files>(files: &F) -> Result<Inspection, OpenError> {
     };
     let damaged = inspector.found.fault_count > 0 && head.is_none();
     inspector.inspect_segments(head.as_ref(), &listing.sequence, damaged)?;
+    inspector.check_end(synced, &listing.sequence)?;
     Ok(inspector.found)
 }
 
@@ -170,10 +172,7 @@ impl<'a, F: Files> Inspector<'a, F> {
         &mut self,
         mut reader: CheckpointReader<'a, F>,
     ) -> Result<Head, OpenError> {
-        // Version 1 did not store the cluster.
-        if reader.head.previous.is_some() {
-            self.cluster_id = Some(reader.head.cluster_id);
-        }
+        self.cluster_id = Some(reader.head.cluster_id);
         loop {
             let header = match reader.next() {
                 Ok(Some(header)) => header,
@@ -218,6 +217,29 @@ impl<'a, F: Files> Inspector<'a, F> {
         Ok(())
     }
 
+    /// Adds a fault if the log ends before a record that it had synced, and no other fault explains that.
+    fn check_end(&mut self, synced: SyncedEnd, sequence: &[u32]) -> Result<(), OpenError> {
+        let Some(seq) = synced.segment() else {
+            return Ok(());
+        };
+        // A follower may have removed records meanwhile.
+        if SyncedEnd::read(self.files)?.end < synced.end {
+            return Ok(());
+        }
+        let file = file_name(seq);
+        if self.found.faults.iter().any(|fault| fault.file == file) {
+            return Ok(());
+        }
+        if sequence.last().is_none_or(|last| *last < seq) {
+            self.add_fault(&file, 0, &synced.missing_reason());
+        } else if let Some(tail) = self.found.tail
+            && tail.point < synced.end.point
+        {
+            self.add_fault(&file, tail.point.offset.into(), &synced.lost_reason());
+        }
+        Ok(())
+    }
+
     /// Adds a fault if a segment does not continue the log. `before` is the last valid segment
     /// before it.
     fn check_predecessor(
@@ -227,6 +249,7 @@ impl<'a, F: Files> Inspector<'a, F> {
         head: Option<&Head>,
     ) {
         let file = file_name(header.seq);
+        // After a gap, the previous valid segment says nothing about this one.
         let before = before.filter(|before| before.seq.checked_add(1) == Some(header.seq));
         let retained = head.and_then(|head| head.retained.get(&header.seq));
         let replayed = head.filter(|head| head.replay_from.segment == header.seq);
@@ -243,16 +266,13 @@ impl<'a, F: Files> Inspector<'a, F> {
             let reason = "it belongs to another log, because its epoch does not match";
             self.add_fault(&file, 0, reason);
         }
-        // Segments of version 1 have no ids of the log.
-        let is_current = header.version == SEGMENT_VERSION;
         if let Some(last) = self.last
             && before.is_some()
-            && is_current
             && let Err(reason) = check_previous(header.previous, last)
         {
             self.add_fault(&file, 0, &reason);
         }
-        self.last = is_current.then_some(header.previous);
+        self.last = Some(header.previous);
     }
 
     /// Reports missing files. `first` is the first segment that opening the log reads, if it is
@@ -294,14 +314,21 @@ impl<'a, F: Files> Inspector<'a, F> {
         head: Option<&Head>,
     ) -> Result<Option<(SegmentHeader, F::File)>, OpenError> {
         let opened = match read_header(self.files, seq) {
+            // A new checkpoint may have deleted the segment since the listing.
             Err(_) if self.number() != head.map(|head| head.number) => return Ok(None),
             opened => opened,
         };
         match opened {
             Ok((header, file)) => {
                 let found = header.cluster_id;
-                let is_current = header.version == SEGMENT_VERSION;
-                if is_current && *self.cluster_id.get_or_insert(found) != found {
+                for offset in differing_copies(self.files, &file, &header)? {
+                    // The log may have reused the file meanwhile.
+                    if self.number() == head.map(|head| head.number) {
+                        let reason = "this copy of the segment's header is damaged";
+                        self.add_fault(&file_name(seq), offset, reason);
+                    }
+                }
+                if *self.cluster_id.get_or_insert(found) != found {
                     let reason =
                         format!("it belongs to cluster {found:032x}, but other files do not");
                     self.add_fault(&file_name(seq), 0, &reason);
@@ -420,12 +447,10 @@ impl<'a, F: Files> Inspector<'a, F> {
         head: Option<&Head>,
     ) {
         let start = head.filter(|head| head.replay_from == segment.point(offset));
-        let last = start.and_then(|head| head.previous).or(self.last);
-        // In version 1, each shard numbered its own records.
-        if segment.version < SEGMENT_VERSION {
-            return;
-        }
-        if let Err(reason) = last.map_or(Ok(()), |last| header.check_order(last)) {
+        let last = start.map(|head| head.previous).or(self.last);
+        if let Some(last) = last
+            && let Err(reason) = header.check_order(last)
+        {
             self.add_fault(&file_name(segment.seq), u64::from(offset), &reason);
         }
         self.last = Some(header.id);

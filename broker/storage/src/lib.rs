@@ -6,65 +6,81 @@
 //! commit). The log reports a record as synced only after that. Payloads are read from the log
 //! itself, so each message body is written once.
 //!
-//! Modules, in reading order:
-//! - [`disk`]: the file operations that the log uses, and a real directory;
-//! - [`segment`]: the file format;
-//! - [`log`]: append, sync, and start the next segment. A follower copies and cuts its log;
-//! - [`recovery`]: reading the directory after a crash;
-//! - [`reader`]: reading payloads by [`Position`], from any thread;
-//! - [`piece`]: reading records for a follower, which copies them with [`Log::append_copy`];
-//! - [`writer`]: the log thread with its bounded queue and its completions;
-//! - [`checkpoint`]: the checkpoint and its file format;
-//! - `checkpoint_copy`: its second copy, on a node without others;
-//! - `log_files`: copying all files to another node;
-//! - `archive`: reading the files for a backup, and giving restored ones to a new cluster;
-//! - [`retention`]: writing checkpoints, installing those of the leader, and deleting segments;
-//! - [`damage`]: repairing records whose bytes have changed on the disk;
-//! - [`inspection`]: read-only inspection of a directory;
-//! - [`faulty`]: an in-memory disk that simulates power cuts and errors, for the tests of this and
-//!   other packages;
-//! - `random`: a seeded random number generator for tests and for the epochs of segments.
+//! This crate does not depend on AMQP, Tokio or the wall clock. Only [`writer`] starts threads.
 //!
-//! This package does not depend on AMQP, Tokio or the wall clock. Only [`writer`] starts threads.
+//! # Order of calls
+//!
+//! 1. [`FileDisk::open`] locks the directory. [`Log::open`] recovers the log, and passes the snapshots of the last checkpoint
+//!    and all later records to its caller.
+//! 2. Keep [`Log::reader`] and [`Log::retention`], which other threads can use while the log is written.
+//! 3. [`LogWriter::spawn`] moves the log to its thread. [`LogHandle::try_append`] queues a [`Record`], and
+//!    [`Completion::synced`] reports its [`Position`] when it is durable.
+//! 4. [`LogReader::read`] returns the payload at a position.
+//! 5. [`Retention::checkpoint`] stores new snapshots, and deletes the older segments without live records.
+//!
+//! A follower needs no log thread. It passes the [`Piece`]s from the leader's [`PieceReader`] to [`Log::append_copy`], calls
+//! [`Log::sync`], and installs the leader's checkpoints with [`Retention::install`].
+//!
+//! # Modules
+//!
+//! A module imports only from the rows below its own.
+//!
+//! | modules | contain |
+//! | --- | --- |
+//! | [`writer`], [`set_aside`] | the log thread with its bounded queue; files for the records that a node removes from its log |
+//! | [`log`], `archive`, [`inspection`] | append, sync, copy and cut; the files for a backup; read-only inspection of a directory |
+//! | [`piece`], `log_files`, [`damage`] | records for a follower; all files for a new node; the repair of damaged records |
+//! | [`recovery`], [`retention`] | reading the directory after a crash; writing checkpoints and deleting segments |
+//! | [`reader`] | reading payloads by [`Position`], from any thread |
+//! | `folder` | the open directory with its segments and spare files |
+//! | [`checkpoint`], [`synced_end`], `options` | the file of snapshots; the file that reveals a lost end of the log; [`Options`] |
+//! | `damaged_part` | [`DamagedPart`], the description of damaged records |
+//! | [`segment`] | the format of the log, and a single open segment |
+//! | [`faulty`] | an in-memory disk that simulates power cuts and errors, for the tests of this and other crates |
+//! | [`disk`], `error`, `random` | the file operations and a real directory; the errors; seeded random numbers |
 
 mod archive;
-mod bit_flip;
 pub mod checkpoint;
-mod checkpoint_copy;
 pub mod damage;
+mod damaged_part;
 pub mod disk;
+mod error;
 pub mod faulty;
 mod folder;
 pub mod inspection;
 pub mod log;
 mod log_files;
+mod options;
 pub mod piece;
-mod place;
 mod random;
 pub mod reader;
 pub mod recovery;
 pub mod retention;
 pub mod segment;
-mod segment_reader;
-mod sequence;
+pub mod set_aside;
+pub mod synced_end;
 pub mod writer;
 
 pub use archive::{RecoveryFiles, change_owner};
-pub use bit_flip::repair as repair_flipped_bit;
 pub use checkpoint::{Checkpoint, CheckpointPlan, Reclaimed, Retained, Snapshot};
-pub use damage::{CheckPayload, DamagedPart};
-pub use disk::{Disk, FileDisk, Files, FolderError, ReadOnlyFolder, Space};
+pub use damage::Missing;
+pub use damaged_part::DamagedPart;
+pub use disk::{
+    Disk, FileDisk, Files, FolderError, ReadOnlyFolder, Space, is_bad_sector, is_no_space,
+};
+pub use error::{CopyError, LogError, OpenError};
 pub use faulty::FaultyDisk;
 pub use inspection::{Inspection, inspect};
-pub use log::{CopyError, Log, LogError, Options, Record, RecordError};
-pub use log_files::{LogFile, receive_file, remove_log};
+pub use log::{Log, Record, RecordError};
+pub use log_files::{LogFile, begin_file, continue_file, receive_file, remove_log};
+pub use options::Options;
 pub use piece::{Piece, PieceReader};
 pub use random::Random;
 pub use reader::{LogReader, ReadError};
-pub use recovery::{OpenError, Recovered, last_readable_record, owner_of_log, reader_of_segments};
+pub use recovery::{Recovered, last_readable_record, owner_of_log, reader_of_segments};
 pub use retention::Retention;
-pub use segment::{Kind, LogEnd, LogPoint, MAX_PAYLOAD_LEN, Position, Tag};
-pub use segment_reader::is_bad_sector;
+pub use segment::{Kind, LogEnd, LogPoint, MAX_PAYLOAD_LEN, Position, StampedRange, Tag};
+pub use set_aside::{read_set_aside, set_aside_log, set_aside_names};
 pub use writer::{
-    AppendError, AppendedRecord, Batch, Completion, LogHandle, LogWriter, Statistics,
+    AppendError, AppendGuard, AppendedRecord, Batch, Completion, LogHandle, LogWriter, Statistics,
 };

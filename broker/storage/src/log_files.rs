@@ -7,12 +7,13 @@
 use std::io::{self, ErrorKind, Read};
 use std::sync::Arc;
 
-use crate::checkpoint;
+use crate::checkpoint::copy::COPY_NAME;
 use crate::disk::{Disk, write_synced};
-use crate::folder::{Checkpoints, Folder, Segment};
-use crate::log::LogError;
+use crate::error::LogError;
+use crate::folder::{Checkpoints, Folder};
 use crate::retention::Retention;
-use crate::segment::{file_name, parse_file_name};
+use crate::segment::{Segment, file_name, parse_file_name};
+use crate::{checkpoint, synced_end};
 
 /// Number of bytes that are written between two syncs.
 const STEP: usize = 1 << 20;
@@ -48,6 +49,11 @@ impl<D: Disk> LogFile<D> {
     /// Returns the length of the used part, in bytes. The rest of the file has no records.
     pub fn used_len(&self) -> u64 {
         self.used
+    }
+
+    /// Lets the next read begin at the first byte.
+    pub fn rewind(&mut self) {
+        self.offset = 0;
     }
 }
 
@@ -105,10 +111,11 @@ impl<D: Disk> Retention<D> {
         let segments = folder.segments();
         let written = folder.ends().written.point;
         for segment in segments {
-            let mut used = segment.len;
-            if segment.seq == written.segment {
-                used = written.offset;
-            }
+            let used = if segment.seq == written.segment {
+                written.offset
+            } else {
+                segment.len
+            };
             files.push(LogFile {
                 name: file_name(segment.seq),
                 len: segment.len.into(),
@@ -124,9 +131,11 @@ impl<D: Disk> Retention<D> {
 
 /// Removes all files of a log from `disk`, which no log has open.
 pub fn remove_log(disk: &impl Disk) -> io::Result<()> {
-    for name in disk.list()? {
-        let is_unused = name.starts_with("spare-") || name.starts_with("new-");
-        if is_unused || is_log_file(&name) {
+    let mut names = disk.list()?;
+    // While the synced end remains, the rest of the log cannot pass for a whole one.
+    names.sort_by_key(|name| name == synced_end::FILE_NAME);
+    for name in names {
+        if is_unused_file(&name) || is_log_file(&name) || is_local_file(&name) {
             disk.remove(&name)?;
         }
     }
@@ -144,21 +153,52 @@ pub fn receive_file(
     used: u64,
     mut bytes: impl Read,
 ) -> io::Result<()> {
-    if !is_log_file(name) || used > len {
-        let reason = format!("{name:?} with {used} of {len} bytes is not a log file");
-        return Err(io::Error::new(ErrorKind::InvalidData, reason));
-    }
-    let file = disk.create(name, len)?;
+    let file = begin_file(disk, name, len, used)?;
     let mut buffer = vec![0; STEP];
     for offset in (0..used).step_by(STEP) {
         let len = (used - offset).min(STEP as u64);
         let step = &mut buffer[..len as usize];
         bytes.read_exact(step)?;
-        write_synced(disk, &file, step, offset)?;
+        continue_file(disk, &file, step, offset)?;
     }
     disk.sync_dir()
 }
 
-fn is_log_file(name: &str) -> bool {
+/// Returns whether a file is a spare or an unfinished one.
+pub(crate) fn is_unused_file(name: &str) -> bool {
+    name.starts_with("spare-") || name.starts_with("new-")
+}
+
+/// Returns whether a file belongs to a log, but not to its copies on other nodes.
+pub(crate) fn is_local_file(name: &str) -> bool {
+    name == synced_end::FILE_NAME || name == COPY_NAME
+}
+
+/// Creates the copy of a file of the log, without its `used` bytes. Its name is durable after [`Disk::sync_dir`].
+///
+/// # Errors
+/// The name or the lengths are impossible, or the disk fails.
+pub fn begin_file<D: Disk>(disk: &D, name: &str, len: u64, used: u64) -> io::Result<D::File> {
+    if !is_log_file(name) || used > len {
+        let reason = format!("{name:?} with {used} of {len} bytes is not a log file");
+        return Err(io::Error::new(ErrorKind::InvalidData, reason));
+    }
+    disk.create(name, len)
+}
+
+/// Writes and syncs a part of a file from [`begin_file`].
+///
+/// # Errors
+/// The disk fails.
+pub fn continue_file<D: Disk>(
+    disk: &D,
+    file: &D::File,
+    bytes: &[u8],
+    offset: u64,
+) -> io::Result<()> {
+    write_synced(disk, file, bytes, offset)
+}
+
+pub(crate) fn is_log_file(name: &str) -> bool {
     name == checkpoint::FILE_NAME || parse_file_name(name).is_some()
 }

@@ -12,12 +12,12 @@ use bytes::{Bytes, BytesMut};
 use warren_consensus::{Members, RecordId};
 
 use crate::disk::Disk;
-use crate::folder::{Folder, Segment};
-use crate::log::LogError;
+use crate::error::LogError;
+use crate::folder::Folder;
 use crate::reader::{LogReader, ReadError};
 use crate::segment::{
     Decoded, Kind, LogPoint, Position, RECORD_HEADER_LEN, RecordHeader, RecordHeaders,
-    SEGMENT_HEADER_LEN,
+    SEGMENT_HEADER_LEN, Segment,
 };
 
 /// Consecutive records of one segment, for [`Log::append_copy`](crate::Log::append_copy). All of
@@ -59,10 +59,10 @@ impl<D: Disk> LogReader<D> {
     /// Returns the segment that should contain a record. If [`pieces_after`](Self::pieces_after) does not find the record, an
     /// earlier one in this segment may be damaged.
     pub fn segment_with(&self, record: RecordId) -> Option<u32> {
-        let segments = self.folder().continuous_segments();
-        let mut newest_first = segments.iter().rev();
-        newest_first
-            .find(|segment| segment.previous.index < record.index)
+        self.folder()
+            .continuous_segments()
+            .iter()
+            .rfind(|segment| segment.previous.index < record.index)
             .map(|segment| segment.seq)
     }
 
@@ -137,10 +137,11 @@ impl<D: Disk> PieceReader<D> {
             len = self.first_len(can_wait)?.max(max_bytes);
         }
         let records = self.read(offset, len, can_wait)?;
-        let mut header = None;
-        if offset == SEGMENT_HEADER_LEN {
-            header = Some(self.read(0, SEGMENT_HEADER_LEN, can_wait)?);
-        }
+        let header = if offset == SEGMENT_HEADER_LEN {
+            Some(self.segment.header().encode().into())
+        } else {
+            None
+        };
         self.piece(header, records).map(Some)
     }
 
@@ -184,10 +185,12 @@ impl<D: Disk> PieceReader<D> {
         let mut members = None;
         for (header, payload) in RecordHeaders::new(&records, self.segment.salt, start.offset) {
             let is_first = end.offset == start.offset;
+            // The consensus sees only the last record of a piece, so a new term or new members end the piece.
             if !is_first && header.id.term != end.last.term {
                 break;
             }
-            let is_intact = crc32c::crc32c(payload) == header.crc_payload;
+            let is_intact = crc32c::crc32c(payload) == header.crc_payload
+                && !self.segment.is_stale(end.offset, header.id);
             if !is_intact || header.check_order(end.last).is_err() {
                 return Err(self.corrupt(end.offset));
             }
@@ -226,18 +229,19 @@ impl<D: Disk> PieceReader<D> {
 
     fn read(&self, offset: u32, len: u32, can_wait: bool) -> Result<Bytes, ReadError> {
         let mut bytes = BytesMut::zeroed(len as usize);
-        let (disk, file, start) = (&self.folder.disk, &self.segment.file, u64::from(offset));
+        let disk = &self.folder.disk;
+        let file = &self.segment.file;
         let is_read = if can_wait {
-            disk.read_at(file, &mut bytes, start).map(|()| true)
+            disk.read_at(file, &mut bytes, offset.into()).map(|()| true)
         } else {
-            disk.read_cached_at(file, &mut bytes, start)
+            disk.read_cached_at(file, &mut bytes, offset.into())
         };
-        match is_read {
-            Ok(true) => Ok(bytes.freeze()),
-            Ok(false) => Err(ErrorKind::WouldBlock.into()),
-            Err(source) => Err(source),
-        }
-        .map_err(|source| ReadError::Io {
+        let source = match is_read {
+            Ok(true) => return Ok(bytes.freeze()),
+            Ok(false) => ErrorKind::WouldBlock.into(),
+            Err(source) => source,
+        };
+        Err(ReadError::Io {
             position: self.position(offset, len),
             source,
         })

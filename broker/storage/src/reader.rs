@@ -4,14 +4,20 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use warren_consensus::RecordId;
 
+use crate::checkpoint::CheckpointReader;
 use crate::disk::Disk;
-use crate::folder::{Folder, Segment};
+use crate::folder::Folder;
 use crate::segment::{
-    Decoded, Position, RECORD_HEADER_LEN, RecordHeader, SEGMENT_HEADER_LEN, file_name,
+    Decoded, Position, RECORD_HEADER_LEN, RecordHeader, SEGMENT_HEADER_LEN, Segment, StampedRange,
+    file_name, stamp,
 };
 
-/// Reads payloads. Cheap to clone. Every call is one `pread` and blocks until the disk answers,
+/// Bytes of one read of [`LogReader::load`].
+const LOAD_STEP: u32 = 128 << 10;
+
+/// Reads payloads. Cheap to clone. Every read is one `pread` and blocks until the disk answers,
 /// except for [`read_part_now`](Self::read_part_now).
 ///
 /// A position is readable when its record was reported as synced or recovered, and until
@@ -89,20 +95,23 @@ impl<D: Disk> LogReader<D> {
         let Decoded::Header(header) = RecordHeader::decode(head, segment.salt, start) else {
             return Err(ReadError::Corrupt { position });
         };
-        if header.len != position.len || header.crc_payload != crc32c::crc32c(&payload) {
+        if header.len != position.len
+            || segment.is_stale(start, header.id)
+            || header.crc_payload != crc32c::crc32c(&payload)
+        {
             return Err(ReadError::Corrupt { position });
         }
         Ok(payload)
     }
 
     /// Returns a part of a payload, such as one from [`Position::part`]. Its checksum is not
-    /// verified, because it covers the whole payload.
+    /// verified, because it covers the whole payload. The system reads no following bytes ahead.
     pub fn read_part(&self, part: Position) -> Result<Bytes, ReadError> {
         let segment = self.segment(part)?;
         let mut bytes = BytesMut::zeroed(part.len as usize);
         self.folder
             .disk
-            .read_at(&segment.file, &mut bytes, part.offset.into())
+            .read_at(self.random_file(&segment), &mut bytes, part.offset.into())
             .map_err(|source| ReadError::Io {
                 position: part,
                 source,
@@ -119,7 +128,7 @@ impl<D: Disk> LogReader<D> {
         let is_cached = self
             .folder
             .disk
-            .read_cached_at(&segment.file, &mut bytes, part.offset.into())
+            .read_cached_at(self.random_file(&segment), &mut bytes, part.offset.into())
             .map_err(|source| ReadError::Io {
                 position: part,
                 source,
@@ -130,12 +139,65 @@ impl<D: Disk> LogReader<D> {
         Ok(Some(bytes.freeze()))
     }
 
+    /// Starts to read a range of the log into the page cache, see [`Disk::start_read`]. Ignores ranges outside the log.
+    pub fn start_read(&self, range: Position) {
+        if let Ok(segment) = self.segment(range) {
+            let file = self.random_file(&segment);
+            let disk = &self.folder.disk;
+            disk.start_read(file, range.offset.into(), range.len.into());
+        }
+    }
+
+    /// Reads a range of the log into the page cache, and waits until it is there. Needs at most 128 KiB of memory.
+    pub fn load(&self, range: Position) -> Result<(), ReadError> {
+        self.start_read(range);
+        for start in (0..range.len).step_by(LOAD_STEP as usize) {
+            self.read_part(Position {
+                segment: range.segment,
+                offset: range.offset.saturating_add(start),
+                len: LOAD_STEP.min(range.len - start),
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Returns the stamp with which the log has [placed](crate::Record::placed) `part`, and all bytes with the same one. Does
+    /// not read the disk. `None`: the log has no record there, or has lost it.
+    pub fn stamp(&self, part: Position) -> Option<StampedRange> {
+        let segment = self.folder.segment(part.segment)?;
+        let (term, bytes) = segment.terms().at(part.offset)?;
+        Some(StampedRange {
+            stamp: stamp(segment.epoch, term),
+            position: Position {
+                segment: segment.seq,
+                offset: bytes.start,
+                len: bytes.end - bytes.start,
+            },
+        })
+    }
+
     /// Returns the length of a segment in bytes.
     pub fn segment_len(&self, segment: u32) -> Result<u32, ReadError> {
         match self.folder.segment(segment) {
             Some(segment) => Ok(segment.len),
             None => Err(ReadError::Deleted { segment }),
         }
+    }
+
+    /// Returns the last record that the checkpoint contains, or `None` without a readable checkpoint. Reads only headers, but
+    /// waits for the disk.
+    pub fn last_in_checkpoint(&self) -> Option<RecordId> {
+        CheckpointReader::open(&self.folder.disk)
+            .and_then(CheckpointReader::last_record)
+            .ok()
+    }
+
+    fn random_file<'a>(&self, segment: &'a Segment<D::File>) -> &'a D::File {
+        let disk = &self.folder.disk;
+        let file = segment
+            .random_file
+            .get_or_init(|| disk.open_for_random_reads(&file_name(segment.seq)));
+        file.as_ref().unwrap_or(&segment.file)
     }
 
     fn segment(&self, position: Position) -> Result<Arc<Segment<D::File>>, ReadError> {

@@ -23,8 +23,9 @@ use std::time::{Duration, Instant};
 use warren_consensus::RecordId;
 
 use crate::disk::Disk;
+use crate::error::LogError;
 use crate::folder::{Folder, Preparation};
-use crate::log::{Log, LogError, Record};
+use crate::log::{Log, Record};
 use crate::segment::{Kind, LogEnd, Position, Tag};
 
 /// Default limit of the records in the queue and in the current batch, in bytes on disk.
@@ -85,6 +86,8 @@ pub struct Batch<'a> {
     pub bytes: u64,
     /// Duration of the sync, without the writes before it.
     pub sync_duration: Duration,
+    /// Time that the log thread needed for the records: encoding, writes and the sync. It excludes waits for disk space.
+    pub busy_duration: Duration,
     /// End of the durable part of the log.
     pub end: LogEnd,
 }
@@ -163,6 +166,7 @@ impl LogWriter {
             records: 0,
             bytes: 0,
             done: Vec::new(),
+            busy_since: Instant::now(),
             is_busy: false,
             has_other_cores: thread::available_parallelism()
                 .is_ok_and(|processors| processors.get() > 1),
@@ -213,7 +217,7 @@ impl LogHandle {
         if queue.stopped {
             return Err(AppendError::Stopped);
         }
-        if !self.shared.fits(&queue, &record) {
+        if !self.shared.fits(&queue, record.disk_len() as usize) {
             queue.has_rejected = true;
             return Err(AppendError::Full(record));
         }
@@ -221,11 +225,30 @@ impl LogHandle {
         Ok(())
     }
 
+    /// Takes the next place in the log for a record of about `len` bytes, whose content may depend on the records before
+    /// it. Returns `None` if the queue is full; the log then calls [`Completion::writable`] later. Never waits for the
+    /// disk.
+    ///
+    /// # Errors
+    /// [`AppendError::Stopped`].
+    pub fn try_reserve(&self, len: usize) -> Result<Option<AppendGuard<'_>>, AppendError> {
+        let mut queue = self.shared.lock();
+        if queue.stopped {
+            return Err(AppendError::Stopped);
+        }
+        if !self.shared.fits(&queue, len) {
+            queue.has_rejected = true;
+            return Ok(None);
+        }
+        let shared = &self.shared;
+        Ok(Some(AppendGuard { shared, queue }))
+    }
+
     /// Queues a record, and waits for space if the queue is full. Do not call this from async
     /// tasks.
     pub fn append(&self, record: Record) -> Result<(), AppendError> {
         let mut queue = self.shared.lock();
-        while !queue.stopped && !self.shared.fits(&queue, &record) {
+        while !queue.stopped && !self.shared.fits(&queue, record.disk_len() as usize) {
             queue.waiting_for_room += 1;
             queue = self
                 .shared
@@ -266,6 +289,19 @@ impl LogHandle {
     }
 }
 
+/// The next place in the log. Other threads cannot append records until it is used or dropped.
+pub struct AppendGuard<'a> {
+    shared: &'a Shared,
+    queue: MutexGuard<'a, Queue>,
+}
+
+impl AppendGuard<'_> {
+    /// Queues a record.
+    pub fn append(self, record: Record) {
+        self.shared.push(self.queue, record);
+    }
+}
+
 struct Shared {
     bytes_max: usize,
     queue: Mutex<Queue>,
@@ -303,11 +339,10 @@ impl Shared {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn fits(&self, queue: &Queue, record: &Record) -> bool {
+    fn fits(&self, queue: &Queue, len: usize) -> bool {
         // Rejected callers retry when the queue is half full. It must then accept a record of any
         // length, or a record above the limit could never be appended.
-        queue.bytes <= self.bytes_max / 2
-            || queue.bytes + record.disk_len() as usize <= self.bytes_max
+        queue.bytes <= self.bytes_max / 2 || queue.bytes + len <= self.bytes_max
     }
 
     fn push(&self, mut queue: MutexGuard<'_, Queue>, record: Record) {
@@ -318,6 +353,7 @@ impl Shared {
         queue.bytes += record.disk_len() as usize;
         queue.records.push(record);
         let asleep = mem::take(&mut queue.asleep);
+        // The woken thread needs the lock at once.
         drop(queue);
         if asleep {
             self.work.notify_one();
@@ -362,6 +398,8 @@ struct Worker<D: Disk, C> {
     records: u64,
     bytes: u64,
     done: Vec<AppendedRecord>,
+    /// Time at which the work on these records began.
+    busy_since: Instant,
     /// Set if the last record was a single one within [`SPIN_TIME`], so that spinning for the next
     /// one is worthwhile.
     is_busy: bool,
@@ -437,7 +475,8 @@ impl<D: Disk, C: Completion> Worker<D, C> {
     /// Spins for a short time after a single record. Returns false if another thread needed the
     /// core.
     fn spin(&self, begun: Instant) -> bool {
-        let (mut last, end) = (begun, begun + SPIN_TIME);
+        let end = begun + SPIN_TIME;
+        let mut last = begun;
         while self.is_busy
             && self.has_other_cores
             && last < end
@@ -454,6 +493,7 @@ impl<D: Disk, C: Completion> Worker<D, C> {
     }
 
     fn commit(&mut self) -> Result<(), LogError> {
+        self.busy_since = Instant::now();
         self.prepare_next_segment();
         let mut batch = mem::take(&mut self.batch);
         for record in batch.drain(..) {
@@ -489,6 +529,7 @@ impl<D: Disk, C: Completion> Worker<D, C> {
     /// Writes, syncs and reports the records that were appended so far.
     fn report(&mut self) -> Result<(), LogError> {
         self.log.write()?;
+        // This comes before the sync, so that the followers copy the records while this node waits for its disk.
         self.completion.written(self.log.last());
         if self.done.is_empty() {
             self.release_space();
@@ -504,6 +545,7 @@ impl<D: Disk, C: Completion> Worker<D, C> {
             records: &self.done,
             bytes,
             sync_duration,
+            busy_duration: self.busy_since.elapsed(),
             end,
         });
         self.done.clear();
@@ -517,11 +559,13 @@ impl<D: Disk, C: Completion> Worker<D, C> {
         self.set_waits_for_space(true);
         loop {
             let queue = self.shared.lock();
-            let waited = self
+            let (queue, waited) = self
                 .shared
                 .work
-                .wait_timeout_while(queue, SPACE_RETRY, |queue| !queue.stopped);
-            let closed = !waited.unwrap_or_else(PoisonError::into_inner).1.timed_out();
+                .wait_timeout_while(queue, SPACE_RETRY, |queue| !queue.stopped)
+                .unwrap_or_else(PoisonError::into_inner);
+            drop(queue);
+            let closed = !waited.timed_out();
             match self.log.append(record) {
                 Err(LogError::NoSpace { .. }) if !closed => {}
                 Err(error) => return Err(error),
@@ -538,8 +582,11 @@ impl<D: Disk, C: Completion> Worker<D, C> {
         queue.waits_for_space = waits;
         // The time without space is no time in which the disk did not respond.
         let now = Instant::now();
+        self.busy_since = now;
         queue.committing_since = Some(now);
-        queue.waiting_since = queue.waiting_since.map(|_| now);
+        if let Some(since) = &mut queue.waiting_since {
+            *since = now;
+        }
         drop(queue);
         self.completion.out_of_space(waits);
     }

@@ -16,7 +16,7 @@ use warren_storage::{
     CheckpointPlan, Disk, FaultyDisk, Kind, Log, LogEnd, Options, Record, Recovered, Snapshot, Tag,
 };
 
-const SEGMENT_LEN: u32 = 8192;
+const SEGMENT_LEN: u32 = 12_288;
 const SEGMENTS: u32 = 3;
 
 /// Damages a log as `input` describes, and opens it twice.
@@ -107,6 +107,11 @@ fn valid_log(disk: &FaultyDisk) -> (Vec<Recovered>, LogEnd) {
             tag,
             id: log.last(),
             position,
+            stamp: log
+                .reader()
+                .stamp(position)
+                .expect("it is in the log")
+                .stamp,
             payload: payload.into(),
         });
         if index % 3 == 0 {
@@ -115,7 +120,7 @@ fn valid_log(disk: &FaultyDisk) -> (Vec<Recovered>, LogEnd) {
                 middle = log.end();
             }
         }
-        if log.active_segment() == SEGMENTS - 1 && position.offset > 5500 {
+        if log.active_segment() == SEGMENTS - 1 && position.offset > 9600 {
             break;
         }
     }

@@ -7,8 +7,8 @@ use warren_amqp::{
     decode_frame, queue, tx,
 };
 use warren_core::command::{
-    Attributes, EntryHeader, PublishHead, PublishNumber, Reference, encode_compaction,
-    encode_create, encode_refuse,
+    Attributes, EntryHeader, MovedMessage, PublishHead, PublishNumber, Reference,
+    encode_compaction, encode_create, encode_refuse,
 };
 use warren_core::queue::Shard;
 use warren_core::{Location, QueueId};
@@ -86,7 +86,12 @@ pub(crate) fn snapshot() -> Vec<Vec<u8>> {
     let references: Vec<_> = references.collect();
     let mut compaction = Vec::new();
     encode_compaction(
-        [(&references[..], &publishes[1][..])].into_iter(),
+        [MovedMessage {
+            references: &references,
+            from: location.into(),
+            command: &publishes[1],
+        }]
+        .into_iter(),
         &mut compaction,
     );
     // The first byte of an entry or a compaction record is the number of existing queues.

@@ -13,6 +13,7 @@ pub(crate) fn check(bytes: &[u8]) {
         len: 1 << 20,
     };
     let _ = Message::from_publish(bytes.to_vec().into());
+    let _ = Message::from_log(&bytes.to_vec().into(), at);
     // Commands of an entry name queues. The first byte is the number of existing queues.
     let Some((count, rest)) = bytes.split_first() else {
         return;

@@ -37,11 +37,13 @@ subjects:
 {{- if include "warren.tokenReviews" . }}
 {{- $name := printf "%s-token-reviews" (include "warren.fullname" .) }}
 ---
-# Right of brokers to verify tokens.
+# Right of brokers to verify tokens. Brokers outlive the release, so this role and its binding do, too.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: {{ $name }}
+  annotations:
+    helm.sh/resource-policy: keep
   labels:
     {{- include "warren.labels" . | nindent 4 }}
 rules:
@@ -54,6 +56,8 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: {{ $name }}
+  annotations:
+    helm.sh/resource-policy: keep
   labels:
     {{- include "warren.labels" . | nindent 4 }}
 roleRef:

@@ -16,5 +16,7 @@ spec:
   endpoints:
     - port: metrics
       path: /metrics
+      # The label namespace of a series is that of its MessageQueue, so that alerts reach its owners.
+      honorLabels: true
       interval: {{ .Values.metrics.serviceMonitor.interval }}
 {{- end }}

@@ -72,7 +72,7 @@ impl Default for Auth {
 impl Auth {
     /// Time for which the previous password is accepted. An invalid value, which earlier
     /// definitions accepted, counts as the default.
-    pub fn password_overlap(&self) -> Duration {
+    pub(crate) fn password_overlap(&self) -> Duration {
         let overlap =
             seconds(&self.password_overlap).or_else(|| seconds(&default_password_overlap()));
         overlap.map_or(Duration::ZERO, Duration::from_secs)
@@ -126,7 +126,7 @@ pub struct ServiceAccount {
 impl ServiceAccount {
     /// Name of its user in the broker, in the format of Kubernetes. `home` is the namespace of the
     /// MessageQueue.
-    pub fn user(&self, home: &str) -> String {
+    pub(crate) fn user(&self, home: &str) -> String {
         let namespace = if self.namespace.is_empty() {
             home
         } else {

@@ -45,8 +45,8 @@ pub struct Backup {
     ))]
     pub keep: Option<String>,
 
-    /// Time between two verifications, in which the broker downloads the latest moment and checks all
-    /// its checksums. Default: no verification.
+    /// Time between two verifications, in which the broker downloads all objects and checks
+    /// their checksums. Default: no verification.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     #[x_kube(validation = Rule::new("self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1m') && duration(self) <= duration('87600h')").message(
@@ -54,19 +54,45 @@ pub struct Backup {
     ))]
     pub verify_interval: Option<String>,
 
+    /// Time between two full copies, in which the broker uploads its whole log again. Later moments need
+    /// none of the earlier objects. Default: 168h (7 days).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 32))]
+    #[x_kube(validation = Rule::new("self.matches('^([0-9]+(h|m|s))+$') && duration(self) >= duration('1m') && duration(self) <= duration('87600h')").message(
+        "backup.fullCopyInterval must be a time from 1m to 87600h, for example 168h"
+    ))]
+    pub full_copy_interval: Option<String>,
+
+    /// Action of a broker with an empty volume that finds a backup at the destination, for example after
+    /// the loss of the Kubernetes cluster. Wait: it serves no clients. Restore: it restores the latest
+    /// moment once the writer of that backup is silent, and continues the backup. Default: Wait.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "IfExists")]
+    pub if_exists: Option<IfExists>,
+
     /// true: the broker refuses all clients, completes its backup, and reports
     /// status.backup.demotionToken for a standby. false: it serves clients again. Default: no change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub demoted: Option<bool>,
 }
 
+/// Action of a new broker that finds a backup at its destination.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IfExists {
+    /// The broker serves no clients until an administrator decides.
+    Wait,
+    /// The broker restores the backup once its writer is silent.
+    Restore,
+}
+
 impl Backup {
     /// Returns the periods in seconds, by their names in the broker's configuration.
-    pub fn periods(&self) -> impl Iterator<Item = (&'static str, u64)> {
+    pub(crate) fn periods(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let periods = [
             ("interval_seconds", &self.interval),
             ("keep_seconds", &self.keep),
             ("verify_seconds", &self.verify_interval),
+            ("full_copy_seconds", &self.full_copy_interval),
         ];
         let periods = periods.into_iter();
         periods.filter_map(|(name, period)| Some((name, seconds(period.as_ref()?)?)))
@@ -92,6 +118,10 @@ pub struct Restore {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 40), extend("format" = "date-time"))]
     pub time: Option<String>,
+
+    /// true: the restore continues without damaged objects of the backup. The broker's log lists them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub accept_loss: Option<bool>,
 }
 
 /// The backup that a new MessageQueue follows. It serves no clients until its promotion.
@@ -125,14 +155,14 @@ pub struct StandbyOf {
 
 impl StandbyOf {
     /// Returns whether the standby should take over.
-    pub fn is_promoted(&self) -> bool {
+    pub(crate) fn is_promoted(&self) -> bool {
         self.promotion_token.is_some() || self.accept_loss == Some(true)
     }
 }
 
 impl MessageQueueSpec {
     /// Returns the backup with which the broker begins.
-    pub fn restore_source(&self) -> Option<&str> {
+    pub(crate) fn restore_source(&self) -> Option<&str> {
         match (&self.standby_of, &self.restore) {
             (Some(standby), _) => Some(&standby.source),
             (None, restore) => Some(&restore.as_ref()?.source),
@@ -164,7 +194,11 @@ pub struct BackupStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_failure_reason: Option<String>,
 
-    /// Time of the last successful verification.
+    /// Moments between earliest and latest that cannot be restored, because an object is missing or damaged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damage: Option<String>,
+
+    /// Time of the last verification that found the latest moment intact.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_verified: Option<String>,
 
@@ -183,8 +217,26 @@ pub struct RestoreStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time: Option<String>,
 
-    /// Kind of the start: restore, planned (with a token) or forced (with
+    /// Kind of the start: Restore, Automatic (backup.ifExists), Planned (with a token) or Forced (with
     /// acceptLoss). Absent before that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub takeover: Option<String>,
+    #[schemars(with = "Takeover")]
+    pub takeover: Option<Takeover>,
+}
+
+/// Kind of the start from a backup. The aliases are the names in the management API.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Takeover {
+    /// The broker has restored a moment of the backup.
+    #[serde(alias = "restore")]
+    Restore,
+    /// A standby has taken over with a token, and has all messages.
+    #[serde(alias = "planned")]
+    Planned,
+    /// A standby has taken over without a token.
+    #[serde(alias = "forced")]
+    Forced,
+    /// A new broker has restored the backup at its own destination.
+    #[serde(alias = "automatic")]
+    Automatic,
 }

@@ -1,4 +1,4 @@
-//! `spec.config`: settings of the broker. Names and values are those of its configuration file.
+//! `spec.config`: settings of the broker. They are those of its configuration file, in camel case.
 
 #![expect(
     unreachable_pub,
@@ -192,7 +192,7 @@ pub struct LimitsConfig {
 pub struct LogConfig {
     /// Bytes of a segment, a multiple of 4096. Default: 1/64 of the volume, 1 to 64 MiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(range(min = 8_192, max = 1_073_741_824))]
+    #[schemars(range(min = 12_288, max = 1_073_741_824))]
     #[x_kube(validation = Rule::new("self % 4096 == 0").message(
         "config.log.segmentBytes must be a multiple of 4096"
     ))]
@@ -217,19 +217,30 @@ pub struct LoggingConfig {
     ))]
     pub filter: Option<String>,
 
-    /// Format of log lines: text or json. Default: text.
+    /// Format of log lines: Text or JSON. Default: Text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "LogFormat")]
     pub format: Option<LogFormat>,
 }
 
 /// Format of log lines.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
-#[serde(rename_all = "snake_case")]
 pub enum LogFormat {
     /// Plain text.
     Text,
     /// One JSON object per line.
+    #[serde(rename = "JSON")]
     Json,
+}
+
+impl LogFormat {
+    /// Value in the configuration file.
+    pub(crate) fn setting(self) -> &'static str {
+        match self {
+            Self::Text => "text",
+            Self::Json => "json",
+        }
+    }
 }
 
 /// Management API.
@@ -316,8 +327,8 @@ pub struct TracesConfig {
 /// TLS versions and client certificates.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new("has(self.caConfigMapRef) == (has(self.clientCertificates) && self.clientCertificates != 'none')").message(
-    "config.tls: clientCertificates optional or required needs caConfigMapRef, and only then"
+#[x_kube(validation = Rule::new("has(self.caConfigMapRef) == (has(self.clientCertificates) && self.clientCertificates != 'None')").message(
+    "config.tls: clientCertificates Optional or Required needs caConfigMapRef, and only then"
 ))]
 #[x_kube(validation = Rule::new("has(self.caConfigMapRef) || !has(self.loginFrom) && !has(self.crlConfigMapRef)").message(
     "config.tls: loginFrom and crlConfigMapRef need caConfigMapRef"
@@ -327,8 +338,9 @@ pub struct TlsConfig {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_version: Option<TlsVersion>,
 
-    /// Client certificates of AMQP connections: none, optional or required. Default: none.
+    /// Client certificates of AMQP connections: None, Optional or Required. Default: None.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "ClientCertificates")]
     pub client_certificates: Option<ClientCertificates>,
 
     /// ConfigMap with the CA certificates that issue client certificates.
@@ -339,9 +351,11 @@ pub struct TlsConfig {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub crl_config_map_ref: Option<ConfigMapKey>,
 
-    /// Name in the client certificate that is the user's name: san_uri, san_dns, san_email,
-    /// common_name or distinguished_name. Default: none, and certificates do not log in.
+    /// Name in the client certificate that is the user's name: SubjectAltNameURI,
+    /// SubjectAltNameDNS, SubjectAltNameEmail, CommonName or DistinguishedName. Default: none, and
+    /// certificates do not log in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "LoginFrom")]
     pub login_from: Option<LoginFrom>,
 }
 
@@ -358,7 +372,6 @@ pub enum TlsVersion {
 
 /// Treatment of client certificates.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
-#[serde(rename_all = "snake_case")]
 pub enum ClientCertificates {
     /// The broker asks for none.
     None,
@@ -368,18 +381,44 @@ pub enum ClientCertificates {
     Required,
 }
 
+impl ClientCertificates {
+    /// Value in the configuration file.
+    pub(crate) fn setting(self) -> &'static str {
+        match self {
+            Self::None => "none",
+            Self::Optional => "optional",
+            Self::Required => "required",
+        }
+    }
+}
+
 /// Name in a client certificate that is the user's name.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
-#[serde(rename_all = "snake_case")]
 pub enum LoginFrom {
     /// First URI of the alternative names.
+    #[serde(rename = "SubjectAltNameURI")]
     SanUri,
     /// First DNS name of the alternative names.
+    #[serde(rename = "SubjectAltNameDNS")]
     SanDns,
     /// First e-mail address of the alternative names.
+    #[serde(rename = "SubjectAltNameEmail")]
     SanEmail,
     /// Common name of the subject.
     CommonName,
     /// Whole name of the subject.
     DistinguishedName,
+}
+
+impl LoginFrom {
+    /// Value in the configuration file.
+    pub(crate) fn setting(self) -> &'static str {
+        match self {
+            Self::SanUri => "san_uri",
+            Self::SanDns => "san_dns",
+            Self::SanEmail => "san_email",
+            Self::CommonName => "common_name",
+            Self::DistinguishedName => "distinguished_name",
+        }
+    }
 }

@@ -1,4 +1,4 @@
-//! `spec.consumers`: workloads that consume a queue, scaled by its load.
+//! `spec.consumers`: workloads that consume queues, scaled by their load.
 
 #![expect(
     unreachable_pub,
@@ -11,29 +11,39 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::duration::seconds;
-use crate::scaling::desired_replicas::{Goal, ScalingRule};
-
-/// A workload that consumes a queue, scaled by the load of the queue.
+/// A workload that consumes queues, scaled by their load.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
+#[x_kube(validation = Rule::new("has(self.queue) != has(self.queues)").message(
+    "consumers: set either queue or queues"
+), validation = Rule::new("has(self.target) || !has(self.protectBusyPods) || !self.protectBusyPods").message(
+    "consumers: protectBusyPods needs a target"
+))]
 pub struct Consumer {
     /// Name of the entry. It must be unique in the MessageQueue.
     #[schemars(length(min = 1, max = 63))]
     pub name: String,
 
-    /// Virtual host of the queue. Default: /
+    /// Virtual host of the queues. Default: /
     #[serde(default = "default_vhost")]
     #[schemars(length(min = 1, max = 255))]
     pub vhost: String,
 
-    /// Name of the queue.
+    /// Name of the queue. Cannot be combined with `queues`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 255))]
-    pub queue: String,
+    pub queue: Option<String>,
+
+    /// Names or patterns of the queues. In a pattern, `*` stands for any characters. A pattern
+    /// selects up to 256 queues, and no exclusive queue, auto-delete queue or stream. Cannot be
+    /// combined with `queue`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(min = 1, max = 32), inner(length(min = 1, max = 255)))]
+    pub queues: Vec<String>,
 
     /// Object that the operator scales, in the same namespace. It must have a scale subresource.
-    /// Without a target, the operator only reports the desired number of pods in the status and as
-    /// a metric.
+    /// Several entries can name the same target, and their needs add up. Without a target, the
+    /// operator only reports the desired number of pods in the status and as a metric.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<Target>,
 
@@ -86,6 +96,12 @@ pub struct Scaling {
         "consumers: cooldown must be a time of at most 24h, for example 60s"
     ))]
     pub cooldown: String,
+
+    /// True to protect pods with unacknowledged messages from Karpenter and the Cluster Autoscaler.
+    /// The operator sets `karpenter.sh/do-not-disrupt` and
+    /// `cluster-autoscaler.kubernetes.io/safe-to-evict` on these pods. Default: false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub protect_busy_pods: bool,
 }
 
 /// An object with a scale subresource.
@@ -118,7 +134,7 @@ pub struct Target {
 impl Target {
     /// Whether the target can only be an object of its own namespace. Earlier definitions accepted
     /// any text, also paths.
-    pub fn is_valid(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         let (group, version) = self
             .api_version
             .split_once('/')
@@ -158,15 +174,19 @@ pub struct ConsumerStatus {
     /// Desired number of pods.
     pub wanted_replicas: i32,
 
-    /// Reason for the desired number: Idle, Depth, Backlog, Load, Unacked, Measuring, MinReplicas,
-    /// MaxReplicas, DownstreamSaturated, SingleActiveConsumer, Gathering, Stabilizing,
-    /// Draining, RollingOut or CoolingDown. Problems have a message: StatisticsMissing, QueueMissing,
+    /// Reason for the desired number: Idle, Paused, Depth, Backlog, Load, Unacked, Measuring, MinReplicas,
+    /// MaxReplicas, DownstreamSaturated, SingleActiveConsumer, OrderingKeys, Gathering, Stabilizing,
+    /// Draining, RollingOut or CoolingDown. Problems have a message: StatisticsMissing, QueueMissing, TooManyQueues,
     /// StreamQueue, TargetMissing, TargetTaken, TargetContested, ConsumersMissing or ScaleRefused.
     pub reason: String,
 
     /// Problem with the consumer, and its solution.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
+
+    /// Risks for running jobs. They do not prevent scaling.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<ConsumerWarning>,
 
     /// Number of messages that wait for a consumer. While the queue has messages, the value is at
     /// most a minute old.
@@ -177,6 +197,11 @@ pub struct ConsumerStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub messages_unacked: Option<i64>,
 
+    /// Age of the oldest ready or unacknowledged message at the same time, in seconds. Absent without
+    /// messages. After a restart or failover of the broker, it begins at 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oldest_message_age_seconds: Option<i64>,
+
     /// Number of messages that arrive per second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub arrivals_per_second: Option<String>,
@@ -186,36 +211,19 @@ pub struct ConsumerStatus {
     pub completions_per_second: Option<String>,
 
     /// Number of messages that one pod completes per second, as measured. The operator reads the
-    /// value after a restart.
+    /// value after a restart. Absent for an entry with several queues or a pattern.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub messages_per_second_and_pod: Option<String>,
 }
 
-impl Consumer {
-    /// The rule for the number of pods. Invalid values, which earlier definitions accepted, are
-    /// replaced by valid ones.
-    pub fn rule(&self) -> ScalingRule {
-        let scaling = &self.scaling;
-        let goal = match (&scaling.drain_within, scaling.depth_per_replica) {
-            (Some(within), _) => Goal::DrainWithin(milliseconds(within)),
-            (None, depth) => {
-                Goal::DepthPerReplica(depth.and_then(|it| u64::try_from(it).ok()).unwrap_or(1))
-            }
-        };
-        let min_replicas = u32::try_from(scaling.min_replicas).unwrap_or(0);
-        let max_replicas = u32::try_from(scaling.max_replicas).unwrap_or(0);
-        ScalingRule {
-            min_replicas,
-            max_replicas: max_replicas.max(min_replicas),
-            goal,
-            cooldown_ms: milliseconds(&scaling.cooldown),
-        }
-    }
-}
+/// A risk for the running jobs of a consumer.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct ConsumerWarning {
+    /// Kind of the risk: EarlyAcknowledgements, GracePeriodTooShort or ProtectionFailed.
+    pub reason: String,
 
-/// Milliseconds of a duration, or one minute if it is invalid.
-fn milliseconds(text: &str) -> u64 {
-    seconds(text).unwrap_or(60).saturating_mul(1_000)
+    /// The risk, and its solution.
+    pub message: String,
 }
 
 fn default_vhost() -> String {

@@ -1,7 +1,7 @@
 //! Durations in the notation of Kubernetes.
 
 /// Parses a duration such as `1h30m` into seconds. Returns `None` if it is invalid or too long.
-pub(super) fn seconds(text: &str) -> Option<u64> {
+pub(crate) fn seconds(text: &str) -> Option<u64> {
     let mut total: u64 = 0;
     let mut rest = text;
     while !rest.is_empty() {

@@ -14,6 +14,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, LabelSelector};
+use kube::core::PartialObjectMeta;
 use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -26,8 +27,10 @@ use super::management::{Management, ManagementRoute};
 use super::migration::{MigrateFrom, MigrationStatus};
 use super::monitoring::Monitoring;
 use super::network_policy::NetworkAccess;
+use super::object_problem::ObjectProblem;
+use super::pod::{BrokerAccount, DisruptionBudget, ExtraVolume, Variable};
 use super::tls::Tls;
-use super::topology::{ObjectProblem, Topology};
+use super::topology::Topology;
 use super::vhost_limits::VhostLimits;
 use super::without_defaults;
 
@@ -40,7 +43,6 @@ use super::without_defaults;
     plural = "messagequeues",
     singular = "messagequeue",
     shortname = "mq",
-    category = "all",
     category = "warren",
     namespaced,
     status = "MessageQueueStatus",
@@ -229,6 +231,36 @@ pub struct MessageQueueSpec {
     #[schemars(length(min = 1, max = 253))]
     pub priority_class_name: Option<String>,
 
+    /// RuntimeClass of the broker pods. Default: the default runtime of the node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub runtime_class_name: Option<String>,
+
+    /// Settings of the ServiceAccount `<name>-broker`. With this field, the broker pods always use it.
+    /// A change restarts the broker.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service_account: Option<BrokerAccount>,
+
+    /// Additional environment variables of the broker, for example for an object store. A change
+    /// restarts the broker.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 64))]
+    #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
+    pub env: Vec<Variable>,
+
+    /// Additional read-only volumes of the broker. A change restarts the broker.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 16))]
+    #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
+    #[x_kube(validation = Rule::new(
+        "self.all(a, self.all(b, a.name == b.name || !(a.mountPath + '/').startsWith(b.mountPath + '/')))"
+    ).message("volumes: a mountPath must not equal or contain another one"))]
+    pub volumes: Vec<ExtraVolume>,
+
+    /// Limit for voluntary evictions. Default: one broker pod at a time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod_disruption_budget: Option<DisruptionBudget>,
+
     /// User and groups of the broker pods. Default: 65532, or those that OpenShift assigns.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub security_context: Option<PodSecurity>,
@@ -257,12 +289,15 @@ pub struct MessageQueueSpec {
     pub topology_spread_constraints: Vec<TopologySpreadConstraint>,
 }
 
+/// Metadata of a MessageQueue.
+pub type QueueMeta = PartialObjectMeta<MessageQueue>;
+
 /// Annotation of a MessageQueue. With the value `true`, the operator writes only its status.
-pub const PAUSED_ANNOTATION: &str = "warrenmq.dev/paused";
+pub(crate) const PAUSED_ANNOTATION: &str = "warrenmq.dev/paused";
 
 impl MessageQueue {
     /// Whether the user has paused the operator for this MessageQueue.
-    pub fn is_paused(&self) -> bool {
+    pub(crate) fn is_paused(&self) -> bool {
         self.metadata
             .annotations
             .iter()
@@ -273,17 +308,34 @@ impl MessageQueue {
 
 impl MessageQueueSpec {
     /// Returns whether metrics with names need a token. Teams must not read the names of each other.
-    pub fn has_metrics_token(&self) -> bool {
+    pub(crate) fn has_metrics_token(&self) -> bool {
         self.allowed_namespaces.is_some()
     }
 
     /// The route to the management UI, if there is one.
-    pub fn management_route(&self) -> Option<&ManagementRoute> {
+    pub(crate) fn management_route(&self) -> Option<&ManagementRoute> {
         self.management.as_ref()?.route.as_ref()
     }
 
+    /// Whether the broker pods have their own ServiceAccount.
+    pub(crate) fn has_broker_account(&self) -> bool {
+        let needs_account = |volume: &ExtraVolume| {
+            volume.service_account_token.is_some() || volume.secret_provider_class.is_some()
+        };
+        self.accepts_service_accounts()
+            || self.service_account.is_some()
+            || self.volumes.iter().any(needs_account)
+    }
+
+    /// Whether a PodDisruptionBudget protects the broker pods.
+    pub(crate) fn has_disruption_budget(&self) -> bool {
+        self.pod_disruption_budget
+            .as_ref()
+            .is_none_or(|budget| budget.enabled)
+    }
+
     /// Whether pods can log in with the token of a ServiceAccount.
-    pub fn accepts_service_accounts(&self) -> bool {
+    pub(crate) fn accepts_service_accounts(&self) -> bool {
         !self.auth.service_accounts.is_empty() || self.allowed_namespaces.is_some()
     }
 }
@@ -317,6 +369,11 @@ impl Default for MessageQueueSpec {
             pod_labels: BTreeMap::new(),
             pod_annotations: BTreeMap::new(),
             priority_class_name: None,
+            runtime_class_name: None,
+            service_account: None,
+            env: Vec::new(),
+            volumes: Vec::new(),
+            pod_disruption_budget: None,
             security_context: None,
             node_selector: BTreeMap::new(),
             tolerations: Vec::new(),
@@ -339,6 +396,9 @@ pub enum UpgradePolicy {
 /// Volume of each broker pod.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
+#[x_kube(validation = Rule::new("has(self.annotations) ? has(oldSelf.annotations) && self.annotations == oldSelf.annotations : !has(oldSelf.annotations)").message(
+    "storage.annotations cannot be changed, because they apply when a claim is created: use `kubectl annotate` for existing claims"
+))]
 pub struct Storage {
     /// Size of the volume, for example 20Gi. At least 64Mi. It can be increased while the broker
     /// runs, if the StorageClass allows volume expansion. It cannot be decreased. Default: 10Gi.
@@ -356,6 +416,11 @@ pub struct Storage {
     #[schemars(length(min = 1, max = 253))]
     pub storage_class_name: Option<String>,
 
+    /// Annotations of new volume claims. They cannot be changed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("maxProperties" = 32))]
+    pub annotations: BTreeMap<String, String>,
+
     /// Volume after deletion of the MessageQueue. Retain keeps it, and a new MessageQueue of the
     /// same name uses it with its messages. Delete deletes it with all messages. Default: Retain.
     #[serde(default)]
@@ -367,6 +432,7 @@ impl Default for Storage {
         Self {
             size: default_storage_size(),
             storage_class_name: None,
+            annotations: BTreeMap::new(),
             deletion_policy: DeletionPolicy::default(),
         }
     }
@@ -438,6 +504,9 @@ pub struct PodSecurity {
 #[x_kube(validation = Rule::new("!has(self.loadBalancerClass) && !has(self.loadBalancerSourceRanges) || self.type == 'LoadBalancer'").message(
     "service.loadBalancerClass and service.loadBalancerSourceRanges need service.type LoadBalancer"
 ))]
+#[x_kube(validation = Rule::new("!has(self.nodePorts) || self.type != 'ClusterIP'").message(
+    "service.nodePorts needs service.type NodePort or LoadBalancer"
+))]
 pub struct Service {
     /// Type of the Service. ClusterIP is reachable only from the cluster. NodePort and LoadBalancer
     /// are also reachable from outside. Default: ClusterIP.
@@ -447,6 +516,14 @@ pub struct Service {
     /// Annotations of the Service, for example for the load balancer of a cloud provider.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
+
+    /// Additional labels of the Service.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+
+    /// Fixed ports on the nodes. Default: Kubernetes chooses them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node_ports: Option<NodePorts>,
 
     /// Nodes that accept connections from outside. With Local, only the node of the broker does, and
     /// the broker sees the addresses of clients. Default: Cluster.
@@ -471,6 +548,20 @@ pub struct Service {
         "service.loadBalancerSourceRanges must be networks, for example 192.0.2.0/24"
     ))]
     pub load_balancer_source_ranges: Vec<String>,
+}
+
+/// Ports on the nodes, by the port of the Service.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodePorts {
+    /// Node port for AMQP with TLS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 65_535))]
+    pub amqps: Option<i32>,
+
+    /// Node port for AMQP without TLS, if the broker has that port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 65_535))]
+    pub amqp: Option<i32>,
 }
 
 /// Nodes that accept connections from outside.
@@ -648,7 +739,7 @@ pub struct MessageQueueStatus {
     /// spec.topology. ConsumersReady: the broker reports the load of all consumers, and their
     /// targets can be scaled. CutOver: the source of spec.migrateFrom has neither messages nor clients. Paused: the annotation warrenmq.dev/paused stops all changes.
     /// UpgradePending: the broker pods come from another release of the operator. BackupReady: the broker
-    /// uploads new messages to spec.backup. Restored: the broker began with spec.restore or spec.standbyOf.
+    /// uploads new messages to spec.backup. Restored: the broker began with the messages of a backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,

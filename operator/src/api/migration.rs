@@ -59,15 +59,35 @@ pub struct MigratedQueue {
     /// Name of the queue.
     pub name: String,
 
-    /// waiting: clients still consume from the source. moving: its messages move. drained: the source
-    /// has no messages. failed: see the reason; the broker tries again.
-    pub state: String,
+    /// Waiting: clients still consume from the source. Moving: its messages move. Drained: the source
+    /// has no messages. Failed: see the reason; the broker tries again.
+    pub state: MigrationState,
 
     /// Number of messages at the source.
     #[serde(default)]
     pub messages: i64,
 
-    /// Reason for the state failed.
+    /// Reason for the state Failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+}
+
+/// State of a queue in a migration. The aliases are the names in the management API.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MigrationState {
+    /// Clients still consume from the source.
+    #[serde(alias = "waiting")]
+    Waiting,
+    /// The messages move.
+    #[serde(alias = "moving")]
+    Moving,
+    /// The source has no messages.
+    #[serde(alias = "drained")]
+    Drained,
+    /// The broker cannot move the messages, and tries again.
+    #[serde(alias = "failed")]
+    Failed,
+    /// A state of a broker of a newer release.
+    #[serde(other)]
+    Unknown,
 }

@@ -1,48 +1,57 @@
 //! Kubernetes API of the operator: group `warrenmq.dev`.
 //!
 //! The definitions in `crds/` and in the chart are generated from these types.
+//!
+//! Values of enums are in CamelCase, as in Kubernetes. Only a value that AMQP, RabbitMQ or an RFC
+//! defines keeps its spelling, such as `quorum`, `topic`, `classic_queues` or `RS256`.
 
 mod auth;
 mod backup;
 mod config;
 mod consumers;
-mod duration;
+pub(crate) mod duration;
 mod issuer;
 mod management;
 mod message_queue;
 mod migration;
 mod monitoring;
+pub mod names;
 mod network_policy;
+mod object_problem;
+mod pod;
+pub(crate) mod quantity;
 mod queue;
 mod queue_access;
+mod queue_settings;
 mod tls;
 mod topology;
 mod vhost_limits;
 
 pub use auth::{Auth, Permission, Rights, SecretKey, ServiceAccount, TopicPermission, User};
-pub use backup::{Backup, BackupStatus, Restore, RestoreStatus, StandbyOf};
+pub use backup::{Backup, BackupStatus, IfExists, Restore, RestoreStatus, StandbyOf, Takeover};
 pub use config::BrokerConfig;
-pub use consumers::{Consumer, ConsumerStatus, Scaling, Target};
+pub use consumers::{Consumer, ConsumerStatus, ConsumerWarning, Scaling, Target};
 pub use issuer::{ConfigMapKey, Issuer, RightsFrom, SignatureAlgorithm};
 pub use management::ManagementRoute;
+pub(crate) use message_queue::PAUSED_ANNOTATION;
 pub use message_queue::{
     Binding, CertificateAuthority, DeletionPolicy, ImagePullPolicy, IpFamilyPolicy, Member,
-    MessageQueue, MessageQueueSpec, MessageQueueStatus, PAUSED_ANNOTATION, PodSecurity,
-    ResourceAmounts, Resources, Role, Service, ServiceType, Storage, UpgradePolicy,
+    MessageQueue, MessageQueueSpec, MessageQueueStatus, PodSecurity, QueueMeta, ResourceAmounts,
+    Resources, Role, Service, ServiceType, Storage, UpgradePolicy,
 };
 
-pub use migration::{MigrateFrom, MigratedQueue, MigrationStatus, SecretRef};
+pub use migration::{MigrateFrom, MigratedQueue, MigrationState, MigrationStatus, SecretRef};
 pub use monitoring::Monitoring;
 pub use network_policy::NetworkAccess;
-pub use queue::{
-    ConsumerPods, DEAD_LETTERS_SUFFIX, MessageQueueRef, NamespaceExchange, NamespaceQueue,
-    ObjectStatus, QueueType,
-};
-pub use queue_access::{ForeignExchange, QueueAccess, QueueAccessSpec};
-pub use tls::{IssuerRef, Tls, TlsMode};
+pub use object_problem::{ObjectProblem, ObjectReason};
+pub use pod::{BrokerAccount, DisruptionBudget, ExtraVolume, Variable};
+pub use queue::{ConsumerPods, MessageQueueRef, NamespaceExchange, NamespaceQueue, QueueStatus};
+pub use queue_access::{ForeignExchange, QueueAccess, QueueAccessSpec, QueueAccessStatus};
+pub(crate) use queue_settings::DEAD_LETTERS_SUFFIX;
+pub use queue_settings::{ExchangeBinding, QueueSettings, QueueType};
+pub use tls::{IssuerRef, Lifetimes, Tls, TlsMode};
 pub use topology::{
-    Arguments, Binding as QueueBinding, DestinationType, Exchange, ObjectProblem, Policy, Queue,
-    Topology, Vhost,
+    Arguments, Binding as QueueBinding, DestinationType, Exchange, Policy, Queue, Topology, Vhost,
 };
 pub use vhost_limits::VhostLimits;
 
@@ -61,9 +70,6 @@ fn without_defaults(schema: &mut Schema) {
     })
     .transform(schema);
 }
-
-/// API group of all kinds.
-pub const GROUP: &str = "warrenmq.dev";
 
 /// The CustomResourceDefinitions of all kinds.
 pub fn crds() -> Vec<CustomResourceDefinition> {

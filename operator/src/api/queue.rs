@@ -11,15 +11,13 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{CustomResource, KubeSchema, ResourceExt};
-use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::consumers::{Scaling, Target};
+use super::consumers::{ConsumerWarning, Scaling, Target};
 use super::message_queue::DeletionPolicy;
+use super::queue_settings::{DEAD_LETTERS_SUFFIX, QueueSettings, flat_arguments};
 use super::topology::Arguments;
-
-/// End of the name of a queue for dead letters.
-pub const DEAD_LETTERS_SUFFIX: &str = ".dead-letters";
 
 /// Specification of a Queue.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
@@ -30,9 +28,10 @@ pub const DEAD_LETTERS_SUFFIX: &str = ".dead-letters";
     root = "NamespaceQueue",
     plural = "queues",
     singular = "queue",
+    shortname = "wq",
     category = "warren",
     namespaced,
-    status = "ObjectStatus",
+    status = "QueueStatus",
     derive = "PartialEq",
     doc = "Queue is a durable queue with its exchanges, bindings and dead letters, in the virtual host of its namespace in a MessageQueue.",
     annotation("helm.sh/resource-policy", "keep"),
@@ -70,6 +69,20 @@ pub const DEAD_LETTERS_SUFFIX: &str = ".dead-letters";
     ),
     validation = Rule::new("has(self.spec.name) || self.metadata.name.size() <= 200 && !self.metadata.name.startsWith('amq.')").message(
         "metadata.name is the name of the queue, so it must have at most 200 characters and not begin with amq.; or set spec.name"
+    ),
+    validation = Rule::new(
+        "(!has(self.spec.policy) || !('expires' in self.spec.policy)) && (!has(self.spec.arguments) || !('x-expires' in self.spec.arguments))"
+    ).message(
+        "expires and x-expires would delete the declared queue with its messages: use message-ttl, or delete the Queue"
+    ),
+    // A stalled Queue may need the edit to match an existing queue, or to correct a refused argument.
+    validation = Rule::new(
+        "!has(oldSelf.status) || !has(oldSelf.status.virtualHost) || has(oldSelf.status.conditions) && oldSelf.status.conditions.exists(c, c.type == 'Stalled') || \
+         (has(self.spec.type) ? self.spec.type : 'quorum') == (has(oldSelf.spec.type) ? oldSelf.spec.type : 'quorum') && \
+         (has(self.spec.orderingKey) ? has(oldSelf.spec.orderingKey) && self.spec.orderingKey == oldSelf.spec.orderingKey : !has(oldSelf.spec.orderingKey)) && \
+         (has(self.spec.arguments) ? has(oldSelf.spec.arguments) && self.spec.arguments == oldSelf.spec.arguments : !has(oldSelf.spec.arguments))"
+    ).message(
+        "type, orderingKey and arguments of a declared queue cannot be changed: use the keys of spec.policy, or create a Queue with another name and use `kubectl warren move`"
     )
 )]
 #[serde(rename_all = "camelCase")]
@@ -77,17 +90,8 @@ pub const DEAD_LETTERS_SUFFIX: &str = ".dead-letters";
     validation = Rule::new("has(self.name) ? has(oldSelf.name) && self.name == oldSelf.name : !has(oldSelf.name)").message(
         "name cannot be changed: create another Queue"
     ),
-    validation = Rule::new("!has(self.deadLetters) || !has(self.deadLetters.after) || !has(self.type) || self.type == 'quorum'").message(
-        "deadLetters.after needs the type quorum: other queues do not count deliveries"
-    ),
-    validation = Rule::new("!has(self.type) || self.type != 'stream' || !has(self.deadLetters) && !has(self.orderingKey) && !has(self.consumers)").message(
-        "a stream cannot have deadLetters, orderingKey or consumers: it keeps consumed messages"
-    ),
-    validation = Rule::new("!has(self.deadLetters) || !has(self.policy) || !('dead-letter-exchange' in self.policy) && !('dead-letter-routing-key' in self.policy)").message(
-        "deadLetters sets dead-letter-exchange and dead-letter-routing-key: remove them from policy, or remove deadLetters"
-    ),
-    validation = Rule::new("!has(self.deadLetters) || !has(self.arguments) || !('x-dead-letter-exchange' in self.arguments) && !('x-dead-letter-routing-key' in self.arguments)").message(
-        "x-dead-letter-exchange and x-dead-letter-routing-key would override deadLetters: remove them from arguments, or remove deadLetters"
+    validation = Rule::new("!has(self.type) || self.type != 'stream' || !has(self.consumers)").message(
+        "a stream cannot have consumers: it keeps consumed messages"
     )
 )]
 pub struct QueueSpec {
@@ -102,31 +106,9 @@ pub struct QueueSpec {
     ))]
     pub name: Option<String>,
 
-    /// Type of the queue: quorum, classic or stream. Without `deadLetters`, a quorum queue drops a
-    /// message that fails more than 20 times. An existing queue keeps its type. Default: quorum.
-    #[serde(default, rename = "type")]
-    pub type_: QueueType,
-
-    /// Key whose messages are delivered in order, one at a time: `routing-key` or `header:NAME`. An
-    /// existing queue keeps its key. Default: none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 128))]
-    #[x_kube(validation = Rule::new("self.matches('^(routing-key|header:.+)$')").message(
-        "orderingKey must be routing-key or header:NAME, for example header:customer"
-    ))]
-    pub ordering_key: Option<String>,
-
-    /// Further arguments as in RabbitMQ, such as x-max-priority. Values are integers or texts; the
-    /// texts true and false are booleans. An existing queue keeps its arguments.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[schemars(schema_with = "queue_arguments")]
-    pub arguments: Arguments,
-
-    /// Settings that can change while the queue exists, with the keys of a policy, such as
-    /// max-length and message-ttl.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[schemars(schema_with = "flat_arguments")]
-    pub policy: Arguments,
+    /// Type, arguments, bindings and dead letters, as in `spec.topology.queues` of a MessageQueue.
+    #[serde(flatten)]
+    pub settings: QueueSettings,
 
     /// Exchanges of this namespace. Several Queues can declare the same exchange.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -134,19 +116,14 @@ pub struct QueueSpec {
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     pub exchanges: Vec<NamespaceExchange>,
 
-    /// Bindings of the queue to exchanges of this namespace.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 32))]
-    pub bindings: Vec<ExchangeBinding>,
-
-    /// Moves rejected and expired messages to the queue `<name>.dead-letters`, which the operator
-    /// declares. Default: the broker drops them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub dead_letters: Option<DeadLetters>,
-
     /// Workload that consumes the queue. The operator scales it by the load of the queue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consumers: Option<QueueConsumers>,
+
+    /// True to pause deliveries to all consumers of the queue. Running jobs continue, and the queue still
+    /// accepts messages. They start no pods. Default: false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
 
     /// Treatment of messages when this object is deleted. With Retain, the queue stays until it has
     /// neither messages nor consumers. Delete deletes it with its messages, dead letters and
@@ -157,12 +134,12 @@ pub struct QueueSpec {
 
 impl NamespaceQueue {
     /// Name of the queue in the broker.
-    pub fn queue_name(&self) -> String {
+    pub(crate) fn queue_name(&self) -> String {
         self.spec.name.clone().unwrap_or_else(|| self.name_any())
     }
 
     /// Name of the queue for its dead letters.
-    pub fn dead_letter_name(&self) -> String {
+    pub(crate) fn dead_letter_name(&self) -> String {
         self.queue_name() + DEAD_LETTERS_SUFFIX
     }
 }
@@ -182,22 +159,12 @@ pub struct MessageQueueRef {
     pub namespace: String,
 }
 
-/// Type of a queue.
-#[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[serde(rename_all = "camelCase")]
-pub enum QueueType {
-    /// A queue that counts failed deliveries.
-    #[default]
-    Quorum,
-    /// A queue that can keep transient messages in memory.
-    Classic,
-    /// A log that keeps consumed messages.
-    Stream,
-}
-
 /// A durable exchange.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
+#[x_kube(validation = Rule::new("!has(self.subscribers) || !has(self.type) || self.type in ['topic', 'direct', 'fanout', 'headers']").message(
+    "exchanges: subscribers needs the type topic, direct, fanout or headers"
+))]
 pub struct NamespaceExchange {
     /// Name of the exchange.
     #[schemars(length(min = 1, max = 200))]
@@ -229,35 +196,15 @@ pub struct NamespaceExchange {
         inner(length(max = 63), pattern("^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"))
     )]
     pub open_to: Vec<String>,
-}
 
-/// A binding of the queue to an exchange.
-#[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
-#[serde(rename_all = "camelCase")]
-pub struct ExchangeBinding {
-    /// Name of an exchange that a Queue of this namespace declares, or of one such as amq.topic.
-    #[schemars(length(min = 1, max = 200))]
-    pub exchange: String,
-
-    /// Routing key of the binding. Default: empty.
-    #[serde(default)]
-    #[schemars(length(max = 255))]
-    pub routing_key: String,
-
-    /// Arguments as in RabbitMQ, such as x-match. Values are integers or texts.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[schemars(schema_with = "flat_arguments")]
-    pub arguments: Arguments,
-}
-
-/// Dead letters of a queue.
-#[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct DeadLetters {
-    /// Number of failed deliveries after which a message becomes a dead letter. It needs the type
-    /// quorum. Default: 21.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(range(min = 1, max = 1_000_000))]
-    pub after: Option<i32>,
+    /// Other namespaces that can bind their Queues to the exchange, and get a copy of each matching
+    /// message. Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(
+        length(max = 64),
+        inner(length(max = 63), pattern("^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"))
+    )]
+    pub subscribers: Vec<String>,
 }
 
 /// A workload that consumes the queue.
@@ -265,6 +212,7 @@ pub struct DeadLetters {
 #[serde(rename_all = "camelCase")]
 pub struct QueueConsumers {
     /// Object that the operator scales, in this namespace. It must have a scale subresource.
+    /// Several Queues can name the same target, and their needs add up.
     pub target: Target,
 
     /// Bounds and goal for the number of pods.
@@ -272,10 +220,10 @@ pub struct QueueConsumers {
     pub scaling: Scaling,
 }
 
-/// State of the object. It contains no numbers of messages, because each change would cost a write.
+/// State of a Queue. It contains no numbers of messages, because each change would cost a write.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
-pub struct ObjectStatus {
+pub struct QueueStatus {
     /// Generation of the specification that this status describes, or -1 before the first status.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
@@ -284,7 +232,7 @@ pub struct ObjectStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub virtual_host: Option<String>,
 
-    /// Pods of `spec.consumers` of a Queue.
+    /// Pods of `spec.consumers`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consumers: Option<ConsumerPods>,
 
@@ -308,34 +256,15 @@ pub struct ConsumerPods {
 
     /// Reason for the desired number, as in `status.consumers` of a MessageQueue.
     pub reason: String,
-}
 
-/// Arguments without nested values. Deep nesting exceeds the limit of the JSON decoder, so one
-/// object could stop the watch for all namespaces.
-fn flat_arguments(_: &mut SchemaGenerator) -> Schema {
-    json_schema!({
-        "type": "object",
-        "maxProperties": 16,
-        "additionalProperties": {"x-kubernetes-int-or-string": true, "maxLength": 255},
-        "x-kubernetes-validations": [key_length_rule()],
-    })
-}
+    /// Age of the oldest ready or unacknowledged message in seconds, updated once a minute. Absent
+    /// without messages. After a restart or failover of the broker, it begins at 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oldest_message_age_seconds: Option<i64>,
 
-fn key_length_rule() -> serde_json::Value {
-    serde_json::json!({
-        "rule": "self.all(key, size(key) <= 128)",
-        "message": "keys must have at most 128 characters",
-    })
-}
-
-fn queue_arguments(generator: &mut SchemaGenerator) -> Schema {
-    let mut schema = flat_arguments(generator);
-    let rules = serde_json::json!([key_length_rule(), {
-        "rule": "!('x-queue-type' in self) && !('x-ordering-key' in self)",
-        "message": "arguments: use the fields type and orderingKey instead of x-queue-type and x-ordering-key",
-    }]);
-    schema.insert("x-kubernetes-validations".into(), rules);
-    schema
+    /// Risks for running jobs. They do not prevent scaling.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<ConsumerWarning>,
 }
 
 fn default_exchange_type() -> String {

@@ -9,11 +9,12 @@
     reason = "several printer columns have the same type"
 )]
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::queue::{MessageQueueRef, ObjectStatus};
+use super::queue::{MessageQueueRef, QueueStatus};
 
 /// Specification of a QueueAccess.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
@@ -23,9 +24,10 @@ use super::queue::{MessageQueueRef, ObjectStatus};
     kind = "QueueAccess",
     plural = "queueaccesses",
     singular = "queueaccess",
+    shortname = "wqa",
     category = "warren",
     namespaced,
-    status = "ObjectStatus",
+    status = "QueueAccessStatus",
     derive = "PartialEq",
     doc = "QueueAccess lets the pods of a ServiceAccount consume from and publish to the queues of its namespace in a MessageQueue.",
     annotation("helm.sh/resource-policy", "keep"),
@@ -95,6 +97,18 @@ pub struct QueueAccessSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
     pub publish_to: Vec<ForeignExchange>,
+
+    /// Names of queues and exchanges that the pods can declare, bind, use and delete. `*` matches any
+    /// text, so ["*"] permits all names. It also permits the default exchange, which reaches all
+    /// queues of this namespace. Default: only server-named queues.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 32), inner(length(max = 255), pattern("^[ -~]+$")))]
+    pub declare: Vec<String>,
+
+    /// True to let tokens of the ServiceAccount use the management API and `kubectl warren`. They see
+    /// all queues of this namespace, and can change what the other fields permit. Default: false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub management: bool,
 }
 
 /// An exchange of another namespace.
@@ -109,4 +123,36 @@ pub struct ForeignExchange {
     /// Name of the exchange.
     #[schemars(length(min = 1, max = 200))]
     pub exchange: String,
+}
+
+/// State of a QueueAccess.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
+#[serde(rename_all = "camelCase")]
+pub struct QueueAccessStatus {
+    /// Generation of the specification that this status describes, or -1 before the first status.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub observed_generation: Option<i64>,
+
+    /// Virtual host of the namespace. Absent until the MessageQueue has accepted this object.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub virtual_host: Option<String>,
+
+    /// Conditions of the object. Ready: the broker matches the specification. Reconciling: the
+    /// operator waits for the broker or for another object. Stalled: a user must solve a problem.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
+    pub conditions: Vec<Condition>,
+}
+
+/// The operator computes the statuses of both kinds in the same way. Without consumers, they have
+/// the same JSON.
+impl From<QueueAccessStatus> for QueueStatus {
+    fn from(status: QueueAccessStatus) -> Self {
+        Self {
+            observed_generation: status.observed_generation,
+            virtual_host: status.virtual_host,
+            consumers: None,
+            conditions: status.conditions,
+        }
+    }
 }

@@ -12,7 +12,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::duration::seconds;
-use crate::tls::Lifetimes;
 
 /// Encryption of connections to the broker.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
@@ -139,6 +138,17 @@ impl Tls {
             overlap: duration_or(&self.ca_overlap, &default_ca_overlap()).max(CA_OVERLAP_MIN),
         }
     }
+}
+
+/// Lifetimes of certificates, and the overlap of two CAs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lifetimes {
+    /// Lifetime of a broker certificate. The operator renews it after two thirds.
+    pub certificate: Duration,
+    /// Lifetime of a CA certificate. The operator adds the next CA after two thirds.
+    pub ca: Duration,
+    /// Time from adding a CA until it signs, and from then on until the previous CA is removed.
+    pub overlap: Duration,
 }
 
 fn duration_or(text: &str, default: &str) -> Duration {

@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use super::auth::default_vhost;
 use super::message_queue::DeletionPolicy;
+use super::queue_settings::{QueueSettings, QueueType};
 use super::vhost_limits::VhostLimits;
 use super::without_defaults;
 
@@ -52,13 +53,14 @@ pub struct Topology {
     #[schemars(transform = without_defaults)]
     pub queues: Vec<Queue>,
 
-    /// Bindings.
+    /// Bindings of exchanges, and of queues that are not in `queues`. A queue in that list can also
+    /// have its own `bindings`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 256))]
     #[schemars(transform = without_defaults)]
     pub bindings: Vec<Binding>,
 
-    /// Policies.
+    /// Policies for several queues or exchanges. A queue in `queues` can also have its own `policy`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     #[x_kube(validation = Rule::new("self.all(a, self.exists_one(b, a.name == b.name && (has(a.vhost) ? a.vhost : '/') == (has(b.vhost) ? b.vhost : '/')))").message(
@@ -81,26 +83,15 @@ pub struct Vhost {
     #[schemars(length(max = 1024))]
     pub description: String,
 
-    /// Type of queues without x-queue-type.
+    /// Type of new queues that are durable, not auto-delete, and declared without a type. Default:
+    /// the operator does not change it, and a new virtual host has classic queues.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub default_queue_type: Option<DefaultQueueType>,
+    #[schemars(with = "QueueType")]
+    pub default_queue_type: Option<QueueType>,
 
     /// Limits of the virtual host. Default: the operator does not change its limits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<VhostLimits>,
-}
-
-/// Type of new queues that are durable, not auto-delete, and have no x-queue-type. Default: the
-/// operator does not change it, and a new virtual host has classic queues.
-#[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
-#[serde(rename_all = "lowercase")]
-pub enum DefaultQueueType {
-    /// A classic queue.
-    Classic,
-    /// A quorum queue.
-    Quorum,
-    /// A stream.
-    Stream,
 }
 
 /// An exchange.
@@ -147,9 +138,15 @@ pub struct Exchange {
     pub arguments: Arguments,
 }
 
-/// A queue.
+/// A queue. Besides its name and lifetime, it has the same settings as the kind Queue.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
+#[x_kube(validation = Rule::new("!has(self.deadLetters) || !has(self.deadLetters.after) || has(self.type)").message(
+    "topology.queues: deadLetters.after needs the type quorum: set the field type"
+))]
+#[x_kube(validation = Rule::new("!has(self.bindings) || self.bindings.all(binding, !has(binding.__namespace__))").message(
+    "topology.queues: only a binding of the kind Queue can name a namespace"
+))]
 pub struct Queue {
     /// Name of the virtual host. Default: /
     #[serde(default = "default_vhost")]
@@ -172,11 +169,9 @@ pub struct Queue {
     #[serde(default)]
     pub auto_delete: bool,
 
-    /// Arguments as in RabbitMQ, such as x-message-ttl. The broker cannot change the arguments of
-    /// an existing queue. Use a policy for settings that can change.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[schemars(schema_with = "arguments")]
-    pub arguments: Arguments,
+    /// Type, arguments, bindings and dead letters, as in a Queue.
+    #[serde(flatten)]
+    pub settings: QueueSettings,
 }
 
 /// A binding.
@@ -272,20 +267,6 @@ pub struct Policy {
     pub definition: Arguments,
 }
 
-/// An object that differs from its declaration.
-#[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-#[serde(rename_all = "camelCase")]
-pub struct ObjectProblem {
-    /// Type and name of the object, such as queue orders in /.
-    pub object: String,
-
-    /// Reason: Refused, NotDeleted, Inherited or TooLong.
-    pub reason: String,
-
-    /// Description of the problem, and its solution.
-    pub message: String,
-}
-
 fn arguments(_: &mut SchemaGenerator) -> Schema {
     json_schema!({"type": "object", "maxProperties": 64, "x-kubernetes-preserve-unknown-fields": true})
 }
@@ -294,6 +275,7 @@ fn definition(_: &mut SchemaGenerator) -> Schema {
     json_schema!({"type": "object", "minProperties": 1, "maxProperties": 64, "x-kubernetes-preserve-unknown-fields": true})
 }
 
+/// Applications repeat these declarations, and most client libraries have this default.
 fn default_exchange_type() -> String {
     "direct".into()
 }

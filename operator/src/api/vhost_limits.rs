@@ -10,7 +10,7 @@ use kube::KubeSchema;
 use schemars::{Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
-use crate::platform::quantity;
+use super::quantity;
 
 /// Limits of a virtual host. An absent field is no limit.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
@@ -40,7 +40,7 @@ pub struct VhostLimits {
 
 impl VhostLimits {
     /// All limits by their names in the management API.
-    pub fn by_name(&self) -> [(&'static str, Option<i64>); 4] {
+    pub(crate) fn by_name(&self) -> [(&'static str, Option<i64>); 4] {
         let bytes = |amount: &Option<Quantity>| quantity::whole(&amount.as_ref()?.0);
         [
             ("max-queues", self.queues.map(i64::from)),

@@ -5,11 +5,9 @@ use std::time::{Duration, Instant};
 use http::Method;
 use serde_json::Value;
 
+use crate::api::names::QueueRef;
 use crate::api::{BackupStatus, MessageQueueSpec, RestoreStatus};
-use crate::auth::credentials::Credentials;
 use crate::broker_api::{BrokerApi, BrokerError, Endpoint};
-use crate::names::QueueRef;
-use crate::resources::METRICS_PORT;
 
 const PATH: &str = "/api/warren/backup";
 const DEMOTION_PATH: &str = "/api/warren/backup/demotion";
@@ -28,8 +26,8 @@ const TEXT_LENGTH_MAX: usize = 2 << 10;
 pub struct BackupSpec {
     has_backup: bool,
     demoted: Option<bool>,
-    /// The backup that the broker restores or follows.
-    source: Option<String>,
+    /// True if the broker restores or follows another backup.
+    has_source: bool,
 }
 
 impl BackupSpec {
@@ -38,13 +36,13 @@ impl BackupSpec {
         Self {
             has_backup: spec.backup.is_some(),
             demoted: spec.backup.as_ref().and_then(|backup| backup.demoted),
-            source: spec.restore_source().map(str::to_owned),
+            has_source: spec.restore_source().is_some(),
         }
     }
 
-    /// Returns whether the broker may download a backup while it is not ready.
+    /// Returns whether the broker may download a backup while it is not ready. That includes its own one.
     pub(super) fn restores(&self) -> bool {
-        self.source.is_some()
+        self.has_source || self.has_backup
     }
 }
 
@@ -57,10 +55,12 @@ pub enum BackupReport {
         status: RestoreStatus,
         /// The reason why it cannot continue.
         problem: Option<String>,
+        /// True if it has an empty volume and waits, because its own destination may have a backup.
+        is_waiting: bool,
     },
     /// The cluster has a leader.
     Running {
-        /// `starting`, `archiving`, `failing` or `refused`, with the status. `None`: the leader writes no backup.
+        /// `starting`, `archiving`, `damaged`, `failing` or `refused`, with the status. `None`: the leader writes no backup.
         backup: Option<(String, BackupStatus)>,
         /// `None`: the cluster began without messages.
         restored: Option<RestoreStatus>,
@@ -117,12 +117,12 @@ pub(super) async fn check(
     spec: &BackupSpec,
     endpoint: Option<&Endpoint>,
 ) -> Result<Option<BackupReport>, BrokerError> {
-    match (endpoint, &spec.source) {
-        (Some(endpoint), source) if spec.has_backup || source.is_some() => {
-            running(&BrokerApi::new(endpoint)?, spec).await.map(Some)
-        }
-        (None, Some(source)) => downloading(queue, source).await.map(Some),
-        _ => Ok(None),
+    if !spec.restores() {
+        return Ok(None);
+    }
+    match endpoint {
+        Some(endpoint) => running(&BrokerApi::new(endpoint)?, spec).await.map(Some),
+        None => downloading(queue).await.map(Some),
     }
 }
 
@@ -140,6 +140,7 @@ async fn running(api: &BrokerApi, spec: &BackupSpec) -> Result<BackupReport, Bro
         bytes: backup["bytes"].as_i64().unwrap_or_default(),
         last_failure: text(&backup["last_failure"]),
         last_failure_reason: text(&backup["last_failure_reason"]),
+        damage: text(&backup["damage"]),
         last_verified: text(&backup["last_verified"]),
         demotion_token: text(&backup["demotion_token"]).filter(|_| spec.demoted != Some(false)),
     };
@@ -148,30 +149,23 @@ async fn running(api: &BrokerApi, spec: &BackupSpec) -> Result<BackupReport, Bro
         restored: text(&restored["source"]).map(|source| RestoreStatus {
             source,
             time: text(&restored["time"]),
-            takeover: text(&restored["takeover"]),
+            takeover: serde_json::from_value(restored["takeover"].clone()).ok(),
         }),
         is_demoted: spec.demoted.unwrap_or(is_demoted),
     })
 }
 
-async fn downloading(queue: &QueueRef, source: &str) -> Result<BackupReport, BrokerError> {
-    // The metrics port has no TLS, so it must not receive a password.
-    let api = BrokerApi::new(&Endpoint {
-        address: format!("{}:{METRICS_PORT}", queue.node_host(0)),
-        ca_certificates: None,
-        credentials: Credentials {
-            username: String::new(),
-            password: String::new(),
-        },
-    })?;
+async fn downloading(queue: &QueueRef) -> Result<BackupReport, BrokerError> {
+    let api = BrokerApi::of_metrics_port(&queue.node_host(0))?;
     let progress = call(&api, Method::GET, PROGRESS_PATH).await?;
     Ok(BackupReport::Downloading {
         status: RestoreStatus {
-            source: source.to_owned(),
+            source: text(&progress["source"]).unwrap_or_default(),
             time: text(&progress["time"]),
             takeover: None,
         },
         problem: text(&progress["problem"]),
+        is_waiting: progress["waiting"] == true,
     })
 }
 

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::object::BrokerObject;
 use super::password::Password;
+use super::queues::expanded;
 use crate::api::{DeletionPolicy, Exchange, Policy, Queue, QueueBinding, Rights, Topology, Vhost};
 
 /// Users and topology that a broker should have.
@@ -62,7 +63,7 @@ impl DesiredState {
     }
 
     /// All objects, in the order in which they are created.
-    pub fn objects(&self) -> Vec<BrokerObject> {
+    pub(crate) fn objects(&self) -> Vec<BrokerObject> {
         let mut objects: Vec<_> = self.vhosts().into_iter().map(into_object).collect();
         let users = self.users.iter();
         objects.extend(users.map(|user| BrokerObject::User(user.name.clone())));
@@ -81,26 +82,35 @@ impl DesiredState {
     pub fn topology(&self) -> Vec<Declaration> {
         let Topology {
             deletion_policy: _,
-            vhosts,
+            vhosts: _,
             exchanges,
             queues,
             bindings,
             policies,
-        } = &self.topology;
+        } = expanded(&self.topology);
         let mut declarations: Vec<_> = policies.iter().map(policy).collect();
         declarations.extend(exchanges.iter().map(exchange));
-        declarations.extend(queues.iter().map(|declared| queue(declared, vhosts)));
+        declarations.extend(queues.iter().map(queue));
         declarations.extend(bindings.iter().map(binding));
         declarations
     }
 
     /// Returns whether the operator deletes `object` when it is no longer declared.
-    pub fn deletes(&self, object: &BrokerObject) -> bool {
+    pub(crate) fn deletes(&self, object: &BrokerObject) -> bool {
         match object {
             BrokerObject::User(_) => true,
             BrokerObject::Vhost(name) if name == "/" => false,
+            // A `policy` that was removed from a queue must not go on to expire or drop messages.
+            BrokerObject::Policy(vhost, name) if self.has_queue(vhost, name) => true,
             _ => self.topology.deletion_policy == DeletionPolicy::Delete,
         }
+    }
+
+    fn has_queue(&self, vhost: &str, name: &str) -> bool {
+        self.topology
+            .queues
+            .iter()
+            .any(|queue| queue.vhost == vhost && queue.name == name)
     }
 }
 
@@ -156,26 +166,18 @@ fn exchange(exchange: &Exchange) -> Declaration {
     }
 }
 
-fn queue(queue: &Queue, vhosts: &[Vhost]) -> Declaration {
+/// The declaration of an [`expanded`] queue.
+fn queue(queue: &Queue) -> Declaration {
     let Queue {
         vhost,
         name,
         durable,
         auto_delete,
-        arguments,
+        settings,
     } = queue;
-    // A changed default then changes the declaration, so a queue of another type is reported at once.
-    let mut arguments = arguments.clone();
-    let declared = vhosts.iter().find(|declared| declared.name == *vhost);
-    let default = declared.and_then(|declared| declared.default_queue_type);
-    // Quorum queues and streams are always durable and never auto-delete.
-    if let Some(kind) = default.filter(|_| *durable && !auto_delete) {
-        let argument = arguments.entry("x-queue-type".to_owned());
-        argument.or_insert_with(|| json!(kind));
-    }
     Declaration {
         object: BrokerObject::Queue(vhost.clone(), name.clone()),
-        body: json!({"durable": durable, "auto_delete": auto_delete, "arguments": arguments}),
+        body: json!({"durable": durable, "auto_delete": auto_delete, "arguments": settings.arguments}),
     }
 }
 

@@ -47,7 +47,7 @@ impl Records {
     }
 
     /// Takes ownership of the inherited objects that are among `declared`.
-    pub fn adopt(&mut self, declared: &[BrokerObject]) {
+    pub(crate) fn adopt(&mut self, declared: &[BrokerObject]) {
         let declared: HashSet<String> = declared.iter().map(key).collect();
         for object in std::mem::take(&mut self.inherited) {
             if declared.contains(&key(&object)) {
@@ -114,7 +114,7 @@ pub struct Inventory {
 
 impl Inventory {
     /// The list for `spec.auth` and `spec.topology` of the MessageQueue with the UID `owner`.
-    pub fn of_message_queue(owner: &str) -> Self {
+    pub(crate) fn of_message_queue(owner: &str) -> Self {
         Self {
             name: "warren_declared".into(),
             owner: owner.to_owned(),
@@ -231,12 +231,12 @@ async fn read_part(api: &BrokerApi, path: &str) -> Result<Option<Part>, BrokerEr
 }
 
 /// Returns whether the object fits into a part. Only a binding with long arguments does not.
-pub fn has_room_for(object: &BrokerObject) -> bool {
+pub(crate) fn has_room_for(object: &BrokerObject) -> bool {
     length(object) <= PART_LENGTH_MAX
 }
 
 /// Size of the object and its separator, in bytes of JSON.
-pub fn length(object: &BrokerObject) -> usize {
+pub(crate) fn length(object: &BrokerObject) -> usize {
     serde_json::to_string(object).map_or(0, |text| text.len() + 1)
 }
 

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::Secret;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::api::{MigrateFrom, MigratedQueue, MigrationStatus};
+use crate::api::{MigrateFrom, MigratedQueue, MigrationState, MigrationStatus};
 use crate::broker_api::{Answer, BrokerApi, BrokerError};
 
 const PATH: &str = "/api/warren/migration";
@@ -23,13 +23,13 @@ const QUEUES_MAX: usize = 256;
 
 /// State of the migration in the broker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MigrationReport {
+pub(crate) struct MigrationReport {
     /// Progress of all queues.
-    pub status: MigrationStatus,
+    pub(crate) status: MigrationStatus,
     /// True if the source has neither messages nor clients.
-    pub is_complete: bool,
+    pub(crate) is_complete: bool,
     /// Reason why the migration does not begin, or why the source cannot be read.
-    pub problem: Option<String>,
+    pub(crate) problem: Option<String>,
 }
 
 impl MigrationReport {
@@ -118,7 +118,7 @@ struct Migration {
 fn report(migration: Migration) -> MigrationReport {
     let mut queues = migration.queues;
     // The sort is stable.
-    queues.sort_by_key(|queue| queue.state == "drained");
+    queues.sort_by_key(|queue| queue.state == MigrationState::Drained);
     queues.truncate(QUEUES_MAX);
     MigrationReport {
         status: MigrationStatus {

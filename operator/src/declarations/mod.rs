@@ -10,10 +10,11 @@
 pub mod backup;
 pub mod desired;
 pub mod inventory;
-pub mod migration;
+pub(crate) mod migration;
 pub mod object;
 pub mod password;
-pub mod read_limiter;
+pub(crate) mod queues;
+mod read_limiter;
 pub mod sync;
 pub mod tasks;
 mod worker;

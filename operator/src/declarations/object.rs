@@ -7,6 +7,13 @@ use serde::{Deserialize, Serialize};
 use crate::api::{Arguments, DestinationType};
 use crate::broker_api::encoded;
 
+/// Start of the name of the policy with the subscribers of an exchange. The policy of a queue has the name of its queue, which
+/// cannot begin with `amq.`.
+pub(crate) const SUBSCRIBERS_POLICY: &str = "amq.subscribers.";
+
+/// Argument of a subscription exchange, with the virtual host of its source.
+pub(crate) const SOURCE_VHOST: &str = "x-source-vhost";
+
 /// Identity of an object in a broker. The inventory in the broker contains it in this form, so the
 /// form must never change.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq)]
@@ -74,7 +81,7 @@ impl BrokerObject {
 
     /// Fields that a declaration determines, as a query for the management API. Other fields, such
     /// as the number of messages, are ignored.
-    pub fn fields(&self) -> &'static str {
+    pub(crate) fn fields(&self) -> &'static str {
         match self {
             Self::Vhost(_) => "description,tags,default_queue_type",
             Self::User(_) => "tags,password_hash,hashing_algorithm",
@@ -83,6 +90,19 @@ impl BrokerObject {
             Self::Queue(..) => "durable,auto_delete,exclusive,arguments",
             Self::Binding { .. } => "routing_key,arguments,properties_key",
         }
+    }
+
+    /// Returns the name of the exchange if this is the policy with its subscribers.
+    pub(crate) fn subscribed_exchange(&self) -> Option<&str> {
+        match self {
+            Self::Policy(_, name) => name.strip_prefix(SUBSCRIBERS_POLICY),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the object gives access to messages: a user, or a policy with subscribers.
+    pub(crate) fn grants_access(&self) -> bool {
+        self.is_user() || self.subscribed_exchange().is_some()
     }
 
     /// Returns whether the object is a user.

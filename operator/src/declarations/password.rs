@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
 /// Name of this algorithm in the management API.
-pub const ALGORITHM: &str = "warren_password_hashing_argon2id";
+pub(crate) const ALGORITHM: &str = "warren_password_hashing_argon2id";
 
 const SALT_LENGTH: usize = 16;
 const DIGEST_LENGTH: usize = 32;
@@ -38,11 +38,11 @@ impl fmt::Debug for Password {
 /// Error while hashing a password.
 #[derive(Debug, thiserror::Error)]
 #[error("the password cannot be hashed")]
-pub struct HashError;
+pub(crate) struct HashError;
 
 /// Runs `work`, which hashes a password, on a thread of its own. Calls run one after the other, and
 /// waiting calls use no thread. Returns `None` only while the operator ends.
-pub async fn run_exclusively<T: Send + 'static>(
+pub(crate) async fn run_exclusively<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
     let permit = HASHING.acquire().await.ok()?;
@@ -57,14 +57,14 @@ pub async fn run_exclusively<T: Send + 'static>(
 ///
 /// # Errors
 /// The operating system gives no random bytes, or the password is longer than 4 GiB.
-pub fn hash(password: &Password) -> Result<String, HashError> {
+pub(crate) fn hash(password: &Password) -> Result<String, HashError> {
     let mut salt = [0; SALT_LENGTH];
     rand::fill(&mut salt).map_err(|_| HashError)?;
     let digest = digest(&salt, password)?;
     Ok(BASE64_STANDARD.encode([&salt[..], &digest].concat()))
 }
 
-/// Returns whether `hash` belongs to the password. It takes as long as [`hash`].
+/// Returns whether `hash` belongs to the password. It takes as long as `hash`.
 pub fn is_hash_of(hash: &str, password: &Password) -> bool {
     let Ok(bytes) = BASE64_STANDARD.decode(hash) else {
         return false;

@@ -12,21 +12,21 @@ use tokio::sync::Mutex;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
 /// Shortest time between two reads. It matters after a start, when the operator knows no password.
-pub const READ_INTERVAL: Duration = Duration::from_millis(10);
+pub(crate) const READ_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Time that each object adds to the period after which all of them are read again: 20 reads per
 /// second.
 const PERIOD_PER_OBJECT: Duration = Duration::from_millis(50);
 
 /// Limit that all MessageQueues share.
-pub struct ReadLimiter {
+pub(crate) struct ReadLimiter {
     interval: Mutex<Interval>,
     objects: AtomicU32,
 }
 
 impl ReadLimiter {
     /// A limiter without objects.
-    pub fn new() -> Arc<Self> {
+    pub(crate) fn new() -> Arc<Self> {
         let mut interval = interval(READ_INTERVAL);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Arc::new(Self {
@@ -37,14 +37,14 @@ impl ReadLimiter {
 }
 
 /// The objects that one MessageQueue reads.
-pub struct ReadQuota {
+pub(crate) struct ReadQuota {
     limiter: Arc<ReadLimiter>,
     objects: u32,
 }
 
 impl ReadQuota {
     /// A quota without objects.
-    pub fn new(limiter: &Arc<ReadLimiter>) -> Self {
+    pub(crate) fn new(limiter: &Arc<ReadLimiter>) -> Self {
         Self {
             limiter: limiter.clone(),
             objects: 0,
@@ -52,12 +52,12 @@ impl ReadQuota {
     }
 
     /// Waits until the next read is allowed.
-    pub async fn wait(&self) {
+    pub(crate) async fn wait(&self) {
         self.limiter.interval.lock().await.tick().await;
     }
 
     /// Sets the number of objects. Returns the time after which they may be read again.
-    pub fn set_objects(&mut self, objects: u32) -> Duration {
+    pub(crate) fn set_objects(&mut self, objects: u32) -> Duration {
         let total = &self.limiter.objects;
         let others = total.fetch_sub(self.objects, Ordering::Relaxed) - self.objects;
         self.objects = objects;

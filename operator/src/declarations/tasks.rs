@@ -14,11 +14,10 @@ use super::migration::MigrationReport;
 use super::read_limiter::{ReadLimiter, ReadQuota};
 use super::sync::SyncReport;
 use super::worker::{Channels, Worker};
-use crate::api::{Auth, MessageQueue, MigrateFrom, ObjectProblem, Topology};
-use crate::auth::default_user::NextPassword;
+use crate::api::names::QueueRef;
+use crate::api::{Auth, MessageQueue, MigrateFrom, ObjectProblem, QueueMeta, Topology};
+use crate::broker_api::credentials::NextPassword;
 use crate::broker_api::{Alarm, BrokerProblem, Endpoint};
-use crate::controller::QueueMeta;
-use crate::names::QueueRef;
 
 /// Input of a task: the declarations and the broker's address.
 #[derive(Clone, Debug, PartialEq)]
@@ -160,7 +159,7 @@ impl DeclarationTasks {
 
     /// Updates all settings except the declarations. The operator uses it while it refuses the
     /// specification: the last valid declarations stay in place.
-    pub fn update_endpoint(&self, queue: &QueueRef, spec: DeclarationSpec) {
+    pub(crate) fn update_endpoint(&self, queue: &QueueRef, spec: DeclarationSpec) {
         let known = self
             .tasks()
             .get(queue)
@@ -205,21 +204,21 @@ impl DeclarationTasks {
     }
 
     /// Active alarms of the broker.
-    pub fn alarms(&self, queue: &MessageQueue) -> BTreeSet<Alarm> {
+    pub(crate) fn alarms(&self, queue: &MessageQueue) -> BTreeSet<Alarm> {
         self.output(&QueueRef::of(queue))
             .map(|output| lock(&output).alarms.clone())
             .unwrap_or_default()
     }
 
     /// Problems of the brokers that a user has to solve.
-    pub fn problems(&self, queue: &MessageQueue) -> Vec<BrokerProblem> {
+    pub(crate) fn problems(&self, queue: &MessageQueue) -> Vec<BrokerProblem> {
         self.output(&QueueRef::of(queue))
             .map(|output| lock(&output).problems.clone())
             .unwrap_or_default()
     }
 
     /// State of the migration from another broker, if it is known.
-    pub fn migration(&self, queue: &MessageQueue) -> Option<MigrationReport> {
+    pub(crate) fn migration(&self, queue: &MessageQueue) -> Option<MigrationReport> {
         let output = self.output(&QueueRef::of(queue))?;
         lock(&output).migration.clone()
     }
@@ -231,7 +230,7 @@ impl DeclarationTasks {
     }
 
     /// Changes in the broker since the last call.
-    pub fn take_changes(&self, queue: &MessageQueue) -> SyncReport {
+    pub(crate) fn take_changes(&self, queue: &MessageQueue) -> SyncReport {
         let output = self.output(&QueueRef::of(queue));
         output
             .map(|output| std::mem::take(&mut lock(&output).changes))
@@ -250,7 +249,7 @@ impl DeclarationTasks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::auth::credentials::Credentials;
+    use crate::broker_api::credentials::Credentials;
     use crate::declarations::read_limiter::READ_INTERVAL;
     use http::{Request, Response};
     use kube::client::Body;

@@ -36,14 +36,12 @@ use super::password::Password;
 use super::read_limiter::ReadQuota;
 use super::sync::{SyncCache, SyncReport, synchronize};
 use super::tasks::{DeclarationSpec, DeclarationStatus, SharedOutput, lock};
-use crate::api::{Auth, MigrateFrom, ObjectProblem, SecretKey, Topology};
-use crate::auth::credentials::Credentials;
+use crate::api::names::{FIELD_MANAGER, QueueRef};
+use crate::api::{Auth, MigrateFrom, ObjectProblem, ObjectReason, QueueMeta, SecretKey, Topology};
+use crate::broker_api::credentials::Credentials;
 use crate::broker_api::{Alarm, BrokerApi, BrokerError, BrokerProblem, Endpoint};
-use crate::controller::QueueMeta;
-use crate::names::{FIELD_MANAGER, QueueRef};
-use crate::platform::api_server::{error_message, with_timeout};
+use crate::platform::api_server::{KubernetesObject, error_message, with_timeout};
 use crate::platform::backoff::jittered;
-use crate::resources::owned::KubernetesObject;
 
 /// Time between two checks of the broker, and of Secrets if there are few of them.
 const PERIOD: Duration = Duration::from_secs(5);
@@ -231,7 +229,7 @@ impl Worker {
         }
         let problem = ObjectProblem {
             object: "broker".into(),
-            reason: "BrokerSilent".into(),
+            reason: ObjectReason::BrokerSilent,
             message: error.to_string(),
         };
         // Token issuers are part of the broker's configuration and need no call.

@@ -1,16 +1,47 @@
 //! Requests to the API server: time limits and error messages.
 
+use std::fmt::Debug;
 use std::future::Future;
 use std::time::Duration;
 
+use k8s_openapi::NamespaceResourceScope;
+use kube::Resource;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
 /// Time limit for a request that the operator repeats. The client itself waits for ever.
-pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A namespaced Kubernetes type that the operator can read, watch and write.
+pub trait KubernetesObject:
+    Resource<DynamicType = (), Scope = NamespaceResourceScope>
+    + Clone
+    + Debug
+    + Serialize
+    + DeserializeOwned
+    + Send
+    + Sync
+    + 'static
+{
+}
+
+impl<K> KubernetesObject for K where
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
+        + Clone
+        + Debug
+        + Serialize
+        + DeserializeOwned
+        + Send
+        + Sync
+        + 'static
+{
+}
 
 /// Waits for the response to `request`, but not longer than `limit`.
 ///
 /// # Errors
 /// The errors of the request, or [`kube::Error::Service`] after the limit.
-pub async fn with_timeout<T>(
+pub(crate) async fn with_timeout<T>(
     limit: Duration,
     request: impl Future<Output = Result<T, kube::Error>>,
 ) -> Result<T, kube::Error> {
@@ -25,14 +56,14 @@ pub async fn with_timeout<T>(
 
 /// Returns whether the API server rejected the request. A retry fails too until a user changes the
 /// cluster.
-pub fn is_rejection(error: &kube::Error) -> bool {
+pub(crate) fn is_rejection(error: &kube::Error) -> bool {
     // Temporary: an expired token, a timeout, a concurrent write, overload.
     const TEMPORARY: [u16; 4] = [401, 408, 409, 429];
     matches!(error, kube::Error::Api(status) if (400..500).contains(&status.code) && !TEMPORARY.contains(&status.code))
 }
 
 /// The message for users in an error of the Kubernetes client.
-pub fn error_message(error: &kube::Error) -> String {
+pub(crate) fn error_message(error: &kube::Error) -> String {
     match error {
         kube::Error::Api(status) => status.message.clone(),
         other => other.to_string(),

@@ -16,7 +16,7 @@ const DELAY_MIN: Duration = Duration::from_millis(500);
 const DELAY_MAX: Duration = Duration::from_secs(300);
 
 /// Consecutive failures of each object, by a key `K`.
-pub struct Backoff<K> {
+pub(crate) struct Backoff<K> {
     failures: Mutex<HashMap<K, u32>>,
 }
 
@@ -30,7 +30,7 @@ impl<K> Default for Backoff<K> {
 
 impl<K: Clone + Eq + Hash> Backoff<K> {
     /// Records a failure and returns the delay until the next attempt.
-    pub fn failed(&self, object: &K) -> Duration {
+    pub(crate) fn failed(&self, object: &K) -> Duration {
         let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
         let count = failures.entry(object.clone()).or_default();
         *count = count.saturating_add(1);
@@ -38,13 +38,13 @@ impl<K: Clone + Eq + Hash> Backoff<K> {
     }
 
     /// Resets the failures of an object.
-    pub fn succeeded(&self, object: &K) {
+    pub(crate) fn succeeded(&self, object: &K) {
         let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
         failures.remove(object);
     }
 
     /// Forgets all objects that do not exist.
-    pub fn retain(&self, exists: impl Fn(&K) -> bool) {
+    pub(crate) fn retain(&self, exists: impl Fn(&K) -> bool) {
         let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
         failures.retain(|object, _| exists(object));
     }
@@ -52,7 +52,7 @@ impl<K: Clone + Eq + Hash> Backoff<K> {
 
 /// Consecutive failures of one operation, and the time of its next attempt.
 #[derive(Debug)]
-pub struct Retry {
+pub(crate) struct Retry {
     failures: u32,
     due: Option<Instant>,
     delay_max: Duration,
@@ -60,7 +60,7 @@ pub struct Retry {
 
 impl Retry {
     /// An operation without failures, whose delays are at most `delay_max`.
-    pub fn at_least_every(delay_max: Duration) -> Self {
+    pub(crate) fn at_least_every(delay_max: Duration) -> Self {
         Self {
             failures: 0,
             due: None,
@@ -69,12 +69,12 @@ impl Retry {
     }
 
     /// Returns whether the next attempt is due.
-    pub fn is_due(&self, now: Instant) -> bool {
+    pub(crate) fn is_due(&self, now: Instant) -> bool {
         self.due.is_none_or(|due| now >= due)
     }
 
     /// Records a failure and returns the delay until the next attempt.
-    pub fn failed(&mut self, now: Instant) -> Duration {
+    pub(crate) fn failed(&mut self, now: Instant) -> Duration {
         self.failures = self.failures.saturating_add(1);
         let wait = jittered(delay(self.failures).min(self.delay_max));
         self.due = Some(now + wait);
@@ -82,14 +82,14 @@ impl Retry {
     }
 
     /// Resets the failures.
-    pub fn succeeded(&mut self) {
+    pub(crate) fn succeeded(&mut self) {
         (self.failures, self.due) = (0, None);
     }
 }
 
 /// A random duration between three quarters of `duration` and all of it, so that objects do not all
 /// retry at the same time.
-pub fn jittered(duration: Duration) -> Duration {
+pub(crate) fn jittered(duration: Duration) -> Duration {
     let mut byte = [0];
     // Without random bytes there is no jitter, but the operation still works.
     let share = rand::fill(&mut byte).map_or(0, |()| u32::from(byte[0]));

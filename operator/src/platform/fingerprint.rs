@@ -4,7 +4,7 @@ use aws_lc_rs::digest::{Context, SHA256};
 
 /// First 64 bits of the SHA-256 of `parts`, as 16 hexadecimal digits. All releases return the same
 /// value for the same parts.
-pub fn fingerprint<'a>(parts: impl IntoIterator<Item = &'a str>) -> String {
+pub(crate) fn fingerprint<'a>(parts: impl IntoIterator<Item = &'a str>) -> String {
     let mut context = Context::new(&SHA256);
     for part in parts {
         context.update(part.as_bytes());

@@ -83,7 +83,7 @@ impl fmt::Display for LeaseName {
 }
 
 /// An operator that takes part in the election.
-pub struct Candidate {
+pub(crate) struct Candidate {
     api: Api<Lease>,
     lease: LeaseName,
     /// Unique among the candidates. It stays the same when the container restarts in the same pod.
@@ -107,7 +107,7 @@ impl SeenVersion {
 
 impl Candidate {
     /// A candidate for `lease`, called `identity`.
-    pub fn new(client: Client, lease: LeaseName, identity: String) -> Self {
+    pub(crate) fn new(client: Client, lease: LeaseName, identity: String) -> Self {
         Self {
             api: Api::namespaced(client, &lease.namespace),
             lease,
@@ -118,7 +118,7 @@ impl Candidate {
     /// Runs `work` while this operator holds the Lease, until `shutdown`. `work` must end by itself
     /// at a shutdown; then the Lease is released at once. If the Lease is lost, `work` is dropped.
     /// Calls `on_standby` while another operator holds the Lease.
-    pub async fn run<W: Future>(
+    pub(crate) async fn run<W: Future>(
         &self,
         shutdown: Shutdown,
         on_standby: impl Fn(),

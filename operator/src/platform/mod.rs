@@ -1,12 +1,12 @@
 //! Parts that any Kubernetes operator needs: leader election, logging, retries.
 
-pub mod api_server;
-pub mod backoff;
-pub mod fingerprint;
-pub mod leader;
+pub(crate) mod api_server;
+pub(crate) mod backoff;
+pub(crate) mod fingerprint;
+pub(crate) mod leader;
 pub mod logging;
-pub mod pacer;
-pub mod quantity;
+pub(crate) mod pacer;
+pub mod scope;
 
 use futures::future::{BoxFuture, Shared};
 

@@ -10,7 +10,7 @@ const BURST: Duration = Duration::from_millis(200);
 
 /// Spreads requests over time, in the order of their arrival.
 #[derive(Debug)]
-pub struct Pacer {
+pub(crate) struct Pacer {
     interval: Duration,
     /// Time at which all earlier requests would have been sent without a burst.
     busy_until: Mutex<Instant>,
@@ -18,7 +18,7 @@ pub struct Pacer {
 
 impl Pacer {
     /// A pacer for this number of requests per second.
-    pub fn new(per_second: u32) -> Self {
+    pub(crate) fn new(per_second: u32) -> Self {
         Self {
             interval: Duration::from_secs(1) / per_second.max(1),
             busy_until: Mutex::new(Instant::now()),
@@ -26,7 +26,7 @@ impl Pacer {
     }
 
     /// Waits until the next request may be sent.
-    pub async fn wait(&self) {
+    pub(crate) async fn wait(&self) {
         let now = Instant::now();
         let end = {
             let mut end = self

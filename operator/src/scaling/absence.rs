@@ -1,6 +1,6 @@
 //! Detection of pods that do not consume, for example because they crash.
 
-use super::figures::Figures;
+use crate::broker_api::figures::Figures;
 
 /// Time that requested pods have to start and to connect, in milliseconds.
 const START_MAX_MS: u64 = 50_000;
@@ -49,8 +49,8 @@ impl ConsumerAbsence {
 
 #[cfg(test)]
 mod tests {
-    use super::super::figures::Peer;
     use super::*;
+    use crate::broker_api::figures::Peer;
 
     fn figures(completed: u64, consumers: u64) -> Figures {
         let peer = Peer {

@@ -1,6 +1,6 @@
 //! Waiting messages of a queue: the time that pods have had for them, and bursts.
 
-use super::figures::Figures;
+use crate::broker_api::figures::Figures;
 
 /// A backlog has grown if it exceeds the previous one by this part, and by [`GROWTH_MIN`].
 const GROWTH_PART: u64 = 10;

@@ -14,6 +14,9 @@ use crate::broker_api::{BrokerApi, BrokerError};
 /// Time after which a report is repeated. The broker forgets it when it restarts.
 const PERIOD: Duration = Duration::from_secs(60);
 
+/// The broker's limit for the entries of a report.
+const ENTRIES_MAX: usize = 1_000;
+
 /// Reports each change. Scaling does not depend on the reports, so their errors are only logged.
 pub(super) async fn report_changes(spec: &ScalingSpec, output: &SharedOutput) -> Infallible {
     loop {
@@ -26,22 +29,30 @@ pub(super) async fn report_changes(spec: &ScalingSpec, output: &SharedOutput) ->
 }
 
 async fn report(spec: &ScalingSpec, output: &SharedOutput) -> Result<(), BrokerError> {
-    let consumers: Vec<Value> = {
+    let mut consumers = Vec::new();
+    {
         let output = output.lock();
-        let status =
-            |consumer: &Consumer| Some(entry(consumer, output.statuses.get(&consumer.name)?));
-        spec.consumers.iter().filter_map(status).collect()
-    };
+        for consumer in &spec.consumers {
+            let Some(status) = output.statuses.get(&consumer.name) else {
+                continue;
+            };
+            for queue in output.queues.get(&consumer.name).into_iter().flatten() {
+                consumers.push(entry(consumer, queue, status));
+            }
+        }
+    }
+    consumers.truncate(ENTRIES_MAX);
     BrokerApi::new(&spec.endpoint)?
         .report_scaling(&consumers)
         .await
 }
 
-fn entry(consumer: &Consumer, status: &ConsumerStatus) -> Value {
+/// The entry for one queue of a consumer.
+fn entry(consumer: &Consumer, queue: &str, status: &ConsumerStatus) -> Value {
     json!({
         "name": consumer.name,
         "vhost": consumer.vhost,
-        "queue": consumer.queue,
+        "queue": queue,
         "target": consumer.target.as_ref().map(Target::to_string),
         "current_replicas": status.current_replicas,
         "wanted_replicas": status.wanted_replicas,

@@ -1,4 +1,4 @@
-//! Claims on targets. Two consumers that scale the same target would undo each other's changes, so
+//! Claims on targets. The scalers of two listeners would undo each other's changes of a target, so
 //! the first one gets it.
 
 use std::collections::HashMap;

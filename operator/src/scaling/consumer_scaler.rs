@@ -1,10 +1,11 @@
-//! The scaler of one consumer: gives its target the number of pods that its queue needs.
+//! The scaler of one workload: gives its target the number of pods that its queues need.
 //!
 //! Additional pods are requested as soon as the figures show that they are needed. Fewer pods are
 //! requested when the pods to remove have no messages. Without a target, the scaler only publishes
 //! the number. Scaling and draining have separate retries, so that a target can grow while its pods
 //! cannot be drained.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,18 +14,21 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use tracing::{info, warn};
 
 use super::ConsumerRef;
-use super::absence::ConsumerAbsence;
 use super::claims::Claim;
 use super::desired_replicas::{DesiredReplicas, FIGURES_AGE_MAX_MS};
-use super::drains::Drains;
-use super::figures::Figures;
-use super::listener::{Clock, RETRY_DELAY_MAX, ScalerInput, SharedLoad};
+use super::drains::{Drains, ScaledQueues};
+use super::listener::{Clock, Load, RETRY_DELAY_MAX, ScalerInput, SharedLoad};
+use super::pod_watch::PodWatch;
+use super::protection::Protection;
 use super::reason::Reason;
-use super::report::{PublishedReport, Report, message};
+use super::report::{PublishedReport, Report, Traffic, message};
 use super::scale::{TargetScale, is_rejection};
 use super::tasks::{ScaleChange, ScalingContext, SharedOutput};
-use crate::api::{Consumer, ConsumerStatus, Target};
+use super::warnings::{PodFacts, warnings};
+use super::workload::{Entry, Workload};
+use crate::api::Target;
 use crate::broker_api::BrokerApi;
+use crate::broker_api::figures::Figures;
 use crate::platform::api_server::error_message;
 use crate::platform::backoff::Retry;
 
@@ -38,20 +42,30 @@ const CHANGES_MAX: usize = 64;
 /// Time that the previous scaler of a target has to end, before a conflict is reported.
 const HANDOVER_TIME: Duration = Duration::from_secs(3);
 
-/// Scales the target of one consumer.
+/// Scales the target of one workload.
 pub(super) struct ConsumerScaler {
     context: ScalingContext,
+    /// The first entry of the workload.
     consumer: ConsumerRef,
     output: SharedOutput,
     load: Arc<SharedLoad>,
     clock: Clock,
     claim: Option<Claim>,
-    /// Last recommended number of pods, if the consumer has no target.
+    /// Last recommended number of pods, if the workload has no target.
     recommended: u32,
-    absence: ConsumerAbsence,
+    pod_facts: PodFacts,
     started: Instant,
-    published: Option<PublishedReport>,
+    /// The reports in the status, by entry.
+    published: HashMap<String, PublishedReport>,
     retry: Retry,
+}
+
+/// A target with its pods.
+struct ScaledTarget {
+    scale: TargetScale,
+    pods: PodWatch,
+    drains: Drains,
+    protection: Protection,
 }
 
 impl ConsumerScaler {
@@ -70,47 +84,61 @@ impl ConsumerScaler {
             clock,
             claim: None,
             recommended: 0,
-            absence: ConsumerAbsence::default(),
+            pod_facts: PodFacts::default(),
             started: Instant::now(),
-            published: None,
+            published: HashMap::new(),
             retry: Retry::at_least_every(RETRY_DELAY_MAX),
         }
     }
 
     /// Continues from the recommendation in an earlier status.
-    pub(super) fn recommending(self, known: Option<&ConsumerStatus>) -> Self {
-        let replicas = known.map_or(0, |status| status.wanted_replicas);
+    pub(super) fn recommending(self, recommended: u32) -> Self {
         Self {
-            recommended: u32::try_from(replicas).unwrap_or(0),
+            recommended,
             ..self
         }
     }
 
-    /// Runs until the sender of its input is dropped. Then it stops at once and ends all drains.
+    /// Runs until the sender of its input is dropped. Then it stops at once, and ends all drains and protections.
     /// The target never changes.
     pub(super) async fn run(mut self, mut inputs: watch::Receiver<ScalerInput>) {
-        let target = inputs.borrow().consumer.target.clone();
-        let mut scale = target.map(|target| {
+        let target = inputs.borrow().workload.target.clone();
+        let mut target = target.map(|target| {
             let namespace = self.consumer.queue.namespace.clone();
-            TargetScale::new(self.context.client.clone(), namespace, target)
+            ScaledTarget {
+                scale: TargetScale::new(self.context.client.clone(), namespace, target),
+                pods: PodWatch::default(),
+                drains: Drains::new(),
+                protection: Protection::new(),
+            }
         });
-        let mut drains = Drains::new();
         let latest = inputs.clone();
         tokio::select! {
             () = async { while inputs.changed().await.is_ok() {} } => {}
-            () = self.scale_repeatedly(&latest, scale.as_mut(), &mut drains) => {}
+            () = self.scale_repeatedly(&latest, target.as_mut()) => {}
         }
-        let broker = latest.borrow().broker.clone();
-        if let (Some(scale), Some(broker), true) = (&scale, broker, self.claim.is_some()) {
-            drains.end(scale, &broker).await;
+        let ScalerInput { workload, broker } = latest.borrow().clone();
+        let (Some(mut target), true) = (target, self.claim.is_some()) else {
+            return;
+        };
+        if let Some(broker) = broker {
+            let queues = &workload.selectors;
+            target.drains.end(&target.scale, &broker, queues).await;
+        }
+        // The watch may not have reported the last annotations yet, so the pods are read again.
+        if workload.protects_busy_pods
+            && let Some(access) = target.scale.pods()
+        {
+            let listed = access.list().await;
+            let pods = listed.as_deref().unwrap_or_else(|_| target.pods.pods());
+            Protection::new().release(&access, pods).await;
         }
     }
 
     async fn scale_repeatedly(
         &mut self,
         inputs: &watch::Receiver<ScalerInput>,
-        mut scale: Option<&mut TargetScale>,
-        drains: &mut Drains,
+        mut target: Option<&mut ScaledTarget>,
     ) {
         let load = Arc::clone(&self.load);
         let mut tick = interval(PERIOD);
@@ -118,124 +146,176 @@ impl ConsumerScaler {
         loop {
             tokio::select! {
                 () = load.updated.notified() => {}
+                () = pods_changed(target.as_deref_mut()) => {}
                 _ = tick.tick() => {}
             }
-            let ScalerInput { consumer, broker } = inputs.borrow().clone();
-            let Some(scale) = &mut scale else {
-                self.recommend(&consumer);
+            let ScalerInput { workload, broker } = inputs.borrow().clone();
+            let Some(target) = &mut target else {
+                self.recommend(&workload);
                 continue;
             };
             if !self.retry.is_due(Instant::now()) {
                 continue;
             }
-            match self.scale(&consumer, scale, drains, broker.as_ref()).await {
+            match self.scale(&workload, target, broker.as_ref()).await {
                 Ok(()) => self.retry.succeeded(),
-                Err(error) => self.handle_failure(&consumer, scale, &error),
+                Err(error) => self.handle_failure(&workload, &mut target.scale, &error),
             }
+            target.pods.follow(&target.scale);
+            self.protect(&workload, target).await;
         }
     }
 
     /// Publishes the number of pods for an external autoscaler.
-    fn recommend(&mut self, consumer: &Consumer) {
-        let (desired, _) = self.decide(consumer, self.recommended);
+    fn recommend(&mut self, workload: &Workload) {
+        let desired = self.decide(workload, self.recommended);
         if desired.replicas > self.recommended {
             self.record_scale_up();
         }
         self.recommended = desired.replicas;
-        self.publish(consumer, None, desired, None);
+        self.publish(workload, None, desired, None);
     }
 
     /// Updates the scale of the target.
     async fn scale(
         &mut self,
-        consumer: &Consumer,
-        scale: &mut TargetScale,
-        drains: &mut Drains,
+        workload: &Workload,
+        target: &mut ScaledTarget,
         broker: Option<&BrokerApi>,
     ) -> Result<(), kube::Error> {
-        if !self.claim_target(consumer, &scale.target) {
+        if !self.claim_target(workload, &target.scale.target) {
             return Ok(());
         }
-        let Some(current) = scale.get().await? else {
+        let Some(current) = target.scale.get().await? else {
             let missing = DesiredReplicas::new(0, Reason::TargetMissing);
-            self.publish(consumer, Some(0), missing, None);
+            self.publish(workload, Some(0), missing, None);
             return Ok(());
         };
-        let (mut desired, figures) = self.decide(consumer, current.replicas);
+        let mut desired = self.decide(workload, current.replicas);
         let mut replicas = desired.replicas;
         // Without figures, the number never decreases.
-        if let Some(figures) = figures.filter(|_| replicas <= current.replicas) {
+        if replicas <= current.replicas
+            && let Some(figures) = self.figures()
+        {
             let remaining = tokio::select! {
                 biased;
-                remaining = drains.update(scale, broker, &figures, replicas) => remaining,
+                remaining = self.drain(workload, target, broker, &figures, replicas) => remaining,
                 // More pods are requested at once, and not after the drain of others.
-                () = self.needs_more_than(consumer, current.replicas) => {
+                () = self.needs_more_than(workload, current.replicas) => {
                     DesiredReplicas::new(current.replicas, Reason::Draining)
                 }
             };
             // The load can have changed during the drain.
-            (desired, _) = self.decide(consumer, current.replicas);
+            desired = self.decide(workload, current.replicas);
             replicas = desired.replicas;
             if replicas < current.replicas && remaining.replicas > replicas {
                 replicas = remaining.replicas.min(current.replicas);
                 desired.reason = remaining.reason;
             }
         }
+        let scale = &mut target.scale;
         if replicas != current.replicas && scale.set(replicas, &current).await? {
             let change = ScaleChange {
-                consumer: consumer.name.clone(),
+                consumer: self.consumer.name.clone(),
                 target: scale.target.to_string(),
                 from: current.replicas,
                 to: replicas,
                 reason: desired.reason,
             };
-            self.record_change(change);
+            self.record_change(workload, change);
+        }
+        if scale.is_contested() && !desired.reason.is_problem() {
+            desired.reason = Reason::TargetContested;
         }
         let current = scale.last().map(|scale| scale.replicas);
-        if let Some(problem) = self.target_problem(scale)
-            && !desired.reason.is_problem()
-        {
-            desired.reason = problem;
-        }
-        self.publish(consumer, current, desired, None);
+        self.publish(workload, current, desired, None);
         Ok(())
     }
 
-    /// A problem that does not prevent scaling, but makes it useless.
-    fn target_problem(&mut self, scale: &TargetScale) -> Option<Reason> {
-        let now_ms = self.clock.now_ms();
-        let replicas = scale.last().map_or(0, |scale| scale.replicas);
-        let load = self.load.lock();
-        let figures = load.demand.current_figures(now_ms);
-        let is_absent =
-            figures.is_some_and(|figures| self.absence.update(figures, replicas, now_ms));
-        if scale.is_contested() {
-            return Some(Reason::TargetContested);
-        }
-        is_absent.then_some(Reason::ConsumersMissing)
+    /// Drains terminating pods, and those beyond `desired`. Returns the number of pods that must remain for now.
+    async fn drain(
+        &self,
+        workload: &Workload,
+        target: &mut ScaledTarget,
+        broker: Option<&BrokerApi>,
+        figures: &Figures,
+        desired: u32,
+    ) -> DesiredReplicas {
+        let queues = {
+            let demand = &self.load.lock().demand;
+            ScaledQueues {
+                selectors: &workload.selectors,
+                figures,
+                acknowledges_early: demand.acknowledges_early(workload),
+                idle_time: Duration::from_millis(demand.idle_ms(self.clock.now_ms())),
+            }
+        };
+        target.drains.notice_terminating(target.pods.pods());
+        target
+            .drains
+            .update(&target.scale, broker, queues, desired)
+            .await
     }
 
-    /// Resolves when the consumer needs more than `replicas` pods.
-    async fn needs_more_than(&self, consumer: &Consumer, replicas: u32) {
-        while self.decide(consumer, replicas).0.replicas <= replicas {
+    /// Protects busy pods if the workload asks for it, and records the state of the pods for the status.
+    async fn protect(&mut self, workload: &Workload, target: &mut ScaledTarget) {
+        let Some(replicas) = target.scale.last().map(|scale| scale.replicas) else {
+            return;
+        };
+        let Some(access) = target.scale.pods() else {
+            let error = "its scale subresource has no label selector";
+            self.pod_facts.protection_error = Some(error.to_owned());
+            return;
+        };
+        let pods = target.pods.pods();
+        let protection = &mut target.protection;
+        let update = async {
+            if !workload.protects_busy_pods {
+                protection.release(&access, pods).await;
+            } else if let Some(figures) = self.figures() {
+                // Without figures, each pod stays as it is.
+                protection.protect(&access, pods, &figures).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = update => {}
+            // More pods are requested at once, and the annotations follow.
+            () = self.needs_more_than(workload, replicas) => self.load.updated.notify_one(),
+        }
+        let error = target.pods.error().or(target.protection.error.as_deref());
+        self.pod_facts = PodFacts {
+            grace_period: target.pods.grace_period(),
+            protection_error: error.map(ToOwned::to_owned),
+        };
+    }
+
+    /// Resolves when new figures show that the workload needs more than `replicas` pods.
+    async fn needs_more_than(&self, workload: &Workload, replicas: u32) {
+        loop {
             self.load.updated.notified().await;
+            if self.decide(workload, replicas).replicas > replicas {
+                return;
+            }
         }
     }
 
-    /// Claims the target. Returns whether this consumer may scale it, and publishes a conflict with
-    /// another consumer.
-    fn claim_target(&mut self, consumer: &Consumer, target: &Target) -> bool {
+    /// Claims the target. Returns whether this scaler may scale it, and publishes a conflict with
+    /// another listener.
+    fn claim_target(&mut self, workload: &Workload, target: &Target) -> bool {
         if self.claim.is_some() {
             return true;
         }
         match self.context.claims.claim(target, &self.consumer) {
             Ok(claim) => self.claim = Some(claim),
             // The previous scaler of this target has not ended yet.
-            Err(holder) if holder == self.consumer || self.started.elapsed() < HANDOVER_TIME => {}
+            Err(holder)
+                if holder.queue == self.consumer.queue
+                    || self.started.elapsed() < HANDOVER_TIME => {}
             Err(ConsumerRef { queue, name }) => {
                 let holder = format!("{name} of MessageQueue {}", queue.name);
                 let taken = DesiredReplicas::new(0, Reason::TargetTaken);
-                self.publish(consumer, Some(0), taken, Some(&holder));
+                self.publish(workload, Some(0), taken, Some(&holder));
             }
         }
         self.claim.is_some()
@@ -245,7 +325,7 @@ impl ConsumerScaler {
     /// it.
     fn handle_failure(
         &mut self,
-        consumer: &Consumer,
+        workload: &Workload,
         scale: &mut TargetScale,
         error: &kube::Error,
     ) {
@@ -254,15 +334,15 @@ impl ConsumerScaler {
         let delay = self.retry.failed(Instant::now());
         warn!(object = %self.consumer.queue, target = %scale.target, error = error_message(error), ?delay, "cannot scale the target; trying again after the delay");
         if is_rejection(error) {
-            let (desired, _) = self.decide(consumer, current);
+            let desired = self.decide(workload, current);
             let refused = DesiredReplicas::new(desired.replicas, Reason::ScaleRefused);
             let message = error_message(error);
-            self.publish(consumer, Some(current), refused, Some(&message));
+            self.publish(workload, Some(current), refused, Some(&message));
         }
     }
 
     /// Records a change for logs, metrics and Events.
-    fn record_change(&self, change: ScaleChange) {
+    fn record_change(&self, workload: &Workload, change: ScaleChange) {
         let ScaleChange {
             target,
             from,
@@ -275,7 +355,9 @@ impl ConsumerScaler {
         }
         info!(object = %self.consumer.queue, target, from, to, ?reason, "scaled the target");
         if let Some(metrics) = &self.context.metrics {
-            metrics.record_scale(&self.consumer, *from, *to);
+            for entry in &workload.entries {
+                metrics.record_scale(&self.reference(entry), *from, *to);
+            }
         }
         let mut output = self.output.lock();
         if output.changes.len() < CHANGES_MAX {
@@ -283,15 +365,16 @@ impl ConsumerScaler {
         }
     }
 
-    /// Decides on the number of pods, while `current` are requested. Also returns the figures,
-    /// unless they have expired.
-    fn decide(&self, consumer: &Consumer, current: u32) -> (DesiredReplicas, Option<Figures>) {
-        let mut load = self.load.lock();
-        let demand = &mut load.demand;
-        let now_ms = self.clock.now_ms();
-        let desired = demand.desired_replicas(&consumer.rule(), current, now_ms);
-        let figures = demand.current_figures(now_ms).cloned();
-        (desired, figures)
+    /// Decides on the number of pods, while `current` are requested.
+    fn decide(&self, workload: &Workload, current: u32) -> DesiredReplicas {
+        let demand = &mut self.load.lock().demand;
+        demand.desired_replicas(workload, current, self.clock.now_ms())
+    }
+
+    /// The sum of the figures of all queues, unless they have expired.
+    fn figures(&self) -> Option<Figures> {
+        let demand = &self.load.lock().demand;
+        demand.current_figures(self.clock.now_ms()).cloned()
     }
 
     fn record_scale_up(&self) {
@@ -299,44 +382,86 @@ impl ConsumerScaler {
         self.load.lock().demand.record_scale_up(now_ms);
     }
 
-    /// Publishes the state as metrics, and also in the status if it has changed enough. `detail` is
+    /// Publishes the state of each entry as metrics, and also in the status if it has changed enough. `detail` is
     /// an error of the API server or the holder of the target.
     fn publish(
         &mut self,
-        consumer: &Consumer,
+        workload: &Workload,
         current: Option<u32>,
-        desired: DesiredReplicas,
+        mut desired: DesiredReplicas,
         detail: Option<&str>,
     ) {
-        let (report, error) = {
-            let load = self.load.lock();
-            let report = Report::new(&load.demand, current, desired, self.clock.now_ms());
-            (report, load.error.clone())
-        };
-        let is_missing = desired.reason == Reason::StatisticsMissing;
-        let now = Instant::now();
-        let is_new = self
-            .published
-            .as_ref()
-            .is_none_or(|published| published.is_outdated_by(&report, now));
-        if is_new && (!is_missing || self.expects_figures(now)) {
-            self.published = Some(PublishedReport::new(report.clone(), now));
-            let detail = if is_missing { error.as_deref() } else { detail };
-            let message = message(consumer, desired.reason, detail);
-            let status = report.status(&consumer.name, message);
-            self.output.set_status(status);
-            // The receiver is gone when the operator ends.
-            let _ = self.context.changed.send(self.consumer.queue.object_ref());
+        let shared = Arc::clone(&self.load);
+        let load = shared.lock();
+        let now_ms = self.clock.now_ms();
+        let mut queue = None;
+        if let Some(problem) = load.demand.problem(workload, now_ms)
+            && !desired.reason.is_about_target()
+        {
+            desired.reason = problem.reason;
+            queue = Some(problem.queue);
         }
-        if let Some(metrics) = &self.context.metrics {
-            metrics.record(&self.consumer, report);
+        let detail = match desired.reason {
+            Reason::StatisticsMissing => load.error.as_deref(),
+            _ => detail,
+        };
+        let message = message(workload, desired.reason, queue.as_ref(), detail);
+        let warnings = warnings(&load.demand, workload, &self.pod_facts);
+        for entry in &workload.entries {
+            let only_queue = entry.only_queue();
+            let report = Report {
+                current,
+                desired,
+                traffic: Traffic::of(&load.demand, entry, now_ms),
+                pod_rate: only_queue.and_then(|queue| load.demand.queues.pod_rate(queue)),
+                warnings: warnings.clone(),
+            };
+            if self.is_status_due(entry, &report) {
+                let status = report.status(&entry.name, message.clone());
+                self.output.set_status(status, queue_names(&load, entry));
+                let published = PublishedReport::new(report.clone(), Instant::now());
+                self.published.insert(entry.name.clone(), published);
+                // The receiver is gone when the operator ends.
+                let _ = self.context.changed.send(self.consumer.queue.object_ref());
+            }
+            if let Some(metrics) = &self.context.metrics {
+                metrics.record(&self.reference(entry), report);
+            }
         }
     }
 
-    /// Returns whether figures should have arrived. Shortly after the start, missing figures are no
-    /// problem.
-    fn expects_figures(&self, now: Instant) -> bool {
-        let age = now.duration_since(self.started);
-        self.published.is_some() || age.as_millis() > FIGURES_AGE_MAX_MS.into()
+    /// Returns whether `report` must replace the status of an entry. Shortly after the start, missing figures are no problem.
+    fn is_status_due(&self, entry: &Entry, report: &Report) -> bool {
+        match self.published.get(&entry.name) {
+            Some(published) => published.is_outdated_by(report, Instant::now()),
+            None if report.desired.reason == Reason::StatisticsMissing => {
+                self.started.elapsed().as_millis() > FIGURES_AGE_MAX_MS.into()
+            }
+            None => true,
+        }
     }
+
+    fn reference(&self, entry: &Entry) -> ConsumerRef {
+        ConsumerRef {
+            queue: self.consumer.queue.clone(),
+            name: entry.name.clone(),
+        }
+    }
+}
+
+/// Resolves when a pod of the target has changed.
+async fn pods_changed(target: Option<&mut ScaledTarget>) {
+    match target {
+        Some(target) => target.pods.changed().await,
+        None => std::future::pending().await,
+    }
+}
+
+/// The names of an entry's queues, or its names and patterns if none of them exists.
+fn queue_names(load: &Load, entry: &Entry) -> Vec<String> {
+    let queues = load.demand.queues.selected(&entry.selectors);
+    if queues.is_empty() {
+        return entry.selectors.iter().map(|it| it.text.clone()).collect();
+    }
+    queues.keys().map(|queue| queue.text.clone()).collect()
 }

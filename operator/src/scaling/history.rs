@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::figures::Figures;
+use crate::broker_api::figures::Figures;
 
 /// Recent history of a queue.
 #[derive(Clone, Debug, Default)]

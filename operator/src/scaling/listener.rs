@@ -6,28 +6,24 @@ use std::future::pending;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures::StreamExt;
+use futures::future::join_all;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
-use tracing::warn;
+use tokio::time::{Instant, sleep};
 
 use super::ConsumerRef;
 use super::broker_report::report_changes;
 use super::consumer_scaler::ConsumerScaler;
-use super::desired_replicas::{Demand, FIGURES_AGE_MAX_MS};
+use super::desired_replicas::Demand;
+use super::streams::{Queues, UPDATES};
 use super::tasks::{ScalingContext, ScalingSpec, SharedOutput};
+use super::workload::Workload;
+use crate::api::names::QueueRef;
 use crate::api::{Consumer, ConsumerStatus};
-use crate::broker_api::{BrokerApi, BrokerError, Line};
-use crate::names::QueueRef;
-use crate::platform::backoff::Retry;
+use crate::broker_api::{BrokerApi, Line, fits_one_stream};
 
 /// Longest delay between two attempts.
 pub(super) const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
-
-/// Shortest duration of a normal stream. The broker ends each stream after a while, and the
-/// listener opens the next one at once. A shorter stream has failed.
-const STREAM_TIME_MIN: Duration = Duration::from_secs(60);
 
 /// Delay before a scaler that has panicked is started again.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
@@ -39,10 +35,9 @@ pub(super) struct Listener {
     output: SharedOutput,
     /// Statuses from before the start of this process.
     known_statuses: Vec<ConsumerStatus>,
-    /// Running scalers, by the names of their consumers.
+    /// Running scalers, by the names of their workloads.
     scalers: HashMap<String, ScalerHandle>,
     clock: Clock,
-    retry: Retry,
 }
 
 /// A running scaler. It ends when this handle is dropped.
@@ -54,7 +49,7 @@ struct ScalerHandle {
 /// Input of a scaler.
 #[derive(Clone)]
 pub(super) struct ScalerInput {
-    pub(super) consumer: Consumer,
+    pub(super) workload: Arc<Workload>,
     /// Client that drains pods, or `None` if the endpoint is invalid.
     pub(super) broker: Option<BrokerApi>,
 }
@@ -69,7 +64,7 @@ impl Clock {
     }
 }
 
-/// Load of a consumer's queue, which the listener updates and the scaler reads.
+/// Load of a workload's queues, which the listener updates and the scaler reads.
 #[derive(Default)]
 pub(super) struct SharedLoad {
     load: Mutex<Load>,
@@ -104,7 +99,6 @@ impl Listener {
             known_statuses,
             scalers: HashMap::new(),
             clock: Clock(Instant::now()),
-            retry: Retry::at_least_every(RETRY_DELAY_MAX),
         }
     }
 
@@ -119,9 +113,8 @@ impl Listener {
             tokio::select! {
                 // The new input can have another broker or other consumers, or the broker has
                 // become ready.
-                result = specs.changed() => match result {
-                    Ok(()) => self.retry.succeeded(),
-                    Err(_) => break,
+                result = specs.changed() => if result.is_err() {
+                    break;
                 },
                 () = panicked(&mut tasks) => sleep(RESTART_DELAY).await,
                 never = self.listen(&spec) => match never {},
@@ -132,20 +125,22 @@ impl Listener {
         while tasks.join_next().await.is_some() {}
     }
 
-    /// Starts, updates and ends scalers. Each consumer has its own, so that none of them waits for
+    /// Starts, updates and ends scalers. Each workload has its own, so that none of them waits for
     /// another.
     fn update_scalers(&mut self, spec: &ScalingSpec, tasks: &mut JoinSet<()>) {
-        // For another queue or target a new scaler starts, because the old load does not apply.
-        self.scalers.retain(|name, scaler| {
-            let consumer = find(&spec.consumers, name);
-            let is_same =
-                consumer.is_some_and(|new| is_same_work(&scaler.input.borrow().consumer, new));
-            is_same && !scaler.input.is_closed()
+        let workloads = Workload::all(&spec.consumers, &spec.declared);
+        // For other queues or another target a new scaler starts, because the old load does not apply.
+        self.scalers.retain(|_, scaler| {
+            let old = scaler.workload();
+            workloads.iter().any(|new| new.is_same_work(&old)) && !scaler.input.is_closed()
         });
         {
             let mut output = self.output.lock();
             output
                 .statuses
+                .retain(|name, _| find(&spec.consumers, name).is_some());
+            output
+                .queues
                 .retain(|name, _| find(&spec.consumers, name).is_some());
             output
                 .changes
@@ -155,12 +150,12 @@ impl Listener {
             metrics.retain(&self.queue, |name| find(&spec.consumers, name).is_some());
         }
         let broker = BrokerApi::new(&spec.endpoint).ok();
-        for consumer in &spec.consumers {
+        for workload in workloads {
             let input = ScalerInput {
-                consumer: consumer.clone(),
+                workload: Arc::new(workload),
                 broker: broker.clone(),
             };
-            match self.scalers.get(&consumer.name) {
+            match self.scalers.get(input.workload.name()) {
                 Some(scaler) => drop(scaler.input.send_replace(input)),
                 None => self.start_scaler(input, tasks),
             }
@@ -168,18 +163,26 @@ impl Listener {
     }
 
     fn start_scaler(&mut self, input: ScalerInput, tasks: &mut JoinSet<()>) {
-        let name = input.consumer.name.clone();
-        let known = self
-            .known_statuses
-            .iter()
-            .position(|status| status.name == name)
-            .map(|index| self.known_statuses.swap_remove(index));
-        let pod_rate = known
-            .as_ref()
-            .and_then(|status| status.messages_per_second_and_pod.as_ref()?.parse().ok());
+        let name = input.workload.name().to_owned();
+        let mut demand = Demand::default();
+        let mut recommended = 0;
+        for entry in &input.workload.entries {
+            let mut known = self
+                .known_statuses
+                .extract_if(.., |it| it.name == entry.name);
+            let Some(known) = known.next() else {
+                continue;
+            };
+            recommended = u32::try_from(known.wanted_replicas).unwrap_or(0);
+            if let (Some(queue), Some(rate)) =
+                (entry.only_queue(), known.messages_per_second_and_pod)
+            {
+                demand.queues.set_pod_rate(queue, rate.parse().ok());
+            }
+        }
         let load = Arc::new(SharedLoad {
             load: Mutex::new(Load {
-                demand: Demand::with_pod_rate(pod_rate),
+                demand,
                 error: None,
             }),
             updated: Notify::new(),
@@ -196,71 +199,69 @@ impl Listener {
             self.clock,
         );
         let (input, inputs) = watch::channel(input);
-        tasks.spawn(scaler.recommending(known.as_ref()).run(inputs));
+        tasks.spawn(scaler.recommending(recommended).run(inputs));
         self.scalers.insert(name, ScalerHandle { input, load });
     }
 
-    /// Reads figures again and again.
-    async fn listen(&mut self, spec: &ScalingSpec) -> Infallible {
-        loop {
-            let start = Instant::now();
-            let error = match self.read_figures(spec).await {
-                Ok(()) if start.elapsed() >= STREAM_TIME_MIN => continue,
-                Ok(()) => "the broker ended the stream early".to_owned(),
-                Err(error) => error.to_string(),
-            };
-            let delay = self.retry.failed(Instant::now());
-            warn!(object = %self.queue, error, ?delay, "cannot read queue statistics; trying again after the delay");
-            for scaler in self.scalers.values() {
-                scaler.load.lock().error = Some(error.clone());
-            }
-            sleep(delay).await;
-        }
-    }
-
-    /// Reads one stream of figures until it ends.
-    async fn read_figures(&mut self, spec: &ScalingSpec) -> Result<(), BrokerError> {
-        let queues: Vec<_> = spec
-            .consumers
-            .iter()
-            .map(|consumer| (consumer.vhost.as_str(), consumer.queue.as_str()))
-            .collect();
-        let mut lines = BrokerApi::new(&spec.endpoint)?.figures(&queues).await?;
-        // If the broker's node is lost, the connection reports no error.
-        let silence_max = Duration::from_millis(FIGURES_AGE_MAX_MS);
-        while let Some(line) = timeout(silence_max, lines.next())
-            .await
-            .map_err(|_| BrokerError::Timeout)?
-        {
-            let line = line?;
-            self.retry.succeeded();
-            self.record(&line, spec);
-        }
-        Ok(())
-    }
-
-    /// Updates the load of the consumers that the line is about.
-    fn record(&self, line: &Line, spec: &ScalingSpec) {
-        let now_ms = self.clock.now_ms();
-        for consumer in &spec.consumers {
-            let Some(scaler) = self.scalers.get(&consumer.name) else {
-                continue;
-            };
-            let mut load = scaler.load.lock();
-            load.error = None;
-            match line {
-                Line::Alive => load.demand.record_unchanged(&consumer.rule(), now_ms),
-                Line::Queue {
-                    vhost,
-                    name,
-                    figures,
-                } if *vhost == consumer.vhost && *name == consumer.queue => {
-                    load.demand
-                        .record(figures.clone(), &consumer.rule(), now_ms);
+    /// Records the figures of all workloads, and the errors of their streams.
+    async fn listen(&self, spec: &ScalingSpec) -> Infallible {
+        // All queues of a workload are in one stream, so that its figures expire together.
+        let mut groups: Vec<(Queues, Vec<&ScalerHandle>)> = Vec::new();
+        for scaler in self.scalers.values() {
+            let selectors = scaler.workload().selectors.clone();
+            let fits =
+                |queues: &Queues| fits_one_stream(&Vec::from_iter(queues.iter().chain(&selectors)));
+            match groups.last_mut() {
+                Some((queues, scalers)) if fits(queues) => {
+                    queues.extend(selectors);
+                    scalers.push(scaler);
                 }
-                Line::Queue { .. } => continue,
+                _ => groups.push((selectors.into_iter().collect(), vec![scaler])),
             }
-            scaler.load.updated.notify_one();
+        }
+        let mut listeners = Vec::new();
+        for (queues, scalers) in groups {
+            listeners.push(self.listen_for(spec, queues, scalers));
+        }
+        join_all(listeners).await;
+        // A stream keeps the sender for as long as the subscription exists.
+        pending().await
+    }
+
+    async fn listen_for(&self, spec: &ScalingSpec, queues: Queues, scalers: Vec<&ScalerHandle>) {
+        let mut subscription = self.context.streams.subscribe(&spec.endpoint, queues);
+        let mut updates = Vec::new();
+        // The lines of one moment arrive together, and a workload adds up its queues only once for them.
+        while subscription.updates.recv_many(&mut updates, UPDATES).await > 0 {
+            let error = updates
+                .last()
+                .and_then(|update| update.as_ref().err())
+                .cloned();
+            let lines: Vec<Line> = updates.drain(..).flatten().collect();
+            for scaler in &scalers {
+                scaler.record(&lines, error.clone(), self.clock.now_ms());
+            }
+        }
+    }
+}
+
+impl ScalerHandle {
+    fn workload(&self) -> Arc<Workload> {
+        Arc::clone(&self.input.borrow().workload)
+    }
+
+    /// Updates the load with the lines that concern the workload. `error` has interrupted the stream after them.
+    fn record(&self, lines: &[Line], error: Option<String>, now_ms: u64) {
+        let workload = self.workload();
+        let lines: Vec<&Line> = lines
+            .iter()
+            .filter(|line| line.concerns(&workload.selectors))
+            .collect();
+        let mut load = self.load.lock();
+        load.error = error;
+        if !lines.is_empty() {
+            load.demand.record(lines, &workload, now_ms);
+            self.load.updated.notify_one();
         }
     }
 }
@@ -285,8 +286,4 @@ async fn panicked(tasks: &mut JoinSet<()>) {
         }
     }
     pending().await
-}
-
-fn is_same_work(one: &Consumer, other: &Consumer) -> bool {
-    (&one.vhost, &one.queue, &one.target) == (&other.vhost, &other.queue, &other.target)
 }

@@ -11,7 +11,7 @@ use prometheus::{CounterVec, GaugeVec, Opts};
 
 use super::ConsumerRef;
 use super::report::Report;
-use crate::names::QueueRef;
+use crate::api::names::QueueRef;
 
 /// Labels of all series. Their number is limited: a MessageQueue has at most 32 consumers.
 const LABELS: [&str; 3] = ["namespace", "messagequeue", "consumer"];
@@ -106,13 +106,13 @@ impl ConsumerMetrics {
     }
 
     /// Replaces the report of a consumer.
-    pub fn record(&self, consumer: &ConsumerRef, report: Report) {
+    pub(crate) fn record(&self, consumer: &ConsumerRef, report: Report) {
         let mut consumers = self.consumers();
         consumers.entry(consumer.clone()).or_default().report = Some(report);
     }
 
     /// Counts a change of the number of pods.
-    pub fn record_scale(&self, consumer: &ConsumerRef, from: u32, to: u32) {
+    pub(crate) fn record_scale(&self, consumer: &ConsumerRef, from: u32, to: u32) {
         let mut consumers = self.consumers();
         let state = consumers.entry(consumer.clone()).or_default();
         if to > from {
@@ -213,6 +213,7 @@ mod tests {
             desired: DesiredReplicas { replicas, reason },
             traffic,
             pod_rate: Some(2.5),
+            warnings: Vec::new(),
         }
     }
 
@@ -238,6 +239,7 @@ mod tests {
             unacked: 4,
             arrivals: 7.5,
             completions: 6.0,
+            oldest_seconds: None,
         };
         metrics.record(&consumer("c"), report(0, Reason::Idle, None));
         metrics.record(&consumer("c"), report(3, Reason::Depth, Some(traffic)));

@@ -1,40 +1,48 @@
 //! Scaling of consumers by the load of their queues.
 //!
-//! The broker streams [`figures`] of each queue. [`rates`] derives arrival and service rates from
-//! them. [`desired_replicas`] computes the number of pods.
+//! The entries with the same target are a `workload`. The broker streams the figures of its queues (`queues`).
+//! `queue_load` computes the pods that each queue needs, from its `rates`. `desired_replicas` adds them up, and decides.
 //!
 //! [`tasks`] runs a listener for each MessageQueue (`listener`) and a scaler for each of its
-//! consumers (`consumer_scaler`). A scaler updates the scale subresource of its target (`scale`).
-//! Before it removes pods, it drains them (`drains`). [`report`] formats the result for the status,
-//! and [`metrics`] for Prometheus.
+//! workloads (`consumer_scaler`). Listeners of the same broker share `FigureStreams`. A scaler updates the scale subresource of its target (`scale`).
+//! It drains pods before it removes them, and those that others delete (`drains`, `pod_watch`). `protection` keeps node
+//! autoscalers away from busy pods. `report` and `warnings` format the result for the status, and `metrics` for Prometheus.
 
 mod absence;
 mod backlog;
 mod broker_report;
 mod claims;
 mod consumer_scaler;
-pub mod desired_replicas;
+mod desired_replicas;
 mod drains;
-pub mod figures;
 mod history;
 mod listener;
-pub mod metrics;
+pub(crate) mod metrics;
+mod need;
+mod pod_watch;
 mod pods;
-pub mod rates;
-pub mod reason;
-pub mod report;
+mod protection;
+mod queue_load;
+mod queues;
+mod rates;
+pub(crate) mod reason;
+mod report;
 mod saturation;
 mod scale;
+mod streams;
 pub mod tasks;
+mod warnings;
+mod workload;
 
-use crate::names::QueueRef;
+use crate::api::names::QueueRef;
 pub use claims::Claims;
+pub(crate) use streams::FigureStreams;
 
 /// An entry of `spec.consumers`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ConsumerRef {
+pub(crate) struct ConsumerRef {
     /// MessageQueue of the entry.
-    pub queue: QueueRef,
+    pub(crate) queue: QueueRef,
     /// Name of the entry.
-    pub name: String,
+    pub(crate) name: String,
 }

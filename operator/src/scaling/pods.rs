@@ -4,6 +4,7 @@
 //! ([`removal_rank`]). A StatefulSet removes the highest ordinals.
 
 use std::cmp::Reverse;
+use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
@@ -11,12 +12,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::figures::Figures;
 use super::scale::TIMEOUT;
 use crate::api::Target;
-use crate::names::FIELD_MANAGER;
+use crate::api::names::FIELD_MANAGER;
+use crate::broker_api::figures::Figures;
 use crate::platform::api_server::with_timeout;
 
 /// Annotation with the deletion cost of a pod. ReplicaSets read it.
@@ -31,6 +32,9 @@ pub(super) const CONCURRENCY: usize = 8;
 /// Time in which a scheduled pod gets its IP address, in seconds. It can have none before its image
 /// is pulled.
 const START_SECONDS: i64 = 300;
+
+/// Kubernetes' default for `terminationGracePeriodSeconds`.
+const GRACE_SECONDS: u64 = 30;
 
 /// Label that distinguishes the ReplicaSets of a Deployment. It is also the suffix of their names.
 const TEMPLATE_HASH: &str = "pod-template-hash";
@@ -50,7 +54,7 @@ impl TargetPods<'_> {
         let api = self.api();
         let parameters = ListParams::default().labels(self.selector);
         let mut pods = with_timeout(TIMEOUT, api.list(&parameters)).await?.items;
-        pods.retain(|pod| !has_ended(pod) && belongs_to(pod, self.target));
+        pods.retain(|pod| is_current_pod_of(pod, self.target));
         Ok(pods)
     }
 
@@ -66,7 +70,8 @@ impl TargetPods<'_> {
             let name = pod.name_any();
             let is_removable = removable.iter().any(|other| other.name_any() == name);
             if has_lowest_cost(pod) != is_removable {
-                changes.push(self.set_cost(name, is_removable.then_some(LOWEST_COST)));
+                let cost = is_removable.then_some(LOWEST_COST);
+                changes.push(self.annotate(name, json!({DELETION_COST: cost})));
             }
         }
         stream::iter(changes)
@@ -75,12 +80,17 @@ impl TargetPods<'_> {
             .await
     }
 
-    async fn set_cost(&self, pod: String, cost: Option<&str>) -> Result<(), kube::Error> {
+    /// Sets annotations of a pod. The value `null` removes one.
+    pub(super) async fn annotate(
+        &self,
+        pod: String,
+        annotations: Value,
+    ) -> Result<(), kube::Error> {
         let parameters = PatchParams {
             field_manager: Some(FIELD_MANAGER.into()),
             ..PatchParams::default()
         };
-        let metadata = json!({"annotations": {DELETION_COST: cost}});
+        let metadata = json!({ "annotations": annotations });
         let patch = Patch::Merge(json!({"metadata": metadata}));
         let api = self.api();
         match with_timeout(TIMEOUT, api.patch_metadata(&pod, &parameters, &patch)).await {
@@ -91,7 +101,7 @@ impl TargetPods<'_> {
         }
     }
 
-    fn api(&self) -> Api<Pod> {
+    pub(super) fn api(&self) -> Api<Pod> {
         Api::namespaced(self.client.clone(), self.namespace)
     }
 }
@@ -100,6 +110,18 @@ fn has_lowest_cost(pod: &Pod) -> bool {
     pod.annotations()
         .get(DELETION_COST)
         .is_some_and(|cost| cost == LOWEST_COST)
+}
+
+/// Returns whether the pod belongs to the target, and is pending, running or terminating.
+pub(super) fn is_current_pod_of(pod: &Pod, target: &Target) -> bool {
+    !has_ended(pod) && belongs_to(pod, target)
+}
+
+/// Time between SIGTERM and SIGKILL for the containers of a pod.
+pub(super) fn grace_period(pod: &Pod) -> Duration {
+    let spec = pod.spec.as_ref();
+    let seconds = spec.and_then(|spec| spec.termination_grace_period_seconds?.try_into().ok());
+    Duration::from_secs(seconds.unwrap_or(GRACE_SECONDS))
 }
 
 /// Returns whether the target created the pod. Pods of a Job or of another Deployment can have the
@@ -217,7 +239,7 @@ pub(super) fn pods_to_remove<'a>(
 }
 
 /// Unacknowledged messages of a pod.
-fn unacked(pod: &Pod, figures: &Figures) -> u64 {
+pub(super) fn unacked(pod: &Pod, figures: &Figures) -> u64 {
     let clients = clients(pod);
     let mut unacked: u64 = 0;
     for peer in &figures.peers {

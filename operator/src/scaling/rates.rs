@@ -4,9 +4,11 @@
 //! the growth of `completed`. No message needs a clock of its own. The service rate of a pod is
 //! visible only while messages wait. Otherwise a pod completes no more messages than arrive, and
 //! its measured rate can only increase.
+//!
+//! Long jobs would leave the rate unknown for a long time. Until they end, their age bounds it.
 
 use super::backlog::has_grown;
-use super::figures::Figures;
+use crate::broker_api::figures::Figures;
 
 /// Time constant for values that must follow a burst, in seconds.
 const FAST_SECONDS: f64 = 2.0;
@@ -22,6 +24,10 @@ const RATE_MESSAGES: f64 = 3.0;
 /// Their service times do not show the speed of the pods. Successful redeliveries are different: they come
 /// from a backlog after a restart of the broker, or from a deleted pod.
 const POISONED_PART: f64 = 0.1;
+
+/// Time without a completed message from which unfinished jobs bound the rate of a pod, in seconds. Pods with short
+/// jobs can pause for less.
+const STALLED_SECONDS: f64 = 3.0;
 
 /// An exponentially weighted mean of values with different durations.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -49,6 +55,10 @@ struct Measurement {
     pod_seconds_max: f64,
     /// True if pods waited for messages, so that they could have completed more.
     has_idle_pods: bool,
+    /// Time for which pods have held messages and completed none.
+    stalled_seconds: f64,
+    /// Rate of a pod if it had completed all its messages at the end of the longest such time.
+    rate_max: Option<f64>,
 }
 
 impl Measurement {
@@ -59,24 +69,42 @@ impl Measurement {
         self.pod_seconds += more.pod_seconds;
         self.pod_seconds_max += more.pod_seconds_max;
         self.has_idle_pods |= more.has_idle_pods;
+        if more.completed > 0.0 {
+            self.stalled_seconds = 0.0;
+        } else {
+            self.stalled_seconds += more.stalled_seconds;
+        }
+    }
+
+    /// Bounds the rate of a pod by the age of the unfinished jobs.
+    fn bound_rate(&mut self, now: &Figures) {
+        if self.stalled_seconds < STALLED_SECONDS || now.unacked == 0 {
+            return;
+        }
+        // A pod may work on all its messages at the same time.
+        let held_by_pod = now.unacked as f64 / now.busy_peers().max(1) as f64;
+        let rate = held_by_pod / self.stalled_seconds;
+        self.rate_max = Some(self.rate_max.map_or(rate, |before| before.min(rate)));
     }
 }
 
 /// Rates that follow from consecutive [`Figures`] of a queue.
 #[derive(Clone, Debug, Default)]
-pub struct Rates {
+pub(crate) struct Rates {
     last: Option<Figures>,
     arrivals: Mean,
     steady_arrivals: Mean,
     completions: Mean,
     pod_rate: Mean,
+    /// Like `pod_rate`, but only from times in which messages waited.
+    backlog_rate: Mean,
     job_seconds: Mean,
     measurement: Measurement,
 }
 
 impl Rates {
     /// Rates of which only the service rate of a pod is known, for example from a status.
-    pub fn with_pod_rate(pod_rate: Option<f64>) -> Self {
+    pub(crate) fn with_pod_rate(pod_rate: Option<f64>) -> Self {
         Self {
             pod_rate: Mean(pod_rate.filter(|rate| rate.is_finite() && *rate > 0.0)),
             ..Self::default()
@@ -84,29 +112,48 @@ impl Rates {
     }
 
     /// Current arrivals per second.
-    pub fn arrivals(&self) -> f64 {
+    pub(crate) fn arrivals(&self) -> f64 {
         self.arrivals.0.unwrap_or(0.0)
     }
 
     /// Usual arrivals per second. Messages of a burst do not count, because they are part of the
     /// backlog.
-    pub fn steady_arrivals(&self) -> f64 {
+    pub(crate) fn steady_arrivals(&self) -> f64 {
         self.steady_arrivals.0.unwrap_or(0.0)
     }
 
     /// Current completions per second.
-    pub fn completions(&self) -> f64 {
+    pub(crate) fn completions(&self) -> f64 {
         self.completions.0.unwrap_or(0.0)
     }
 
     /// Messages per second that one pod can complete, or `None` before the first measurement.
-    pub fn pod_rate(&self) -> Option<f64> {
+    pub(crate) fn pod_rate(&self) -> Option<f64> {
         self.pod_rate.0
     }
 
-    /// Records new figures of messages that may wait for `horizon` seconds. Figures that are not
-    /// newer than the last ones are ignored.
-    pub fn record(&mut self, figures: &Figures, horizon: f64) {
+    /// Upper bound for the rate of a pod, while jobs take longer than a measurement has shown so far.
+    pub(crate) fn pod_rate_max(&self) -> Option<f64> {
+        self.measurement.rate_max
+    }
+
+    /// Messages per second that one pod completes while messages wait. Early acknowledgements do not raise this rate.
+    pub(crate) fn backlog_rate(&self) -> Option<f64> {
+        let rate = self.backlog_rate.0?;
+        Some(rate.min(self.pod_rate_max().unwrap_or(rate)))
+    }
+
+    /// Seconds that one of the current jobs takes at least.
+    pub(crate) fn job_seconds_min(&self) -> f64 {
+        let work = &self.measurement;
+        let running = self.last.as_ref().map_or(0, Figures::busy_peers) as f64;
+        let mean = work.pod_seconds / (work.completed + running).max(1.0);
+        work.stalled_seconds.max(mean)
+    }
+
+    /// Records new figures of messages that may wait for `horizon` seconds. The queue gets the part `share` of its busy pods'
+    /// time. Figures that are not newer than the last ones are ignored.
+    pub(crate) fn record(&mut self, figures: &Figures, horizon: f64, share: f64) {
         let Some(last) = self.last.replace(figures.clone()) else {
             return;
         };
@@ -127,10 +174,10 @@ impl Rates {
             let time_constant = horizon.clamp(FAST_SECONDS, SLOW_SECONDS);
             self.steady_arrivals.add(arrivals, seconds, time_constant);
         }
-        self.record_work(&last, figures, seconds);
+        self.record_work(&last, figures, seconds, share);
     }
 
-    fn record_work(&mut self, last: &Figures, now: &Figures, seconds: f64) {
+    fn record_work(&mut self, last: &Figures, now: &Figures, seconds: f64, share: f64) {
         let completed = now.completed.saturating_sub(last.completed) as f64;
         let delivered = now.delivered.saturating_sub(last.delivered) as f64;
         let redelivered = now.redelivered.saturating_sub(last.redelivered) as f64;
@@ -140,7 +187,9 @@ impl Rates {
         self.completions
             .add(completed / seconds, seconds, FAST_SECONDS);
         let is_poisoned = redelivered - completed > POISONED_PART * delivered;
-        if is_poisoned || (completed == 0.0 && held_ms == 0) {
+        // A repeated report has no held time, although jobs are running.
+        let is_idle = completed == 0.0 && held_ms == 0 && now.unacked == 0;
+        if is_poisoned || is_idle {
             self.measurement = Measurement::default();
             return;
         }
@@ -157,10 +206,13 @@ impl Rates {
             seconds,
             completed,
             held_seconds,
-            pod_seconds: busy * seconds,
-            pod_seconds_max,
+            pod_seconds: busy * seconds * share,
+            pod_seconds_max: pod_seconds_max * share,
             has_idle_pods: last.ready == 0 || now.ready == 0 || busy == 0.0,
+            stalled_seconds: held_seconds / last.unacked.max(now.unacked).max(1) as f64,
+            rate_max: None,
         });
+        self.measurement.bound_rate(now);
         if self.measurement.completed >= busy.max(1.0) {
             self.finish_measurement();
         }
@@ -176,6 +228,7 @@ impl Rates {
             let rate = work.completed / work.pod_seconds;
             let time_constant = FAST_SECONDS.max(RATE_MESSAGES / rate);
             self.pod_rate.add(rate, work.seconds, time_constant);
+            self.backlog_rate.add(rate, work.seconds, time_constant);
             return;
         }
         // A pod processes at least one message at a time, so the mean time for a message gives a
@@ -195,13 +248,13 @@ impl Rates {
 
 #[cfg(test)]
 mod tests {
-    use super::super::figures::Peer;
     use super::*;
+    use crate::broker_api::figures::Peer;
 
     impl Rates {
         /// Records figures that cover ten seconds.
         fn record_ten_seconds(&mut self, figures: Figures) {
-            self.record(&figures, 10.0);
+            self.record(&figures, 10.0, 1.0);
         }
     }
 
@@ -313,6 +366,33 @@ mod tests {
             let rates = long_jobs(ready);
             assert!(is_near(rates.pod_rate().unwrap(), 0.2), "{rates:?}");
         }
+    }
+
+    #[test]
+    fn repeated_reports_do_not_restart_the_measurement_of_a_long_job() {
+        let mut rates = Rates::default();
+        for second in 0..=100 {
+            let now = Figures {
+                at_ms: second * 1_000,
+                ready: 100,
+                unacked: 1,
+                completed: second / 100,
+                unacked_message_ms: second * 1_000,
+                peers: busy(1),
+                ..Figures::default()
+            };
+            if second == 100 {
+                assert!(is_near(rates.pod_rate_max().unwrap(), 0.01), "{rates:?}");
+                assert!(is_near(rates.job_seconds_min(), 100.0), "{rates:?}");
+            }
+            rates.record_ten_seconds(now.clone());
+            rates.record_ten_seconds(Figures {
+                at_ms: now.at_ms + 1,
+                ..now
+            });
+        }
+        assert!(is_near(rates.pod_rate().unwrap(), 0.01), "{rates:?}");
+        assert_eq!(rates.pod_rate_max(), None);
     }
 
     #[test]

@@ -2,9 +2,11 @@
 
 /// Reason for the number of pods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason {
+pub(crate) enum Reason {
     /// The queue has no messages.
     Idle,
+    /// The queue is paused, so its messages need no pods.
+    Paused,
     /// Number of messages divided by `depthPerReplica`.
     Depth,
     /// Waiting messages must be consumed within `drainWithin`.
@@ -38,13 +40,15 @@ pub enum Reason {
     CoolingDown,
     /// The broker sends no figures.
     StatisticsMissing,
-    /// The queue does not exist.
+    /// A queue does not exist, or a pattern selects none.
     QueueMissing,
+    /// A pattern selects more queues than the broker reports.
+    TooManyQueues,
     /// The queue is a stream. It keeps consumed messages, so it has no backlog.
     StreamQueue,
     /// The target does not exist.
     TargetMissing,
-    /// Another consumer scales the target.
+    /// The consumers of another MessageQueue, or of other Queues, scale the target.
     TargetTaken,
     /// Another client also changes the number of pods.
     TargetContested,
@@ -56,9 +60,10 @@ pub enum Reason {
 
 impl Reason {
     /// Problems that a user must solve. Each has a message.
-    pub const PROBLEMS: [Self; 8] = [
+    pub(crate) const PROBLEMS: [Self; 9] = [
         Self::StatisticsMissing,
         Self::QueueMissing,
+        Self::TooManyQueues,
         Self::StreamQueue,
         Self::TargetMissing,
         Self::TargetTaken,
@@ -68,14 +73,30 @@ impl Reason {
     ];
 
     /// Returns whether the reason is one of [`Self::PROBLEMS`].
-    pub fn is_problem(self) -> bool {
+    pub(crate) fn is_problem(self) -> bool {
         Self::PROBLEMS.contains(&self)
     }
 
+    /// Returns whether the reason is a problem with the target. It is more severe than one with a queue.
+    pub(crate) fn is_about_target(self) -> bool {
+        matches!(
+            self,
+            Self::TargetMissing | Self::TargetTaken | Self::TargetContested | Self::ScaleRefused
+        )
+    }
+
+    /// The problem with this name in the status.
+    pub(crate) fn problem_named(name: &str) -> Option<Self> {
+        Self::PROBLEMS
+            .into_iter()
+            .find(|problem| problem.as_str() == name)
+    }
+
     /// Name in the status.
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Idle => "Idle",
+            Self::Paused => "Paused",
             Self::Depth => "Depth",
             Self::Backlog => "Backlog",
             Self::Load => "Load",
@@ -93,6 +114,7 @@ impl Reason {
             Self::CoolingDown => "CoolingDown",
             Self::StatisticsMissing => "StatisticsMissing",
             Self::QueueMissing => "QueueMissing",
+            Self::TooManyQueues => "TooManyQueues",
             Self::StreamQueue => "StreamQueue",
             Self::TargetMissing => "TargetMissing",
             Self::TargetTaken => "TargetTaken",

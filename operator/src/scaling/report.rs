@@ -4,7 +4,9 @@ use tokio::time::{Duration, Instant};
 
 use super::desired_replicas::{Demand, DesiredReplicas};
 use super::reason::Reason;
-use crate::api::{Consumer, ConsumerStatus, Target};
+use super::workload::{Entry, Workload};
+use crate::api::{ConsumerStatus, ConsumerWarning, Target};
+use crate::broker_api::QueueSelector;
 
 /// Time between two updates of the figures in the status, while the consumer has work.
 const FIGURES_PERIOD: Duration = Duration::from_secs(60);
@@ -18,52 +20,54 @@ const MESSAGE_LENGTH_MAX: usize = 512;
 
 /// State of a consumer at one moment.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Report {
+pub(crate) struct Report {
     /// Number of pods that the target requests, or `None` without a target.
-    pub current: Option<u32>,
+    pub(crate) current: Option<u32>,
     /// Number of pods that the consumer should have.
-    pub desired: DesiredReplicas,
+    pub(crate) desired: DesiredReplicas,
     /// Traffic of the queue, if it is known.
-    pub traffic: Option<Traffic>,
+    pub(crate) traffic: Option<Traffic>,
     /// Messages per second that one pod completes, if it was measured.
-    pub pod_rate: Option<f64>,
+    pub(crate) pod_rate: Option<f64>,
+    /// Risks for running jobs.
+    pub(crate) warnings: Vec<ConsumerWarning>,
 }
 
-/// Traffic of a queue.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Traffic {
+/// Traffic of the queues of an entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct Traffic {
     /// Waiting messages.
-    pub ready: u64,
+    pub(crate) ready: u64,
     /// Unacknowledged messages.
-    pub unacked: u64,
+    pub(crate) unacked: u64,
     /// Arrivals per second.
-    pub arrivals: f64,
+    pub(crate) arrivals: f64,
     /// Completions per second.
-    pub completions: f64,
+    pub(crate) completions: f64,
+    /// Age of the oldest message in seconds.
+    pub(crate) oldest_seconds: Option<u64>,
+}
+
+impl Traffic {
+    /// The traffic of an entry's queues at `now_ms`, if it is known.
+    pub(super) fn of(demand: &Demand, entry: &Entry, now_ms: u64) -> Option<Self> {
+        let mut sum = None;
+        for load in demand.current_queues(&entry.selectors, now_ms).values() {
+            let figures = load.reported()?;
+            let sum: &mut Self = sum.get_or_insert_default();
+            sum.ready = sum.ready.saturating_add(figures.ready);
+            sum.unacked = sum.unacked.saturating_add(figures.unacked);
+            sum.arrivals += load.rates.arrivals();
+            sum.completions += load.rates.completions();
+            let arrival_ms = figures.oldest_arrival_ms;
+            let age = arrival_ms.map(|at| figures.at_ms.saturating_sub(at) / 1_000);
+            sum.oldest_seconds = sum.oldest_seconds.max(age);
+        }
+        sum
+    }
 }
 
 impl Report {
-    /// Combines the state of the queue at `now_ms` with numbers of pods.
-    pub(super) fn new(
-        demand: &Demand,
-        current: Option<u32>,
-        desired: DesiredReplicas,
-        now_ms: u64,
-    ) -> Self {
-        let traffic = demand.current_figures(now_ms).map(|figures| Traffic {
-            ready: figures.ready,
-            unacked: figures.unacked,
-            arrivals: demand.rates.arrivals(),
-            completions: demand.rates.completions(),
-        });
-        Self {
-            current,
-            desired,
-            traffic,
-            pod_rate: demand.rates.pod_rate(),
-        }
-    }
-
     /// The entry in `status.consumers`.
     pub(super) fn status(&self, name: &str, message: Option<String>) -> ConsumerStatus {
         let traffic = self.traffic.as_ref();
@@ -73,6 +77,8 @@ impl Report {
             wanted_replicas: to_i32(self.desired.replicas),
             reason: self.desired.reason.as_str().to_owned(),
             message,
+            warnings: self.warnings.clone(),
+            oldest_message_age_seconds: traffic.and_then(|it| it.oldest_seconds).map(to_i64),
             messages_ready: traffic.map(|traffic| to_i64(traffic.ready)),
             messages_unacked: traffic.map(|traffic| to_i64(traffic.unacked)),
             arrivals_per_second: traffic.map(|traffic| format_rate(traffic.arrivals)),
@@ -81,12 +87,13 @@ impl Report {
         }
     }
 
-    /// Returns whether a number of pods or a problem has changed. The status must contain such
+    /// Returns whether a number of pods, a problem or a warning has changed. The status must contain such
     /// changes at once.
     fn has_urgent_change(&self, before: &Self) -> bool {
         self.current != before.current
             || self.desired.replicas != before.desired.replicas
             || self.problem() != before.problem()
+            || self.warnings != before.warnings
     }
 
     fn problem(&self) -> Option<Reason> {
@@ -139,11 +146,21 @@ fn format_rate(rate: f64) -> String {
     format!("{rate:.*}", decimals.unsigned_abs() as usize)
 }
 
-/// Message for users, if `reason` is a problem. `detail` is the error of the API server or the
-/// broker.
-pub(super) fn message(consumer: &Consumer, reason: Reason, detail: Option<&str>) -> Option<String> {
-    let Consumer { vhost, queue, .. } = consumer;
-    let target = consumer
+/// Message for users, if `reason` is a problem. `queue` is the name or pattern with the problem. `detail` is the error of the API
+/// server or the broker.
+pub(super) fn message(
+    workload: &Workload,
+    reason: Reason,
+    queue: Option<&QueueSelector>,
+    detail: Option<&str>,
+) -> Option<String> {
+    let selector = queue.or_else(|| workload.selectors.first())?;
+    let QueueSelector {
+        vhost,
+        text: queue,
+        is_pattern,
+    } = selector;
+    let target = workload
         .target
         .as_ref()
         .map(Target::to_string)
@@ -151,17 +168,26 @@ pub(super) fn message(consumer: &Consumer, reason: Reason, detail: Option<&str>)
     let detail = detail
         .map(|detail| format!(": {detail}"))
         .unwrap_or_default();
-    let mut message = match reason {
+    let message = match reason {
+        Reason::StatisticsMissing if *is_pattern => format!(
+            "the broker sends no statistics for the pattern {queue}, so no pod is removed{detail}. A broker of an earlier release supports no patterns"
+        ),
         Reason::StatisticsMissing => {
             format!(
-                "the broker sends no statistics for queue {queue}, so the number of pods stays the same{detail}"
+                "the broker sends no statistics for queue {queue}, so no pod is removed{detail}"
             )
         }
+        Reason::QueueMissing if *is_pattern => format!(
+            "the pattern {queue} matches no queue in virtual host {vhost}: declare one, or correct queues and vhost. Only * is a wildcard, and a pattern matches no temporary queues or streams"
+        ),
         Reason::QueueMissing => format!(
-            "queue {queue} does not exist in virtual host {vhost}: declare it, for example in spec.topology.queues, or correct queue and vhost"
+            "queue {queue} does not exist in virtual host {vhost}: declare it, for example in the worker or in spec.topology.queues, or correct queue and vhost"
+        ),
+        Reason::TooManyQueues => format!(
+            "the pattern {queue} matches more than 256 queues, so messages in the others start no pods, and no pod is removed: use several narrower patterns"
         ),
         Reason::StreamQueue => format!(
-            "queue {queue} is a stream, which keeps consumed messages and has no backlog. The number of pods stays the same; scale its consumers by another metric"
+            "queue {queue} is a stream, which keeps consumed messages and has no backlog, so it needs no pods: remove it from consumers, and scale its consumers by another metric"
         ),
         Reason::TargetMissing => {
             format!(
@@ -170,7 +196,7 @@ pub(super) fn message(consumer: &Consumer, reason: Reason, detail: Option<&str>)
         }
         Reason::TargetTaken => {
             format!(
-                "another consumer already scales {target}{detail}. Only one consumer can scale a target: remove the target from the others"
+                "another consumer already scales {target}{detail}. Only the entries of one MessageQueue, or the Queues of one MessageQueue, can share a target: remove the target from the others"
             )
         }
         Reason::TargetContested => format!(
@@ -184,8 +210,13 @@ pub(super) fn message(consumer: &Consumer, reason: Reason, detail: Option<&str>)
         ),
         _ => return None,
     };
+    Some(shortened(message))
+}
+
+/// Limits a message to [`MESSAGE_LENGTH_MAX`].
+pub(super) fn shortened(mut message: String) -> String {
     message.truncate(message.floor_char_boundary(MESSAGE_LENGTH_MAX));
-    Some(message)
+    message
 }
 
 #[cfg(test)]
@@ -195,15 +226,14 @@ mod tests {
     fn report(replicas: u32, reason: Reason, ready: u64) -> Report {
         let traffic = Some(Traffic {
             ready,
-            unacked: 0,
-            arrivals: 0.0,
-            completions: 0.0,
+            ..Traffic::default()
         });
         Report {
             current: Some(replicas),
             desired: DesiredReplicas { replicas, reason },
             traffic,
             pod_rate: None,
+            warnings: Vec::new(),
         }
     }
 
@@ -275,9 +305,9 @@ mod tests {
     fn only_problems_have_a_message_and_its_length_is_limited() {
         let consumer =
             serde_json::json!({"name": "c", "queue": "q", "maxReplicas": 1, "depthPerReplica": 1});
-        let consumer: Consumer = serde_json::from_value(consumer).unwrap();
-        assert_eq!(message(&consumer, Reason::Idle, Some("x")), None);
-        let queue = message(&consumer, Reason::QueueMissing, None).unwrap();
+        let consumer = Workload::of_entries(&[consumer]);
+        assert_eq!(message(&consumer, Reason::Idle, None, Some("x")), None);
+        let queue = message(&consumer, Reason::QueueMissing, None, None).unwrap();
         assert!(
             queue.starts_with("queue q does not exist in virtual host /: declare it"),
             "{queue}"
@@ -285,6 +315,7 @@ mod tests {
         let silent = message(
             &consumer,
             Reason::StatisticsMissing,
+            None,
             Some(&"ü".repeat(1_000)),
         )
         .unwrap();

@@ -1,7 +1,7 @@
 //! Detects that more pods do not increase the throughput, because all of them wait for a database
 //! or another service.
 
-use super::figures::Figures;
+use crate::broker_api::figures::Figures;
 
 /// Shortest time for which pods must work before their throughput is compared.
 const SETTLED_MS: u64 = 3_000;

@@ -12,14 +12,15 @@ use tokio::time::Instant;
 
 use super::pods::TargetPods;
 use crate::api::Target;
-use crate::names::FIELD_MANAGER;
+use crate::api::names::FIELD_MANAGER;
 use crate::platform::api_server::with_timeout;
 
 /// Time for which the number of pods is cached. The operator never overwrites a newer number of
 /// another client.
 const CACHE_AGE_MAX: Duration = Duration::from_secs(30);
 
-/// The same shortly after a change by the operator, so that it soon notices another autoscaler.
+/// Time for which the number is cached after a recent change by the operator, so that the operator
+/// soon notices another autoscaler.
 const CHANGED_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// Time for which a change by the operator is treated as recent.
@@ -29,7 +30,7 @@ const RECENT: Duration = Duration::from_secs(60);
 /// the number once.
 const CONTEST_PERIOD: Duration = Duration::from_secs(300);
 
-/// The same for a target that does not exist.
+/// Time for which the absence of a target is cached.
 const ABSENCE_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// Time limit for a request to the API server.
@@ -217,6 +218,11 @@ impl TargetScale {
         if let Some(api) = &self.api {
             return Ok(api.clone());
         }
+        // A tenant chooses these texts, and the discovery request already has them in its path.
+        if !self.target.is_valid() {
+            let message = "the apiVersion, kind or name of the target is invalid";
+            return Err(kube::Error::Service(message.into()));
+        }
         let api_version = &self.target.api_version;
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
         let kind = GroupVersionKind::gvk(group, version, &self.target.kind);
@@ -229,10 +235,6 @@ impl TargetScale {
                 resource
             }
         };
-        if !self.target.is_valid() {
-            let message = "the apiVersion, kind or name of the target is invalid";
-            return Err(kube::Error::Service(message.into()));
-        }
         let api = Api::namespaced_with(self.client.clone(), &self.namespace, &resource);
         Ok(self.api.insert(api).clone())
     }
@@ -303,5 +305,23 @@ mod tests {
         }
         advance(CONTEST_PERIOD).await;
         assert!(!scale.is_contested(), "the other client has stopped");
+    }
+
+    #[tokio::test]
+    async fn invalid_api_version_causes_no_request() {
+        let requests = Arc::new(AtomicU32::new(0));
+        let counter = Arc::clone(&requests);
+        let service = service_fn(move |_: Request<Body>| {
+            counter.fetch_add(1, Ordering::SeqCst);
+            async { Ok::<_, std::io::Error>(Response::new(Body::from(b"{}".to_vec()))) }
+        });
+        let target = Target {
+            api_version: "apps/v1/namespaces/other/secrets".into(),
+            kind: "Rollout".into(),
+            name: "web".into(),
+        };
+        let mut scale = TargetScale::new(Client::new(service, "shop"), "shop".into(), target);
+        assert!(scale.get().await.is_err());
+        assert_eq!(requests.load(Ordering::SeqCst), 0);
     }
 }

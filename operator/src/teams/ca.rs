@@ -9,9 +9,12 @@ use kube::{Api, Resource, ResourceExt};
 
 use super::{Team, TeamsOptions};
 use crate::api::QueueAccess;
-use crate::names::{FIELD_MANAGER, MANAGED_BY_LABEL};
+use crate::api::names::{FIELD_MANAGER, MANAGED_BY_LABEL};
+use crate::message_queue::resources::secret::CA_ENTRY;
 use crate::platform::api_server::{REQUEST_TIMEOUT, error_message, with_timeout};
-use crate::resources::secret::CA_ENTRY;
+
+/// Annotation with the image of the broker, for the relay pod of `kubectl warren`. A team cannot read the MessageQueue.
+const IMAGE_ANNOTATION: &str = "warrenmq.dev/broker-image";
 
 /// Keeps `certificates` in the ConfigMap `<name>.<namespace>-ca`. Its owners are the QueueAccesses,
 /// so Kubernetes deletes it with the last of them.
@@ -23,8 +26,12 @@ pub(super) async fn copy(
     team: &Team,
     accesses: &[Arc<QueueAccess>],
     certificates: &str,
+    image: &str,
 ) -> Result<(), String> {
-    let desired = config_map(team, accesses, certificates);
+    let mut desired = config_map(team, accesses, certificates);
+    desired
+        .annotations_mut()
+        .insert(IMAGE_ANNOTATION.into(), image.into());
     let name = desired.name_any();
     let failed = |error| format!("cannot write ConfigMap {name}: {}", error_message(&error));
     let api: Api<ConfigMap> = Api::namespaced(options.client.clone(), &team.namespace);
@@ -71,6 +78,7 @@ fn is_managed(found: &ConfigMap) -> bool {
 fn contains(found: &ConfigMap, desired: &ConfigMap) -> bool {
     let mut owners = desired.owner_references().iter();
     certificates(found) == certificates(desired)
+        && found.annotations().get(IMAGE_ANNOTATION) == desired.annotations().get(IMAGE_ANNOTATION)
         && owners.all(|owner| found.owner_references().contains(owner))
 }
 

@@ -4,9 +4,10 @@
 use std::collections::HashSet;
 
 use kube::{Resource, ResourceExt};
+use serde::Serialize;
 
 use super::plan::PATTERN_LENGTH_MAX;
-use crate::api::{NamespaceQueue, QueueAccess};
+use crate::api::{NamespaceQueue, QueueAccess, QueueSettings};
 
 /// Limit for the specification of a Queue, in bytes of JSON.
 pub(super) const SPEC_LENGTH_MAX: usize = 8 << 10;
@@ -22,18 +23,30 @@ pub(super) fn shrink_metadata(object: &mut impl Resource) {
     metadata.finalizers = None;
 }
 
-/// Marks a Queue beyond [`SPEC_LENGTH_MAX`], and removes its lists and maps.
+/// Marks a Queue beyond [`SPEC_LENGTH_MAX`], and removes its settings and exchanges. Subscribers stay if they fit, because
+/// they would otherwise miss messages.
 pub(super) fn shrink_queue(queue: &mut NamespaceQueue) {
     shrink_metadata(queue);
     let spec = &mut queue.spec;
-    if serde_json::to_vec(spec).is_ok_and(|json| json.len() <= SPEC_LENGTH_MAX) {
+    if fits(spec) {
         return;
     }
-    (spec.arguments, spec.policy) = Default::default();
-    (spec.exchanges, spec.bindings) = Default::default();
+    spec.settings = QueueSettings::default();
+    spec.exchanges.retain(|it| !it.subscribers.is_empty());
+    for exchange in &mut spec.exchanges {
+        (exchange.arguments, exchange.open_to) = Default::default();
+    }
+    if !fits(&spec.exchanges) {
+        spec.exchanges.clear();
+    }
+    spec.exchanges.shrink_to_fit();
     queue
         .annotations_mut()
         .insert(TOO_LONG.into(), String::new());
+}
+
+fn fits(value: &impl Serialize) -> bool {
+    serde_json::to_vec(value).is_ok_and(|json| json.len() <= SPEC_LENGTH_MAX)
 }
 
 /// Returns whether [`shrink_queue`] has marked the Queue.
@@ -44,7 +57,8 @@ pub(super) fn is_too_long(queue: &NamespaceQueue) -> bool {
 /// Removes the names after the first one that exceeds a pattern, so the QueueAccess stays too long.
 pub(super) fn shrink_access(access: &mut QueueAccess) {
     shrink_metadata(access);
-    for names in [&mut access.spec.consume, &mut access.spec.publish] {
+    let spec = &mut access.spec;
+    for names in [&mut spec.consume, &mut spec.publish, &mut spec.declare] {
         let (mut known, mut length) = (HashSet::new(), 0);
         names.retain(|name| {
             let is_kept = length <= PATTERN_LENGTH_MAX && known.insert(name.clone());

@@ -18,15 +18,16 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tracing::{debug, warn};
 
-use super::brokers::Brokers;
 use super::cache::{shrink_access, shrink_metadata, shrink_queue};
 use super::retained::RetainedQueues;
+use super::status::is_declared;
 use super::worker::Worker;
-use super::{Team, TeamInput, TeamsOptions};
+use super::{Offer, Team, TeamInput, TeamsOptions};
+use crate::api::names::QueueRef;
 use crate::api::{ForeignExchange, NamespaceQueue, QueueAccess};
-use crate::controller::Scope;
 use crate::declarations::sync::namespace::namespaces;
-use crate::names::QueueRef;
+use crate::message_queue::shared_brokers::Brokers;
+use crate::platform::scope::Scope;
 
 /// Objects in one page of the initial list.
 const PAGE_SIZE: u32 = 50;
@@ -38,7 +39,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 type Changes = BoxStream<'static, Result<(), watcher::Error>>;
 
 /// Keeps the Queues and QueueAccesses of all scopes in their brokers. Never returns.
-pub async fn run(options: TeamsOptions) {
+pub(crate) async fn run(options: TeamsOptions) {
     let (mut stores, mut streams) = (Stores::default(), Vec::new());
     let retained = RetainedQueues::default();
     for scope in &options.scopes {
@@ -136,6 +137,7 @@ impl Stores {
         }
         for queue in &queues {
             open_exchanges(queue, &mut teams);
+            offer_exchanges(queue, &mut teams);
         }
         teams
     }
@@ -170,6 +172,33 @@ fn open_exchanges(queue: &NamespaceQueue, teams: &mut HashMap<Team, TeamInput>) 
                     namespace: queue.namespace().unwrap_or_default(),
                     exchange: exchange.name.clone(),
                 });
+            }
+        }
+    }
+}
+
+/// Adds the exchanges of `queue` to their subscribers.
+fn offer_exchanges(queue: &NamespaceQueue, teams: &mut HashMap<Team, TeamInput>) {
+    let status = queue.status.as_ref();
+    let is_declared = status.is_some_and(|it| is_declared(it, queue.metadata.generation));
+    for exchange in &queue.spec.exchanges {
+        for namespace in &exchange.subscribers {
+            let team = Team::new(&queue.spec.message_queue, Some(namespace.clone()));
+            let Some(input) = teams.get_mut(&team) else {
+                continue;
+            };
+            let source = ForeignExchange {
+                namespace: queue.namespace().unwrap_or_default(),
+                exchange: exchange.name.clone(),
+            };
+            let offer = input.offered.entry(source).or_insert_with(|| Offer {
+                type_: exchange.type_.clone(),
+                is_declared: false,
+            });
+            // Another Queue can name a type that the exchange does not have.
+            if is_declared {
+                offer.type_.clone_from(&exchange.type_);
+                offer.is_declared = true;
             }
         }
     }

@@ -13,7 +13,6 @@
 //! broker stores what each team has declared, and the worker deletes it later. That applies only to
 //! declarations for the same MessageQueue: see [`crate::declarations::inventory`].
 
-mod brokers;
 mod ca;
 mod cache;
 mod dispatcher;
@@ -22,37 +21,38 @@ mod retained;
 mod status;
 mod worker;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
 use kube::Client;
 use kube::runtime::events::Recorder;
 
+use crate::api::names::QueueRef;
 use crate::api::{ForeignExchange, MessageQueueRef, NamespaceQueue, QueueAccess};
-use crate::controller::Scope;
+use crate::message_queue::shared_brokers::{SharedBroker, SharedBrokers};
 use crate::metrics::Metrics;
-use crate::names::QueueRef;
-use crate::scaling::Claims;
-use brokers::SharedBroker;
-pub use brokers::SharedBrokers;
-pub use dispatcher::run;
+use crate::platform::scope::Scope;
+use crate::scaling::{Claims, FigureStreams};
+pub(crate) use dispatcher::run;
 
 /// Clients and settings of all teams.
 #[derive(Clone)]
-pub struct TeamsOptions {
+pub(crate) struct TeamsOptions {
     /// Client of the API server.
-    pub client: Client,
+    pub(crate) client: Client,
     /// Namespaces that the operator watches.
-    pub scopes: Vec<Scope>,
+    pub(crate) scopes: Vec<Scope>,
     /// Brokers of the MessageQueues in these namespaces.
-    pub brokers: SharedBrokers,
+    pub(crate) brokers: SharedBrokers,
     /// Targets that the consumers of all MessageQueues and Queues scale.
-    pub claims: Claims,
+    pub(crate) claims: Claims,
+    /// Streams of figures for the consumers of all teams.
+    pub(crate) streams: FigureStreams,
     /// Metrics of the operator.
-    pub metrics: Arc<Metrics>,
+    pub(crate) metrics: Arc<Metrics>,
     /// Publisher of Events.
-    pub recorder: Recorder,
+    pub(crate) recorder: Recorder,
 }
 
 /// A namespace in a MessageQueue.
@@ -91,6 +91,17 @@ struct TeamInput {
     accesses: Vec<Arc<QueueAccess>>,
     /// Exchanges that other teams have opened to this one.
     opened: BTreeSet<ForeignExchange>,
+    /// Exchanges of other teams that have this one among their subscribers.
+    offered: BTreeMap<ForeignExchange, Offer>,
+}
+
+/// An exchange of another team to which a team may subscribe.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Offer {
+    /// Type of the exchange.
+    type_: String,
+    /// True if a Queue with the offer is ready, so that the broker sends copies.
+    is_declared: bool,
 }
 
 impl TeamInput {
@@ -103,6 +114,7 @@ impl TeamInput {
         self.broker == other.broker
             && self.namespace_version == other.namespace_version
             && self.opened == other.opened
+            && self.offered == other.offered
             && self.generations().eq(other.generations())
     }
 

@@ -3,8 +3,8 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
 
-use crate::api::{ConsumerPods, ConsumerStatus, ObjectStatus};
-use crate::status::{CONSUMERS_READY, READY, STALLED};
+use crate::api::{ConsumerPods, ConsumerStatus, QueueStatus};
+use crate::message_queue::status::{CONSUMERS_READY, READY, Reason as MessageQueueReason, STALLED};
 
 /// Condition type: the operator waits for the broker or for another object. Absent otherwise.
 const RECONCILING: &str = "Reconciling";
@@ -19,6 +19,7 @@ pub(super) enum Reason {
     ExchangeMissing,
     QueueMissing,
     NotOpened,
+    ServiceAccountMissing,
     CaNotCopied,
     NotAllowed,
     VirtualHostTaken,
@@ -41,6 +42,7 @@ impl Reason {
             | Self::ExchangeMissing
             | Self::QueueMissing
             | Self::NotOpened
+            | Self::ServiceAccountMissing
             | Self::CaNotCopied => Some(RECONCILING),
             Self::NotAllowed
             | Self::VirtualHostTaken
@@ -79,7 +81,7 @@ impl Verdict {
     /// must be able to deploy the consumers that end this state.
     pub(super) fn publishers_blocked(limit: &str) -> Self {
         let message = format!(
-            "the messages of this namespace have reached its limit of {limit}, so its publishers wait: consume or purge messages, or \
+            "the messages of this namespace have reached its limit of {limit}, so its publishers wait, except for a small reserve, and messages of its subscriptions are dropped: consume or purge messages, or \
              ask for more namespaceLimits.storedBytes"
         );
         Self::accepted(Reason::PublishersBlocked, message)
@@ -101,6 +103,10 @@ impl Verdict {
         }
     }
 
+    pub(super) fn is_stalled(&self) -> bool {
+        self.reason.condition() == Some(STALLED)
+    }
+
     pub(super) fn is_ready(&self) -> bool {
         matches!(self.reason, Reason::Declared | Reason::PublishersBlocked)
     }
@@ -108,7 +114,7 @@ impl Verdict {
 
 /// State from which a status is computed.
 pub(super) struct StatusInput<'a> {
-    pub(super) previous: &'a ObjectStatus,
+    pub(super) previous: &'a QueueStatus,
     pub(super) generation: Option<i64>,
     pub(super) namespace: &'a str,
     pub(super) now: Timestamp,
@@ -116,13 +122,13 @@ pub(super) struct StatusInput<'a> {
 
 impl StatusInput<'_> {
     /// The status with this verdict, without consumers.
-    pub(super) fn status(&self, verdict: &Verdict) -> ObjectStatus {
+    pub(super) fn status(&self, verdict: &Verdict) -> QueueStatus {
         let (reason, message) = (verdict.reason.name(), &verdict.message);
         let mut conditions = vec![self.condition(READY, verdict.is_ready(), &reason, message)];
         if let Some(type_) = verdict.reason.condition() {
             conditions.push(self.condition(type_, true, &reason, message));
         }
-        ObjectStatus {
+        QueueStatus {
             observed_generation: self.generation,
             virtual_host: verdict.is_accepted.then(|| self.namespace.to_owned()),
             consumers: None,
@@ -132,7 +138,7 @@ impl StatusInput<'_> {
 
     /// The status while the broker does not respond. A short outage changes no current status,
     /// because each restart would cost two writes for each object.
-    pub(super) fn unavailable(&self, message: &str, is_lasting: bool) -> ObjectStatus {
+    pub(super) fn unavailable(&self, message: &str, is_lasting: bool) -> QueueStatus {
         let missing = Reason::MessageQueueMissing.name();
         let is_current = self.previous.observed_generation == self.generation
             && self
@@ -151,7 +157,7 @@ impl StatusInput<'_> {
     }
 
     /// Adds the state of the consumers. It keeps its value while it is unknown.
-    pub(super) fn add_consumers(&self, status: &mut ObjectStatus, state: Option<ConsumerStatus>) {
+    pub(super) fn add_consumers(&self, status: &mut QueueStatus, state: Option<ConsumerStatus>) {
         let Some(state) = state else {
             status.consumers = self.previous.consumers.clone();
             status
@@ -164,7 +170,7 @@ impl StatusInput<'_> {
             None => self.condition(
                 CONSUMERS_READY,
                 true,
-                "AsExpected",
+                &MessageQueueReason::AsExpected.to_string(),
                 "the target can be scaled",
             ),
         });
@@ -172,6 +178,8 @@ impl StatusInput<'_> {
             current_replicas: state.current_replicas,
             wanted_replicas: state.wanted_replicas,
             reason: state.reason,
+            oldest_message_age_seconds: state.oldest_message_age_seconds,
+            warnings: state.warnings,
         });
     }
 
@@ -196,10 +204,20 @@ impl StatusInput<'_> {
     }
 }
 
+/// Returns whether the broker has accepted this generation of a Queue. It may still wait for another object, such as an
+/// exchange of a team that subscribes in return.
+pub(super) fn is_declared(status: &QueueStatus, generation: Option<i64>) -> bool {
+    let unavailable = Reason::BrokerUnavailable.name();
+    let is_obstacle = |it: &Condition| it.type_ == STALLED || it.reason == unavailable;
+    status.observed_generation == generation
+        && status.virtual_host.is_some()
+        && !status.conditions.iter().any(is_obstacle)
+}
+
 /// Returns whether two statuses differ at most in the order of their conditions, which the API
 /// server chooses.
-pub(super) fn is_same(one: &ObjectStatus, other: &ObjectStatus) -> bool {
-    let sorted = |status: &ObjectStatus| {
+pub(super) fn is_same(one: &QueueStatus, other: &QueueStatus) -> bool {
+    let sorted = |status: &QueueStatus| {
         let mut status = status.clone();
         status.conditions.sort_by(|a, b| a.type_.cmp(&b.type_));
         status
@@ -211,7 +229,7 @@ pub(super) fn is_same(one: &ObjectStatus, other: &ObjectStatus) -> bool {
 mod tests {
     use super::*;
 
-    fn input(previous: &ObjectStatus, generation: i64) -> StatusInput<'_> {
+    fn input(previous: &QueueStatus, generation: i64) -> StatusInput<'_> {
         StatusInput {
             previous,
             generation: Some(generation),
@@ -220,14 +238,14 @@ mod tests {
         }
     }
 
-    fn conditions(status: &ObjectStatus) -> Vec<String> {
+    fn conditions(status: &QueueStatus) -> Vec<String> {
         let text = |it: &Condition| format!("{}={} {}", it.type_, it.status, it.reason);
         status.conditions.iter().map(text).collect()
     }
 
     #[test]
     fn missing_objects_are_reconciling_and_refusals_are_stalled() {
-        let none = ObjectStatus::default();
+        let none = QueueStatus::default();
         let status = |reason| input(&none, 1).status(&Verdict::refused(reason, "no".into()));
         let waiting = ["Ready=False QueueMissing", "Reconciling=True QueueMissing"];
         assert_eq!(conditions(&status(Reason::QueueMissing)), waiting);
@@ -236,8 +254,18 @@ mod tests {
     }
 
     #[test]
+    fn queue_that_waits_for_another_team_is_declared() {
+        let none = QueueStatus::default();
+        let status = |reason| input(&none, 1).status(&Verdict::accepted(reason, String::new()));
+        assert!(is_declared(&status(Reason::NotOpened), Some(1)));
+        assert!(!is_declared(&status(Reason::Declared), Some(2)));
+        assert!(!is_declared(&status(Reason::Refused), Some(1)));
+        assert!(!is_declared(&status(Reason::BrokerUnavailable), Some(1)));
+    }
+
+    #[test]
     fn short_outage_changes_only_the_status_of_changed_objects() {
-        let ready = input(&ObjectStatus::default(), 1).status(&Verdict::ready());
+        let ready = input(&QueueStatus::default(), 1).status(&Verdict::ready());
         assert_eq!(conditions(&ready), ["Ready=True Declared"]);
         assert_eq!(input(&ready, 1).unavailable("down", false), ready);
         for (generation, is_lasting) in [(1, true), (2, false)] {

@@ -4,16 +4,17 @@
 //! check costs one call to the broker while the broker's topology is unchanged, and one more with a limit
 //! of stored bytes.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt::Debug;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::NamespaceResourceScope;
-use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::api::core::v1::{Namespace, ServiceAccount};
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{ObjectMeta, Patch, PatchParams};
+use kube::core::PartialObjectMeta;
 use kube::runtime::reflector::ObjectRef;
 use kube::{Api, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
@@ -23,24 +24,23 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tracing::{debug, info, warn};
 
-use super::brokers::SharedBroker;
 use super::plan::{TeamPlan, admit};
 use super::retained::RetainedQueues;
 use super::status::{Reason, StatusInput, Verdict, is_same};
 use super::{Team, TeamInput, TeamsOptions, ca};
-use crate::api::{Consumer, MessageQueue, ObjectStatus};
+use crate::api::names::{FIELD_MANAGER, QueueRef};
+use crate::api::{MessageQueue, QueueMeta, QueueStatus};
 use crate::broker_api::BrokerError;
-use crate::controller::QueueMeta;
 use crate::declarations::object::BrokerObject;
 use crate::declarations::sync::namespace::{
     DesiredNamespace, NamespaceSync, OWNER_TAG, VhostOwner,
 };
 use crate::declarations::sync::{SyncCache, SyncReport};
-use crate::events;
-use crate::names::{FIELD_MANAGER, QueueRef};
+use crate::message_queue::events;
+use crate::message_queue::shared_brokers::SharedBroker;
 use crate::platform::api_server::{REQUEST_TIMEOUT, error_message, with_timeout};
 use crate::platform::backoff::Retry;
-use crate::scaling::tasks::{ScalingSpec, ScalingTasks};
+use crate::scaling::tasks::{ScalingSpec, ScalingTasks, declared_queues};
 
 /// Shortest time between two checks. Each check waits up to twice as long, so that those of all
 /// teams spread out.
@@ -109,6 +109,7 @@ impl Worker {
         Self {
             scaling: ScalingTasks::new(options.client.clone(), changed, metrics)
                 .with_claims(options.claims.clone())
+                .with_streams(options.streams.clone())
                 .without_reports()
                 .without_metrics(),
             retained,
@@ -155,6 +156,11 @@ impl Worker {
             Ok(outcome) => {
                 self.retry.succeeded();
                 self.failing_since = None;
+                let is_locked_out = matches!(&outcome, Outcome::Refused(verdict) if verdict.reason == Reason::VirtualHostTaken);
+                let Team { queue, namespace } = &self.team;
+                self.options
+                    .brokers
+                    .set_locked_out(queue, namespace, is_locked_out);
                 return outcome;
             }
             Err(error) => error,
@@ -190,22 +196,62 @@ impl Worker {
         let mut plan = TeamPlan::new(&self.team, &broker.settings, input);
         let retained = self.retained.snapshot(&self.team);
         plan.desired.protected.extend(retained.stores());
+        plan.desired.home = home_uid(&self.options, &self.team).await?;
         let uid = namespace.uid().unwrap_or_default();
         let report = match self.declare(broker, uid, &plan).await? {
             Ok(report) => report,
             Err(verdict) => return self.refuse(broker, verdict).await,
         };
         self.retained.forget(retained, input);
-        self.scale(broker, plan.consumers.clone());
+        self.scale(broker, &plan);
         let mut verdicts = plan.verdicts(&report);
         if let Some(problem) = ca_problem {
             let verdict = Verdict::accepted(Reason::CaNotCopied, problem);
             replace_ready(&mut verdicts, &input.accesses, &verdict);
         }
+        self.check_service_accounts(input, &mut verdicts).await?;
         if let Some(verdict) = self.check_stored_bytes(broker).await? {
             replace_ready(&mut verdicts, &input.queues, &verdict);
         }
         Ok(Outcome::Applied(verdicts))
+    }
+
+    /// Reports QueueAccesses whose ServiceAccount does not exist.
+    async fn check_service_accounts(
+        &mut self,
+        input: &TeamInput,
+        verdicts: &mut HashMap<String, Verdict>,
+    ) -> Result<(), kube::Error> {
+        let api: Api<ServiceAccount> =
+            Api::namespaced(self.options.client.clone(), &self.team.namespace);
+        let names: BTreeSet<&String> = input
+            .accesses
+            .iter()
+            .map(|it| &it.spec.service_account)
+            .collect();
+        for name in names {
+            if with_timeout(REQUEST_TIMEOUT, api.get_metadata_opt(name))
+                .await?
+                .is_some()
+            {
+                continue;
+            }
+            let mut accesses = input.accesses.clone();
+            accesses.retain(|access| access.spec.service_account == *name);
+            let message = format!(
+                "ServiceAccount {name} does not exist in this namespace: create it, or correct the name"
+            );
+            replace_ready(
+                verdicts,
+                &accesses,
+                &Verdict::accepted(Reason::ServiceAccountMissing, message),
+            );
+            // The account usually arrives with the same manifest. No watch reports it.
+            if accesses.iter().any(|access| is_recent(access.meta())) {
+                self.retry_soon();
+            }
+        }
+        Ok(())
     }
 
     /// Returns the verdict for Queues if the limit of stored bytes blocks the team's publishers.
@@ -275,11 +321,25 @@ impl Worker {
             VhostOwner::Other => sync.revoke().await.map(|()| true)?,
             VhostOwner::None | VhostOwner::Namespace(_) => sync.release(&retained.stores()).await?,
         };
-        // Inherited users must not let in a namespace that could not create a QueueAccess.
-        if sync.has_inherited_users()
-            && !is_admitted(&self.options, &self.team, broker, &owner).await?
-        {
-            sync.revoke().await?;
+        if !is_finished || sync.has_inherited_users() {
+            let namespace = find_namespace(&self.options, &self.team.namespace).await?;
+            let namespace =
+                namespace.filter(|it| owner == VhostOwner::Namespace(it.uid().unwrap_or_default()));
+            // Inherited users must not let in a namespace that could not create a QueueAccess.
+            let is_admitted = namespace
+                .as_ref()
+                .is_some_and(|it| admit(&self.team, &broker.settings, it.labels()).is_ok());
+            if sync.has_inherited_users() && !is_admitted {
+                sync.revoke().await?;
+            }
+            // The namespaces of a restored broker can arrive later. One that was deleted here never returns.
+            if namespace.is_none()
+                && !sync
+                    .is_from_elsewhere(&home_uid(&self.options, &self.team).await?)
+                    .await?
+            {
+                sync.lock_out().await?;
+            }
         }
         self.retained.forget(retained, input);
         let report = sync.into_report();
@@ -365,8 +425,11 @@ impl Worker {
         );
         let holder = match sync.owner().await? {
             VhostOwner::Other => Some("an administrator has created it"),
-            VhostOwner::Namespace(owner) if owner != uid => {
+            VhostOwner::Namespace(owner)
+                if owner != uid && !sync.is_from_elsewhere(&plan.desired.home).await? =>
+            {
                 sync.revoke().await?;
+                sync.lock_out().await?;
                 let is_gone = sync.release(&plan.desired.protected).await?;
                 (!is_gone).then_some("it has queues of an earlier namespace with this name")
             }
@@ -394,18 +457,26 @@ impl Worker {
     async fn copy_ca(&mut self, broker: &SharedBroker, input: &TeamInput) -> Option<String> {
         let certificates = broker.settings.ca_certificates.as_ref();
         let certificates = certificates.filter(|_| !input.accesses.is_empty())?;
-        let copied = ca::copy(&self.options, &self.team, &input.accesses, certificates).await;
+        let copied = ca::copy(
+            &self.options,
+            &self.team,
+            &input.accesses,
+            certificates,
+            &broker.settings.image,
+        )
+        .await;
         let problem = copied.err()?;
         self.retry_soon();
         Some(problem)
     }
 
-    fn scale(&self, broker: &SharedBroker, consumers: Vec<Consumer>) {
+    fn scale(&self, broker: &SharedBroker, plan: &TeamPlan) {
         if let Some(endpoint) = broker.settings.endpoint.clone() {
             let spec = ScalingSpec {
                 endpoint,
                 is_ready: true,
-                consumers,
+                consumers: plan.consumers.clone(),
+                declared: declared_queues(&plan.desired.state.topology),
             };
             self.scaling.set(&self.scaling_key(), spec, &[]);
         }
@@ -430,7 +501,8 @@ impl Worker {
                 .await;
         }
         for access in &input.accesses {
-            self.write_status(&**access, access.status.as_ref(), outcome, false)
+            let previous = access.status.clone().map(QueueStatus::from);
+            self.write_status(&**access, previous.as_ref(), outcome, false)
                 .await;
         }
         for change in self.scaling.take_changes_of(&self.scaling_key()) {
@@ -448,7 +520,7 @@ impl Worker {
     async fn write_status<K>(
         &mut self,
         object: &K,
-        previous: Option<&ObjectStatus>,
+        previous: Option<&QueueStatus>,
         outcome: &Outcome,
         has_consumers: bool,
     ) where
@@ -496,10 +568,10 @@ impl Worker {
     fn status(
         &self,
         object: &impl Resource,
-        previous: &ObjectStatus,
+        previous: &QueueStatus,
         outcome: &Outcome,
         has_consumers: bool,
-    ) -> ObjectStatus {
+    ) -> QueueStatus {
         let now = Timestamp::now();
         let input = StatusInput {
             previous,
@@ -530,23 +602,37 @@ impl Worker {
     }
 }
 
-/// Returns whether the team's namespace exists, is `owner`, and is allowed by the MessageQueue.
-async fn is_admitted(
+/// Returns the metadata of a namespace, or `None` if it does not exist.
+async fn find_namespace(
     options: &TeamsOptions,
-    team: &Team,
-    broker: &SharedBroker,
-    owner: &VhostOwner,
-) -> Result<bool, kube::Error> {
+    name: &str,
+) -> Result<Option<PartialObjectMeta<Namespace>>, kube::Error> {
     let namespaces: Api<Namespace> = Api::all(options.client.clone());
-    let namespace =
-        match with_timeout(REQUEST_TIMEOUT, namespaces.get_metadata(&team.namespace)).await {
-            Ok(namespace) => namespace,
-            // With `watchNamespaces`, the Role that permits this request is deleted with its namespace.
-            Err(kube::Error::Api(error)) if [403, 404].contains(&error.code) => return Ok(false),
-            Err(error) => return Err(error),
-        };
-    let is_owner = *owner == VhostOwner::Namespace(namespace.uid().unwrap_or_default());
-    Ok(is_owner && admit(team, &broker.settings, namespace.labels()).is_ok())
+    match with_timeout(REQUEST_TIMEOUT, namespaces.get_metadata(name)).await {
+        Ok(namespace) => Ok(Some(namespace)),
+        // With `watchNamespaces`, the Role that permits this request is deleted with its namespace.
+        Err(kube::Error::Api(error)) if [403, 404].contains(&error.code) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns the UID of the namespace of a team's MessageQueue.
+async fn home_uid(options: &TeamsOptions, team: &Team) -> Result<String, kube::Error> {
+    let namespaces: Api<Namespace> = Api::all(options.client.clone());
+    let home = with_timeout(
+        REQUEST_TIMEOUT,
+        namespaces.get_metadata(&team.queue.namespace),
+    )
+    .await?;
+    Ok(home.uid().unwrap_or_default())
+}
+
+/// Returns whether an object was created within the last [`CHECK_PERIOD`].
+fn is_recent(object: &ObjectMeta) -> bool {
+    let created = object.creation_timestamp.as_ref();
+    created.is_some_and(|created| {
+        Timestamp::now().duration_since(created.0).unsigned_abs() < CHECK_PERIOD
+    })
 }
 
 /// Gives `verdict` to those `objects` that have no problem of their own.

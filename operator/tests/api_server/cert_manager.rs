@@ -14,11 +14,11 @@ use kube::runtime::wait::await_condition;
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 use warren_operator::api::MessageQueue;
-use warren_operator::status::{DEGRADED, TLS_READY, find};
-use warren_operator::tls::cert_manager::Certificate;
+use warren_operator::message_queue::status::{DEGRADED, TLS_READY, find};
+use warren_operator::message_queue::tls::cert_manager::Certificate;
 
-use crate::cluster::{define, within};
-use crate::world::{Controller, World};
+use crate::kubernetes::{define, within};
+use crate::test_namespace::{Controller, TestNamespace};
 
 /// Field manager of the definitions. A test deletes only definitions with this manager.
 const MANAGER: &str = "warren-tests";
@@ -93,7 +93,7 @@ async fn uninstall(client: &Client) {
     }
 }
 
-impl World {
+impl TestNamespace {
     async fn ask_for(&self, tls: Value) {
         self.apply("hello", json!({"replicas": 0, "tls": tls}))
             .await
@@ -193,63 +193,63 @@ impl World {
 
 #[tokio::test]
 async fn cert_manager_issues_and_renews_the_certificate() {
-    let world = World::new("cert-manager").await;
-    uninstall(&world.admin).await;
-    let controller = Controller::start(&world).await;
+    let setup = TestNamespace::new("cert-manager").await;
+    uninstall(&setup.admin).await;
+    let controller = Controller::start(&setup).await;
     let mut objects: Vec<Value> = serde_saphyr::from_multiple(SAMPLE).unwrap();
     let queue = objects.pop().unwrap();
 
-    let cert_manager = arrival(&world, &queue["spec"]["tls"]).await;
-    world.make(objects).await;
-    let ready = world.until_tls_is("CertManager", "is valid until").await;
+    let cert_manager = arrival(&setup, &queue["spec"]["tls"]).await;
+    setup.make(objects).await;
+    let ready = setup.until_tls_is("CertManager", "is valid until").await;
     assert_eq!(ready.status, "True");
-    world
-        .until_trusted(&world.entry("authority", "tls.crt").await)
+    setup
+        .until_trusted(&setup.entry("authority", "tls.crt").await)
         .await;
-    let mounted = world.mounted().await;
+    let mounted = setup.mounted().await;
     assert_eq!(mounted.0, ISSUED);
 
-    let first = world.entry(ISSUED, "tls.crt").await;
-    renew(&world).await;
-    world.until_entry_is_not("tls.crt", &first).await;
-    repairs(&world).await;
+    let first = setup.entry(ISSUED, "tls.crt").await;
+    renew(&setup).await;
+    setup.until_entry_is_not("tls.crt", &first).await;
+    repairs(&setup).await;
     assert_eq!(
-        world.mounted().await,
+        setup.mounted().await,
         mounted,
         "the operator has looked again, and nothing restarts"
     );
-    changes_of_the_mode(&world).await;
-    an_issuer_that_is_missing(&world).await;
+    changes_of_the_mode(&setup).await;
+    an_issuer_that_is_missing(&setup).await;
 
-    world
+    setup
         .api::<MessageQueue>()
         .delete("hello", &DeleteParams::background())
         .await
         .unwrap();
-    world.await_absence::<Secret>(ISSUED).await;
+    setup.await_absence::<Secret>(ISSUED).await;
     controller.end().await;
     drop(cert_manager);
-    uninstall(&world.admin).await;
-    world.end().await;
+    uninstall(&setup.admin).await;
+    setup.end().await;
 }
 
 /// The operator waits for the certificate until cert-manager is installed and has an issuer.
-async fn arrival(world: &World, tls: &Value) -> CertManager {
-    world.ask_for(tls.clone()).await;
-    world
+async fn arrival(setup: &TestNamespace, tls: &Value) -> CertManager {
+    setup.ask_for(tls.clone()).await;
+    setup
         .until_tls_is("CertManagerMissing", "cert-manager is not installed")
         .await;
-    let cert_manager = CertManager::install(&world.admin).await;
-    let awaited = world
+    let cert_manager = CertManager::install(&setup.admin).await;
+    let awaited = setup
         .until_tls_is("CertificateAwaited", "Secret does not exist")
         .await;
     assert_eq!(awaited.status, "False");
     assert_eq!(
-        world.api::<StatefulSet>().get_opt("hello").await.unwrap(),
+        setup.api::<StatefulSet>().get_opt("hello").await.unwrap(),
         None,
         "no pod waits for the Secret"
     );
-    let status = world.status("hello").await;
+    let status = setup.status("hello").await;
     assert_eq!(
         find(&status, DEGRADED).unwrap().status,
         "False",
@@ -259,10 +259,10 @@ async fn arrival(world: &World, tls: &Value) -> CertManager {
 }
 
 /// Requests a renewal, as the command-line tool of cert-manager does.
-async fn renew(world: &World) {
+async fn renew(setup: &TestNamespace) {
     let now = k8s_openapi::jiff::Timestamp::now().to_string();
     let issuing = json!({"type": "Issuing", "status": "True", "reason": "ManuallyTriggered", "lastTransitionTime": now});
-    let api = world.api::<Certificate>();
+    let api = setup.api::<Certificate>();
     // While cert-manager works, the condition Issuing exists beside Ready.
     let has_ended = |found: Option<&Certificate>| {
         found
@@ -282,8 +282,8 @@ async fn renew(world: &World) {
 
 /// The operator reverts changes of the Certificate, and creates a deleted one again for the same
 /// Secret.
-async fn repairs(world: &World) {
-    let api = world.api::<Certificate>();
+async fn repairs(setup: &TestNamespace) {
+    let api = setup.api::<Certificate>();
     let theirs = json!({"spec": {"dnsNames": ["elsewhere.example"]}});
     api.patch(ISSUED, &PatchParams::default(), &Patch::Merge(theirs))
         .await
@@ -301,58 +301,58 @@ async fn repairs(world: &World) {
 
 /// A change to managed certificates and back, with another issuer. Neither changes the Secret of
 /// the other.
-async fn changes_of_the_mode(world: &World) {
-    let authority = world.entry(ISSUED, "ca.crt").await;
-    world.ask_for(json!({})).await;
-    world.until_tls_is("Managed", "").await;
-    world.await_absence::<Certificate>(ISSUED).await;
-    assert_eq!(world.mounted().await.0, "hello-tls");
-    let ours = world.entry("hello-tls", "tls.crt").await;
-    let before = world
-        .until_trusted(&world.entry("hello-tls", "ca.crt").await)
+async fn changes_of_the_mode(setup: &TestNamespace) {
+    let authority = setup.entry(ISSUED, "ca.crt").await;
+    setup.ask_for(json!({})).await;
+    setup.until_tls_is("Managed", "").await;
+    setup.await_absence::<Certificate>(ISSUED).await;
+    assert_eq!(setup.mounted().await.0, "hello-tls");
+    let ours = setup.entry("hello-tls", "tls.crt").await;
+    let before = setup
+        .until_trusted(&setup.entry("hello-tls", "ca.crt").await)
         .await;
 
-    world
+    setup
         .ask_for(json!({"mode": "CertManager", "issuerRef": {"name": "self-signed"}}))
         .await;
-    world.until_entry_is_not("ca.crt", &authority).await;
-    let trusted = world
-        .until_trusted(&world.entry(ISSUED, "tls.crt").await)
+    setup.until_entry_is_not("ca.crt", &authority).await;
+    let trusted = setup
+        .until_trusted(&setup.entry(ISSUED, "tls.crt").await)
         .await;
     assert!(
         trusted.contains(before.trim_end()),
         "brokers show the certificate before for a while"
     );
-    world.until_tls_is("CertManager", "is valid until").await;
-    assert_eq!(world.mounted().await.0, ISSUED);
-    assert_eq!(world.entry("hello-tls", "tls.crt").await, ours);
+    setup.until_tls_is("CertManager", "is valid until").await;
+    assert_eq!(setup.mounted().await.0, ISSUED);
+    assert_eq!(setup.entry("hello-tls", "tls.crt").await, ours);
 }
 
 /// Without an issuer, brokers and clients keep their certificates and CAs, also if the Secret is
 /// lost.
-async fn an_issuer_that_is_missing(world: &World) {
-    let told = world.entry("hello-default-user", "ca.crt").await;
-    let mounted = world.mounted().await;
-    world
+async fn an_issuer_that_is_missing(setup: &TestNamespace) {
+    let told = setup.entry("hello-default-user", "ca.crt").await;
+    let mounted = setup.mounted().await;
+    setup
         .ask_for(json!({"mode": "CertManager", "issuerRef": {"name": "nobody"}}))
         .await;
-    world
+    setup
         .until_tls_is("CertificateNotReady", "see whether Issuer nobody is ready")
         .await;
-    world
+    setup
         .api::<Secret>()
         .delete(ISSUED, &DeleteParams::default())
         .await
         .unwrap();
-    world
+    setup
         .until_tls_is("CertificateAwaited", "see whether Issuer nobody is ready")
         .await;
-    assert_eq!(world.mounted().await, mounted);
-    assert_eq!(world.entry("hello-default-user", "ca.crt").await, told);
+    assert_eq!(setup.mounted().await, mounted);
+    assert_eq!(setup.entry("hello-default-user", "ca.crt").await, told);
 
-    world
+    setup
         .ask_for(json!({"mode": "CertManager", "issuerRef": {"name": "self-signed"}}))
         .await;
-    world.until_tls_is("CertManager", "is valid until").await;
-    assert_eq!(world.mounted().await, mounted);
+    setup.until_tls_is("CertManager", "is valid until").await;
+    assert_eq!(setup.mounted().await, mounted);
 }

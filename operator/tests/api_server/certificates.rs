@@ -13,15 +13,17 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tower::service_fn;
 use warren_operator::api::{MessageQueue, Tls};
-use warren_operator::reconcile::{Outcome, reconcile};
-use warren_operator::status::{DEGRADED, TLS_READY, find};
-use warren_operator::tls::{CertificateRequest, Certificates, PemPair, StoredCertificates, renew};
+use warren_operator::message_queue::reconcile::{Outcome, reconcile};
+use warren_operator::message_queue::status::{DEGRADED, TLS_READY, find};
+use warren_operator::message_queue::tls::{
+    CertificateRequest, Certificates, PemPair, StoredCertificates, renew,
+};
 
-use crate::world::{World, context};
+use crate::test_namespace::{TestNamespace, context};
 
 const DAY: i64 = 86_400;
 
-impl World {
+impl TestNamespace {
     /// Certificates that were renewed `days_ago`, based on `before`.
     fn renewed(
         &self,
@@ -84,46 +86,46 @@ fn entries(pair: &PemPair) -> Value {
 
 #[tokio::test]
 async fn an_interrupted_ca_rotation_continues() {
-    let world = World::new("handover").await;
-    world.apply("hello", json!({"replicas": 0})).await.unwrap();
-    world.reconcile("hello").await;
-    world.await_stateful_set("hello", 0).await;
-    let announced = world.renewed(
+    let setup = TestNamespace::new("handover").await;
+    setup.apply("hello", json!({"replicas": 0})).await.unwrap();
+    setup.reconcile("hello").await;
+    setup.await_stateful_set("hello", 0).await;
+    let announced = setup.renewed(
         "hello",
         10,
         Some("today"),
-        Some(world.renewed("hello", 11, None, None)),
+        Some(setup.renewed("hello", 11, None, None)),
     );
-    world.store("hello", &announced).await;
+    setup.store("hello", &announced).await;
     let asked = json!({"metadata": {"annotations": {"warrenmq.dev/rotate-ca": "today"}}});
-    world
+    setup
         .api::<MessageQueue>()
         .patch("hello", &PatchParams::default(), &Patch::Merge(asked))
         .await
         .unwrap();
-    world.reconcile("hello").await;
+    setup.reconcile("hello").await;
     assert_eq!(
-        world.entry("hello-ca", "tls.crt").await,
+        setup.entry("hello-ca", "tls.crt").await,
         announced.ca.certificate,
         "both are trusted"
     );
     assert_ne!(
-        world.entry("hello-tls", "tls.crt").await,
+        setup.entry("hello-tls", "tls.crt").await,
         announced.leaf.certificate,
         "and the next one signs"
     );
-    assert_eq!(world.writes_of_reconcile("hello").await, 0);
-    world.end().await;
+    assert_eq!(setup.writes_of_reconcile("hello").await, 0);
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn a_refused_message_queue_keeps_certificates_and_scaling() {
-    let world = World::new("upkeep").await;
-    world.apply("hello", json!({"replicas": 0})).await.unwrap();
-    world.reconcile("hello").await;
-    let old = world.renewed("hello", 80, None, None);
-    world.store("hello", &old).await;
-    world
+    let setup = TestNamespace::new("upkeep").await;
+    setup.apply("hello", json!({"replicas": 0})).await.unwrap();
+    setup.reconcile("hello").await;
+    let old = setup.renewed("hello", 80, None, None);
+    setup.store("hello", &old).await;
+    setup
         .create::<NetworkPolicy>(
             json!({"metadata": {"name": "hello"}, "spec": {"podSelector": {}}}),
         )
@@ -132,48 +134,48 @@ async fn a_refused_message_queue_keeps_certificates_and_scaling() {
     let consumer = json!({"name": "c", "queue": "q", "maxReplicas": 2, "depthPerReplica": 1, "target": target});
     let spec =
         json!({"replicas": 0, "image": "other", "networkPolicy": {}, "consumers": [consumer]});
-    let queue = world.apply("hello", spec).await.unwrap();
-    assert_eq!(world.reconcile("hello").await, Outcome::Refused);
+    let queue = setup.apply("hello", spec).await.unwrap();
+    assert_eq!(setup.reconcile("hello").await, Outcome::Refused);
     assert_eq!(
-        find(&world.status("hello").await, DEGRADED).unwrap().reason,
+        find(&setup.status("hello").await, DEGRADED).unwrap().reason,
         "ForeignObject"
     );
     assert_ne!(
-        world.entry("hello-tls", "tls.crt").await,
+        setup.entry("hello-tls", "tls.crt").await,
         old.leaf.certificate
     );
-    assert_eq!(world.entry("hello-ca", "tls.crt").await, old.ca.certificate);
+    assert_eq!(setup.entry("hello-ca", "tls.crt").await, old.ca.certificate);
     assert_ne!(
-        world.pod("hello").await.containers[0].image.as_deref(),
+        setup.pod("hello").await.containers[0].image.as_deref(),
         Some("other")
     );
-    world.until_reason(&queue, "TargetMissing").await;
-    world.end().await;
+    setup.until_reason(&queue, "TargetMissing").await;
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn a_missed_renewal_by_cert_manager_is_reported() {
-    let world = World::new("overdue").await;
-    world.apply("hello", json!({"replicas": 0})).await.unwrap();
-    world.reconcile("hello").await;
+    let setup = TestNamespace::new("overdue").await;
+    setup.apply("hello", json!({"replicas": 0})).await.unwrap();
+    setup.reconcile("hello").await;
     let paused = json!({"metadata": {"annotations": {"warrenmq.dev/paused": "true"}}});
-    world
+    setup
         .api::<MessageQueue>()
         .patch("hello", &PatchParams::default(), &Patch::Merge(paused))
         .await
         .unwrap();
-    world.reconcile("hello").await;
+    setup.reconcile("hello").await;
     assert_eq!(
-        find(&world.status("hello").await, TLS_READY)
+        find(&setup.status("hello").await, TLS_READY)
             .unwrap()
             .status,
         "True"
     );
-    world
-        .store("hello", &world.renewed("hello", 80, None, None))
+    setup
+        .store("hello", &setup.renewed("hello", 80, None, None))
         .await;
-    world.reconcile("hello").await;
-    let condition = find(&world.status("hello").await, TLS_READY)
+    setup.reconcile("hello").await;
+    let condition = find(&setup.status("hello").await, TLS_READY)
         .unwrap()
         .clone();
     assert_eq!(
@@ -181,35 +183,35 @@ async fn a_missed_renewal_by_cert_manager_is_reported() {
         ("False", "NotRenewed")
     );
     assert_eq!(
-        find(&world.status("hello").await, DEGRADED).unwrap().reason,
+        find(&setup.status("hello").await, DEGRADED).unwrap().reason,
         "NotRenewed"
     );
-    world.end().await;
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn foreign_objects_are_allowed_if_the_plan_does_not_need_them() {
-    let world = World::new("theirs").await;
+    let setup = TestNamespace::new("theirs").await;
     let entries = json!({"tls.crt": "certificate", "tls.key": "key", "ca.crt": "authority"});
     // The usual configuration of the webhook of cert-manager.
-    world
+    setup
         .create::<Secret>(json!({"metadata": {"name": "hello-tls"}, "stringData": entries}))
         .await;
-    world
+    setup
         .create::<NetworkPolicy>(
             json!({"metadata": {"name": "hello"}, "spec": {"podSelector": {}}}),
         )
         .await;
-    world
+    setup
         .create::<ServiceAccount>(json!({"metadata": {"name": "hello-broker"}}))
         .await;
     let tls = json!({"mode": "Secret", "secretName": "hello-tls"});
-    world
+    setup
         .apply("hello", json!({"replicas": 0, "tls": tls}))
         .await
         .unwrap();
-    assert_ne!(world.reconcile("hello").await, Outcome::Refused);
-    let told = world
+    assert_ne!(setup.reconcile("hello").await, Outcome::Refused);
+    let told = setup
         .api::<ConfigMap>()
         .get("hello-ca")
         .await
@@ -217,8 +219,8 @@ async fn foreign_objects_are_allowed_if_the_plan_does_not_need_them() {
         .data
         .unwrap();
     assert_eq!(told["ca.crt"], "authority");
-    world.api::<StatefulSet>().get("hello").await.unwrap();
-    world.end().await;
+    setup.api::<StatefulSet>().get("hello").await.unwrap();
+    setup.end().await;
 }
 
 /// A client of an operator that may not read some objects.
@@ -243,15 +245,15 @@ fn forbidding(inner: &Client, kind: &'static str) -> Client {
 
 #[tokio::test]
 async fn a_missing_read_permission_is_reported() {
-    let world = World::new("blind").await;
-    world.apply("hello", json!({"replicas": 0})).await.unwrap();
-    world.reconcile("hello").await;
-    let before = world.status("hello").await;
-    let client = forbidding(&world.admin, "networkpolicies");
+    let setup = TestNamespace::new("blind").await;
+    setup.apply("hello", json!({"replicas": 0})).await.unwrap();
+    setup.reconcile("hello").await;
+    let before = setup.status("hello").await;
+    let client = forbidding(&setup.admin, "networkpolicies");
     let blind = context(client);
-    let failure = reconcile(&blind, &world.queue("hello")).await.unwrap_err();
+    let failure = reconcile(&blind, &setup.queue("hello")).await.unwrap_err();
     assert_eq!(failure.step(), "observe");
-    let status = world.status("hello").await;
+    let status = setup.status("hello").await;
     let degraded = find(&status, DEGRADED).unwrap();
     assert_eq!(
         (degraded.status.as_str(), degraded.reason.as_str()),
@@ -268,10 +270,10 @@ async fn a_missing_read_permission_is_reported() {
         (&status.address, &status.binding),
         (&before.address, &before.binding)
     );
-    world.reconcile("hello").await;
+    setup.reconcile("hello").await;
     assert_eq!(
-        find(&world.status("hello").await, DEGRADED).unwrap().status,
+        find(&setup.status("hello").await, DEGRADED).unwrap().status,
         "False"
     );
-    world.end().await;
+    setup.end().await;
 }

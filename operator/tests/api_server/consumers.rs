@@ -1,35 +1,40 @@
 //! Scaling of consumers by the figures of a broker in the test.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::State;
+use axum::extract::{Path, State};
 use axum::routing::{get, put};
-use futures::stream;
+use futures::{StreamExt, stream};
 use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::api::PostParams;
+use kube::ResourceExt;
+use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 use kube::runtime::wait::await_condition;
+use kube::runtime::{WatchStreamExt, watcher};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use warren_operator::api::{Consumer, ConsumerStatus, MessageQueue};
-use warren_operator::auth::credentials::Credentials;
 use warren_operator::broker_api::Endpoint;
+use warren_operator::broker_api::credentials::Credentials;
 use warren_operator::scaling::tasks::ScalingSpec;
 
-use crate::cluster::within;
-use crate::world::World;
+use crate::kubernetes::within;
+use crate::test_namespace::TestNamespace;
 
-/// Figures of the queue `work`, and the number of unacknowledged messages of each drained address.
+/// One or more lines of figures, and the number of unacknowledged messages of each drained address.
 #[derive(Clone)]
 struct Said {
     figures: watch::Receiver<Value>,
     unacked: Arc<Mutex<u64>>,
     reported: watch::Sender<Value>,
+    drains: watch::Sender<BTreeMap<String, Value>>,
 }
 
 struct Broker {
@@ -37,6 +42,8 @@ struct Broker {
     unacked: Arc<Mutex<u64>>,
     /// The last report of the operator about its consumers.
     reported: watch::Sender<Value>,
+    /// The last request for a drain of each client.
+    drains: watch::Sender<BTreeMap<String, Value>>,
     endpoint: Endpoint,
     server: JoinHandle<()>,
 }
@@ -49,7 +56,9 @@ impl Broker {
             figures: receiver,
             unacked: Arc::clone(&unacked),
             reported: watch::Sender::default(),
+            drains: watch::Sender::default(),
         };
+        let drains = said.drains.clone();
         let reported = said.reported.clone();
         let router = axum::Router::new()
             .route("/api/warren/statistics", get(tell))
@@ -71,6 +80,7 @@ impl Broker {
             figures,
             unacked,
             reported,
+            drains,
             endpoint: Endpoint {
                 address,
                 ca_certificates: None,
@@ -90,12 +100,16 @@ async fn tell(State(said): State<Said>) -> Body {
                 .await
                 .ok();
         }
-        let mut line = figures.borrow_and_update().clone();
-        line["at_ms"] = json!(1_000_000 + number * 500);
-        Some((
-            Ok::<_, std::io::Error>(format!("{line}\n")),
-            (figures, number + 1),
-        ))
+        let lines = match figures.borrow_and_update().clone() {
+            Value::Array(lines) => lines,
+            line => vec![line],
+        };
+        let mut text = String::new();
+        for mut line in lines {
+            line["at_ms"] = json!(1_000_000 + number * 500);
+            text += &format!("{line}\n");
+        }
+        Some((Ok::<_, std::io::Error>(text), (figures, number + 1)))
     });
     Body::from_stream(lines)
 }
@@ -105,7 +119,10 @@ async fn receive_report(State(said): State<Said>, body: String) {
     said.reported.send_replace(report);
 }
 
-async fn drain(State(said): State<Said>) -> String {
+async fn drain(State(said): State<Said>, Path(client): Path<String>, body: String) -> String {
+    let request = serde_json::from_str(&body).unwrap();
+    said.drains
+        .send_modify(|drains| drop(drains.insert(client, request)));
     json!({"unacked": *said.unacked.lock().unwrap()}).to_string()
 }
 
@@ -113,12 +130,19 @@ fn figures(published: u64, ready: u64, unacked: u64) -> Value {
     json!({
         "kind": "queue", "vhost": "/", "name": "work", "at_ms": 0, "since_ms": 1, "ready": ready, "unacked": unacked,
         "published": published, "delivered": 0, "redelivered": 0, "completed": 0, "unacked_message_ms": 0,
-        "single_active_consumer": false, "stream": false, "peers": [],
+        "single_active_consumer": false, "stream": false, "paused": false, "peers": [],
     })
 }
 
+/// The figures of another queue than `work`.
+fn figures_of(queue: &str, ready: u64) -> Value {
+    let mut figures = figures(ready, ready, 0);
+    figures["name"] = json!(queue);
+    figures
+}
+
 struct Fleet {
-    world: World,
+    setup: TestNamespace,
     broker: Broker,
     queue: MessageQueue,
 }
@@ -126,7 +150,7 @@ struct Fleet {
 impl Fleet {
     /// A Deployment with `replicas` pods, and a consumer with `depthPerReplica: 100`.
     async fn of(test: &str, replicas: i32) -> Self {
-        let world = World::new(test).await;
+        let setup = TestNamespace::new(test).await;
         let broker = Broker::start().await;
         let labels = json!({"app": "workers"});
         let deployment = json!({
@@ -141,7 +165,7 @@ impl Fleet {
             },
         });
         let deployment: Deployment = serde_json::from_value(deployment).unwrap();
-        world
+        setup
             .api()
             .create(&PostParams::default(), &deployment)
             .await
@@ -153,19 +177,52 @@ impl Fleet {
         let consumers: Vec<Consumer> = vec![serde_json::from_value(consumer).unwrap()];
         let queue = json!({
             "apiVersion": "warrenmq.dev/v1alpha1", "kind": "MessageQueue",
-            "metadata": {"name": "hello", "namespace": world.namespace}, "spec": {"consumers": consumers},
+            "metadata": {"name": "hello", "namespace": setup.namespace}, "spec": {"consumers": consumers},
         });
         let spec = ScalingSpec {
             endpoint: broker.endpoint.clone(),
             is_ready: true,
+            declared: Vec::new(),
             consumers,
         };
-        world.context.scaling.set(&world.queue("hello"), spec, &[]);
+        setup.context.scaling.set(&setup.queue("hello"), spec, &[]);
         Self {
-            world,
+            setup,
             broker,
             queue: serde_json::from_value(queue).unwrap(),
         }
+    }
+
+    /// Replaces the consumers. Each has the Deployment as its target.
+    fn scale_with(&mut self, mut consumers: Value) {
+        for consumer in consumers.as_array_mut().unwrap() {
+            consumer["target"] = json!({"kind": "Deployment", "name": "workers"});
+            consumer["maxReplicas"] = json!(10);
+            consumer["depthPerReplica"] = json!(100);
+        }
+        self.queue.spec.consumers = serde_json::from_value(consumers).unwrap();
+        let spec = ScalingSpec {
+            endpoint: self.broker.endpoint.clone(),
+            is_ready: true,
+            declared: Vec::new(),
+            consumers: self.queue.spec.consumers.clone(),
+        };
+        let queue = self.setup.queue("hello");
+        self.setup.context.scaling.set(&queue, spec, &[]);
+    }
+
+    /// Waits for a pod of the Deployment.
+    async fn pod(&self) -> Pod {
+        let pods = watcher(self.setup.api::<Pod>(), watcher::Config::default());
+        let mut pods = pods.applied_objects().boxed();
+        within(pods.next()).await.unwrap().unwrap()
+    }
+
+    async fn until_annotations(&self, pod: &Pod, count: usize) -> Value {
+        let has_them = |pod: Option<&Pod>| pod.is_some_and(|pod| pod.annotations().len() == count);
+        let name = pod.name_any();
+        let pod = within(await_condition(self.setup.api::<Pod>(), &name, has_them)).await;
+        json!(pod.unwrap().unwrap().annotations())
     }
 
     async fn until_replicas(&self, replicas: i32) -> Deployment {
@@ -175,7 +232,7 @@ impl Fleet {
                 .is_some_and(|spec| spec.replicas == Some(replicas))
         };
         within(await_condition(
-            self.world.api::<Deployment>(),
+            self.setup.api::<Deployment>(),
             "workers",
             asks,
         ))
@@ -185,7 +242,7 @@ impl Fleet {
     }
 
     async fn replicas(&self) -> Option<i32> {
-        self.world
+        self.setup
             .api::<Deployment>()
             .get("workers")
             .await
@@ -196,7 +253,7 @@ impl Fleet {
     }
 
     async fn until_reason(&self, reason: &str) -> ConsumerStatus {
-        self.world.until_reason(&self.queue, reason).await
+        self.setup.until_reason(&self.queue, reason).await
     }
 }
 
@@ -220,7 +277,7 @@ async fn pods_are_requested_at_once_and_kept_while_figures_are_missing() {
     let status = fleet.until_reason("StatisticsMissing").await;
     assert_eq!((status.current_replicas, status.wanted_replicas), (3, 3));
     assert_eq!(fleet.replicas().await, Some(3));
-    fleet.world.end().await;
+    fleet.setup.end().await;
 }
 
 #[tokio::test]
@@ -234,14 +291,14 @@ async fn a_pod_with_unacknowledged_messages_is_removed_after_their_completion() 
     fleet.until_replicas(1).await;
     fleet.broker.figures.send_replace(figures(5, 0, 0));
     fleet.until_replicas(0).await;
-    fleet.world.end().await;
+    fleet.setup.end().await;
 }
 
 #[tokio::test]
 async fn a_target_belongs_to_its_first_consumer_until_that_is_removed() {
     let fleet = Fleet::of("taken", 0).await;
     fleet.until_reason("Idle").await;
-    let scaling = &fleet.world.context.scaling;
+    let scaling = &fleet.setup.context.scaling;
     let other = MessageQueue {
         metadata: ObjectMeta {
             name: Some("other".into()),
@@ -252,20 +309,21 @@ async fn a_target_belongs_to_its_first_consumer_until_that_is_removed() {
     let spec = ScalingSpec {
         endpoint: fleet.broker.endpoint.clone(),
         is_ready: true,
+        declared: Vec::new(),
         consumers: other.spec.consumers.clone(),
     };
-    scaling.set(&fleet.world.queue("other"), spec, &[]);
-    let status = fleet.world.until_reason(&other, "TargetTaken").await;
+    scaling.set(&fleet.setup.queue("other"), spec, &[]);
+    let status = fleet.setup.until_reason(&other, "TargetTaken").await;
     let message = status.message.unwrap();
     assert!(
         message.contains("hello") && message.contains("Deployment workers"),
         "{message}"
     );
-    scaling.remove(&fleet.world.queue("hello"));
-    fleet.world.until_reason(&other, "Idle").await;
+    scaling.remove(&fleet.setup.queue("hello"));
+    fleet.setup.until_reason(&other, "Idle").await;
     fleet.broker.figures.send_replace(figures(250, 250, 0));
     fleet.until_replicas(3).await;
-    fleet.world.end().await;
+    fleet.setup.end().await;
 }
 
 #[tokio::test]
@@ -278,13 +336,14 @@ async fn without_a_target_the_number_is_only_reported() {
     let spec = ScalingSpec {
         endpoint: fleet.broker.endpoint.clone(),
         is_ready: true,
+        declared: Vec::new(),
         consumers: vec![consumer],
     };
     fleet
-        .world
+        .setup
         .context
         .scaling
-        .set(&fleet.world.queue("hello"), spec, &[]);
+        .set(&fleet.setup.queue("hello"), spec, &[]);
     fleet.broker.figures.send_replace(figures(250, 250, 0));
     let status = fleet.until_reason("Depth").await;
     assert_eq!(
@@ -296,5 +355,92 @@ async fn without_a_target_the_number_is_only_reported() {
         (3, 3, Some(250))
     );
     assert_eq!(fleet.replicas().await, Some(1));
-    fleet.world.end().await;
+    fleet.setup.end().await;
+}
+
+#[tokio::test]
+async fn entries_with_names_and_a_pattern_scale_one_target_together() {
+    let mut fleet = Fleet::of("several", 0).await;
+    let pattern = |queues: &[&str]| json!({"kind": "pattern", "vhost": "/", "pattern": "t.*", "queues": queues, "truncated": false});
+    let idle = [figures(0, 0, 0), figures_of("t.a", 0), pattern(&["t.a"])];
+    fleet.broker.figures.send_replace(json!(idle));
+    fleet.scale_with(json!([{"name": "one", "queue": "work"}, {"name": "two", "queues": ["t.*"]}]));
+    fleet.until_reason("Idle").await;
+    let mut new = figures_of("t.new", 250);
+    new["oldest_arrival_ms"] = json!(0);
+    let busy = [figures(150, 150, 0), new, pattern(&["t.a", "t.new"])];
+    fleet.broker.figures.send_replace(json!(busy));
+    fleet.until_replicas(4).await;
+    let mut reported = fleet.broker.reported.subscribe();
+    let report = reported.wait_for(|report| report["consumers"][2]["current_replicas"] == 4);
+    assert_eq!(
+        within(report).await.unwrap()["consumers"][2]["queue"],
+        "t.new"
+    );
+    let statuses = fleet.setup.context.scaling.statuses(&fleet.queue, &[]);
+    let ready: Vec<_> = statuses.iter().map(|it| it.messages_ready).collect();
+    assert_eq!(ready, [Some(150), Some(250)]);
+    assert!(statuses[1].oldest_message_age_seconds >= Some(1_000));
+    fleet.setup.end().await;
+}
+
+#[tokio::test]
+async fn pod_that_an_administrator_deletes_is_drained_from_the_scaled_queues() {
+    let fleet = Fleet::of("deleted", 0).await;
+    // The node has no kubelet, so a deleted pod stays terminating.
+    let pod = json!({"nodeName": "absent", "terminationGracePeriodSeconds": 3_600});
+    let patch = Patch::Merge(json!({"spec": {"template": {"spec": pod}}}));
+    let deployments = fleet.setup.api::<Deployment>();
+    deployments
+        .patch("workers", &PatchParams::default(), &patch)
+        .await
+        .unwrap();
+    let is_observed = |deployment: Option<&Deployment>| {
+        deployment.and_then(|it| it.status.as_ref()?.observed_generation) >= Some(2)
+    };
+    within(await_condition(deployments, "workers", is_observed))
+        .await
+        .unwrap();
+    fleet.broker.figures.send_replace(figures(1, 1, 0));
+    let pod = fleet.pod().await;
+    let pods = fleet.setup.api::<Pod>();
+    pods.delete(&pod.name_any(), &DeleteParams::default())
+        .await
+        .unwrap();
+    let uid = pod.uid().unwrap();
+    let mut drains = fleet.broker.drains.subscribe();
+    let drained = within(drains.wait_for(|drains| drains.contains_key(&uid))).await;
+    let queues = drained.unwrap()[&uid]["queues"].clone();
+    assert_eq!(queues, json!([{"vhost": "/", "name": "work"}]));
+    fleet.setup.end().await;
+}
+
+#[tokio::test]
+async fn pod_is_protected_while_it_holds_a_message() {
+    let mut fleet = Fleet::of("protected", 1).await;
+    let consumer = |protects| json!([{"name": "workers", "queue": "work", "minReplicas": 1, "protectBusyPods": protects}]);
+    fleet.scale_with(consumer(true));
+    let pod = fleet.pod().await;
+    let mut busy = figures(1, 0, 1);
+    busy["peers"] = json!([{"client": pod.uid(), "consumers": 1, "prefetch": 1, "unacked": 1}]);
+    fleet.broker.figures.send_replace(busy.clone());
+    let annotations = fleet.until_annotations(&pod, 3).await;
+    assert_eq!(annotations["karpenter.sh/do-not-disrupt"], "true");
+    assert_eq!(
+        annotations["cluster-autoscaler.kubernetes.io/safe-to-evict"],
+        "false"
+    );
+    fleet.broker.figures.send_replace(figures(1, 0, 0));
+    fleet.until_annotations(&pod, 0).await;
+
+    fleet.broker.figures.send_replace(busy);
+    fleet.until_annotations(&pod, 3).await;
+    fleet.scale_with(consumer(false));
+    fleet.until_annotations(&pod, 0).await;
+    fleet.scale_with(consumer(true));
+    fleet.until_annotations(&pod, 3).await;
+    let scaling = &fleet.setup.context.scaling;
+    scaling.remove(&fleet.setup.queue("hello"));
+    fleet.until_annotations(&pod, 0).await;
+    fleet.setup.end().await;
 }

@@ -9,15 +9,15 @@ use kube::runtime::wait::await_condition;
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 use warren_operator::api::MessageQueue;
-use warren_operator::reconcile::{Outcome, reconcile};
-use warren_operator::resources::owned::is_controlled_by;
-use warren_operator::status::{DEGRADED, PAUSED, READY, UPGRADE_PENDING, find};
-use warren_operator::volumes::expansion::requested_size;
+use warren_operator::message_queue::reconcile::{Outcome, reconcile};
+use warren_operator::message_queue::resources::owned::is_controlled_by;
+use warren_operator::message_queue::status::{DEGRADED, PAUSED, READY, UPGRADE_PENDING, find};
+use warren_operator::message_queue::volumes::expansion::requested_size;
 
-use crate::cluster::within;
-use crate::world::{World, killed_after};
+use crate::kubernetes::within;
+use crate::test_namespace::{TestNamespace, killed_after};
 
-impl World {
+impl TestNamespace {
     /// Annotates a MessageQueue as a user does. `Null` removes the annotation.
     async fn annotate(&self, name: &str, key: &str, value: Value) {
         let annotations = json!({"metadata": {"annotations": {key: value}}});
@@ -50,28 +50,28 @@ impl World {
 
 #[tokio::test]
 async fn a_paused_message_queue_is_unchanged_until_the_annotation_is_removed() {
-    let world = World::new("paused").await;
-    world.apply("hello", json!({"replicas": 0})).await.unwrap();
-    world.reconcile("hello").await;
-    world.await_stateful_set("hello", 0).await;
-    world.reconcile("hello").await;
-    world
+    let setup = TestNamespace::new("paused").await;
+    setup.apply("hello", json!({"replicas": 0})).await.unwrap();
+    setup.reconcile("hello").await;
+    setup.await_stateful_set("hello", 0).await;
+    setup.reconcile("hello").await;
+    setup
         .annotate("hello", "warrenmq.dev/paused", json!("true"))
         .await;
-    world
+    setup
         .apply(
             "hello",
             json!({"replicas": 0, "image": "localhost:1/other"}),
         )
         .await
         .unwrap();
-    let services = world.api::<Service>();
+    let services = setup.api::<Service>();
     services
         .delete("hello", &DeleteParams::default())
         .await
         .unwrap();
     let version = async || {
-        world
+        setup
             .api::<StatefulSet>()
             .get("hello")
             .await
@@ -80,13 +80,13 @@ async fn a_paused_message_queue_is_unchanged_until_the_annotation_is_removed() {
     };
     let before = version().await;
 
-    assert_eq!(world.reconcile("hello").await, Outcome::Paused);
+    assert_eq!(setup.reconcile("hello").await, Outcome::Paused);
     assert_eq!(
-        world.writes_of_reconcile("hello").await,
+        setup.writes_of_reconcile("hello").await,
         0,
         "the pause is told once"
     );
-    let status = world.status("hello").await;
+    let status = setup.status("hello").await;
     assert_eq!(find(&status, PAUSED).unwrap().status, "True");
     assert_eq!(find(&status, READY).unwrap().reason, "Stopped");
     assert_eq!(
@@ -102,31 +102,31 @@ async fn a_paused_message_queue_is_unchanged_until_the_annotation_is_removed() {
         (before, false)
     );
 
-    world
+    setup
         .annotate("hello", "warrenmq.dev/paused", Value::Null)
         .await;
-    world.reconcile("hello").await;
+    setup.reconcile("hello").await;
     assert_eq!(
-        world.pod("hello").await.containers[0].image.as_deref(),
+        setup.pod("hello").await.containers[0].image.as_deref(),
         Some("localhost:1/other")
     );
     assert!(services.get_opt("hello").await.unwrap().is_some());
-    let status = world.status("hello").await;
+    let status = setup.status("hello").await;
     assert_eq!(
         (find(&status, PAUSED), status.observed_generation),
         (None, Some(2))
     );
-    let reasons = world.event_reasons("hello").await;
+    let reasons = setup.event_reasons("hello").await;
     assert!(
         ["Paused", "Resumed"]
             .iter()
             .all(|reason| reasons.contains(&(*reason).to_owned())),
         "{reasons:?}"
     );
-    world.end().await;
+    setup.end().await;
 }
 
-impl World {
+impl TestNamespace {
     /// Creates a StorageClass with volume expansion for this test, named after the namespace.
     async fn make_growing_class(&self) -> String {
         let class = json!({
@@ -165,21 +165,21 @@ impl World {
 
 #[tokio::test]
 async fn a_volume_grows_under_the_same_pod() {
-    let world = World::new("growth").await;
-    let class = world.make_growing_class().await;
+    let setup = TestNamespace::new("growth").await;
+    let class = setup.make_growing_class().await;
     let storage = |size: &str| json!({"storage": {"size": size, "storageClassName": class}});
-    world.apply("hello", storage("64Mi")).await.unwrap();
-    world.reconcile("hello").await;
-    world.await_volume("hello").await;
-    let (pods, sets) = (world.api::<Pod>(), world.api::<StatefulSet>());
+    setup.apply("hello", storage("64Mi")).await.unwrap();
+    setup.reconcile("hello").await;
+    setup.await_volume("hello").await;
+    let (pods, sets) = (setup.api::<Pod>(), setup.api::<StatefulSet>());
     let (pod, set) = (
         pods.get("hello-0").await.unwrap().uid(),
         sets.get("hello").await.unwrap().uid(),
     );
 
-    world.apply("hello", storage("128Mi")).await.unwrap();
-    world.reconcile("hello").await;
-    assert_eq!(world.claim_size("hello").await, "128Mi");
+    setup.apply("hello", storage("128Mi")).await.unwrap();
+    setup.reconcile("hello").await;
+    assert_eq!(setup.claim_size("hello").await, "128Mi");
     let next = sets.get("hello").await.unwrap();
     assert_ne!(next.uid(), set, "a template cannot be changed");
     let template = next
@@ -204,12 +204,12 @@ async fn a_volume_grows_under_the_same_pod() {
         "the pod is the one that was there"
     );
 
-    world.reconcile("hello").await;
+    setup.reconcile("hello").await;
     assert_eq!(
-        world.status("hello").await.volume_size.as_deref(),
+        setup.status("hello").await.volume_size.as_deref(),
         Some("128Mi")
     );
-    let refusal = world
+    let refusal = setup
         .apply("hello", storage("64Mi"))
         .await
         .map(|_| ())
@@ -219,29 +219,29 @@ async fn a_volume_grows_under_the_same_pod() {
         refusal.contains("spec.storage.size cannot be less than the size of the volume"),
         "{refusal}"
     );
-    Api::<StorageClass>::all(world.admin.clone())
+    Api::<StorageClass>::all(setup.admin.clone())
         .delete(&class, &DeleteParams::default())
         .await
         .unwrap();
-    world.end().await;
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn a_rejected_volume_expansion_is_reported_and_can_be_reverted() {
-    let world = World::new("rigid").await;
+    let setup = TestNamespace::new("rigid").await;
     let apply = async |size: &str| {
-        world
+        setup
             .apply("hello", json!({"storage": {"size": size}}))
             .await
     };
     apply("64Mi").await.unwrap();
-    world.reconcile("hello").await;
-    world.await_volume("hello").await;
-    let set = world.api::<StatefulSet>().get("hello").await.unwrap().uid();
+    setup.reconcile("hello").await;
+    setup.await_volume("hello").await;
+    let set = setup.api::<StatefulSet>().get("hello").await.unwrap().uid();
 
     apply("1Gi").await.unwrap();
-    world.reconcile("hello").await;
-    let degraded = find(&world.status("hello").await, DEGRADED)
+    setup.reconcile("hello").await;
+    let degraded = find(&setup.status("hello").await, DEGRADED)
         .unwrap()
         .clone();
     assert_eq!(degraded.reason, "VolumeCannotGrow");
@@ -252,70 +252,70 @@ async fn a_rejected_volume_expansion_is_reported_and_can_be_reverted() {
     );
     assert_eq!(
         (
-            world.claim_size("hello").await.as_str(),
-            world.status("hello").await.volume_size.as_deref()
+            setup.claim_size("hello").await.as_str(),
+            setup.status("hello").await.volume_size.as_deref()
         ),
         ("64Mi", Some("64Mi"))
     );
 
     apply("64Mi").await.unwrap();
-    world.reconcile("hello").await;
+    setup.reconcile("hello").await;
     assert_ne!(
-        find(&world.status("hello").await, DEGRADED).unwrap().reason,
+        find(&setup.status("hello").await, DEGRADED).unwrap().reason,
         "VolumeCannotGrow"
     );
     assert_eq!(
-        world.api::<StatefulSet>().get("hello").await.unwrap().uid(),
+        setup.api::<StatefulSet>().get("hello").await.unwrap().uid(),
         set
     );
-    world.end().await;
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn a_stopped_broker_starts_again_with_the_same_volume() {
-    let world = World::new("sleep").await;
+    let setup = TestNamespace::new("sleep").await;
     let apply = async |replicas: i32| {
-        world
+        setup
             .apply(
                 "hello",
                 json!({"replicas": replicas, "storage": {"size": "64Mi"}}),
             )
             .await
             .unwrap();
-        world.reconcile("hello").await;
-        world.await_stateful_set("hello", replicas).await;
+        setup.reconcile("hello").await;
+        setup.await_stateful_set("hello", replicas).await;
     };
     apply(1).await;
-    world.await_volume("hello").await;
-    let claims = world.api::<PersistentVolumeClaim>();
+    setup.await_volume("hello").await;
+    let claims = setup.api::<PersistentVolumeClaim>();
     let claim = claims.get("data-hello-0").await.unwrap().uid();
     apply(0).await;
-    world.await_absence::<Pod>("hello-0").await;
-    world.reconcile("hello").await;
+    setup.await_absence::<Pod>("hello-0").await;
+    setup.reconcile("hello").await;
     assert_eq!(
-        find(&world.status("hello").await, READY).unwrap().reason,
+        find(&setup.status("hello").await, READY).unwrap().reason,
         "Stopped"
     );
     apply(1).await;
     assert_eq!(claims.get("data-hello-0").await.unwrap().uid(), claim);
-    world.end().await;
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn a_deletion_policy_applies_to_the_volume_of_a_stopped_broker() {
-    let world = World::new("policy").await;
+    let setup = TestNamespace::new("policy").await;
     let apply = async |replicas: i32, policy: &str| {
         let storage = json!({"size": "64Mi", "deletionPolicy": policy});
-        world
+        setup
             .apply("hello", json!({"replicas": replicas, "storage": storage}))
             .await
             .unwrap();
-        world.reconcile("hello").await;
-        world.await_stateful_set("hello", replicas).await;
+        setup.reconcile("hello").await;
+        setup.await_stateful_set("hello", replicas).await;
     };
     apply(1, "Delete").await;
-    world.await_volume("hello").await;
-    let claims = world.api::<PersistentVolumeClaim>();
+    setup.await_volume("hello").await;
+    let claims = setup.api::<PersistentVolumeClaim>();
     let is_owned = |claim: Option<&PersistentVolumeClaim>| {
         claim.is_some_and(|claim| !claim.owner_references().is_empty())
     };
@@ -323,17 +323,17 @@ async fn a_deletion_policy_applies_to_the_volume_of_a_stopped_broker() {
         .await
         .unwrap();
     apply(0, "Delete").await;
-    world.await_absence::<Pod>("hello-0").await;
+    setup.await_absence::<Pod>("hello-0").await;
     apply(0, "Retain").await;
     // The new status of the StatefulSet reaches the status of the MessageQueue.
-    world.reconcile("hello").await;
-    assert_eq!(world.writes_of_reconcile("hello").await, 0);
-    world
+    setup.reconcile("hello").await;
+    assert_eq!(setup.writes_of_reconcile("hello").await, 0);
+    setup
         .api::<MessageQueue>()
         .delete("hello", &DeleteParams::background())
         .await
         .unwrap();
-    world.await_absence::<StatefulSet>("hello").await;
+    setup.await_absence::<StatefulSet>("hello").await;
     let kept = claims.get("data-hello-0").await.unwrap();
     assert_eq!(
         (
@@ -346,16 +346,16 @@ async fn a_deletion_policy_applies_to_the_volume_of_a_stopped_broker() {
         !kept.labels().contains_key("app.kubernetes.io/instance"),
         "by that, Argo CD would take it for its own"
     );
-    world.end().await;
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn the_deletion_needs_neither_operator_nor_broker() {
-    let world = World::new("finalizers").await;
-    world.apply("hello", json!({"replicas": 0})).await.unwrap();
-    world.reconcile("hello").await;
+    let setup = TestNamespace::new("finalizers").await;
+    setup.apply("hello", json!({"replicas": 0})).await.unwrap();
+    setup.reconcile("hello").await;
     assert_eq!(
-        world
+        setup
             .api::<MessageQueue>()
             .get("hello")
             .await
@@ -364,34 +364,34 @@ async fn the_deletion_needs_neither_operator_nor_broker() {
         Vec::<String>::new()
     );
     // From here on, no operator runs, and no broker has started.
-    world
+    setup
         .api::<MessageQueue>()
         .delete("hello", &DeleteParams::foreground())
         .await
         .unwrap();
-    world.await_absence::<MessageQueue>("hello").await;
-    world.await_absence::<StatefulSet>("hello").await;
-    world.await_absence::<Secret>("hello-ca").await;
-    world.end().await;
+    setup.await_absence::<MessageQueue>("hello").await;
+    setup.await_absence::<StatefulSet>("hello").await;
+    setup.await_absence::<Secret>("hello-ca").await;
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn an_operator_upgrade_restarts_no_broker_until_requested() {
-    let mut world = World::new("release").await;
-    world.apply("hello", json!({"replicas": 0})).await.unwrap();
-    world.reconcile("hello").await;
+    let mut setup = TestNamespace::new("release").await;
+    setup.apply("hello", json!({"replicas": 0})).await.unwrap();
+    setup.reconcile("hello").await;
     // An earlier release has created the StatefulSet with another probe.
     let container = json!({"name": "broker", "startupProbe": {"periodSeconds": 9}});
     let earlier = json!({
         "metadata": {"annotations": {"warrenmq.dev/release": "0.0.1"}},
         "spec": {"template": {"spec": {"containers": [container]}}},
     });
-    let sets = world.api::<StatefulSet>();
+    let sets = setup.api::<StatefulSet>();
     sets.patch("hello", &PatchParams::default(), &Patch::Strategic(earlier))
         .await
         .unwrap();
     let period = async || {
-        world.pod("hello").await.containers[0]
+        setup.pod("hello").await.containers[0]
             .startup_probe
             .clone()
             .unwrap()
@@ -399,79 +399,79 @@ async fn an_operator_upgrade_restarts_no_broker_until_requested() {
     };
     let made = async || sets.get("hello").await.unwrap().metadata.generation;
     let before = made().await;
-    world.await_stateful_set("hello", 0).await;
+    setup.await_stateful_set("hello", 0).await;
 
-    world.reconcile("hello").await;
-    world.reconcile("hello").await;
+    setup.reconcile("hello").await;
+    setup.reconcile("hello").await;
     assert_eq!((period().await, made().await), (Some(9), before));
-    assert_eq!(world.writes_of_reconcile("hello").await, 0);
+    assert_eq!(setup.writes_of_reconcile("hello").await, 0);
     assert_eq!(
-        find(&world.status("hello").await, UPGRADE_PENDING)
+        find(&setup.status("hello").await, UPGRADE_PENDING)
             .unwrap()
             .reason,
         "OtherRelease"
     );
     assert!(
-        world
+        setup
             .event_reasons("hello")
             .await
             .contains(&"UpgradePending".to_owned())
     );
 
-    world
+    setup
         .annotate("hello", "warrenmq.dev/restart", json!("today"))
         .await;
-    world.reconcile("hello").await;
+    setup.reconcile("hello").await;
     assert_eq!(period().await, Some(1));
-    assert_eq!(find(&world.status("hello").await, UPGRADE_PENDING), None);
+    assert_eq!(find(&setup.status("hello").await, UPGRADE_PENDING), None);
 
     // The chart now has another default image.
     let before = made().await;
-    world.context.settings.broker_image = "localhost:1/warren/next:test".into();
-    world.reconcile("hello").await;
+    setup.context.settings.broker_image = "localhost:1/warren/next:test".into();
+    setup.reconcile("hello").await;
     assert_eq!(made().await, before);
-    assert!(find(&world.status("hello").await, UPGRADE_PENDING).is_some());
-    world.end().await;
+    assert!(find(&setup.status("hello").await, UPGRADE_PENDING).is_some());
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn an_operator_killed_while_a_volume_grows_converges_under_the_same_pod() {
-    let world = World::new("growth-killed").await;
-    let class = world.make_growing_class().await;
+    let setup = TestNamespace::new("growth-killed").await;
+    let class = setup.make_growing_class().await;
     let apply = async |size: usize| {
         let storage = json!({"size": format!("{size}Mi"), "storageClassName": class});
-        world
+        setup
             .apply("hello", json!({"storage": storage}))
             .await
             .unwrap();
     };
     apply(64).await;
-    world.reconcile("hello").await;
-    world.await_volume("hello").await;
-    let pod = world.api::<Pod>().get("hello-0").await.unwrap().uid();
+    setup.reconcile("hello").await;
+    setup.await_volume("hello").await;
+    let pod = setup.api::<Pod>().get("hello-0").await.unwrap().uid();
     let mut size = 64;
     let (mut writes, mut completed) = (0, false);
     while !completed {
         size += 1;
         apply(size).await;
-        let killed = killed_after(writes, &world.admin);
-        completed = reconcile(&killed, &world.queue("hello")).await.is_ok();
-        world.reconcile("hello").await;
+        let killed = killed_after(writes, &setup.admin);
+        completed = reconcile(&killed, &setup.queue("hello")).await.is_ok();
+        setup.reconcile("hello").await;
         let size = format!("{size}Mi");
         let context = format!("killed after {writes} writes");
-        assert_eq!(world.claim_size("hello").await, size, "{context}");
-        let set = world.api::<StatefulSet>().get("hello").await.unwrap();
+        assert_eq!(setup.claim_size("hello").await, size, "{context}");
+        let set = setup.api::<StatefulSet>().get("hello").await.unwrap();
         let template = set.spec.unwrap().volume_claim_templates.unwrap().remove(0);
         assert_eq!(requested_size(&template).unwrap().0, size, "{context}");
-        let after = world.api::<Pod>().get("hello-0").await.unwrap().uid();
+        let after = setup.api::<Pod>().get("hello-0").await.unwrap().uid();
         assert_eq!(after, pod, "{context}");
         writes += 1;
     }
     // The operator enlarges the claim, replaces the StatefulSet and writes the status.
     assert!(writes > 4, "{writes}");
-    Api::<StorageClass>::all(world.admin.clone())
+    Api::<StorageClass>::all(setup.admin.clone())
         .delete(&class, &DeleteParams::default())
         .await
         .unwrap();
-    world.end().await;
+    setup.end().await;
 }

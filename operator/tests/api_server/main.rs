@@ -7,15 +7,15 @@
 
 mod cert_manager;
 mod certificates;
-mod cluster;
 mod consumers;
 mod day_two;
+mod kubernetes;
 mod ownership;
 mod problems;
 mod refused;
 mod replicas;
+mod test_namespace;
 mod tls;
-mod world;
 mod writers;
 
 use std::time::Duration;
@@ -31,30 +31,30 @@ use kube::runtime::wait::await_condition;
 use kube::{Resource, ResourceExt};
 use serde_json::{Value, json};
 use warren_operator::api::MessageQueue;
-use warren_operator::reconcile::{Outcome, reconcile};
-use warren_operator::resources::owned::is_controlled_by;
-use warren_operator::resources::service_monitor::ServiceMonitor;
-use warren_operator::status::{DEGRADED, READY, TLS_READY, USERS_READY, find};
-use warren_operator::watch::Watches;
-use warren_operator::watch::optional_apis::InstalledApis;
+use warren_operator::message_queue::reconcile::{Outcome, reconcile};
+use warren_operator::message_queue::resources::owned::is_controlled_by;
+use warren_operator::message_queue::resources::service_monitor::ServiceMonitor;
+use warren_operator::message_queue::status::{DEGRADED, READY, TLS_READY, USERS_READY, find};
+use warren_operator::message_queue::watch::Watches;
+use warren_operator::message_queue::watch::optional_apis::InstalledApis;
 
-use cluster::within;
-use world::{Controller, IMAGE, World, killed_after};
+use kubernetes::within;
+use test_namespace::{Controller, IMAGE, TestNamespace, killed_after};
 
 #[tokio::test]
 async fn a_message_queue_gets_its_objects() {
-    let world = World::new("objects").await;
-    world.apply("hello", json!({})).await.unwrap();
-    assert_eq!(world.reconcile("hello").await, Outcome::Progressing);
-    world.api::<StatefulSet>().get("hello").await.unwrap();
-    world.api::<Service>().get("hello").await.unwrap();
-    world.api::<Service>().get("hello-nodes").await.unwrap();
-    world
+    let setup = TestNamespace::new("objects").await;
+    setup.apply("hello", json!({})).await.unwrap();
+    assert_eq!(setup.reconcile("hello").await, Outcome::Progressing);
+    setup.api::<StatefulSet>().get("hello").await.unwrap();
+    setup.api::<Service>().get("hello").await.unwrap();
+    setup.api::<Service>().get("hello-nodes").await.unwrap();
+    setup
         .api::<PodDisruptionBudget>()
         .get("hello")
         .await
         .unwrap();
-    let config = world
+    let config = setup
         .api::<ConfigMap>()
         .get("hello-config")
         .await
@@ -62,43 +62,43 @@ async fn a_message_queue_gets_its_objects() {
         .data
         .unwrap();
     assert!(config["hello-0.toml"].contains("data_dir"));
-    let status = world.status("hello").await;
+    let status = setup.status("hello").await;
     assert_eq!(
         status.address,
-        Some(format!("hello.{}.svc:5671", world.namespace))
+        Some(format!("hello.{}.svc:5671", setup.namespace))
     );
     assert_eq!(status.binding.unwrap().name, "hello-default-user");
     assert_eq!(status.observed_generation, Some(1));
-    world.end().await;
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn a_second_reconcile_writes_nothing() {
-    let world = World::new("idempotent").await;
+    let setup = TestNamespace::new("idempotent").await;
     let all_fields = include_str!("../../../deploy/samples/messagequeue-all-fields.yaml");
     let mut spec = serde_saphyr::from_str::<Value>(all_fields).unwrap()["spec"].take();
     spec["replicas"] = json!(0);
-    world.apply("stopped", spec).await.unwrap();
-    world.reconcile("stopped").await;
-    world.await_stateful_set("stopped", 0).await;
+    setup.apply("stopped", spec).await.unwrap();
+    setup.reconcile("stopped").await;
+    setup.await_stateful_set("stopped", 0).await;
     // It names a target that is not there, which its own task finds out.
-    let queue = world.api::<MessageQueue>().get("stopped").await.unwrap();
-    world.until_reason(&queue, "TargetMissing").await;
-    world.reconcile("stopped").await;
-    assert_eq!(world.writes_of_reconcile("stopped").await, 0);
+    let queue = setup.api::<MessageQueue>().get("stopped").await.unwrap();
+    setup.until_reason(&queue, "TargetMissing").await;
+    setup.reconcile("stopped").await;
+    assert_eq!(setup.writes_of_reconcile("stopped").await, 0);
     assert_eq!(
-        find(&world.status("stopped").await, READY).unwrap().reason,
+        find(&setup.status("stopped").await, READY).unwrap().reason,
         "Stopped"
     );
-    world.end().await;
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn a_lost_default_user_is_created_again() {
-    let world = World::new("user").await;
-    world.apply("hello", json!({"replicas": 0})).await.unwrap();
+    let setup = TestNamespace::new("user").await;
+    setup.apply("hello", json!({"replicas": 0})).await.unwrap();
     let user = async || {
-        world
+        setup
             .api::<Secret>()
             .get("hello-default-user")
             .await
@@ -106,27 +106,27 @@ async fn a_lost_default_user_is_created_again() {
             .data
             .unwrap()
     };
-    world.reconcile("hello").await;
+    setup.reconcile("hello").await;
     let first = user().await;
-    world
+    setup
         .apply(
             "hello",
             json!({"replicas": 0, "image": "localhost:1/other"}),
         )
         .await
         .unwrap();
-    world.reconcile("hello").await;
+    setup.reconcile("hello").await;
     assert_eq!(user().await, first);
-    world
+    setup
         .api::<Secret>()
         .delete("hello-default-user", &DeleteParams::default())
         .await
         .unwrap();
-    world.reconcile("hello").await;
+    setup.reconcile("hello").await;
     let second = user().await;
     assert_ne!(second["password"], first["password"]);
     assert_ne!(second["username"], first["username"]);
-    world.end().await;
+    setup.end().await;
 }
 
 /// Removes the API server's own words between the field and our message. Kubernetes 1.36 shows the value there, and 1.34 its type.
@@ -141,7 +141,7 @@ fn without_value(refusal: &str) -> String {
 
 #[tokio::test]
 async fn the_api_server_refuses_an_invalid_specification_with_a_reason() {
-    let world = World::new("refused").await;
+    let setup = TestNamespace::new("refused").await;
     let replicas = "spec.replicas: replicas must be 0, 1, 3 or 5: a majority of the pods must run";
     let size = "spec.storage.size: storage.size must be a number of bytes and at least 64Mi";
     let cpu = "spec.resources.limits.cpu: cpu must be a positive number of CPUs";
@@ -272,7 +272,7 @@ async fn the_api_server_refuses_an_invalid_specification_with_a_reason() {
         ),
         ("a.b", json!({}), "metadata.name must start with a letter"),
     ] {
-        let refusal = world
+        let refusal = setup
             .apply(name, spec.clone())
             .await
             .map(|_| ())
@@ -290,35 +290,35 @@ async fn the_api_server_refuses_an_invalid_specification_with_a_reason() {
         "tls": {"dnsNames": ["*.mq.example.com", "mq"], "ipAddresses": ["::1"], "caOverlap": "1h30m"},
         "tolerations": [{"operator": "Exists"}, {"key": "a", "operator": "Equal", "value": "b"}, {"key": "c"}],
     });
-    world.apply(&"a".repeat(52), allowed).await.unwrap();
-    world.end().await;
+    setup.apply(&"a".repeat(52), allowed).await.unwrap();
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn a_retained_volume_of_another_size_is_reported() {
-    let world = World::new("volume").await;
-    world
+    let setup = TestNamespace::new("volume").await;
+    setup
         .apply("hello", json!({"storage": {"size": "65Mi"}}))
         .await
         .unwrap();
-    world.reconcile("hello").await;
-    world.await_stateful_set("hello", 1).await;
-    world
+    setup.reconcile("hello").await;
+    setup.await_stateful_set("hello", 1).await;
+    setup
         .api::<MessageQueue>()
         .delete("hello", &DeleteParams::background())
         .await
         .unwrap();
-    world.await_absence::<StatefulSet>("hello").await;
-    world.await_absence::<Secret>("hello-default-user").await;
+    setup.await_absence::<StatefulSet>("hello").await;
+    setup.await_absence::<Secret>("hello-default-user").await;
 
-    world
+    setup
         .apply("hello", json!({"replicas": 0, "storage": {"size": "64Mi"}}))
         .await
         .unwrap();
-    world.reconcile("hello").await;
-    world.await_stateful_set("hello", 0).await;
-    world.reconcile("hello").await;
-    let degraded = find(&world.status("hello").await, DEGRADED)
+    setup.reconcile("hello").await;
+    setup.await_stateful_set("hello", 0).await;
+    setup.reconcile("hello").await;
+    let degraded = find(&setup.status("hello").await, DEGRADED)
         .unwrap()
         .clone();
     assert_eq!(
@@ -331,25 +331,25 @@ async fn a_retained_volume_of_another_size_is_reported() {
         "{}",
         degraded.message
     );
-    assert_eq!(world.writes_of_reconcile("hello").await, 0);
-    world.end().await;
+    assert_eq!(setup.writes_of_reconcile("hello").await, 0);
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn a_queue_is_stopped_by_its_scale() {
-    let world = World::new("scale").await;
-    world
+    let setup = TestNamespace::new("scale").await;
+    setup
         .apply("hello", json!({"storage": {"size": "64Mi"}}))
         .await
         .unwrap();
     let scale = Patch::Merge(json!({"spec": {"replicas": 0}}));
-    world
+    setup
         .api::<MessageQueue>()
         .patch_scale("hello", &PatchParams::default(), &scale)
         .await
         .unwrap();
     assert_eq!(
-        world
+        setup
             .api::<MessageQueue>()
             .get("hello")
             .await
@@ -359,7 +359,7 @@ async fn a_queue_is_stopped_by_its_scale() {
         0
     );
     let scale = Patch::Merge(json!({"spec": {"replicas": 2}}));
-    let refusal = world
+    let refusal = setup
         .api::<MessageQueue>()
         .patch_scale("hello", &PatchParams::default(), &scale)
         .await;
@@ -370,25 +370,25 @@ async fn a_queue_is_stopped_by_its_scale() {
             .to_string()
             .contains("replicas must be 0, 1, 3 or 5")
     );
-    world.end().await;
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn the_storage_class_of_a_volume_is_immutable_and_its_deletion_policy_is_not() {
-    let world = World::new("immutable").await;
-    world
+    let setup = TestNamespace::new("immutable").await;
+    setup
         .apply("hello", json!({"replicas": 0, "storage": {"size": "1Gi"}}))
         .await
         .unwrap();
-    world.reconcile("hello").await;
+    setup.reconcile("hello").await;
     let status = Patch::Merge(json!({"status": {"volumeSize": "1Gi"}}));
-    world
+    setup
         .api::<MessageQueue>()
         .patch_status("hello", &PatchParams::default(), &status)
         .await
         .unwrap();
     let storage = json!({"size": "1Gi", "storageClassName": "fast"});
-    let refusal = world
+    let refusal = setup
         .apply("hello", json!({"replicas": 0, "storage": storage}))
         .await
         .map(|_| ())
@@ -400,12 +400,12 @@ async fn the_storage_class_of_a_volume_is_immutable_and_its_deletion_policy_is_n
         "{refusal}"
     );
     let storage = json!({"size": "1Gi", "deletionPolicy": "Delete"});
-    world
+    setup
         .apply("hello", json!({"replicas": 0, "storage": storage}))
         .await
         .unwrap();
-    world.reconcile("hello").await;
-    let set = world
+    setup.reconcile("hello").await;
+    let set = setup
         .api::<StatefulSet>()
         .get("hello")
         .await
@@ -419,19 +419,19 @@ async fn the_storage_class_of_a_volume_is_immutable_and_its_deletion_policy_is_n
             .as_deref(),
         Some("Delete")
     );
-    world.end().await;
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn an_operator_killed_at_any_write_converges() {
-    let world = World::new("killed").await;
+    let setup = TestNamespace::new("killed").await;
     let mut writes = 0;
     loop {
         let name = format!("queue-{writes}");
-        world.apply(&name, json!({"replicas": 0})).await.unwrap();
-        let killed = killed_after(writes, &world.admin);
-        let completed = reconcile(&killed, &world.queue(&name)).await.is_ok();
-        check_convergence(&world, &name).await;
+        setup.apply(&name, json!({"replicas": 0})).await.unwrap();
+        let killed = killed_after(writes, &setup.admin);
+        let completed = reconcile(&killed, &setup.queue(&name)).await.is_ok();
+        check_convergence(&setup, &name).await;
         if completed {
             break;
         }
@@ -441,19 +441,19 @@ async fn an_operator_killed_at_any_write_converges() {
     // before they are applied, so that two operators do not overwrite each other's. A lost Event
     // does not fail a reconcile.
     assert_eq!(writes, 16);
-    world.end().await;
+    setup.end().await;
 }
 
 /// After an interruption, the next reconciles converge, and keep the default user and the CA.
-async fn check_convergence(world: &World, name: &str) {
-    let secrets = world.api::<Secret>();
+async fn check_convergence(setup: &TestNamespace, name: &str) {
+    let secrets = setup.api::<Secret>();
     let made = [format!("{name}-default-user"), format!("{name}-ca")];
     let mut before = Vec::new();
     for secret in &made {
         before.push(secrets.get_opt(secret).await.unwrap());
     }
-    world.reconcile(name).await;
-    world.check_no_more_writes(name).await;
+    setup.reconcile(name).await;
+    setup.check_no_more_writes(name).await;
     for (secret, before) in made.iter().zip(before) {
         let after = secrets.get(secret).await.unwrap();
         // The Secret of the binding also contains the CA, so only the user is compared.
@@ -470,34 +470,34 @@ async fn check_convergence(world: &World, name: &str) {
 
 #[tokio::test]
 async fn rejected_monitoring_objects_are_reported_and_do_not_block_the_broker() {
-    let mut world = World::new("unmonitored").await;
+    let mut setup = TestNamespace::new("unmonitored").await;
     // The API was removed from the cluster a moment ago.
     let mut apis = InstalledApis::default();
     apis.insert(&ApiResource::erase::<ServiceMonitor>(&()));
-    world.context.watches = Watches::empty(tokio::sync::watch::channel(apis).1);
-    world.apply("hello", json!({"replicas": 0})).await.unwrap();
-    let failure = reconcile(&world.context, &world.queue("hello"))
+    setup.context.watches = Watches::empty(tokio::sync::watch::channel(apis).1);
+    setup.apply("hello", json!({"replicas": 0})).await.unwrap();
+    let failure = reconcile(&setup.context, &setup.queue("hello"))
         .await
         .unwrap_err();
     assert_eq!(failure.step(), "monitoring");
-    world.await_stateful_set("hello", 0).await;
-    reconcile(&world.context, &world.queue("hello"))
+    setup.await_stateful_set("hello", 0).await;
+    reconcile(&setup.context, &setup.queue("hello"))
         .await
         .unwrap_err();
-    let status = world.status("hello").await;
+    let status = setup.status("hello").await;
     assert_eq!(find(&status, READY).unwrap().reason, "Stopped");
     assert_eq!(find(&status, DEGRADED).unwrap().reason, "MonitoringFailed");
-    world.end().await;
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn events_tell_what_happened_once() {
-    let world = World::new("events").await;
-    world.apply("hello", json!({"replicas": 0})).await.unwrap();
+    let setup = TestNamespace::new("events").await;
+    setup.apply("hello", json!({"replicas": 0})).await.unwrap();
     for _ in 0..3 {
-        world.reconcile("hello").await;
+        setup.reconcile("hello").await;
     }
-    let events = world
+    let events = setup
         .api::<Event>()
         .list(&ListParams::default())
         .await
@@ -521,15 +521,15 @@ async fn events_tell_what_happened_once() {
             .unwrap()
             .contains("StatefulSet hello")
     );
-    world.end().await;
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn the_controller_repairs_prunes_and_ends_when_asked() {
-    let world = World::new("controller").await;
-    let controller = Controller::start(&world).await;
+    let setup = TestNamespace::new("controller").await;
+    let controller = Controller::start(&setup).await;
 
-    let queue = world.apply("hello", json!({"replicas": 0})).await.unwrap();
+    let queue = setup.apply("hello", json!({"replicas": 0})).await.unwrap();
     let stopped = |queue: Option<&MessageQueue>| {
         let status = queue.and_then(|queue| queue.status.as_ref());
         status
@@ -537,14 +537,14 @@ async fn the_controller_repairs_prunes_and_ends_when_asked() {
             .is_some_and(|ready| ready.reason == "Stopped")
     };
     within(await_condition(
-        world.api::<MessageQueue>(),
+        setup.api::<MessageQueue>(),
         "hello",
         stopped,
     ))
     .await
     .unwrap();
 
-    let configs = world.api::<ConfigMap>();
+    let configs = setup.api::<ConfigMap>();
     let old_uid = configs.get("hello-config").await.unwrap().uid();
     configs
         .delete("hello-config", &DeleteParams::default())
@@ -567,7 +567,7 @@ async fn the_controller_repairs_prunes_and_ends_when_asked() {
         .create(&PostParams::default(), &leftover)
         .await
         .unwrap();
-    world
+    setup
         .await_absence::<ConfigMap>("hello-of-an-older-release")
         .await;
 
@@ -586,7 +586,7 @@ async fn the_controller_repairs_prunes_and_ends_when_asked() {
         propagation_policy: Some(PropagationPolicy::Orphan),
         ..DeleteParams::default()
     };
-    world
+    setup
         .api::<MessageQueue>()
         .delete("hello", &orphan)
         .await
@@ -594,17 +594,17 @@ async fn the_controller_repairs_prunes_and_ends_when_asked() {
     within(count_is("0")).await;
 
     controller.end().await;
-    world.end().await;
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn a_failed_image_pull_is_reported() {
-    let world = World::new("image").await;
-    world
+    let setup = TestNamespace::new("image").await;
+    setup
         .apply("hello", json!({"storage": {"size": "64Mi"}}))
         .await
         .unwrap();
-    world.reconcile("hello").await;
+    setup.reconcile("hello").await;
     let failed = |pod: Option<&Pod>| {
         let statuses = pod
             .and_then(|pod| pod.status.clone()?.container_statuses)
@@ -617,15 +617,15 @@ async fn a_failed_image_pull_is_reported() {
             Some("ErrImagePull" | "ImagePullBackOff")
         )
     };
-    within(await_condition(world.api::<Pod>(), "hello-0", failed))
+    within(await_condition(setup.api::<Pod>(), "hello-0", failed))
         .await
         .unwrap();
-    world.reconcile("hello").await;
-    let ready = find(&world.status("hello").await, READY).unwrap().clone();
+    setup.reconcile("hello").await;
+    let ready = find(&setup.status("hello").await, READY).unwrap().clone();
     assert_eq!(
         (ready.status.as_str(), ready.reason.as_str()),
         ("False", "ImagePullFailed")
     );
     assert!(ready.message.contains(IMAGE), "{}", ready.message);
-    world.end().await;
+    setup.end().await;
 }

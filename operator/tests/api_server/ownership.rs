@@ -4,21 +4,21 @@ use super::*;
 
 #[tokio::test]
 async fn a_foreign_object_is_left_as_it_is() {
-    let world = World::new("foreign").await;
+    let setup = TestNamespace::new("foreign").await;
     let foreign = json!({"metadata": {"name": "hello-config"}, "data": {"mine": "yes"}});
     let foreign: ConfigMap = serde_json::from_value(foreign).unwrap();
-    let made = world
+    let made = setup
         .api::<ConfigMap>()
         .create(&PostParams::default(), &foreign)
         .await
         .unwrap();
-    world.apply("hello", json!({"replicas": 0})).await.unwrap();
-    assert_eq!(world.reconcile("hello").await, Outcome::Refused);
+    setup.apply("hello", json!({"replicas": 0})).await.unwrap();
+    assert_eq!(setup.reconcile("hello").await, Outcome::Refused);
     assert_eq!(
-        world.api::<ConfigMap>().get("hello-config").await.unwrap(),
+        setup.api::<ConfigMap>().get("hello-config").await.unwrap(),
         made
     );
-    let status = world.status("hello").await;
+    let status = setup.status("hello").await;
     let degraded = find(&status, DEGRADED).unwrap();
     assert_eq!(
         (degraded.status.as_str(), degraded.reason.as_str()),
@@ -32,56 +32,56 @@ async fn a_foreign_object_is_left_as_it_is() {
         degraded.message
     );
     assert_eq!(status.binding, None);
-    assert_eq!(world.writes_of_reconcile("hello").await, 0);
-    world
+    assert_eq!(setup.writes_of_reconcile("hello").await, 0);
+    setup
         .api::<ConfigMap>()
         .delete("hello-config", &DeleteParams::default())
         .await
         .unwrap();
-    world.reconcile("hello").await;
+    setup.reconcile("hello").await;
     assert_eq!(
-        find(&world.status("hello").await, DEGRADED).unwrap().status,
+        find(&setup.status("hello").await, DEGRADED).unwrap().status,
         "False"
     );
-    world.end().await;
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn removed_fields_are_deleted_from_the_objects() {
-    let world = World::new("removal").await;
-    world
+    let setup = TestNamespace::new("removal").await;
+    setup
         .apply(
             "hello",
             json!({"replicas": 0, "nodeSelector": {"disk": "fast"}}),
         )
         .await
         .unwrap();
-    world.reconcile("hello").await;
-    world.apply("hello", json!({"replicas": 0})).await.unwrap();
-    world.reconcile("hello").await;
-    assert_eq!(world.pod("hello").await.node_selector, None);
-    world.end().await;
+    setup.reconcile("hello").await;
+    setup.apply("hello", json!({"replicas": 0})).await.unwrap();
+    setup.reconcile("hello").await;
+    assert_eq!(setup.pod("hello").await.node_selector, None);
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn changes_of_other_clients_are_reverted_completely() {
-    let world = World::new("drift").await;
-    world
+    let setup = TestNamespace::new("drift").await;
+    setup
         .apply(
             "hello",
             json!({"replicas": 0, "resources": {"limits": {"cpu": 1}}}),
         )
         .await
         .unwrap();
-    world.reconcile("hello").await;
+    setup.reconcile("hello").await;
     let another = PatchParams::default();
-    let (services, sets) = (world.api::<Service>(), world.api::<StatefulSet>());
+    let (services, sets) = (setup.api::<Service>(), setup.api::<StatefulSet>());
     let port = json!({"spec": {"ports": [{"name": "amqps", "port": 1234}]}});
     services
         .patch("hello", &another, &Patch::Merge(port))
         .await
         .unwrap();
-    let owner = world.api::<ConfigMap>().get("hello-config").await.unwrap();
+    let owner = setup.api::<ConfigMap>().get("hello-config").await.unwrap();
     let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": owner.name_any(), "uid": owner.uid()});
     let owners = Patch::Strategic(json!({"metadata": {"ownerReferences": [owner]}}));
     services.patch("hello", &another, &owners).await.unwrap();
@@ -89,9 +89,9 @@ async fn changes_of_other_clients_are_reverted_completely() {
     sets.patch("hello", &another, &Patch::Strategic(intruder))
         .await
         .unwrap();
-    assert_eq!(world.pod("hello").await.containers.len(), 2);
+    assert_eq!(setup.pod("hello").await.containers.len(), 2);
 
-    world.reconcile("hello").await;
+    setup.reconcile("hello").await;
     let service = services.get("hello").await.unwrap();
     assert_eq!(
         service.owner_references().len(),
@@ -103,7 +103,7 @@ async fn changes_of_other_clients_are_reverted_completely() {
         ports.iter().map(|port| port.port).collect::<Vec<_>>(),
         [5671]
     );
-    let containers = world.pod("hello").await.containers;
+    let containers = setup.pod("hello").await.containers;
     assert_eq!(
         containers
             .iter()
@@ -113,69 +113,69 @@ async fn changes_of_other_clients_are_reverted_completely() {
     );
 
     // The repair owns no fields, so removed fields still disappear.
-    world.apply("hello", json!({"replicas": 0})).await.unwrap();
-    world.reconcile("hello").await;
+    setup.apply("hello", json!({"replicas": 0})).await.unwrap();
+    setup.reconcile("hello").await;
     assert_eq!(
-        world.pod("hello").await.containers[0]
+        setup.pod("hello").await.containers[0]
             .resources
             .clone()
             .unwrap_or_default()
             .limits,
         None
     );
-    world.check_no_more_writes("hello").await;
-    world.end().await;
+    setup.check_no_more_writes("hello").await;
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn the_deletion_policy_decides_about_the_volume() {
-    let world = World::new("deletion").await;
+    let setup = TestNamespace::new("deletion").await;
     for (name, policy) in [("kept", "Retain"), ("removed", "Delete")] {
-        world
+        setup
             .apply(
                 name,
                 json!({"storage": {"size": "64Mi", "deletionPolicy": policy}}),
             )
             .await
             .unwrap();
-        world.reconcile(name).await;
-        world.await_stateful_set(name, 1).await;
-        world
+        setup.reconcile(name).await;
+        setup.await_stateful_set(name, 1).await;
+        setup
             .api::<PersistentVolumeClaim>()
             .get(&format!("data-{name}-0"))
             .await
             .unwrap();
-        world
+        setup
             .api::<MessageQueue>()
             .delete(name, &DeleteParams::background())
             .await
             .unwrap();
-        world.await_absence::<StatefulSet>(name).await;
-        world
+        setup.await_absence::<StatefulSet>(name).await;
+        setup
             .await_absence::<Secret>(&format!("{name}-default-user"))
             .await;
-        assert_eq!(world.reconcile(name).await, Outcome::Gone);
+        assert_eq!(setup.reconcile(name).await, Outcome::Gone);
     }
-    world
+    setup
         .await_absence::<PersistentVolumeClaim>("data-removed-0")
         .await;
-    let kept = world
+    let kept = setup
         .api::<PersistentVolumeClaim>()
         .get("data-kept-0")
         .await
         .unwrap();
     assert_eq!(kept.metadata.deletion_timestamp, None);
-    world.end().await;
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn a_message_queue_waits_until_objects_of_its_namesake_are_deleted() {
-    let world = World::new("successor").await;
-    world.apply("hello", json!({"replicas": 0})).await.unwrap();
-    world.reconcile("hello").await;
+    let setup = TestNamespace::new("successor").await;
+    setup.apply("hello", json!({"replicas": 0})).await.unwrap();
+    setup.reconcile("hello").await;
     // A finalizer keeps the Service, which makes the race certain.
     let held = |finalizers: Value| Patch::Merge(json!({"metadata": {"finalizers": finalizers}}));
-    let services = world.api::<Service>();
+    let services = setup.api::<Service>();
     services
         .patch(
             "hello",
@@ -184,54 +184,54 @@ async fn a_message_queue_waits_until_objects_of_its_namesake_are_deleted() {
         )
         .await
         .unwrap();
-    world
+    setup
         .api::<MessageQueue>()
         .delete("hello", &DeleteParams::background())
         .await
         .unwrap();
-    world.await_absence::<MessageQueue>("hello").await;
-    world.await_absence::<StatefulSet>("hello").await;
-    world.apply("hello", json!({"replicas": 0})).await.unwrap();
-    assert_eq!(world.reconcile("hello").await, Outcome::Refused);
+    setup.await_absence::<MessageQueue>("hello").await;
+    setup.await_absence::<StatefulSet>("hello").await;
+    setup.apply("hello", json!({"replicas": 0})).await.unwrap();
+    assert_eq!(setup.reconcile("hello").await, Outcome::Refused);
     services
         .patch("hello", &PatchParams::default(), &held(Value::Null))
         .await
         .unwrap();
-    world.await_absence::<Service>("hello").await;
-    assert_ne!(world.reconcile("hello").await, Outcome::Refused);
-    world.end().await;
+    setup.await_absence::<Service>("hello").await;
+    assert_ne!(setup.reconcile("hello").await, Outcome::Refused);
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn restored_objects_are_adopted_with_user_and_ca() {
-    let world = World::new("restored").await;
-    world.apply("hello", json!({"replicas": 0})).await.unwrap();
-    world.reconcile("hello").await;
-    let secrets = world.api::<Secret>();
+    let setup = TestNamespace::new("restored").await;
+    setup.apply("hello", json!({"replicas": 0})).await.unwrap();
+    setup.reconcile("hello").await;
+    let secrets = setup.api::<Secret>();
     let entries = async |name: &str| secrets.get(name).await.unwrap().data;
     let before = (
         entries("hello-default-user").await,
         entries("hello-ca").await,
     );
-    let set = world.api::<StatefulSet>().get("hello").await.unwrap().uid();
+    let set = setup.api::<StatefulSet>().get("hello").await.unwrap().uid();
     // All objects are left without an owner, as after a restore.
     let orphan = DeleteParams {
         propagation_policy: Some(PropagationPolicy::Orphan),
         ..DeleteParams::default()
     };
-    world
+    setup
         .api::<MessageQueue>()
         .delete("hello", &orphan)
         .await
         .unwrap();
-    world.await_absence::<MessageQueue>("hello").await;
-    let uid = world
+    setup.await_absence::<MessageQueue>("hello").await;
+    let uid = setup
         .apply("hello", json!({"replicas": 0}))
         .await
         .unwrap()
         .uid()
         .unwrap();
-    assert_ne!(world.reconcile("hello").await, Outcome::Refused);
+    assert_ne!(setup.reconcile("hello").await, Outcome::Refused);
     assert_eq!(
         (
             entries("hello-default-user").await,
@@ -239,7 +239,7 @@ async fn restored_objects_are_adopted_with_user_and_ca() {
         ),
         before
     );
-    let taken = world.api::<StatefulSet>().get("hello").await.unwrap();
+    let taken = setup.api::<StatefulSet>().get("hello").await.unwrap();
     assert!(taken.uid() == set && is_controlled_by(&taken.metadata, &uid));
-    world.end().await;
+    setup.end().await;
 }

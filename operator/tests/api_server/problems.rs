@@ -10,13 +10,13 @@ use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 use warren_operator::api::MessageQueue;
-use warren_operator::reconcile::Outcome;
-use warren_operator::status::{DEGRADED, READY, STALLED, find};
+use warren_operator::message_queue::reconcile::Outcome;
+use warren_operator::message_queue::status::{DEGRADED, READY, STALLED, find};
 
-use crate::cluster::{HANG, within};
-use crate::world::World;
+use crate::kubernetes::{HANG, within};
+use crate::test_namespace::TestNamespace;
 
-impl World {
+impl TestNamespace {
     /// Reconciles until the condition Degraded has this reason, and returns its message.
     async fn await_problem(&self, name: &str, reason: &str) -> String {
         let end = Instant::now() + HANG;
@@ -74,58 +74,58 @@ impl World {
 
 #[tokio::test]
 async fn a_pod_refused_by_a_quota_is_reported() {
-    let world = World::new("quota").await;
-    world.create_quota(json!({"requests.cpu": "10m"})).await;
-    world.apply("hello", json!({})).await.unwrap();
-    let message = world.await_problem("hello", "PodRefused").await;
+    let setup = TestNamespace::new("quota").await;
+    setup.create_quota(json!({"requests.cpu": "10m"})).await;
+    setup.apply("hello", json!({})).await.unwrap();
+    let message = setup.await_problem("hello", "PodRefused").await;
     assert!(message.contains("exceeded quota: compute"), "{message}");
-    world.end().await;
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn a_stopped_message_queue_is_ready_and_a_refused_one_is_stalled() {
-    let world = World::new("kstatus").await;
-    world.apply("hello", json!({"replicas": 0})).await.unwrap();
-    world.reconcile("hello").await;
-    world.await_stateful_set("hello", 0).await;
-    world.reconcile("hello").await;
-    let status = world.status("hello").await;
+    let setup = TestNamespace::new("kstatus").await;
+    setup.apply("hello", json!({"replicas": 0})).await.unwrap();
+    setup.reconcile("hello").await;
+    setup.await_stateful_set("hello", 0).await;
+    setup.reconcile("hello").await;
+    let status = setup.status("hello").await;
     let ready = find(&status, READY).unwrap();
     assert_eq!(
         (ready.status.as_str(), ready.reason.as_str()),
         ("True", "Stopped")
     );
     let tls = json!({"mode": "Secret", "secretName": "missing"});
-    let refused = world
+    let refused = setup
         .apply("hello", json!({"replicas": 0, "tls": tls}))
         .await
         .unwrap();
-    assert_eq!(world.reconcile("hello").await, Outcome::Refused);
-    let status = world.status("hello").await;
+    assert_eq!(setup.reconcile("hello").await, Outcome::Refused);
+    let status = setup.status("hello").await;
     assert_eq!(status.observed_generation, refused.metadata.generation);
     let stalled = find(&status, STALLED).unwrap();
     assert_eq!(
         (stalled.status.as_str(), stalled.reason.as_str()),
         ("True", "CertificateMissing")
     );
-    world.end().await;
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn a_wrong_storage_class_can_be_corrected() {
-    let world = World::new("class").await;
+    let setup = TestNamespace::new("class").await;
     let storage = |class: &str| json!({"storage": {"size": "64Mi", "storageClassName": class}});
-    world.apply("hello", storage("missing")).await.unwrap();
-    world.reconcile("hello").await;
-    world.await_stateful_set("hello", 1).await;
-    world.reconcile("hello").await;
-    assert_eq!(world.status("hello").await.volume_size, None);
+    setup.apply("hello", storage("missing")).await.unwrap();
+    setup.reconcile("hello").await;
+    setup.await_stateful_set("hello", 1).await;
+    setup.reconcile("hello").await;
+    assert_eq!(setup.status("hello").await.volume_size, None);
 
-    world.apply("hello", storage("corrected")).await.unwrap();
+    setup.apply("hello", storage("corrected")).await.unwrap();
     let end = Instant::now() + HANG;
-    let claims = world.api::<PersistentVolumeClaim>();
+    let claims = setup.api::<PersistentVolumeClaim>();
     loop {
-        world.reconcile("hello").await;
+        setup.reconcile("hello").await;
         let claim = claims.get_opt("data-hello-0").await.unwrap();
         let found = claim.and_then(|claim| claim.spec?.storage_class_name);
         if found.as_deref() == Some("corrected") {
@@ -134,97 +134,97 @@ async fn a_wrong_storage_class_can_be_corrected() {
         assert!(Instant::now() < end, "the claim has {found:?}");
         sleep(Duration::from_millis(500)).await;
     }
-    world.end().await;
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn a_volume_that_a_quota_refuses_can_be_made_smaller() {
-    let world = World::new("volume-quota").await;
-    world
+    let setup = TestNamespace::new("volume-quota").await;
+    setup
         .create_quota(json!({"requests.storage": "512Mi"}))
         .await;
     let storage = |size: &str| json!({"storage": {"size": size}});
-    world.apply("hello", storage("1Gi")).await.unwrap();
-    let message = world.await_problem("hello", "PodRefused").await;
+    setup.apply("hello", storage("1Gi")).await.unwrap();
+    let message = setup.await_problem("hello", "PodRefused").await;
     assert!(message.contains("exceeded quota: compute"), "{message}");
 
-    world.apply("hello", storage("64Mi")).await.unwrap();
-    world.reconcile("hello").await;
-    let claims = world.api::<PersistentVolumeClaim>();
+    setup.apply("hello", storage("64Mi")).await.unwrap();
+    setup.reconcile("hello").await;
+    let claims = setup.api::<PersistentVolumeClaim>();
     let exists = |claim: Option<&PersistentVolumeClaim>| claim.is_some();
     within(await_condition(claims, "data-hello-0", exists))
         .await
         .unwrap();
-    world.end().await;
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn a_broker_that_never_started_takes_the_image_of_the_next_release() {
-    let mut world = World::new("heal").await;
-    world.apply("hello", json!({})).await.unwrap();
-    world.reconcile("hello").await;
-    world.await_stateful_set("hello", 1).await;
-    world.report_container(false).await;
-    world.context.settings.broker_image = "localhost:1/corrected".into();
-    world.reconcile("hello").await;
-    let image = world.pod("hello").await.containers.remove(0).image;
+    let mut setup = TestNamespace::new("heal").await;
+    setup.apply("hello", json!({})).await.unwrap();
+    setup.reconcile("hello").await;
+    setup.await_stateful_set("hello", 1).await;
+    setup.report_container(false).await;
+    setup.context.settings.broker_image = "localhost:1/corrected".into();
+    setup.reconcile("hello").await;
+    let image = setup.pod("hello").await.containers.remove(0).image;
     assert_eq!(image.as_deref(), Some("localhost:1/corrected"));
-    world.end().await;
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn a_node_that_cannot_pull_the_image_upgrades_no_broker() {
-    let mut world = World::new("pull").await;
-    world.apply("hello", json!({})).await.unwrap();
-    world.reconcile("hello").await;
-    world.await_stateful_set("hello", 1).await;
-    world.report_container(true).await;
+    let mut setup = TestNamespace::new("pull").await;
+    setup.apply("hello", json!({})).await.unwrap();
+    setup.reconcile("hello").await;
+    setup.await_stateful_set("hello", 1).await;
+    setup.report_container(true).await;
     let is_ready = |set: Option<&StatefulSet>| {
         let status = set.and_then(|set| set.status.as_ref());
         status.is_some_and(|status| status.ready_replicas == Some(1))
     };
-    within(await_condition(world.api(), "hello", is_ready))
+    within(await_condition(setup.api(), "hello", is_ready))
         .await
         .unwrap();
-    world.reconcile("hello").await;
-    let before = world.pod("hello").await.containers.remove(0).image;
+    setup.reconcile("hello").await;
+    let before = setup.pod("hello").await.containers.remove(0).image;
 
-    world.context.settings.broker_image = "localhost:1/next".into();
-    world.report_container(false).await;
+    setup.context.settings.broker_image = "localhost:1/next".into();
+    setup.report_container(false).await;
     for _ in 0..3 {
-        world.reconcile("hello").await;
+        setup.reconcile("hello").await;
     }
-    let after = world.pod("hello").await.containers.remove(0).image;
+    let after = setup.pod("hello").await.containers.remove(0).image;
     assert_eq!(after, before);
-    world.end().await;
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn of_two_operators_only_one_manages_a_message_queue() {
-    let mut world = World::new("two").await;
-    world.apply("hello", json!({"replicas": 0})).await.unwrap();
-    world.reconcile("hello").await;
-    world.await_stateful_set("hello", 0).await;
-    world.reconcile("hello").await;
-    let image = async |world: &World| world.pod("hello").await.containers.remove(0).image;
-    let before = image(&world).await;
+    let mut setup = TestNamespace::new("two").await;
+    setup.apply("hello", json!({"replicas": 0})).await.unwrap();
+    setup.reconcile("hello").await;
+    setup.await_stateful_set("hello", 0).await;
+    setup.reconcile("hello").await;
+    let image = async |setup: &TestNamespace| setup.pod("hello").await.containers.remove(0).image;
+    let before = image(&setup).await;
 
     let first = std::mem::replace(
-        &mut world.context.settings.operator_name,
+        &mut setup.context.settings.operator_name,
         "other/other".into(),
     );
     let spec = json!({"replicas": 0, "image": "localhost:1/second"});
-    world.apply("hello", spec).await.unwrap();
-    assert_eq!(world.reconcile("hello").await, Outcome::Refused);
-    assert_eq!(image(&world).await, before, "it only asks");
+    setup.apply("hello", spec).await.unwrap();
+    assert_eq!(setup.reconcile("hello").await, Outcome::Refused);
+    assert_eq!(image(&setup).await, before, "it only asks");
 
-    world.context.settings.operator_name = first;
-    world.reconcile("hello").await;
-    assert_eq!(image(&world).await.as_deref(), Some("localhost:1/second"));
-    let set = world.api::<StatefulSet>().get("hello").await.unwrap();
+    setup.context.settings.operator_name = first;
+    setup.reconcile("hello").await;
+    assert_eq!(image(&setup).await.as_deref(), Some("localhost:1/second"));
+    let set = setup.api::<StatefulSet>().get("hello").await.unwrap();
     let request = set.annotations().get("warrenmq.dev/operator-request");
     assert_eq!(request, None, "the first operator has answered");
-    world.end().await;
+    setup.end().await;
 }
 
 /// Fields that the API server adds to an applied object.
@@ -250,7 +250,7 @@ fn added(applied: &Value, stored: &Value, path: &str, found: &mut Vec<String>) {
 
 #[tokio::test]
 async fn the_api_server_adds_no_defaults_to_lists() {
-    let world = World::new("defaults").await;
+    let setup = TestNamespace::new("defaults").await;
     let user = json!({
         "name": "app", "passwordSecretRef": {"name": "p"}, "permissions": [{"read": ".*"}],
         "topicPermissions": [{"exchange": "e"}],
@@ -268,10 +268,10 @@ async fn the_api_server_adds_no_defaults_to_lists() {
             "policies": [{"name": "p", "pattern": ".*", "definition": {"max-length": 1}}],
         },
     });
-    world.apply("hello", spec.clone()).await.unwrap();
+    setup.apply("hello", spec.clone()).await.unwrap();
     let queues: Api<kube::api::DynamicObject> = Api::namespaced_with(
-        world.admin.clone(),
-        &world.namespace,
+        setup.admin.clone(),
+        &setup.namespace,
         &kube::api::ApiResource::erase::<MessageQueue>(&()),
     );
     let stored = queues.get("hello").await.unwrap();
@@ -279,7 +279,7 @@ async fn the_api_server_adds_no_defaults_to_lists() {
     added(&spec, &stored.data["spec"], "", &mut found);
     found.retain(|path| path.contains("[]"));
     assert_eq!(found, Vec::<String>::new());
-    world.end().await;
+    setup.end().await;
 }
 
 #[tokio::test]
@@ -287,12 +287,12 @@ async fn the_api_server_stores_the_definition_as_it_is() {
     use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
     use kube::CustomResourceExt;
 
-    let world = World::new("definition").await;
+    let setup = TestNamespace::new("definition").await;
     let applied = serde_json::to_value(MessageQueue::crd()).unwrap();
-    let api: Api<CustomResourceDefinition> = Api::all(world.admin.clone());
+    let api: Api<CustomResourceDefinition> = Api::all(setup.admin.clone());
     let stored = api.get("messagequeues.warrenmq.dev").await.unwrap();
     let stored = serde_json::to_value(stored).unwrap();
     let versions = |crd: &Value| crd["spec"]["versions"].clone();
     assert_eq!(versions(&applied), versions(&stored));
-    world.end().await;
+    setup.end().await;
 }

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::world::World;
+use crate::test_namespace::TestNamespace;
 
 /// Invalid users, with their error messages.
 fn users() -> Vec<(Value, &'static str)> {
@@ -270,6 +270,26 @@ fn topology() -> Vec<(Value, &'static str)> {
             ".exclusive: field not declared in schema",
         ),
         (
+            json!({"queues": [{"name": "q", "arguments": {"x-queue-type": "quorum"}}]}),
+            "use the fields type and orderingKey",
+        ),
+        (
+            json!({"queues": [{"name": "q", "type": "Quorum"}]}),
+            "supported values: \"quorum\", \"classic\", \"stream\"",
+        ),
+        (
+            json!({"queues": [{"name": "q", "orderingKey": {"type": "Header"}}]}),
+            "the type Header needs the name of a header",
+        ),
+        (
+            json!({"queues": [{"name": "q", "deadLetters": {"after": 5}}]}),
+            "deadLetters.after needs the type quorum: set the field type",
+        ),
+        (
+            json!({"queues": [{"name": "q", "type": "classic", "deadLetters": {"after": 5}}]}),
+            "other queues do not count deliveries",
+        ),
+        (
             json!({"bindings": [{"source": "", "destination": "q"}]}),
             "spec.topology.bindings[0].source",
         ),
@@ -314,6 +334,14 @@ fn consumers() -> Vec<(Value, &'static str)> {
         consumer(json!({"depthPerReplica": 1, "target": target}))
     };
     vec![
+        (
+            consumer(json!({"depthPerReplica": 1, "queues": ["a*"]})),
+            "consumers: set either queue or queues",
+        ),
+        (
+            json!({"consumers": [{"name": "c", "queues": ["q"], "maxReplicas": 2, "depthPerReplica": 1, "protectBusyPods": true}]}),
+            "consumers: protectBusyPods needs a target",
+        ),
         (
             consumer(json!({})),
             "consumers: set either depthPerReplica or drainWithin",
@@ -393,7 +421,7 @@ fn certificates_of_cert_manager() -> Vec<(Value, &'static str)> {
 
 #[tokio::test]
 async fn invalid_declarations_are_refused_with_a_reason() {
-    let world = World::new("declared").await;
+    let setup = TestNamespace::new("declared").await;
     let topology = topology()
         .into_iter()
         .map(|(topology, sentence)| (json!({"topology": topology}), sentence));
@@ -407,7 +435,7 @@ async fn invalid_declarations_are_refused_with_a_reason() {
     assert!(all.len() >= 30, "{}", all.len());
     let mut wrong = Vec::new();
     for (spec, sentence) in all {
-        match world.apply("hello", spec.clone()).await {
+        match setup.apply("hello", spec.clone()).await {
             Ok(_) => wrong.push(format!("{spec} is taken")),
             Err(refusal) if !refusal.to_string().contains(sentence) => {
                 wrong.push(format!("{spec}: {refusal}"))
@@ -416,5 +444,5 @@ async fn invalid_declarations_are_refused_with_a_reason() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-    world.end().await;
+    setup.end().await;
 }

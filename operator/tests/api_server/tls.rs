@@ -4,11 +4,11 @@ use super::*;
 
 #[tokio::test]
 async fn a_requested_ca_is_published_before_it_signs() {
-    let world = World::new("rotation").await;
-    let (secrets, config_maps) = (world.api::<Secret>(), world.api::<ConfigMap>());
-    world.apply("hello", json!({"replicas": 0})).await.unwrap();
-    world.reconcile("hello").await;
-    world.await_stateful_set("hello", 0).await;
+    let setup = TestNamespace::new("rotation").await;
+    let (secrets, config_maps) = (setup.api::<Secret>(), setup.api::<ConfigMap>());
+    setup.apply("hello", json!({"replicas": 0})).await.unwrap();
+    setup.reconcile("hello").await;
+    setup.await_stateful_set("hello", 0).await;
     let trusted = async || {
         config_maps
             .get("hello-ca")
@@ -22,7 +22,7 @@ async fn a_requested_ca_is_published_before_it_signs() {
     let first = trusted().await;
     let leaf = secrets.get("hello-tls").await.unwrap().data.unwrap();
     assert_eq!(
-        world
+        setup
             .status("hello")
             .await
             .certificate_authority
@@ -31,19 +31,19 @@ async fn a_requested_ca_is_published_before_it_signs() {
         "hello-ca"
     );
     assert_eq!(
-        find(&world.status("hello").await, TLS_READY)
+        find(&setup.status("hello").await, TLS_READY)
             .unwrap()
             .reason,
         "Managed"
     );
 
     let asked = json!({"metadata": {"annotations": {"warrenmq.dev/rotate-ca": "today"}}});
-    world
+    setup
         .api::<MessageQueue>()
         .patch("hello", &PatchParams::default(), &Patch::Merge(asked))
         .await
         .unwrap();
-    world.reconcile("hello").await;
+    setup.reconcile("hello").await;
     let both = trusted().await;
     assert!(
         both.ends_with(&first) && both.matches("BEGIN CERTIFICATE").count() == 2,
@@ -62,20 +62,20 @@ async fn a_requested_ca_is_published_before_it_signs() {
         (&leaf["tls.crt"], &leaf["tls.key"]),
         "it does not sign yet"
     );
-    assert_eq!(world.writes_of_reconcile("hello").await, 0);
-    world.end().await;
+    assert_eq!(setup.writes_of_reconcile("hello").await, 0);
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn the_operator_waits_for_a_user_certificate_and_publishes_its_ca() {
-    let world = World::new("theirs").await;
+    let setup = TestNamespace::new("theirs").await;
     let tls = json!({"mode": "Secret", "secretName": "theirs"});
-    world
+    setup
         .apply("hello", json!({"replicas": 0, "tls": tls}))
         .await
         .unwrap();
-    assert_eq!(world.reconcile("hello").await, Outcome::Refused);
-    let degraded = find(&world.status("hello").await, DEGRADED)
+    assert_eq!(setup.reconcile("hello").await, Outcome::Refused);
+    let degraded = find(&setup.status("hello").await, DEGRADED)
         .unwrap()
         .clone();
     assert_eq!(degraded.reason, "CertificateMissing");
@@ -89,13 +89,13 @@ async fn the_operator_waits_for_a_user_certificate_and_publishes_its_ca() {
     let entries = json!({"tls.crt": "certificate", "tls.key": "key", "ca.crt": "authority"});
     let secret = json!({"metadata": {"name": "theirs"}, "stringData": entries});
     let secret: Secret = serde_json::from_value(secret).unwrap();
-    world
+    setup
         .api::<Secret>()
         .create(&PostParams::default(), &secret)
         .await
         .unwrap();
-    assert_ne!(world.reconcile("hello").await, Outcome::Refused);
-    let told = world
+    assert_ne!(setup.reconcile("hello").await, Outcome::Refused);
+    let told = setup
         .api::<ConfigMap>()
         .get("hello-ca")
         .await
@@ -104,21 +104,21 @@ async fn the_operator_waits_for_a_user_certificate_and_publishes_its_ca() {
         .unwrap();
     assert_eq!(told["ca.crt"], "authority");
     assert_eq!(
-        world.api::<Secret>().get_opt("hello-ca").await.unwrap(),
+        setup.api::<Secret>().get_opt("hello-ca").await.unwrap(),
         None
     );
 
     let pem = |of: &str| format!("-----BEGIN CERTIFICATE-----\n{of}\n-----END CERTIFICATE-----\n");
     for named in [pem("first"), pem("second")] {
         let named = Patch::Merge(json!({"stringData": {"ca.crt": named}}));
-        world
+        setup
             .api::<Secret>()
             .patch("theirs", &PatchParams::default(), &named)
             .await
             .unwrap();
-        world.reconcile("hello").await;
+        setup.reconcile("hello").await;
     }
-    let told = world
+    let told = setup
         .api::<ConfigMap>()
         .get("hello-ca")
         .await
@@ -126,15 +126,15 @@ async fn the_operator_waits_for_a_user_certificate_and_publishes_its_ca() {
         .data
         .unwrap();
     assert_eq!(told["ca.crt"], pem("second") + &pem("first"));
-    world.check_no_more_writes("hello").await;
+    setup.check_no_more_writes("hello").await;
 
-    world
+    setup
         .api::<Secret>()
         .delete("theirs", &DeleteParams::default())
         .await
         .unwrap();
-    assert_eq!(world.reconcile("hello").await, Outcome::Refused);
-    let binding = world
+    assert_eq!(setup.reconcile("hello").await, Outcome::Refused);
+    let binding = setup
         .api::<Secret>()
         .get("hello-default-user")
         .await
@@ -146,21 +146,21 @@ async fn the_operator_waits_for_a_user_certificate_and_publishes_its_ca() {
         told["ca.crt"].as_bytes(),
         "what brokers show is still by them"
     );
-    world.end().await;
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn ca_certificates_of_an_issuer_reach_the_broker_without_a_restart() {
-    let world = World::new("issuer").await;
+    let setup = TestNamespace::new("issuer").await;
     let ca = json!({"name": "corporate-ca"});
     let issuer =
         json!({"issuer": "https://login.example.com", "audience": "orders", "caConfigMapRef": ca});
-    world
+    setup
         .apply("hello", json!({"replicas": 0, "auth": {"oauth": [issuer]}}))
         .await
         .unwrap();
-    world.reconcile("hello").await;
-    let missing = find(&world.status("hello").await, USERS_READY)
+    setup.reconcile("hello").await;
+    let missing = find(&setup.status("hello").await, USERS_READY)
         .unwrap()
         .clone();
     assert_eq!(
@@ -174,23 +174,23 @@ async fn ca_certificates_of_an_issuer_reach_the_broker_without_a_restart() {
         "{}",
         missing.message
     );
-    let before = world.api::<StatefulSet>().get("hello").await.unwrap();
+    let before = setup.api::<StatefulSet>().get("hello").await.unwrap();
 
     let certificates = include_str!("../objects/corporate-ca.crt");
     let map: ConfigMap =
         serde_json::from_value(json!({"metadata": ca, "data": {"ca.crt": certificates}})).unwrap();
-    world
+    setup
         .api::<ConfigMap>()
         .create(&PostParams::default(), &map)
         .await
         .unwrap();
-    world.reconcile("hello").await;
+    setup.reconcile("hello").await;
     assert_eq!(
-        find(&world.status("hello").await, USERS_READY),
+        find(&setup.status("hello").await, USERS_READY),
         None,
         "nobody has asked the broker yet"
     );
-    let files = world
+    let files = setup
         .api::<ConfigMap>()
         .get("hello-config")
         .await
@@ -199,21 +199,21 @@ async fn ca_certificates_of_an_issuer_reach_the_broker_without_a_restart() {
         .unwrap();
     assert!(files.values().any(|text| text == certificates), "{files:?}");
     assert_eq!(
-        world.api::<StatefulSet>().get("hello").await.unwrap().spec,
+        setup.api::<StatefulSet>().get("hello").await.unwrap().spec,
         before.spec
     );
-    world.end().await;
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn disabled_tls_is_reported() {
-    let world = World::new("disabled").await;
-    world
+    let setup = TestNamespace::new("disabled").await;
+    setup
         .apply("hello", json!({"replicas": 0, "tls": {"mode": "Disabled"}}))
         .await
         .unwrap();
-    world.reconcile("hello").await;
-    let status = world.status("hello").await;
+    setup.reconcile("hello").await;
+    let status = setup.status("hello").await;
     let condition = find(&status, TLS_READY).unwrap();
     assert_eq!(
         (condition.status.as_str(), condition.reason.as_str()),
@@ -223,7 +223,7 @@ async fn disabled_tls_is_reported() {
     assert_eq!(status.certificate_authority, None);
     assert_eq!(
         status.address,
-        Some(format!("hello.{}.svc:5672", world.namespace))
+        Some(format!("hello.{}.svc:5672", setup.namespace))
     );
-    world.end().await;
+    setup.end().await;
 }

@@ -11,11 +11,11 @@ use kube::{Client, ResourceExt};
 use serde_json::{Value, json};
 use tower::service_fn;
 use warren_operator::api::{MessageQueue, MessageQueueStatus};
-use warren_operator::apply::write_status;
-use warren_operator::context::Context;
-use warren_operator::reconcile::reconcile;
+use warren_operator::message_queue::apply::write_status;
+use warren_operator::message_queue::context::Context;
+use warren_operator::message_queue::reconcile::reconcile;
 
-use crate::world::{World, context, metered};
+use crate::test_namespace::{TestNamespace, context, metered};
 
 const COMPONENT: &str = "app.kubernetes.io/component";
 
@@ -49,22 +49,22 @@ fn through_webhook(inner: &Client) -> Client {
 
 #[tokio::test]
 async fn changes_of_webhooks_stay_and_those_of_other_clients_are_reverted() {
-    let world = World::new("webhook").await;
+    let setup = TestNamespace::new("webhook").await;
     let writes = Arc::<AtomicUsize>::default();
-    let client = metered(&through_webhook(&world.admin), writes.clone(), None);
+    let client = metered(&through_webhook(&setup.admin), writes.clone(), None);
     let context = context(client);
     let writes_of_reconcile = async || {
         let before = writes.load(Ordering::SeqCst);
-        reconcile(&context, &world.queue("hello")).await.unwrap();
+        reconcile(&context, &setup.queue("hello")).await.unwrap();
         writes.load(Ordering::SeqCst) - before
     };
-    world.apply("hello", json!({"replicas": 0})).await.unwrap();
+    setup.apply("hello", json!({"replicas": 0})).await.unwrap();
     writes_of_reconcile().await;
-    world.await_stateful_set("hello", 0).await;
+    setup.await_stateful_set("hello", 0).await;
     writes_of_reconcile().await;
     assert_eq!(writes_of_reconcile().await, 0);
 
-    let services = world.api::<Service>();
+    let services = setup.api::<Service>();
     let other = Patch::Merge(json!({"spec": {"selector": {"warrenmq.dev/messagequeue": "other"}}}));
     services
         .patch("hello", &PatchParams::default(), &other)
@@ -78,12 +78,12 @@ async fn changes_of_webhooks_stay_and_those_of_other_clients_are_reverted() {
         service.spec.unwrap().selector.unwrap()["warrenmq.dev/messagequeue"],
         "hello"
     );
-    world.end().await;
+    setup.end().await;
 }
 
 /// An operator that reads all objects before another one writes them.
-fn overtaken(world: &World) -> Context {
-    let (inner, queue) = (world.admin.clone(), world.queue("hello"));
+fn overtaken(setup: &TestNamespace) -> Context {
+    let (inner, queue) = (setup.admin.clone(), setup.queue("hello"));
     let faster = Arc::new(context(inner.clone()));
     let is_overtaken = Arc::<AtomicBool>::default();
     let service = service_fn(move |request: Request<Body>| {
@@ -104,8 +104,8 @@ fn overtaken(world: &World) -> Context {
 
 #[tokio::test]
 async fn simultaneous_operators_create_credentials_once() {
-    let world = World::new("two").await;
-    world.apply("hello", json!({"replicas": 0})).await.unwrap();
+    let setup = TestNamespace::new("two").await;
+    setup.apply("hello", json!({"replicas": 0})).await.unwrap();
     // The first write creates all objects. Then one Secret must be created again.
     for lost in [
         None,
@@ -114,13 +114,13 @@ async fn simultaneous_operators_create_credentials_once() {
     ] {
         if let Some((secret, entry)) = lost {
             let emptied = Patch::Merge(json!({"data": {entry: ""}}));
-            world
+            setup
                 .api::<Secret>()
                 .patch(secret, &PatchParams::default(), &emptied)
                 .await
                 .unwrap();
         }
-        let failure = reconcile(&overtaken(&world), &world.queue("hello"))
+        let failure = reconcile(&overtaken(&setup), &setup.queue("hello"))
             .await
             .unwrap_err();
         assert!(
@@ -129,28 +129,28 @@ async fn simultaneous_operators_create_credentials_once() {
                 .starts_with("cannot apply Secret hello-"),
             "{failure}"
         );
-        world.await_stateful_set("hello", 0).await;
-        world.reconcile("hello").await;
+        setup.await_stateful_set("hello", 0).await;
+        setup.reconcile("hello").await;
         assert_eq!(
-            world.writes_of_reconcile("hello").await,
+            setup.writes_of_reconcile("hello").await,
             0,
             "everything fits together"
         );
     }
-    world.end().await;
+    setup.end().await;
 }
 
 #[tokio::test]
 async fn an_outdated_status_does_not_replace_a_newer_one() {
-    let world = World::new("status").await;
-    let queues = world.api::<MessageQueue>();
-    world.apply("hello", json!({"replicas": 0})).await.unwrap();
+    let setup = TestNamespace::new("status").await;
+    let queues = setup.api::<MessageQueue>();
+    setup.apply("hello", json!({"replicas": 0})).await.unwrap();
     let read = queues.get("hello").await.unwrap();
-    world.reconcile("hello").await;
-    world.await_stateful_set("hello", 0).await;
-    world.reconcile("hello").await;
+    setup.reconcile("hello").await;
+    setup.await_stateful_set("hello", 0).await;
+    setup.reconcile("hello").await;
 
-    let context = context(world.admin.clone());
+    let context = context(setup.admin.clone());
     let outdated = MessageQueueStatus {
         ready_replicas: 7,
         ..MessageQueueStatus::default()
@@ -164,10 +164,10 @@ async fn an_outdated_status_does_not_replace_a_newer_one() {
         .patch_status("hello", &PatchParams::default(), &changed)
         .await
         .unwrap();
-    reconcile(&overtaken(&world), &world.queue("hello"))
+    reconcile(&overtaken(&setup), &setup.queue("hello"))
         .await
         .unwrap();
     let status = queues.get("hello").await.unwrap().status.unwrap();
     assert_eq!(status.ready_replicas, 0);
-    world.end().await;
+    setup.end().await;
 }

@@ -189,6 +189,8 @@ data:
     [backup]
     credentials = "/etc/warren-backup"
     destination = "s3://company-backups/orders-2"
+    full_copy_seconds = 259200
+    if_exists = "restore"
     interval_seconds = 10
     keep_seconds = 1209600
     verify_seconds = 86400
@@ -250,18 +252,26 @@ metadata:
 spec:
   clusterIP: None
   ports:
-  - name: amqps
+  - appProtocol: tcp
+    name: amqps
     port: 5671
     protocol: TCP
     targetPort: amqps
-  - name: management-tls
+  - appProtocol: https
+    name: management-tls
     port: 15671
     protocol: TCP
     targetPort: management-tls
-  - name: metrics
+  - appProtocol: http
+    name: metrics
     port: 15692
     protocol: TCP
     targetPort: metrics
+  - appProtocol: tcp
+    name: nodes
+    port: 5680
+    protocol: TCP
+    targetPort: nodes
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: warren-broker
@@ -276,6 +286,7 @@ metadata:
     app.kubernetes.io/component: broker
     app.kubernetes.io/managed-by: warren-operator
     app.kubernetes.io/name: warren-broker
+    example.com/exposed: "true"
     warrenmq.dev/messagequeue: orders
   name: orders
   namespace: default
@@ -289,11 +300,14 @@ spec:
   externalTrafficPolicy: Local
   ipFamilyPolicy: PreferDualStack
   ports:
-  - name: amqps
+  - appProtocol: tcp
+    name: amqps
+    nodePort: 30671
     port: 5671
     protocol: TCP
     targetPort: amqps
-  - name: amqp
+  - appProtocol: tcp
+    name: amqp
     port: 5672
     protocol: TCP
     targetPort: amqp
@@ -410,6 +424,12 @@ spec:
       podSelector:
         matchLabels:
           app.kubernetes.io/component: operator
+    - namespaceSelector:
+        matchLabels:
+          messaging: "yes"
+      podSelector:
+        matchLabels:
+          warrenmq.dev/relay: orders
     ports:
     - port: management-tls
       protocol: TCP
@@ -437,6 +457,8 @@ apiVersion: v1
 kind: ServiceAccount
 automountServiceAccountToken: false
 metadata:
+  annotations:
+    eks.amazonaws.com/role-arn: arn:aws:iam::111122223333:role/orders-backup
   labels:
     app.kubernetes.io/component: broker
     app.kubernetes.io/managed-by: warren-operator
@@ -457,7 +479,7 @@ metadata:
   annotations:
     warrenmq.dev/operator: warren/warren
     warrenmq.dev/release: "0.1.0"
-    warrenmq.dev/request: 05b320e60889ef03
+    warrenmq.dev/request: c2cb93e5a2ea1811
   labels:
     app.kubernetes.io/component: broker
     app.kubernetes.io/managed-by: warren-operator
@@ -486,7 +508,8 @@ spec:
     metadata:
       annotations:
         example.com/backup: "true"
-        warrenmq.dev/config-hash: 370702263fae78e0
+        warrenmq.dev/config-hash: 2e906a5befcddc83
+        warrenmq.dev/service-account-hash: 4a7f124822729731
       labels:
         app.kubernetes.io/component: broker
         app.kubernetes.io/managed-by: warren-operator
@@ -518,6 +541,18 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: metadata.name
+        - name: AWS_REGION
+          value: eu-west-1
+        - name: AWS_ENDPOINT_URL
+          valueFrom:
+            configMapKeyRef:
+              key: url
+              name: object-store
+        - name: AWS_SESSION_TOKEN
+          valueFrom:
+            secretKeyRef:
+              key: token
+              name: object-store
         image: warrenmq/broker:0.1.0
         imagePullPolicy: IfNotPresent
         livenessProbe:
@@ -591,12 +626,25 @@ spec:
         - mountPath: /etc/warren-restore
           name: restore
           readOnly: true
+        - mountPath: /mnt/key
+          name: extra-key
+          readOnly: true
+        - mountPath: /mnt/settings
+          name: extra-settings
+          readOnly: true
+        - mountPath: /mnt/vault
+          name: extra-vault
+          readOnly: true
+        - mountPath: /mnt/identity
+          name: extra-identity
+          readOnly: true
       enableServiceLinks: false
       imagePullSecrets:
       - name: registry
       nodeSelector:
         kubernetes.io/os: linux
       priorityClassName: production
+      runtimeClassName: gvisor
       securityContext:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
@@ -717,12 +765,40 @@ spec:
           - secret:
               name: backup-credentials
               optional: true
+      - name: extra-key
+        projected:
+          defaultMode: 288
+          sources:
+          - secret:
+              name: object-store
+      - name: extra-settings
+        projected:
+          defaultMode: 288
+          sources:
+          - configMap:
+              name: object-store
+      - csi:
+          driver: secrets-store.csi.k8s.io
+          readOnly: true
+          volumeAttributes:
+            secretProviderClass: vault
+        name: extra-vault
+      - name: extra-identity
+        projected:
+          defaultMode: 288
+          sources:
+          - serviceAccountToken:
+              audience: sts.amazonaws.com
+              expirationSeconds: 3600
+              path: token
   updateStrategy:
     type: RollingUpdate
   volumeClaimTemplates:
   - apiVersion: v1
     kind: PersistentVolumeClaim
     metadata:
+      annotations:
+        example.com/snapshots: daily
       labels:
         app.kubernetes.io/component: broker
         app.kubernetes.io/managed-by: warren-operator
@@ -818,6 +894,31 @@ spec:
         severity: critical
       annotations:
         summary: The broker {{ $labels.instance }} does not answer Prometheus.
+    - alert: BrokerHasNoPod
+      expr: absent(up{namespace="default", service="orders-nodes"})
+      for: 2m
+      labels:
+        messagequeue: orders
+        namespace: default
+        severity: critical
+      annotations:
+        summary: >-
+          Prometheus finds no pod of the broker. `kubectl describe messagequeue` shows
+          the reason.
+    - alert: VirtualHostFull
+      expr: >-
+        label_replace((warren_vhost_blocked > 0 and warren_vhost_max_stored_bytes) and
+        on(instance) up{namespace="default", service="orders-nodes"} and on(vhost)
+        warren_vhost_predeclared{namespace="default", service="orders-nodes"}, "namespace",
+        "$1", "vhost", "(.+)") or ((warren_vhost_blocked > 0 and
+        warren_vhost_max_stored_bytes) and on(instance) up{namespace="default", service="orders-nodes"} unless
+        on(vhost) warren_vhost_predeclared{namespace="default", service="orders-nodes"})
+      for: 5m
+      labels:
+        messagequeue: orders
+        severity: warning
+      annotations:
+        summary: "The virtual host {{ $labels.vhost }} has reached max-stored-bytes: publishers wait."
 ---
 apiVersion: v1
 kind: Service
@@ -837,7 +938,8 @@ metadata:
     uid: 0b7e4b4e-2f7c-4b8f-9a53-2d1c7f3e6a10
 spec:
   ports:
-  - name: management-tls
+  - appProtocol: https
+    name: management-tls
     port: 15671
     protocol: TCP
     targetPort: management-tls

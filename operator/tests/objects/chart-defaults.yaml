@@ -38,11 +38,13 @@ metadata:
 
 ---
 # Source: warren/templates/rbac.yaml
-# Right of brokers to verify tokens.
+# Right of brokers to verify tokens. Brokers outlive the release, so this role and its binding do, too.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: warren-token-reviews
+  annotations:
+    helm.sh/resource-policy: keep
   labels:
     app.kubernetes.io/name: warren-operator
     app.kubernetes.io/instance: warren
@@ -184,6 +186,8 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: warren-token-reviews
+  annotations:
+    helm.sh/resource-policy: keep
   labels:
     app.kubernetes.io/name: warren-operator
     app.kubernetes.io/instance: warren
@@ -943,15 +947,19 @@ spec:
         object.metadata.?annotations.orValue({})
     - name: own
       expression: |-
-        ['controller.kubernetes.io/pod-deletion-cost', 'warrenmq.dev/mounted']
+        ['controller.kubernetes.io/pod-deletion-cost', 'warrenmq.dev/mounted', 'warrenmq.dev/protected']
+    - name: protective
+      expression: |-
+        {'karpenter.sh/do-not-disrupt': 'true', 'cluster-autoscaler.kubernetes.io/safe-to-evict': 'false'}
   validations:
     - message: "the Warren operator may change only its own annotations of pods"
       expression: |-
         oldObject != null && object.spec == oldObject.spec && object.metadata.?labels == oldObject.metadata.?labels &&
         object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&
         object.metadata.?finalizers == oldObject.metadata.?finalizers &&
-        variables.after.all(key, key in variables.own || variables.before[?key] == optional.of(variables.after[key])) &&
-        variables.before.all(key, key in variables.own || key in variables.after)
+        variables.after.all(key, key in variables.own || variables.before[?key] == optional.of(variables.after[key]) ||
+          variables.protective[?key] == optional.of(variables.after[key])) &&
+        variables.before.all(key, key in variables.own || key in variables.protective || key in variables.after)
 ---
 # Source: warren/templates/admission.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -1138,13 +1146,15 @@ spec:
     - message: "the Warren operator may not mount files of a node or volumes of other workloads"
       expression: |-
         variables.volumes.all(volume,
-          has(volume.projected) || has(volume.configMap) || has(volume.secret) || has(volume.downwardAPI) || has(volume.emptyDir)) &&
+          has(volume.projected) || has(volume.configMap) || has(volume.secret) || has(volume.downwardAPI) || has(volume.emptyDir) ||
+          volume.?csi.?driver.orValue('') == 'secrets-store.csi.k8s.io' && !has(volume.csi.nodePublishSecretRef)) &&
         object.spec.?volumeClaimTemplates.orValue([]).all(claim,
           claim.metadata.name == 'data' && !has(claim.spec.volumeName) && !has(claim.spec.dataSource) && !has(claim.spec.dataSourceRef))
     - message: "the Warren operator may create pods with a token of the ServiceAccount <name>-broker only"
       expression: |-
         (variables.isBroker || variables.pod.?serviceAccountName.orValue('default') in ['', 'default']) &&
         !variables.pod.?automountServiceAccountToken.orValue(true) &&
+        (variables.isBroker || variables.volumes.all(volume, !has(volume.csi))) &&
         variables.volumes.all(volume, volume.?projected.?sources.orValue([]).all(source,
           has(source.configMap) || has(source.secret) || has(source.downwardAPI) ||
           has(source.serviceAccountToken) && variables.isBroker))

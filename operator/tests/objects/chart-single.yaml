@@ -39,11 +39,13 @@ metadata:
 
 ---
 # Source: warren/templates/rbac.yaml
-# Right of brokers to verify tokens.
+# Right of brokers to verify tokens. Brokers outlive the release, so this role and its binding do, too.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: warren-token-reviews
+  annotations:
+    helm.sh/resource-policy: keep
   labels:
     app.kubernetes.io/name: warren-operator
     app.kubernetes.io/instance: warren
@@ -144,6 +146,8 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: warren-token-reviews
+  annotations:
+    helm.sh/resource-policy: keep
   labels:
     app.kubernetes.io/name: warren-operator
     app.kubernetes.io/instance: warren

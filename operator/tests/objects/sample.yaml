@@ -150,18 +150,26 @@ metadata:
 spec:
   clusterIP: None
   ports:
-  - name: amqps
+  - appProtocol: tcp
+    name: amqps
     port: 5671
     protocol: TCP
     targetPort: amqps
-  - name: management-tls
+  - appProtocol: https
+    name: management-tls
     port: 15671
     protocol: TCP
     targetPort: management-tls
-  - name: metrics
+  - appProtocol: http
+    name: metrics
     port: 15692
     protocol: TCP
     targetPort: metrics
+  - appProtocol: tcp
+    name: nodes
+    port: 5680
+    protocol: TCP
+    targetPort: nodes
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: warren-broker
@@ -185,7 +193,8 @@ metadata:
     uid: 0b7e4b4e-2f7c-4b8f-9a53-2d1c7f3e6a10
 spec:
   ports:
-  - name: amqps
+  - appProtocol: tcp
+    name: amqps
     port: 5671
     protocol: TCP
     targetPort: amqps
@@ -500,3 +509,25 @@ spec:
         severity: critical
       annotations:
         summary: The broker {{ $labels.instance }} does not answer Prometheus.
+    - alert: BrokerHasNoPod
+      expr: absent(up{namespace="default", service="hello-nodes"})
+      for: 2m
+      labels:
+        messagequeue: hello
+        namespace: default
+        severity: critical
+      annotations:
+        summary: >-
+          Prometheus finds no pod of the broker. `kubectl describe messagequeue` shows
+          the reason.
+    - alert: VirtualHostFull
+      expr: >-
+        (warren_vhost_blocked > 0 and warren_vhost_max_stored_bytes) and on(instance)
+        up{namespace="default", service="hello-nodes"}
+      for: 5m
+      labels:
+        messagequeue: hello
+        namespace: default
+        severity: warning
+      annotations:
+        summary: "The virtual host {{ $labels.vhost }} has reached max-stored-bytes: publishers wait."

@@ -9,10 +9,10 @@ use kube::runtime::wait::await_condition;
 use kube::{Api, Client, CustomResourceExt, ResourceExt};
 use serde_json::json;
 use tokio::time::sleep;
-use warren_operator::resources::prometheus_rule::PrometheusRule;
-use warren_operator::resources::service_monitor::ServiceMonitor;
+use warren_operator::message_queue::resources::prometheus_rule::PrometheusRule;
+use warren_operator::message_queue::resources::service_monitor::ServiceMonitor;
 
-use crate::cluster::{
+use crate::kubernetes::{
     administrator, apply, define, make_namespace, operator_client, remove_namespace, within,
 };
 use crate::operator::Operator;

@@ -9,7 +9,7 @@ use kube::runtime::wait::await_condition;
 use kube::{Api, Client};
 use serde_json::json;
 
-use crate::cluster::{HANG, administrator, apply, make_namespace, remove_namespace, within};
+use crate::kubernetes::{HANG, administrator, apply, make_namespace, remove_namespace, within};
 use crate::operator::Operator;
 use crate::proxy::{Harm, Proxy};
 

@@ -3,10 +3,10 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
-#[path = "../api_server/cluster.rs"]
-mod cluster;
 mod drift;
 mod election;
+#[path = "../api_server/kubernetes.rs"]
+mod kubernetes;
 mod operator;
 mod proxy;
 mod rights;
@@ -17,7 +17,7 @@ mod token_reviews;
 /// Takes the lock for a test that creates or removes kinds of objects, or counts the requests of its operator. Kinds belong to the
 /// whole cluster, and each operator looks at new ones.
 fn lock_kinds() -> std::fs::File {
-    cluster::lock("kinds")
+    kubernetes::lock("kinds")
 }
 
 /// Returns `quick`, or `full` if the environment has `WARREN_FULL_SAMPLES`, as `tools/host/src/sample.rs` describes.

@@ -12,7 +12,7 @@ use kube::Client;
 use kube::client::Body;
 use serde_json::Value;
 
-use crate::cluster::{HANG, within};
+use crate::kubernetes::{HANG, within};
 use crate::proxy::Proxy;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_warren-operator");

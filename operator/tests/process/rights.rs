@@ -9,7 +9,7 @@ use kube::{Api, Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::cluster::{administrator, define, make_namespace, operator_client, remove_namespace};
+use crate::kubernetes::{administrator, define, make_namespace, operator_client, remove_namespace};
 
 /// All objects of one MessageQueue, as the operator creates them.
 const OBJECTS: &str = include_str!("../objects/all-fields.yaml");
@@ -17,13 +17,13 @@ const OBJECTS: &str = include_str!("../objects/all-fields.yaml");
 const GATEWAY_API: &str = "gateway.networking.k8s.io";
 
 /// A namespace with two clients.
-struct World {
+struct TwoClients {
     admin: Client,
     operator: Client,
     namespace: String,
 }
 
-impl World {
+impl TwoClients {
     async fn new(test: &str) -> Self {
         let admin = administrator().await;
         Self {
@@ -98,7 +98,7 @@ fn assert_refused(what: &str, result: Result<(), String>, reason: &str) {
 
 #[tokio::test]
 async fn queue_access_can_own_only_a_copy_of_a_ca() {
-    let world = World::new("copied-ca").await;
+    let clients = TwoClients::new("copied-ca").await;
     let owner = json!({"apiVersion": "warrenmq.dev/v1alpha1", "kind": "QueueAccess", "name": "a", "uid": "1"});
     let labels = json!({"app.kubernetes.io/managed-by": "warren-operator"});
     let copy = json!({
@@ -107,17 +107,17 @@ async fn queue_access_can_own_only_a_copy_of_a_ca() {
         "metadata": {"name": "shared.platform-ca", "labels": labels, "ownerReferences": [owner]},
         "data": {"ca.crt": "certificate"},
     });
-    world.try_create(copy.clone()).await.unwrap();
+    clients.try_create(copy.clone()).await.unwrap();
     for change in [
         ("/metadata/name", json!("istio-ca")),
         ("/metadata/ownerReferences", json!([])),
         ("/data", json!({"Corefile": "."})),
     ] {
         let what = change.0;
-        let result = world.try_create(changed(copy.clone(), &[change])).await;
+        let result = clients.try_create(changed(copy.clone(), &[change])).await;
         assert_refused(what, result, "the Warren operator may write only");
     }
-    remove_namespace(&world.admin, &world.namespace).await;
+    remove_namespace(&clients.admin, &clients.namespace).await;
 }
 
 /// Defines a kind of another operator, with any fields.
@@ -140,32 +140,32 @@ async fn define_kind(admin: &Client, group: &str, plural: &str, kind: &str) -> S
 #[tokio::test]
 async fn operator_creates_only_objects_of_message_queues() {
     let _kinds = crate::lock_kinds();
-    let world = World::new("rights").await;
+    let clients = TwoClients::new("rights").await;
     let definitions = [
         define_kind(
-            &world.admin,
+            &clients.admin,
             "monitoring.coreos.com",
             "servicemonitors",
             "ServiceMonitor",
         )
         .await,
         define_kind(
-            &world.admin,
+            &clients.admin,
             "monitoring.coreos.com",
             "prometheusrules",
             "PrometheusRule",
         )
         .await,
         define_kind(
-            &world.admin,
+            &clients.admin,
             "cert-manager.io",
             "certificates",
             "Certificate",
         )
         .await,
-        define_kind(&world.admin, GATEWAY_API, "httproutes", "HTTPRoute").await,
+        define_kind(&clients.admin, GATEWAY_API, "httproutes", "HTTPRoute").await,
         define_kind(
-            &world.admin,
+            &clients.admin,
             GATEWAY_API,
             "backendtlspolicies",
             "BackendTLSPolicy",
@@ -175,27 +175,27 @@ async fn operator_creates_only_objects_of_message_queues() {
     let objects: Vec<Value> = serde_saphyr::from_multiple(OBJECTS).unwrap();
     for object in objects.into_iter().chain([certificate()]) {
         let what = format!("{} {}", object["kind"], object["metadata"]["name"]);
-        world.try_create(object.clone()).await.expect(&what);
+        clients.try_create(object.clone()).await.expect(&what);
         let stray = changed(object.clone(), &[("/metadata/ownerReferences", json!([]))]);
         let reason = "only objects with the owner, the labels and the name";
-        assert_refused(&what, world.try_create(stray).await, reason);
+        assert_refused(&what, clients.try_create(stray).await, reason);
         let renamed = changed(object, &[("/metadata/name", json!("coredns-tls"))]);
         assert_refused(
             &what,
-            world.try_create(renamed).await,
+            clients.try_create(renamed).await,
             "the Warren operator may",
         );
     }
     for (object, changes, reason) in forbidden_objects() {
         let what = format!("{} with {changes:?}", object["kind"]);
-        let result = world.try_create(changed(object, &changes)).await;
+        let result = clients.try_create(changed(object, &changes)).await;
         assert_refused(&what, result, reason);
     }
-    let api: Api<CustomResourceDefinition> = Api::all(world.admin.clone());
+    let api: Api<CustomResourceDefinition> = Api::all(clients.admin.clone());
     for name in definitions {
         api.delete(&name, &DeleteParams::default()).await.unwrap();
     }
-    remove_namespace(&world.admin, &world.namespace).await;
+    remove_namespace(&clients.admin, &clients.namespace).await;
 }
 
 fn certificate() -> Value {
@@ -326,6 +326,13 @@ fn forbidden_objects() -> Vec<(Value, Changes, &'static str)> {
         ),
         pod(
             vec![(
+                "/spec/template/spec/volumes/-",
+                json!({"name": "node", "csi": {"driver": "hostpath.csi.k8s.io"}}),
+            )],
+            volumes,
+        ),
+        pod(
+            vec![(
                 "/spec/volumeClaimTemplates/0/spec/dataSource",
                 json!({"kind": "PersistentVolumeClaim", "name": "postgres"}),
             )],
@@ -416,7 +423,7 @@ fn forbidden_objects() -> Vec<(Value, Changes, &'static str)> {
 
 #[tokio::test]
 async fn operator_creates_only_restricted_pods() {
-    let world = World::new("restricted").await;
+    let clients = TwoClients::new("restricted").await;
     let pod = |field: &str| format!("/spec/template/spec/{field}");
     let container = |field: &str| format!("/spec/template/spec/containers/0/{field}");
     let node = json!({"httpGet": {"host": "127.0.0.1", "port": 10255}});
@@ -448,14 +455,14 @@ async fn operator_creates_only_restricted_pods() {
     ] {
         let set = changed(object("StatefulSet", "orders"), &[(&field, value)]);
         let reason = "the Pod Security Standard \"restricted\"";
-        assert_refused(&field, world.try_create(set).await, reason);
+        assert_refused(&field, clients.try_create(set).await, reason);
     }
-    remove_namespace(&world.admin, &world.namespace).await;
+    remove_namespace(&clients.admin, &clients.namespace).await;
 }
 
 #[tokio::test]
 async fn operator_uses_no_volumes_of_other_stateful_sets() {
-    let world = World::new("volumes").await;
+    let clients = TwoClients::new("volumes").await;
     let spec =
         json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
     for (name, labels, is_allowed) in [
@@ -469,8 +476,8 @@ async fn operator_uses_no_volumes_of_other_stateful_sets() {
         ("data-orders-2", json!({"app": "postgres"}), false),
     ] {
         let claim = json!({"metadata": {"name": name, "labels": labels}, "spec": spec});
-        world.create::<PersistentVolumeClaim>(claim).await;
-        let create = || world.try_create(object("StatefulSet", "orders"));
+        clients.create::<PersistentVolumeClaim>(claim).await;
+        let create = || clients.try_create(object("StatefulSet", "orders"));
         if is_allowed {
             create().await.expect(name);
             continue;
@@ -481,25 +488,25 @@ async fn operator_uses_no_volumes_of_other_stateful_sets() {
         }
         assert_refused(name, create().await, "a volume claim of another workload");
         let owners = json!({"metadata": {"ownerReferences": []}});
-        let result = world.as_operator::<PersistentVolumeClaim>();
+        let result = clients.as_operator::<PersistentVolumeClaim>();
         let result = result
             .patch(name, &PatchParams::default(), &Patch::Merge(owners))
             .await;
         assert_refused(name, discard(result), "only the size of brokers' volumes");
     }
-    remove_namespace(&world.admin, &world.namespace).await;
+    remove_namespace(&clients.admin, &clients.namespace).await;
 }
 
 #[tokio::test]
 async fn operator_changes_no_objects_of_other_programs() {
-    let world = World::new("foreign").await;
+    let clients = TwoClients::new("foreign").await;
     let owned = object("ConfigMap", "orders-config")["metadata"].take();
     let taken = json!({"metadata": {"labels": owned["labels"], "ownerReferences": owned["ownerReferences"]}});
     let reason = "may change and delete only objects of MessageQueues";
-    world
+    clients
         .create::<ConfigMap>(json!({"metadata": {"name": "orders-config"}}))
         .await;
-    let maps = world.as_operator::<ConfigMap>();
+    let maps = clients.as_operator::<ConfigMap>();
     let result = maps
         .patch(
             "orders-config",
@@ -512,8 +519,8 @@ async fn operator_changes_no_objects_of_other_programs() {
     assert_refused("deleting a ConfigMap", discard(result), reason);
 
     let issued = json!({"metadata": {"name": "orders-cert-manager"}, "type": "kubernetes.io/tls", "data": {"tls.crt": "", "tls.key": ""}});
-    world.create::<Secret>(issued).await;
-    let secrets = world.as_operator::<Secret>();
+    clients.create::<Secret>(issued).await;
+    let secrets = clients.as_operator::<Secret>();
     let owner = json!({"metadata": {"ownerReferences": owned["ownerReferences"]}});
     let parameters = PatchParams::default().dry_run();
     secrets
@@ -529,16 +536,16 @@ async fn operator_changes_no_objects_of_other_programs() {
         discard(result),
         "may only become an owner",
     );
-    remove_namespace(&world.admin, &world.namespace).await;
+    remove_namespace(&clients.admin, &clients.namespace).await;
 }
 
 #[tokio::test]
 async fn operator_changes_only_its_annotations_of_pods() {
-    let world = World::new("pods").await;
+    let clients = TwoClients::new("pods").await;
     let container = json!({"name": "main", "image": "good"});
     let account = json!({"metadata": {"name": "default"}});
     let accounts: Api<k8s_openapi::api::core::v1::ServiceAccount> =
-        Api::namespaced(world.admin.clone(), &world.namespace);
+        Api::namespaced(clients.admin.clone(), &clients.namespace);
     let account = serde_json::from_value(account).unwrap();
     // The controller of ServiceAccounts may have been faster.
     accounts.create(&PostParams::default(), &account).await.ok();
@@ -546,8 +553,8 @@ async fn operator_changes_only_its_annotations_of_pods() {
         "metadata": {"name": "other", "labels": {"app": "other"}, "annotations": {"team": "one"}},
         "spec": {"containers": [container]},
     });
-    world.create::<Pod>(pod).await;
-    let pods = world.as_operator::<Pod>();
+    clients.create::<Pod>(pod).await;
+    let pods = clients.as_operator::<Pod>();
     let patch = async |metadata: Value, spec: Value| {
         let patch = Patch::Strategic(json!({"metadata": metadata, "spec": spec}));
         discard(pods.patch("other", &PatchParams::default(), &patch).await)
@@ -555,11 +562,29 @@ async fn operator_changes_only_its_annotations_of_pods() {
     for annotation in [
         "controller.kubernetes.io/pod-deletion-cost",
         "warrenmq.dev/mounted",
+        "warrenmq.dev/protected",
     ] {
         for value in [json!("1"), json!("2"), Value::Null] {
             let metadata = json!({"annotations": {annotation: value}});
             patch(metadata, json!({})).await.expect(annotation);
         }
+    }
+    for (annotation, protective, other) in [
+        ("karpenter.sh/do-not-disrupt", "true", "false"),
+        (
+            "cluster-autoscaler.kubernetes.io/safe-to-evict",
+            "false",
+            "true",
+        ),
+    ] {
+        let set = async |value| patch(json!({"annotations": {annotation: value}}), json!({})).await;
+        set(Some(protective)).await.expect(annotation);
+        assert_refused(
+            annotation,
+            set(Some(other)).await,
+            "only its own annotations of pods",
+        );
+        set(None).await.expect(annotation);
     }
     let image = json!({"containers": [{"name": "main", "image": "evil"}]});
     for (metadata, spec) in [
@@ -574,13 +599,13 @@ async fn operator_changes_only_its_annotations_of_pods() {
         let result = patch(metadata, spec).await;
         assert_refused(&what, result, "only its own annotations of pods");
     }
-    remove_namespace(&world.admin, &world.namespace).await;
+    remove_namespace(&clients.admin, &clients.namespace).await;
 }
 
 #[tokio::test]
 async fn operator_deletes_only_pods_of_brokers() {
-    let world = World::new("pod-deletion").await;
-    let pods = world.as_operator::<Pod>();
+    let clients = TwoClients::new("pod-deletion").await;
+    let pods = clients.as_operator::<Pod>();
     let broker = json!({
         "app.kubernetes.io/managed-by": "warren-operator",
         "app.kubernetes.io/name": "warren-broker",
@@ -590,7 +615,7 @@ async fn operator_deletes_only_pods_of_brokers() {
             "metadata": {"name": name, "labels": labels},
             "spec": {"containers": [{"name": "main", "image": "good"}]},
         });
-        world.create::<Pod>(pod).await;
+        clients.create::<Pod>(pod).await;
     }
     let delete = async |name: &str| {
         let deleted = pods.delete(name, &DeleteParams::default()).await;
@@ -599,14 +624,14 @@ async fn operator_deletes_only_pods_of_brokers() {
     delete("orders-1").await.unwrap();
     let refused = delete("other").await;
     assert_refused("another pod", refused, "only pods of brokers");
-    remove_namespace(&world.admin, &world.namespace).await;
+    remove_namespace(&clients.admin, &clients.namespace).await;
 }
 
 #[tokio::test]
 async fn operator_changes_only_owners_and_size_of_volume_claims() {
-    let world = World::new("claims").await;
+    let clients = TwoClients::new("claims").await;
     // A claim whose owner does not exist is deleted at once.
-    let owner = world
+    let owner = clients
         .create::<ConfigMap>(json!({"metadata": {"name": "owner"}}))
         .await;
     let owner =
@@ -617,9 +642,9 @@ async fn operator_changes_only_owners_and_size_of_volume_claims() {
     for name in ["data-orders-0", "postgres"] {
         let metadata = json!({"name": name, "ownerReferences": [owner]});
         let claim = json!({"metadata": metadata, "spec": spec});
-        world.create::<PersistentVolumeClaim>(claim).await;
+        clients.create::<PersistentVolumeClaim>(claim).await;
     }
-    let claims = world.as_operator::<PersistentVolumeClaim>();
+    let claims = clients.as_operator::<PersistentVolumeClaim>();
     let patch = async |name: &str, metadata: Value| {
         let patch = Patch::Merge(json!({"metadata": metadata}));
         let parameters = PatchParams::default().dry_run();
@@ -637,12 +662,12 @@ async fn operator_changes_only_owners_and_size_of_volume_claims() {
         let result = patch(name, metadata).await;
         assert_refused(&what, result, "only the size of brokers' volumes");
     }
-    remove_namespace(&world.admin, &world.namespace).await;
+    remove_namespace(&clients.admin, &clients.namespace).await;
 }
 
 #[tokio::test]
 async fn scale_subresource_changes_only_replicas() {
-    let world = World::new("scale").await;
+    let clients = TwoClients::new("scale").await;
     let template = json!({
         "metadata": {"labels": {"app": "worker"}},
         "spec": {"containers": [{"name": "main", "image": "good"}]},
@@ -652,8 +677,8 @@ async fn scale_subresource_changes_only_replicas() {
         "metadata": {"name": "worker"},
         "spec": {"replicas": 0, "selector": selector, "template": template},
     });
-    let before = world.create::<Deployment>(deployment).await;
-    let deployments = world.as_operator::<Deployment>();
+    let before = clients.create::<Deployment>(deployment).await;
+    let deployments = clients.as_operator::<Deployment>();
     let evil = json!({
         "metadata": {"labels": {"app": "other"}},
         "spec": {"replicas": 1, "template": {"spec": {"containers": [{"name": "main", "image": "evil"}]}}},
@@ -667,7 +692,7 @@ async fn scale_subresource_changes_only_replicas() {
         .patch_scale("worker", &parameters, &Patch::Merge(&evil))
         .await
         .unwrap();
-    let after = Api::<Deployment>::namespaced(world.admin.clone(), &world.namespace)
+    let after = Api::<Deployment>::namespaced(clients.admin.clone(), &clients.namespace)
         .get("worker")
         .await
         .unwrap();
@@ -675,7 +700,7 @@ async fn scale_subresource_changes_only_replicas() {
     let (before, after) = (before.spec.unwrap(), after.spec.unwrap());
     assert_eq!(after.replicas, Some(1));
     assert_eq!(after.template, before.template);
-    remove_namespace(&world.admin, &world.namespace).await;
+    remove_namespace(&clients.admin, &clients.namespace).await;
 }
 
 fn discard<T>(result: Result<T, kube::Error>) -> Result<(), String> {

@@ -4,11 +4,11 @@ use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 use kube::api::{DeleteParams, DynamicObject, PostParams};
 use kube::{Api, Client};
 use serde_json::{Value, json};
-use warren_operator::names::QueueRef;
-use warren_operator::resources::config_map::CaConfigMap;
-use warren_operator::resources::owned::OwnedResource;
+use warren_operator::api::names::QueueRef;
+use warren_operator::message_queue::resources::config_map::CaConfigMap;
+use warren_operator::message_queue::resources::owned::OwnedResource;
 
-use crate::cluster::{
+use crate::kubernetes::{
     administrator, apply_in_served_version, install_from_chart, make_namespace, once_per_run,
     remove_namespace, within,
 };
@@ -16,25 +16,25 @@ use crate::cluster::{
 const POLICY_API: &str = "admissionregistration.k8s.io";
 
 /// A namespace in a cluster whose API server applies the policies.
-struct World {
+struct NamespaceWithPolicies {
     admin: Client,
     namespace: String,
 }
 
-impl World {
+impl NamespaceWithPolicies {
     async fn new(test: &str) -> Self {
         let admin = administrator().await;
-        let world = Self {
+        let setup = Self {
             namespace: make_namespace(&admin, test).await,
             admin,
         };
         // The controller of ServiceAccounts may have been faster.
         let account = json!({"metadata": {"name": "default"}});
         let account: ServiceAccount = serde_json::from_value(account).unwrap();
-        let accounts = Api::namespaced(world.admin.clone(), &world.namespace);
+        let accounts = Api::namespaced(setup.admin.clone(), &setup.namespace);
         accounts.create(&PostParams::default(), &account).await.ok();
-        once_per_run("policies", world.install_policies()).await;
-        world
+        once_per_run("policies", setup.install_policies()).await;
+        setup
     }
 
     async fn install_policies(&self) {
@@ -112,43 +112,43 @@ fn documented_sidecar(namespace: &str) -> Value {
 
 #[tokio::test]
 async fn labelled_pod_gets_the_sidecar_of_the_documentation() {
-    let world = World::new("inject").await;
-    let added = world.create(&labelled("hello", json!({}))).await;
-    let mut copied = labelled("hello", documented_sidecar(&world.namespace));
+    let setup = NamespaceWithPolicies::new("inject").await;
+    let added = setup.create(&labelled("hello", json!({}))).await;
+    let mut copied = labelled("hello", documented_sidecar(&setup.namespace));
     for labels in [json!({"warrenmq.dev/connect": "hello"}), json!({})] {
         copied["metadata"]["labels"] = labels;
-        let copied = world.create(&copied).await;
+        let copied = setup.create(&copied).await;
         for field in ["initContainers", "volumes"] {
             assert_eq!(added["spec"][field], copied["spec"][field]);
             assert_eq!(added["spec"][field].as_array().unwrap().len(), 1);
         }
     }
-    remove_namespace(&world.admin, &world.namespace).await;
+    remove_namespace(&setup.admin, &setup.namespace).await;
 }
 
 #[tokio::test]
 async fn sidecar_uses_the_names_of_the_operator() {
-    let world = World::new("names").await;
-    let queue = QueueRef::new(&world.namespace, "orders");
+    let setup = NamespaceWithPolicies::new("names").await;
+    let queue = QueueRef::new(&setup.namespace, "orders");
     let host = queue.client_host();
-    let spec = world.create(&labelled("orders", json!({}))).await["spec"].take();
+    let spec = setup.create(&labelled("orders", json!({}))).await["spec"].take();
     let arguments = json!(["--upstream", format!("{host}:5671")]);
     assert_eq!(spec["initContainers"][0]["args"], arguments);
     let files = &spec["volumes"][0]["projected"]["sources"];
     // The broker accepts tokens for its host only.
     assert_eq!(files[0]["serviceAccountToken"]["audience"], host);
     assert_eq!(files[1]["configMap"]["name"], CaConfigMap::name(&queue));
-    remove_namespace(&world.admin, &world.namespace).await;
+    remove_namespace(&setup.admin, &setup.namespace).await;
 }
 
 #[tokio::test]
 async fn sidecar_of_a_shared_broker_uses_the_virtual_host_of_its_namespace() {
-    let world = World::new("shared").await;
+    let setup = NamespaceWithPolicies::new("shared").await;
     let mut two_labels = labelled("shared", json!({}));
     two_labels["metadata"]["labels"]["warrenmq.dev/connect-namespace"] = json!("platform");
     for pod in [labelled("shared.platform", json!({})), two_labels] {
-        let spec = world.create(&pod).await["spec"].take();
-        let vhost = format!("--vhost={}", world.namespace);
+        let spec = setup.create(&pod).await["spec"].take();
+        let vhost = format!("--vhost={}", setup.namespace);
         let arguments = json!(["--upstream", "shared.platform.svc:5671", vhost]);
         assert_eq!(spec["initContainers"][0]["args"], arguments);
         let files = &spec["volumes"][0]["projected"]["sources"];
@@ -158,12 +158,12 @@ async fn sidecar_of_a_shared_broker_uses_the_virtual_host_of_its_namespace() {
         );
         assert_eq!(files[1]["configMap"]["name"], "shared.platform-ca");
     }
-    remove_namespace(&world.admin, &world.namespace).await;
+    remove_namespace(&setup.admin, &setup.namespace).await;
 }
 
 #[tokio::test]
 async fn sidecar_is_first_and_follows_the_pod() {
-    let world = World::new("settings").await;
+    let setup = NamespaceWithPolicies::new("settings").await;
     let mut pod = labelled(
         "orders",
         json!({
@@ -176,7 +176,7 @@ async fn sidecar_is_first_and_follows_the_pod() {
         "warrenmq.dev/accept-timeout": "300",
         "warrenmq.dev/vhost": "/$(HOME)",
     });
-    let spec = world.create(&pod).await["spec"].take();
+    let spec = setup.create(&pod).await["spec"].take();
     let sidecar = &spec["initContainers"][0];
     assert_eq!(sidecar["name"], "warren");
     assert_eq!(spec["initContainers"][1]["name"], "migrate");
@@ -188,37 +188,37 @@ async fn sidecar_is_first_and_follows_the_pod() {
         *arguments.as_array().unwrap()
     );
     assert_eq!(sidecar["securityContext"]["runAsUser"], 65532);
-    remove_namespace(&world.admin, &world.namespace).await;
+    remove_namespace(&setup.admin, &setup.namespace).await;
 }
 
 #[tokio::test]
 async fn pod_that_cannot_have_the_sidecar_is_refused_with_a_remedy() {
-    let world = World::new("refused").await;
+    let setup = NamespaceWithPolicies::new("refused").await;
     for name in ["Orders", "", "1st", "a.b.c", "a.B", &"a".repeat(53)] {
         let reason = format!("'{name}' cannot be the name of a MessageQueue; use a name from");
-        world
+        setup
             .assert_refused(&labelled(name, json!({})), &reason)
             .await;
     }
     let on_node = labelled("orders", json!({"hostNetwork": true}));
-    world
+    setup
         .assert_refused(&on_node, "remove hostNetwork, or remove the label")
         .await;
     let other = json!({"initContainers": [{"name": "warren", "image": "worker"}]});
-    world
+    setup
         .assert_refused(
             &labelled("orders", other),
             "exclude the pod from that webhook",
         )
         .await;
-    remove_namespace(&world.admin, &world.namespace).await;
+    remove_namespace(&setup.admin, &setup.namespace).await;
 }
 
 /// A policy that removes the field, as webhooks do that were built for older versions of Kubernetes.
 #[tokio::test]
 async fn removed_restart_policy_of_the_sidecar_is_restored() {
-    let world = World::new("webhook").await;
-    let name = &world.namespace;
+    let setup = NamespaceWithPolicies::new("webhook").await;
+    let name = &setup.namespace;
     let rules = json!([{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"]}]);
     let removal = r#"object.spec.?initContainers.orValue([]).transformList(index, container, has(container.restartPolicy),
         JSONPatch{op: "remove", path: "/spec/initContainers/" + string(index) + "/restartPolicy"}) +
@@ -238,18 +238,18 @@ async fn removed_restart_policy_of_the_sidecar_is_restored() {
         object["apiVersion"] = json!(format!("{POLICY_API}/v1"));
         object["metadata"] = json!({"name": name});
         let object: DynamicObject = serde_json::from_value(object).unwrap();
-        created.push(apply_in_served_version(&world.admin, object).await);
+        created.push(apply_in_served_version(&setup.admin, object).await);
     }
     let pod = labelled("orders", json!({}));
-    world
+    setup
         .wait_until(pod.clone(), |result| {
             result.is_ok_and(|pod| pod["metadata"]["annotations"]["webhook"] == "called")
         })
         .await;
-    let pod = world.create(&pod).await;
+    let pod = setup.create(&pod).await;
     assert_eq!(pod["spec"]["initContainers"][0]["restartPolicy"], "Always");
     for api in created {
         api.delete(name, &DeleteParams::default()).await.unwrap();
     }
-    remove_namespace(&world.admin, name).await;
+    remove_namespace(&setup.admin, name).await;
 }

@@ -12,9 +12,9 @@ use kube::api::ListParams;
 use kube::{Api, Client};
 use serde_json::{Value, json};
 use warren_operator::api::MessageQueue;
-use warren_operator::status::{READY, find};
+use warren_operator::message_queue::status::{READY, find};
 
-use crate::cluster::{administrator, apply, make_namespace, remove_namespace, within};
+use crate::kubernetes::{administrator, apply, make_namespace, remove_namespace, within};
 use crate::operator::Operator;
 use crate::proxy::{Harm, Proxy};
 use crate::sample_size;

@@ -7,20 +7,20 @@ use kube::runtime::wait::await_condition;
 use kube::{Api, Client};
 use serde_json::{Value, json};
 use warren_operator::api::MessageQueue;
-use warren_operator::status::{USERS_READY, find};
+use warren_operator::message_queue::status::{USERS_READY, find};
 
-use crate::cluster::{administrator, apply, make_namespace, remove_namespace, within};
+use crate::kubernetes::{administrator, apply, make_namespace, remove_namespace, within};
 use crate::operator::Operator;
 use crate::proxy::Proxy;
 
 /// The role and the binding of the chart, named after the namespace.
-struct World {
+struct ReviewRights {
     admin: Client,
     namespace: String,
     proxy: Proxy,
 }
 
-impl World {
+impl ReviewRights {
     async fn new(test: &str) -> Self {
         let admin = administrator().await;
         let namespace = make_namespace(&admin, test).await;
@@ -139,68 +139,68 @@ impl World {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_brokers_with_service_accounts_get_the_token_review_right() {
-    let world = World::new("reviews").await;
+    let rights = ReviewRights::new("reviews").await;
     // The MessageQueue of this subject was deleted while no operator ran.
-    world
+    rights
         .make_binding(
-            json!([{"kind": "ServiceAccount", "name": "old-broker", "namespace": world.namespace}]),
+            json!([{"kind": "ServiceAccount", "name": "old-broker", "namespace": rights.namespace}]),
         )
         .await;
-    let _operator = world.start_operator();
-    world.may_ask(&[]).await;
+    let _operator = rights.start_operator();
+    rights.may_ask(&[]).await;
     apply(
-        &world.admin,
-        &world.namespace,
+        &rights.admin,
+        &rights.namespace,
         "silent",
         json!({"replicas": 0}),
     )
     .await
     .unwrap();
-    world.declare("b", json!([{"name": "billing"}])).await;
-    world.may_ask(&["b-broker"]).await;
-    world.declare("a", json!([{"name": "billing"}])).await;
-    world.may_ask(&["a-broker", "b-broker"]).await;
+    rights.declare("b", json!([{"name": "billing"}])).await;
+    rights.may_ask(&["b-broker"]).await;
+    rights.declare("a", json!([{"name": "billing"}])).await;
+    rights.may_ask(&["a-broker", "b-broker"]).await;
 
     let theirs = Patch::Merge(
-        json!({"subjects": [{"kind": "ServiceAccount", "name": "x", "namespace": world.namespace}]}),
+        json!({"subjects": [{"kind": "ServiceAccount", "name": "x", "namespace": rights.namespace}]}),
     );
-    world
+    rights
         .binding()
-        .patch(&world.namespace, &PatchParams::default(), &theirs)
+        .patch(&rights.namespace, &PatchParams::default(), &theirs)
         .await
         .unwrap();
-    world.may_ask(&["a-broker", "b-broker"]).await;
+    rights.may_ask(&["a-broker", "b-broker"]).await;
 
-    world.declare("a", json!([])).await;
-    world.may_ask(&["b-broker"]).await;
-    let accounts: Api<ServiceAccount> = Api::namespaced(world.admin.clone(), &world.namespace);
+    rights.declare("a", json!([])).await;
+    rights.may_ask(&["b-broker"]).await;
+    let accounts: Api<ServiceAccount> = Api::namespaced(rights.admin.clone(), &rights.namespace);
     assert!(accounts.get_opt("a-broker").await.unwrap().is_none());
-    world
+    rights
         .queues()
         .delete("b", &DeleteParams::default())
         .await
         .unwrap();
-    world.may_ask(&[]).await;
-    world.end().await;
+    rights.may_ask(&[]).await;
+    rights.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_missing_token_review_right_is_reported_until_it_is_granted() {
-    let world = World::new("unreviewed").await;
-    let _operator = world.start_operator();
-    world.declare("hello", json!([{"name": "billing"}])).await;
-    let sentence = world.users_are("hello", Some("False")).await;
+    let rights = ReviewRights::new("unreviewed").await;
+    let _operator = rights.start_operator();
+    rights.declare("hello", json!([{"name": "billing"}])).await;
+    let sentence = rights.users_are("hello", Some("False")).await;
     let reason = format!(
         "ClusterRoleBinding {} does not exist: install or upgrade the chart",
-        world.namespace
+        rights.namespace
     );
     assert!(
         sentence.contains("no ServiceAccount can log in") && sentence.contains(&reason),
         "{sentence}"
     );
-    world.make_binding(json!([])).await;
-    world.may_ask(&["hello-broker"]).await;
+    rights.make_binding(json!([])).await;
+    rights.may_ask(&["hello-broker"]).await;
     // No broker runs, so the state of its users is unknown.
-    world.users_are("hello", None).await;
-    world.end().await;
+    rights.users_are("hello", None).await;
+    rights.end().await;
 }

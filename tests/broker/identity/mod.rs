@@ -8,13 +8,13 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
+pub(super) use secrets::{administer, basic, http_request};
 use serde_json::{Value, json};
 use warren_amqp::{ToClient, ToServer, basic, connection};
-use warren_tests::harness::{
-    Broker, Connection, DataFolder, Event, HANG, Key, Provider, Settings, to_queue, wait_until,
+use warren_testkit::{
+    Broker, Connection, DataFolder, Event, HANG, IdentityProvider, Key, Settings, to_queue,
+    wait_until,
 };
-
-pub(super) use secrets::{administer, basic, http_request};
 
 const ALL: &str = "rabbitmq.read:*/* rabbitmq.write:*/* rabbitmq.configure:*/*";
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -24,7 +24,7 @@ const SHORT: Duration = Duration::from_secs(10);
 
 /// Starts a broker that trusts these providers, and waits until it has tried to fetch their keys.
 pub(crate) fn broker_with_providers(
-    providers: &[&Provider],
+    providers: &[&IdentityProvider],
     log: &str,
 ) -> Result<(DataFolder, Broker)> {
     let folder = DataFolder::new()?;
@@ -92,7 +92,7 @@ fn update_secret(connection: &mut Connection, secret: &str) -> Result<()> {
 #[test]
 fn token_grants_only_its_scopes() -> Result<()> {
     let (rsa, elliptic) = (Key::rsa("r")?, Key::ed25519("e")?);
-    let provider = Provider::start(&[&rsa, &elliptic])?;
+    let provider = IdentityProvider::start(&[&rsa, &elliptic])?;
     let (_folder, broker) = broker_with_providers(&[&provider], "")?;
     let mut guest = Connection::with_channel(broker.address)?;
     guest.declare_queue("orders", true, false)?;
@@ -127,7 +127,7 @@ fn token_grants_only_its_scopes() -> Result<()> {
 #[test]
 fn invalid_tokens_are_rejected() -> Result<()> {
     let (key, stranger) = (Key::rsa("k")?, Key::rsa("k")?);
-    let provider = Provider::start(&[&key])?;
+    let provider = IdentityProvider::start(&[&key])?;
     let (_folder, broker) = broker_with_providers(&[&provider], "")?;
     let good = provider.claims(HOUR, ALL);
     let with = |name: &str, value: Value| {
@@ -180,7 +180,7 @@ fn invalid_tokens_are_rejected() -> Result<()> {
 #[test]
 fn expired_token_closes_its_connections() -> Result<()> {
     let key = Key::ed25519("k")?;
-    let provider = Provider::start(&[&key])?;
+    let provider = IdentityProvider::start(&[&key])?;
     let (_folder, broker) = broker_with_providers(&[&provider], "")?;
     let claims = provider.claims(SHORT, ALL);
     let token = key.token(&claims)?;
@@ -259,7 +259,7 @@ fn logins_after_a_start_wait_for_the_keys() -> Result<()> {
     // A running broker lets fewer logins wait for a new key.
     const CLIENTS: usize = 40;
     let key = Key::ed25519("k")?;
-    let provider = Provider::start(&[&key])?;
+    let provider = IdentityProvider::start(&[&key])?;
     let held = provider.hold_keys();
     let folder = DataFolder::new()?;
     let broker = Broker::start_with_config(&folder, &provider.section())?;
@@ -284,7 +284,7 @@ fn logins_after_a_start_wait_for_the_keys() -> Result<()> {
 #[test]
 fn rotated_issuer_key_works_without_a_restart() -> Result<()> {
     let (old, new) = (Key::ed25519("old")?, Key::rsa("new")?);
-    let provider = Provider::start(&[&old])?;
+    let provider = IdentityProvider::start(&[&old])?;
     let (_folder, broker) = broker_with_providers(&[&provider], "")?;
     connect_with_token(&broker, &old.token(&provider.claims(HOUR, ALL))?)?;
     provider.publish(&[&new]);
@@ -327,7 +327,7 @@ fn broker_keeps_keys_if_an_issuer_fails() -> Result<()> {
     ];
     let providers: Vec<_> = answers
         .iter()
-        .map(|_| Provider::start(&[&key]))
+        .map(|_| IdentityProvider::start(&[&key]))
         .collect::<Result<_>>()?;
     let (_folder, broker) = broker_with_providers(&providers.iter().collect::<Vec<_>>(), "")?;
     for (provider, (status, body)) in providers.iter().zip(&answers) {
@@ -385,7 +385,7 @@ fn broker_keeps_keys_if_an_issuer_fails() -> Result<()> {
 #[test]
 fn renewed_token_keeps_the_connection_and_changes_its_permissions() -> Result<()> {
     let key = Key::ed25519("k")?;
-    let provider = Provider::start(&[&key])?;
+    let provider = IdentityProvider::start(&[&key])?;
     let (_folder, broker) = broker_with_providers(&[&provider], "")?;
     let short = key.token(&provider.claims(SHORT, ALL))?;
     let (mut alice, mut other) = (
@@ -432,7 +432,7 @@ fn renewed_token_keeps_the_connection_and_changes_its_permissions() -> Result<()
 #[test]
 fn passwords_work_while_the_issuer_is_unavailable() -> Result<()> {
     let key = Key::ed25519("k")?;
-    let provider = Provider::start(&[&key])?;
+    let provider = IdentityProvider::start(&[&key])?;
     provider.answer(503, Vec::new());
     let (_folder, broker) = broker_with_providers(&[&provider], "")?;
     Connection::open(broker.address)?;
@@ -509,7 +509,7 @@ fn deleting_a_user_closes_its_connections() -> Result<()> {
 #[test]
 fn token_of_16_kib_publishes_over_http() -> Result<()> {
     let key = Key::ed25519("k")?;
-    let provider = Provider::start(&[&key])?;
+    let provider = IdentityProvider::start(&[&key])?;
     let (_folder, broker) = broker_with_providers(&[&provider], "")?;
     let mut claims = provider.claims(HOUR, &format!("{ALL} rabbitmq.tag:management"));
     claims["groups"] = json!("g".repeat(11_000));

@@ -1,6 +1,6 @@
 //! Issuers that are added, changed or removed in the configuration file of a running broker.
 
-use warren_tests::harness::AUDIENCE;
+use warren_testkit::AUDIENCE;
 
 use super::*;
 
@@ -30,9 +30,12 @@ fn wait_for_change(broker: &Broker, change: &str) -> Result<()> {
 #[test]
 fn removed_issuer_closes_only_its_own_connections() -> Result<()> {
     let key = Key::ed25519("k")?;
-    let (first, second) = (Provider::start(&[&key])?, Provider::start(&[&key])?);
+    let (first, second) = (
+        IdentityProvider::start(&[&key])?,
+        IdentityProvider::start(&[&key])?,
+    );
     let (folder, broker) = broker_with_providers(&[&first], "")?;
-    let token = |provider: &Provider| key.token(&provider.claims(HOUR, ALL));
+    let token = |provider: &IdentityProvider| key.token(&provider.claims(HOUR, ALL));
     let mut guest = Connection::with_channel(broker.address)?;
     guest.declare_queue("q", true, false)?;
     let mut alice = connect_with_token(&broker, &token(&first)?)?;
@@ -77,7 +80,7 @@ fn removed_issuer_closes_only_its_own_connections() -> Result<()> {
 #[test]
 fn changed_issuer_settings_close_only_affected_connections() -> Result<()> {
     let key = Key::ed25519("k")?;
-    let provider = Provider::start(&[&key])?;
+    let provider = IdentityProvider::start(&[&key])?;
     let with = |alias: &str| {
         format!(
             "{}scope_aliases = {{staff = ['{AUDIENCE}.{alias}']}}\n",
@@ -114,9 +117,12 @@ fn changed_issuer_settings_close_only_affected_connections() -> Result<()> {
 fn invalid_file_changes_nothing_and_settings_that_need_a_restart_are_logged_once() -> Result<()> {
     const RESTART: &str = "changed settings apply after a restart";
     let key = Key::ed25519("k")?;
-    let (first, second) = (Provider::start(&[&key])?, Provider::start(&[&key])?);
+    let (first, second) = (
+        IdentityProvider::start(&[&key])?,
+        IdentityProvider::start(&[&key])?,
+    );
     let (folder, broker) = broker_with_providers(&[&first], "")?;
-    let token = |provider: &Provider| key.token(&provider.claims(HOUR, ALL));
+    let token = |provider: &IdentityProvider| key.token(&provider.claims(HOUR, ALL));
     let mut alice = connect_with_token(&broker, &token(&first)?)?;
     let refused = |expected: &str| -> Result<bool> {
         Ok(broker

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use warren_amqp::ToClient;
-use warren_tests::harness::{Broker, Connection, DataFolder, HANG, Key, Provider, Settings};
+use warren_testkit::{Broker, Connection, DataFolder, HANG, IdentityProvider, Key, Settings};
 
 use super::{ALL, HOUR, update_secret};
 
@@ -90,7 +90,7 @@ fn all_pages(broker: &Broker) -> Result<String> {
 #[test]
 fn logs_metrics_and_responses_contain_no_secret() -> Result<()> {
     let key = Key::ed25519("k")?;
-    let provider = Provider::start(&[&key])?;
+    let provider = IdentityProvider::start(&[&key])?;
     let (_folder, broker) = super::broker_with_providers(&[&provider], "trace")?;
     let scope = format!("{ALL} rabbitmq.tag:administrator");
     let [token, renewed, expired] = [HOUR, 2 * HOUR, Duration::ZERO].map(|lifetime| {

@@ -2,10 +2,9 @@
 
 use std::collections::VecDeque;
 
-use warren_replication::{FollowerLog, LogTerms, NodeId, ReceivedPiece, SharedMember};
+use warren_replication::{FollowerLog, LogTerms, NodeId, ReceivedPiece};
 use warren_storage::{FaultyDisk, Log};
 
-use super::Mistake;
 use crate::consensus::Consensus;
 
 /// Pieces that may wait for the log.
@@ -13,7 +12,6 @@ const WAITING_PIECES: usize = 8;
 
 pub(super) struct Copier {
     pub(super) log: FollowerLog<FaultyDisk, Consensus>,
-    consensus: Consensus,
     pieces: VecDeque<(NodeId, ReceivedPiece)>,
     /// True if records or a link wait for a sync.
     wants_sync: bool,
@@ -22,8 +20,7 @@ pub(super) struct Copier {
 impl Copier {
     pub(super) fn new(log: Log<FaultyDisk>, consensus: Consensus) -> Self {
         Self {
-            log: FollowerLog::new(log, consensus.clone()),
-            consensus,
+            log: FollowerLog::new(log, consensus),
             pieces: VecDeque::new(),
             wants_sync: true,
         }
@@ -59,7 +56,8 @@ impl Copier {
     /// synced.
     pub(super) fn work(&mut self) -> bool {
         if std::mem::take(&mut self.wants_sync) {
-            return self.sync();
+            self.log.sync().expect("the disk works");
+            return true;
         }
         if self.log.waits_for_space() {
             self.wants_sync = true;
@@ -74,16 +72,5 @@ impl Copier {
         // The next call syncs. Until then, other threads can read the written records.
         self.log.log_mut().write().expect("the disk works");
         false
-    }
-
-    fn sync(&mut self) -> bool {
-        if Mistake::AcknowledgeBeforeSync.is_planted() {
-            self.log.log_mut().write().expect("the disk works");
-            let last = self.log.log().last();
-            self.consensus.step(|member| member.copied(last));
-            return false;
-        }
-        self.log.sync().expect("the disk works");
-        true
     }
 }

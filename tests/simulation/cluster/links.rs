@@ -5,8 +5,8 @@ use std::io::Read;
 use std::time::Duration;
 
 use warren_replication::{
-    ConnectError, FromLeader, LinkError, Member, Membership, NodeId, RecordId, RecordSender,
-    SharedMember, last_for_checkpoint, repair_segment,
+    ConnectError, FromLeader, LinkError, Member, Membership, Node, NodeId, ProcessId, RecordId,
+    RecordSender, SharedMember, last_for_checkpoint, repair_segment,
 };
 use warren_storage::{CopyError, FaultyDisk, LogError, LogFile};
 
@@ -17,14 +17,14 @@ use crate::consensus::Consensus;
 /// Time between two attempts to copy records.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The sending end. See `broker/src/cluster/sender.rs`.
+/// The sending end. See `broker/node/src/cluster/sender.rs`.
 pub(super) enum Sender {
     Records(Box<RecordSender<FaultyDisk, Consensus>>),
     /// The members are absent when all files are sent. The other node then closes the connection.
     Files(VecDeque<LogFile<FaultyDisk>>, Option<Membership>),
 }
 
-/// The receiving end. See `broker/src/cluster/follower.rs`.
+/// The receiving end. See `broker/node/src/cluster/follower.rs`.
 pub(super) struct Link {
     leader: NodeId,
     term: u64,
@@ -41,7 +41,7 @@ struct Installation {
 }
 
 impl Process {
-    /// Handles the request of another node. See `broker/src/cluster/listener.rs`.
+    /// Handles the request of another node. See `broker/node/src/cluster/listener.rs`.
     pub(super) fn accept(&mut self, connection: u64, request: Frame, env: &mut Environment<'_>) {
         let Some((reader, retention)) = self.log().map(|log| (log.reader(), log.retention()))
         else {
@@ -50,9 +50,11 @@ impl Process {
         let consensus = self.consensus.clone();
         let answer = match request {
             Frame::RequestRecords(from, terms) => {
-                match RecordSender::connect(consensus, reader, from, &terms) {
+                let Some(process) = env.network.client(connection) else {
+                    return;
+                };
+                match RecordSender::connect(consensus, reader, from, ProcessId(process), &terms) {
                     Ok(records) => {
-                        self.linked.insert(from, env.network.client(connection));
                         let sender = Sender::Records(Box::new(records));
                         return self.senders.push((connection, sender));
                     }
@@ -67,9 +69,14 @@ impl Process {
                     Frame::Checkpoint(last, read_all(file))
                 })
             }
-            Frame::RequestStatus => Frame::Status(retention.segment_bytes()),
+            Frame::RequestStatus => {
+                Frame::Status(retention.segment_bytes(), consensus.node(Node::history))
+            }
             // The broker repairs its files before it sends them.
             Frame::RequestFiles(_) if !self.is_intact => Frame::Refused,
+            Frame::RequestFiles(_) if !reader.is_intact_behind_checkpoint().expect("it reads") => {
+                Frame::Refused
+            }
             Frame::RequestFiles(from) => {
                 consensus.step(|member| member.files_requested(from));
                 let files = retention.files().expect("the disk works");
@@ -141,11 +148,11 @@ impl Process {
         let Some(leader) = view.followed() else {
             return;
         };
-        self.copy_without_space(env);
+        self.decide_to_copy(env);
         if self.link.is_some() {
             self.receive_records(env);
-        } else if env.now >= self.link_retry_at
-            && self.peer(leader).is_some()
+        } else if self.now >= self.link_retry_at
+            && self.dial(leader, env).is_some()
             && let Some(terms) = self.copier().and_then(|copier| copier.terms())
         {
             let connection = self.ask_leader(Frame::RequestRecords(self.node, terms), env);
@@ -164,7 +171,7 @@ impl Process {
             if let Some(connection) = link.installation.and_then(|one| one.connection) {
                 env.network.close(connection);
             }
-            self.link_retry_at = env.now + RETRY_INTERVAL;
+            self.link_retry_at = self.now + RETRY_INTERVAL;
         }
     }
 
@@ -189,7 +196,7 @@ impl Process {
                     });
                 }
                 Frame::NeedsFiles => {
-                    self.consensus.step(Member::begin_copy);
+                    self.needs_files = true;
                     is_over = true;
                 }
                 _ => is_over = true,
@@ -207,30 +214,30 @@ impl Process {
         }
     }
 
-    /// Copies the leader's log again if it has space for that and the volume stays full. See `broker/src/cluster/follower.rs`.
-    fn copy_without_space(&mut self, env: &mut Environment<'_>) {
+    /// Asks the leader for its state if this node may have to copy the whole log. See `broker/node/src/cluster/follower.rs`.
+    fn decide_to_copy(&mut self, env: &mut Environment<'_>) {
         let Some(connection) = self.status_request else {
-            if self.consensus.read(Member::progress).is_full {
+            if self.needs_files || self.consensus.read(Member::progress).is_full {
                 self.status_request = self.ask_leader(Frame::RequestStatus, env);
             }
             return;
         };
         let answer = env.network.receive(connection, self.endpoint);
+        let mut needs_files = false;
         if answer.is_some() || !env.network.is_open(connection) {
             env.network.close(connection);
             self.status_request = None;
+            needs_files = std::mem::take(&mut self.needs_files);
         }
-        if let Some(Frame::Status(leader_bytes)) = answer
+        if needs_files && let Some(Frame::Status(_, Some(history))) = &answer {
+            self.consensus.step(|member| member.begin_copy(history));
+        } else if let Some(Frame::Status(leader_bytes, Some(history))) = answer
             && let Some(copier) = self.copier()
         {
             let own_bytes = copier.log.log().retention().segment_bytes();
-            let decide = |it: &mut Member| it.copy_without_space(Some(leader_bytes), own_bytes);
+            let decide =
+                |it: &mut Member| it.copy_without_space(&history, Some(leader_bytes), own_bytes);
             let must_copy = self.consensus.step(decide);
-            let is_needed = self.durable.contains(env.committed);
-            assert!(
-                !(must_copy && is_needed),
-                "a node deletes the last committed record"
-            );
             assert!(
                 !must_copy || leader_bytes <= own_bytes,
                 "the volume has no space for the leader's log"
@@ -239,7 +246,7 @@ impl Process {
     }
 
     /// Continues the installation of a checkpoint. Returns `None` when it has ended. See
-    /// `broker/src/cluster/copies.rs`.
+    /// `broker/node/src/cluster/copies.rs`.
     fn install(
         &mut self,
         mut installation: Installation,

@@ -4,11 +4,19 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::time::Duration;
 
-use warren_replication::{Body, FromLeader, LogTerms, Membership, Message, NodeId, RecordId};
+use warren_replication::{
+    Body, FromLeader, History, LogTerms, Membership, Message, NodeId, RecordId,
+};
 use warren_storage::Random;
 
 /// Maximum delay of a message that arrives twice, in milliseconds.
 const LATE_MAX: usize = 8_000;
+
+/// Time after which the kernel closes a connection whose data does not arrive.
+const USER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Maximum length of a frame that a [narrow](Network::narrow) link passes, in bytes.
+const SMALL_FRAME: usize = 1_400;
 
 /// [`Network::delay_max`] without faults.
 const USUAL_DELAY_MAX: usize = 5;
@@ -21,7 +29,7 @@ pub(super) struct Endpoint {
     pub(super) process: u64,
 }
 
-/// A part of a connection's data. See `broker/src/cluster/wire.rs`.
+/// A part of a connection's data. See `broker/node/src/cluster/wire.rs`.
 #[derive(Debug)]
 pub(super) enum Frame {
     Message(NodeId, Message),
@@ -29,8 +37,8 @@ pub(super) enum Frame {
     RequestCheckpoint,
     RequestFiles(NodeId),
     RequestStatus,
-    /// The length of the leader's segments.
-    Status(u64),
+    /// The length of the leader's segments, and its history.
+    Status(u64, Option<History>),
     /// The leader has deleted records that the follower lacks.
     NeedsFiles,
     Refused,
@@ -44,6 +52,17 @@ pub(super) enum Frame {
     EndOfFiles(Membership),
 }
 
+impl Frame {
+    fn is_small(&self) -> bool {
+        let len = match self {
+            Self::FromLeader(FromLeader::Piece(received)) => received.piece.records.len(),
+            Self::Checkpoint(_, bytes) | Self::File(_, _, bytes) => bytes.len(),
+            _ => 0,
+        };
+        len <= SMALL_FRAME
+    }
+}
+
 struct Connection {
     client: Endpoint,
     server: Endpoint,
@@ -52,17 +71,25 @@ struct Connection {
     to_server: VecDeque<(Duration, Frame)>,
 }
 
+impl Connection {
+    fn is_between(&self, a: usize, b: usize) -> bool {
+        let ends = [self.client.machine, self.server.machine];
+        ends == [a, b] || ends == [b, a]
+    }
+}
+
 /// All connections.
 pub(super) struct Network {
     pub(super) now: Duration,
     random: Random,
     connections: BTreeMap<u64, Connection>,
     opened: u64,
-    /// Copies of messages, which arrive again at a later time and perhaps at the next process of the
-    /// machine. TCP does not do this, but the consensus does not rely on it.
-    late: Vec<(Duration, usize, NodeId, Message)>,
-    /// Senders and receivers whose data does not arrive.
-    cut: BTreeSet<(usize, usize)>,
+    /// Copies of messages, which arrive again at a later time. TCP does not do this, but the consensus does not rely on it.
+    late: Vec<(Duration, Endpoint, NodeId, Message)>,
+    /// Senders and receivers whose data does not arrive, with the time at which their connections time out.
+    cut: BTreeMap<(usize, usize), Option<Duration>>,
+    /// Machines whose large packets get lost, as with a wrong MTU.
+    pub(super) narrow: BTreeSet<usize>,
     /// True if machines without contact refuse each other's connections, as a firewall does.
     pub(super) refuses: bool,
     /// Maximum delay of a frame in milliseconds.
@@ -79,16 +106,33 @@ impl Network {
             connections: BTreeMap::new(),
             opened: 0,
             late: Vec::new(),
-            cut: BTreeSet::new(),
+            cut: BTreeMap::new(),
+            narrow: BTreeSet::new(),
             refuses: false,
             delay_max: USUAL_DELAY_MAX,
             damages_piece: false,
         }
     }
 
+    /// Lets time pass, which ends connections without contact.
+    pub(super) fn advance(&mut self, duration: Duration) {
+        self.now += duration;
+        let now = self.now;
+        let mut timed_out = Vec::new();
+        for (machines, timeout) in &mut self.cut {
+            if timeout.take_if(|at| *at <= now).is_some() {
+                timed_out.push(*machines);
+            }
+        }
+        for (a, b) in timed_out {
+            self.connections
+                .retain(|_, connection| !connection.is_between(a, b));
+        }
+    }
+
     /// Returns whether two machines reach each other.
     pub(super) fn reaches(&self, a: usize, b: usize) -> bool {
-        !self.cut.contains(&(a, b)) && !self.cut.contains(&(b, a))
+        !self.cut.contains_key(&(a, b)) && !self.cut.contains_key(&(b, a))
     }
 
     /// Opens a connection, and returns its number.
@@ -160,17 +204,24 @@ impl Network {
             (connection.client, &mut connection.to_server)
         };
         // A process can read the data of a broken connection that had arrived before.
-        if !connection.is_broken && self.cut.contains(&(from.machine, at.machine)) {
+        if !connection.is_broken && self.cut.contains_key(&(from.machine, at.machine)) {
             return None;
         }
         let now = self.now;
+        let (arrival, frame) = frames.front()?;
+        if self.narrow.contains(&from.machine) && !frame.is_small() {
+            if *arrival + USER_TIMEOUT <= now {
+                frames.clear();
+                connection.is_broken = true;
+            }
+            return None;
+        }
         let (_, frame) = frames.pop_front_if(|(arrival, _)| *arrival <= now)?;
         if let Frame::Message(from, message) = &frame
             && self.random.once_in(8)
         {
             let arrival = now + Duration::from_millis(self.random.below(LATE_MAX) as u64);
-            self.late
-                .push((arrival, at.machine, *from, message.clone()));
+            self.late.push((arrival, at, *from, message.clone()));
         }
         Some(frame)
     }
@@ -199,14 +250,15 @@ impl Network {
     pub(super) fn end_process(&mut self, process: Endpoint) {
         self.connections
             .retain(|_, connection| connection.client != process && connection.server != process);
+        self.late.retain(|(_, to, ..)| *to != process);
     }
 
-    /// Returns the messages that a machine receives again now, with their senders.
-    pub(super) fn receive_late(&mut self, machine: usize) -> Vec<(NodeId, Message)> {
+    /// Returns the messages that a process receives again now, with their senders.
+    pub(super) fn receive_late(&mut self, process: Endpoint) -> Vec<(NodeId, Message)> {
         let now = self.now;
         let late = self
             .late
-            .extract_if(.., |(arrival, to, ..)| *to == machine && *arrival <= now);
+            .extract_if(.., |(arrival, to, ..)| *to == process && *arrival <= now);
         late.map(|(.., from, message)| (from, message)).collect()
     }
 
@@ -221,19 +273,26 @@ impl Network {
         self.cut(a, b);
         self.refuses = true;
         for connection in self.connections.values_mut() {
-            let ends = [connection.client.machine, connection.server.machine];
-            connection.is_broken |= ends == [a, b] || ends == [b, a];
+            connection.is_broken |= connection.is_between(a, b);
         }
     }
 
     /// Stops all data from one machine to another.
     pub(super) fn cut_direction(&mut self, from: usize, to: usize) {
-        self.cut.insert((from, to));
+        let timeout = self.now + USER_TIMEOUT;
+        self.cut.entry((from, to)).or_insert(Some(timeout));
+    }
+
+    /// Restores the contact of a machine to all others.
+    pub(super) fn reconnect(&mut self, machine: usize) {
+        self.cut
+            .retain(|(from, to), _| *from != machine && *to != machine);
     }
 
     /// Restores the contact of all machines, and the usual delay.
     pub(super) fn heal(&mut self) {
         self.cut.clear();
+        self.narrow.clear();
         self.refuses = false;
         self.delay_max = USUAL_DELAY_MAX;
     }

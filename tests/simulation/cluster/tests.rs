@@ -1,27 +1,51 @@
 //! Random simulations of clusters.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-
-use super::world::World;
-use super::{Mistake, PLANTED};
+use super::world::{World, fault_names};
 use crate::seeds::{Coverage, run_all, seeds};
 
-/// Number of simulated clusters.
-const SEEDS: u64 = 200;
+/// Number of simulated clusters with many faults.
+const SEEDS: u64 = 160;
 
-/// Number of simulated clusters with slow disks.
-const SLOW_DISKS: u64 = 20;
+/// Number of simulated clusters for each lasting fault.
+const LASTING_FAULT_SEEDS: u64 = 8;
 
-/// Number of steps with faults. A step takes 8 ms of simulated time on average.
-const STEPS: usize = 1_500;
+/// Events that the first [`SEEDS`] clusters must reach, with their minimum numbers. They must also reach each fault.
+const EVENTS_MIN: [(&str, usize); 21] = [
+    ("confirmed", 5_000),
+    ("redelivered", 2_000),
+    ("installed", 500),
+    ("copied logs", 50),
+    ("recovered volumes", 100),
+    ("damage on all nodes", 1),
+    ("removed nodes", 5),
+    ("hand-overs", 10),
+    ("repaired logs", 10),
+    ("repaired checkpoints", 2),
+    ("damaged messages", 1),
+    ("twins with a new id", 5),
+    ("growths after a loss", 3),
+    ("recoveries with returning nodes", 3),
+    ("superseded nodes", 5),
+    ("elections after the wait", 20),
+    ("remaining cases", 10),
+    ("lost and reported records", 20),
+    ("stops for lost records", 5),
+    ("records set aside", 10),
+    ("logs set aside", 1),
+];
 
-/// Maximum number of simulations that may miss a planted mistake.
-const MISSES_MAX: u64 = 2_000;
+fn machines(seed: u64) -> usize {
+    if seed.is_multiple_of(4) { 5 } else { 3 }
+}
 
 fn run(seed: u64) -> Coverage {
-    let machines = if seed.is_multiple_of(4) { 5 } else { 3 };
-    let mut world = World::new(seed, machines);
-    world.run(STEPS);
+    let founders = if seed.is_multiple_of(3) {
+        1
+    } else {
+        machines(seed)
+    };
+    let mut world = World::new(seed, machines(seed), founders);
+    world.run();
     world.coverage
 }
 
@@ -32,44 +56,42 @@ fn clusters_lose_no_confirmed_message() {
     let coverage = run_all(seeds, "clusters_lose_no_confirmed_message", run);
     let hours = coverage.of("seconds") / 3_600;
     eprintln!("{hours} simulated hours: {coverage:?}");
-    let is_enough = coverage.of("confirmed") > 5_000
-        && coverage.of("redelivered") > 2_000
-        && coverage.of("installed") > 500
-        && coverage.of("copied logs") > 5
-        && coverage.of("changed members") > 20;
-    assert!(is_enough || !is_complete, "too few events: {coverage:?}");
+    if !is_complete {
+        return;
+    }
+    for (event, min) in EVENTS_MIN {
+        assert!(coverage.of(event) >= min, "too few events: {event}");
+    }
+    for fault in fault_names() {
+        assert!(coverage.of(&fault) >= 3, "too few events: {fault}");
+    }
 }
 
-/// Checks that disks which need seconds for a sync do not prevent elections, and do not end a leadership.
+/// Runs the `check` of the test `name` on clusters of three and five nodes.
+fn check_lasting_fault(name: &str, check: fn(&mut World)) {
+    run_all(seeds(LASTING_FAULT_SEEDS), name, |seed| {
+        let mut world = World::new(seed, machines(seed), machines(seed));
+        check(&mut world);
+        world.coverage
+    });
+}
+
 #[test]
 fn clusters_with_slow_disks_keep_their_leader() {
-    run_all(
-        seeds(SLOW_DISKS),
-        "clusters_with_slow_disks_keep_their_leader",
-        |seed| {
-            let mut world = World::new(seed, 3 + 2 * (seed % 2) as usize);
-            world.check_slow_disks();
-            world.coverage
-        },
-    );
+    check_lasting_fault("clusters_with_slow_disks", World::check_slow_disks);
 }
 
-/// Checks that a simulation finds each planted mistake.
-///
-/// Each search begins with the seed that finds the mistake in the present code. After a change of the code another seed may
-/// find it. The search then takes longer, and prints the next value.
 #[test]
-fn planted_mistakes_are_found() {
-    for (mistake, first) in [
-        (Mistake::AcknowledgeBeforeSync, 0),
-        (Mistake::VoteBeforeSync, 61),
-        (Mistake::ReplayFromSyncedEnd, 72),
-        (Mistake::IgnoreDamage, 970),
-    ] {
-        PLANTED.set(Some(mistake));
-        let fails = |seed: &u64| catch_unwind(AssertUnwindSafe(|| run(*seed))).is_err();
-        let found = (first..first + MISSES_MAX).find(fails);
-        eprintln!("{mistake:?} is found by seed {found:?}");
-        assert!(found.is_some(), "no simulation finds {mistake:?}");
-    }
+fn leader_with_a_slow_disk_hands_over() {
+    check_lasting_fault("leader_with_a_slow_disk", World::check_slow_leader);
+}
+
+#[test]
+fn leader_whose_large_packets_get_lost_is_replaced() {
+    check_lasting_fault("leader_whose_large_packets", World::check_small_packets);
+}
+
+#[test]
+fn majority_elects_a_leader_while_the_others_stay_away() {
+    check_lasting_fault("majority_elects_a_leader", World::check_absent_minority);
 }

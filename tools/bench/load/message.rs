@@ -6,7 +6,7 @@
 use anyhow::{Context, Result, ensure};
 use warren_amqp::content::{encode_body_frames, encode_header};
 use warren_amqp::{BasicProperties, ToServer};
-use warren_tools::connection::to_exchange;
+use warren_testkit::connection::to_exchange;
 
 use super::frames::number_at;
 
@@ -118,8 +118,9 @@ impl Batch {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use warren_amqp::{Frame, decode_frame};
+
+    use super::*;
 
     #[test]
     fn each_message_of_a_batch_has_its_stamp() {

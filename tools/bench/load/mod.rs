@@ -20,24 +20,24 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, ValueEnum};
-use hdrhistogram::Histogram;
-use serde::Serialize;
-use warren_amqp::{Table, TableBuilder, ToClient, ToServer, basic, connection, exchange, queue};
-use warren_tools::connection::Connection;
-
 use consumer::{Consumed, Consumer};
 use frames::Frames;
+use hdrhistogram::Histogram;
 use message::Batch;
 use producer::{Producer, Published};
+use serde::{Deserialize, Serialize};
 use stage::{Counter, Stage};
+use warren_amqp::{Table, TableBuilder, ToClient, ToServer, basic, connection, exchange, queue};
+use warren_testkit::connection::Connection;
 
 /// Interval at which waiting threads check whether the load is over.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Time without progress after which missing messages count as lost.
+/// Time without progress after which missing messages count as lost, and a producer as blocked.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Stack size of the threads, which only copy bytes.
 const STACK_LEN: usize = 128 << 10;
 const EXCHANGE: &str = "bench";
+const QUEUE_PREFIX: &str = "bench";
 
 /// Parameters of a load.
 #[derive(Debug, Clone, PartialEq, Args, Serialize)]
@@ -72,6 +72,9 @@ pub(crate) struct Load {
     /// Number of queues, which producers and consumers use in turn.
     #[arg(long, default_value_t = 1)]
     pub(crate) queues: u64,
+    /// Beginning of the names of the queues.
+    #[arg(long, default_value = QUEUE_PREFIX)]
+    pub(crate) queue_prefix: String,
     /// Publish to a fanout exchange with bindings to all queues, instead of to one queue.
     #[arg(long)]
     pub(crate) fanout: bool,
@@ -107,7 +110,7 @@ pub(crate) enum QueueType {
 }
 
 /// Results of a load.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Outcome {
     /// Seconds of the measurement.
     pub(crate) seconds: f64,
@@ -124,7 +127,7 @@ pub(crate) struct Outcome {
 }
 
 /// Quantiles of durations, in microseconds.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Latency {
     /// Median.
     pub(crate) p50: f64,
@@ -160,6 +163,7 @@ impl Default for Load {
             producers: 1,
             consumers: 1,
             queues: 1,
+            queue_prefix: QUEUE_PREFIX.to_owned(),
             fanout: false,
             in_flight: 0,
             rate: 0,
@@ -231,8 +235,16 @@ pub(crate) fn run(
         messages,
         confirm_latency,
         delivery_latency,
+        connections,
     } = threads.finish(load)?;
-    load.clean_up(&mut control, messages)?;
+    // A closed socket could discard the last messages of a producer without confirms.
+    if load.consumers == 0 {
+        load.wait_until_ready(&mut control, load.deliveries(messages))?;
+    }
+    for connection in connections {
+        close(&connection);
+    }
+    load.clean_up(&mut control)?;
     Ok(Outcome {
         seconds,
         published: after.0 - before.0,
@@ -250,6 +262,24 @@ pub(crate) fn histogram() -> Histogram<u64> {
 }
 
 impl Load {
+    /// The part of the load that fills the queues.
+    pub(crate) fn without_consumers(&self) -> Self {
+        Self {
+            consumers: 0,
+            keep: true,
+            ..self.clone()
+        }
+    }
+
+    /// The part of the load that drains the queues.
+    pub(crate) fn without_producers(&self) -> Self {
+        Self {
+            producers: 0,
+            window: 0,
+            ..self.clone()
+        }
+    }
+
     fn check(&self) -> Result<()> {
         ensure!(
             self.queues > 0 && self.producers + self.consumers > 0,
@@ -278,7 +308,7 @@ impl Load {
     }
 
     fn queue(&self, index: u64) -> String {
-        format!("bench-{}", index % self.queues)
+        format!("{}-{}", self.queue_prefix, index % self.queues)
     }
 
     fn declare(&self, control: &mut Connection) -> Result<()> {
@@ -394,11 +424,8 @@ impl Load {
         published * if self.fanout { self.queues } else { 1 }
     }
 
-    /// Without consumers, checks the number of queued messages. Then deletes the queues.
-    fn clean_up(&self, control: &mut Connection, messages: u64) -> Result<()> {
-        if self.consumers == 0 {
-            self.wait_until_ready(control, self.deliveries(messages))?;
-        }
+    /// Deletes the queues, unless another load needs them.
+    fn clean_up(&self, control: &mut Connection) -> Result<()> {
         if self.keep {
             return Ok(());
         }
@@ -468,6 +495,8 @@ struct Finished {
     messages: u64,
     confirm_latency: Option<Latency>,
     delivery_latency: Option<Latency>,
+    /// The open connections of producers and consumers.
+    connections: Vec<TcpStream>,
 }
 
 /// The threads of a load.
@@ -541,15 +570,18 @@ impl LoadThreads {
             let count = Counter::sum(counters);
             if count > seen {
                 (seen, progress) = (count, Instant::now());
-            } else if progress.elapsed() > TIMEOUT || self.has_failed() {
+            } else if progress.elapsed() > TIMEOUT || self.has_stopped() {
                 return Ok(());
             }
         }
         Ok(())
     }
 
-    /// Returns whether a consumer has ended too early.
-    fn has_failed(&self) -> bool {
+    /// Returns whether no further progress is possible: a consumer has failed, or all threads have ended.
+    fn has_stopped(&self) -> bool {
+        if self.consumers.is_empty() {
+            return self.producers.iter().all(JoinHandle::is_finished);
+        }
         self.consumers.iter().any(JoinHandle::is_finished)
     }
 
@@ -567,11 +599,15 @@ impl LoadThreads {
                 .context("add up latencies")?;
             ends.push(producer.stream);
         }
-        let expected = if load.producers > 0 {
-            load.deliveries(messages)
-        } else {
+        if load.producers == 0 {
+            messages = load.count;
+        }
+        ensure!(
+            messages >= load.count,
+            "the broker accepted only {messages} of {} messages",
             load.count
-        };
+        );
+        let expected = load.deliveries(messages);
         if load.consumers > 0 {
             self.wait_for(&self.consumed, expected)?;
         }
@@ -597,16 +633,11 @@ impl LoadThreads {
                 "consumers received other messages than producers sent"
             );
         }
-        ends.iter().for_each(close);
-        let messages = if load.producers > 0 {
-            messages
-        } else {
-            expected
-        };
         Ok(Finished {
             messages,
             confirm_latency: Latency::of(&confirm),
             delivery_latency: Latency::of(&delivery),
+            connections: ends,
         })
     }
 }

@@ -1,7 +1,7 @@
 //! A connection that publishes.
 
 use std::collections::VecDeque;
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
@@ -10,12 +10,10 @@ use hdrhistogram::Histogram;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use warren_amqp::ToClient;
 
+use super::TIMEOUT;
 use super::frames::{Frames, METHOD, ReadResult, fail_if_closed};
 use super::message::{Batch, Stamp};
 use super::stage::{Counter, Stage, now};
-
-/// Timeout for a confirm and for a blocked write.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A connected producer.
 #[derive(Debug)]
@@ -76,7 +74,7 @@ impl Producer {
     /// confirms.
     ///
     /// # Errors
-    /// The broker rejects a message, closes the connection, or does not respond for a minute.
+    /// The broker rejects a message, closes the connection, or does not respond for half a minute.
     pub(super) fn run(self, stage: &Stage, done: &Counter) -> Result<(Self, Published)> {
         self.stream
             .set_write_timeout(Some(TIMEOUT))
@@ -200,6 +198,12 @@ impl Run<'_> {
             // The broker may have sent a reason before it closed the connection.
             self.producer.frames.read_available(&self.producer.stream)?;
             self.read_confirms()?;
+            ensure!(
+                error.kind() != ErrorKind::WouldBlock,
+                "the broker blocked it after about {} messages, and did not read for {} s",
+                self.sent,
+                TIMEOUT.as_secs()
+            );
             return Err(error).context("the broker accepts no more messages");
         }
         if self.producer.rate.is_some() {

@@ -1,28 +1,36 @@
 //! Runs the scenarios repeatedly and alternates the brokers. Each broker starts with an empty
 //! directory.
 
+mod limited;
 mod sidecar;
 
+use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use rustix::process::{Pid, Signal, kill_process};
 use warren_amqp::{Table, ToClient, ToServer, queue};
-use warren_tools::connection::Connection;
-use warren_tools::process::raise_file_limit;
-use warren_tools::trial::certificates;
+use warren_testkit::connection::Connection;
+use warren_testkit::machine::process::raise_file_limit;
+use warren_testkit::pki::certificates;
 
-use crate::broker::{Broker, Installation, Product};
+use crate::broker::{Broker, Installation};
+use crate::control_group::ControlGroup;
 use crate::cores::stay_on;
 use crate::load::{self, Edge, Load, Outcome};
 use crate::machine_limits::{Limits, SyncFile};
 use crate::perf_test::PerfTest;
-use crate::sample::{Metric, Sample};
+use crate::product::Product;
+use crate::sample::{Failure, Metric, Sample};
 use crate::scenario::{Group, Scenario, Work};
-use crate::usage::{Disk, load_average, processor_times};
+use crate::usage::{Disk, MachineTime, load_average, processor_times};
 
 /// Pause between two loads, in which brokers complete background work.
 const PAUSE: Duration = Duration::from_millis(300);
+/// Time after which a broker with a memory limit is killed. Such a broker can make slow progress for hours.
+const LIMITED_TIMEOUT: Duration = Duration::from_secs(90);
 /// Number of connections that declare queues at the same time.
 const DECLARERS: u64 = 16;
 const PIPELINED: u64 = 100;
@@ -50,8 +58,8 @@ pub(crate) struct Bench {
     pub(crate) samples: Vec<Sample>,
     /// The machine's limits before each scenario.
     pub(crate) limits: Vec<Limits>,
-    /// Errors of failed scenarios.
-    pub(crate) failures: Vec<String>,
+    /// Scenarios that a broker did not complete.
+    pub(crate) failures: Vec<Failure>,
 }
 
 /// Number of runs of each group.
@@ -63,6 +71,8 @@ pub(crate) struct Repeats {
     pub(crate) quick: bool,
     /// True for a smoke test. It runs each scenario once.
     pub(crate) smoke_test: bool,
+    /// Time after which no repeat may end. Each group runs once regardless.
+    pub(crate) time_limit: Option<Duration>,
 }
 
 impl Repeats {
@@ -71,8 +81,13 @@ impl Repeats {
         let usual = match group {
             _ if self.smoke_test => 1,
             Group::PerfTest if self.quick => 1,
-            Group::OneQueue | Group::PerfTest | Group::Wide | Group::Cluster | Group::Sidecar => 3,
-            Group::Backlog | Group::Connections | Group::Queues => 1,
+            Group::OneQueue
+            | Group::PerfTest
+            | Group::Wide
+            | Group::AllCpus
+            | Group::Cluster
+            | Group::Sidecar => 3,
+            Group::Limited | Group::Backlog | Group::Connections | Group::Queues => 1,
         };
         self.all.unwrap_or(usual)
     }
@@ -124,7 +139,7 @@ impl Bench {
     /// Runs all scenarios. Records a failed scenario and continues with the next.
     ///
     /// # Errors
-    /// A broker cannot be started.
+    /// The limits of the machine cannot be measured.
     pub(crate) fn run(&mut self) -> Result<()> {
         let repeats = self.repeats;
         let most = Group::ALL
@@ -132,76 +147,106 @@ impl Bench {
             .map(|group| repeats.of(group))
             .max()
             .unwrap_or_default();
+        let begin = Instant::now();
+        let mut durations: HashMap<Group, Duration> = HashMap::new();
         for repeat in 0..most {
-            for group in Group::ALL
-                .into_iter()
-                .filter(|group| repeat < repeats.of(*group))
-            {
-                let scenarios: Vec<_> = self
-                    .scenarios
-                    .iter()
-                    .filter(|scenario| scenario.group == group)
-                    .cloned()
-                    .collect();
+            for group in Group::ALL {
+                let is_too_late = match (repeats.time_limit, durations.get(&group)) {
+                    (Some(limit), Some(duration)) => begin.elapsed() + *duration > limit,
+                    _ => false,
+                };
+                if repeat >= repeats.of(group) || is_too_late {
+                    continue;
+                }
+                let group_begin = Instant::now();
                 let mut products = self.products.clone();
-                products.retain(|product| group.includes(*product));
                 // Alternates the order, so that changes of the machine's speed affect both brokers.
                 if repeat % 2 == 1 {
                     products.reverse();
                 }
                 for product in products {
-                    self.run_group(&scenarios, product, repeat)?;
+                    self.run_group(group, product, repeat)?;
                 }
+                durations.insert(group, group_begin.elapsed());
             }
         }
         Ok(())
     }
 
-    fn run_group(&mut self, scenarios: &[Scenario], product: Product, repeat: u32) -> Result<()> {
-        let mut broker = None;
+    fn run_group(&mut self, group: Group, product: Product, repeat: u32) -> Result<()> {
+        let mut scenarios = self.scenarios.clone();
+        scenarios.retain(|scenario| scenario.group == group && scenario.includes(product));
+        let mut running = None;
         for scenario in scenarios {
-            let running = match broker.take() {
-                Some(running) => running,
-                None => Broker::start(product, scenario.group, &self.installation)?,
+            let started = match running.take() {
+                Some(broker) => Ok(broker),
+                None => Broker::start(product, group, &self.installation),
             };
             std::thread::sleep(PAUSE);
-            let limits = self.measure_limits(scenario.work.rate())?;
-            self.limits.push(limits);
             let scenario_run = ScenarioRun {
-                scenario: scenario.clone(),
+                limits: self.measure_limits(product, scenario.work.rate())?,
+                scenario,
                 product,
                 repeat,
                 load_average: load_average(),
-                limits,
             };
-            match self.measure(&scenario_run, running) {
-                Ok(running) => broker = Some(running),
+            match started.and_then(|broker| self.measure_on(&scenario_run, broker)) {
+                Ok(broker) => running = broker,
                 // The next broker starts with an empty directory, so a failure has no later effect.
-                Err(error) => {
-                    let failure = format!(
-                        "{} {} (repeat {repeat}): {error:#}",
-                        product.name(),
-                        scenario.name
-                    );
-                    eprintln!("failed: {failure}");
-                    self.failures.push(failure);
-                }
+                Err(error) => self.put_failure(&scenario_run, &error),
             }
         }
         Ok(())
     }
 
-    /// Measures the limits of the machine, in a smoke test only once.
-    fn measure_limits(&self, rate: u64) -> Result<Limits> {
-        match self.limits.last() {
-            Some(limits) if self.repeats.smoke_test => Ok(*limits),
-            _ => Limits::measure(&self.sync_file, &self.installation.cores, rate),
+    /// Returns the limits of the machine. Reports show them only for Warren's samples, so other brokers get the last ones.
+    fn measure_limits(&mut self, product: Product, rate: u64) -> Result<Limits> {
+        if let Some(limits) = self.limits.last()
+            && (self.repeats.smoke_test || product != Product::Warren)
+        {
+            return Ok(*limits);
         }
+        let limits = Limits::measure(&self.sync_file, &self.installation.cores, rate)?;
+        self.limits.push(limits);
+        Ok(limits)
     }
 
-    fn measure(&mut self, scenario_run: &ScenarioRun, broker: Broker) -> Result<Broker> {
+    /// Runs a scenario. Returns the broker if the next scenario can use it.
+    fn measure_on(
+        &mut self,
+        scenario_run: &ScenarioRun,
+        mut broker: Broker,
+    ) -> Result<Option<Broker>> {
+        if scenario_run.scenario.group != Group::Limited {
+            self.measure(scenario_run, &mut broker)?;
+            return Ok(Some(broker));
+        }
+        let measured = kill_after(LIMITED_TIMEOUT, broker.pids().to_vec(), || {
+            self.measure(scenario_run, &mut broker)
+        });
+        ensure!(
+            !broker.control_group().is_some_and(ControlGroup::has_killed),
+            "the kernel killed the broker at its memory limit"
+        );
+        measured.map(|()| None)
+    }
+
+    fn put_failure(&mut self, scenario_run: &ScenarioRun, error: &anyhow::Error) {
+        let scenario = scenario_run.scenario.name;
+        let product = scenario_run.product;
+        let error = format!("{error:#}");
+        eprintln!("failed: {} {scenario}: {error}", product.name());
+        self.failures.push(Failure {
+            scenario,
+            product,
+            repeat: scenario_run.repeat,
+            reason: error.lines().next().unwrap_or_default().to_owned(),
+        });
+    }
+
+    fn measure(&mut self, scenario_run: &ScenarioRun, broker: &mut Broker) -> Result<()> {
         match &scenario_run.scenario.work {
-            Work::Start => self.start(scenario_run, &broker)?,
+            Work::Start => self.start(scenario_run, broker)?,
             Work::Throughput(load) if scenario_run.scenario.group == Group::PerfTest => {
                 let outcome = self.run_perf_test(scenario_run, load)?;
                 self.put(
@@ -216,7 +261,7 @@ impl Bench {
                 self.put_latency(scenario_run, load, &outcome);
             }
             Work::Throughput(load) => {
-                let outcome = self.load(scenario_run, &broker, load)?;
+                let outcome = self.load(scenario_run, broker, load)?;
                 self.put(
                     scenario_run,
                     Metric::Rate,
@@ -225,15 +270,22 @@ impl Bench {
                 );
             }
             Work::Latency(load) => {
-                let outcome = self.load(scenario_run, &broker, load)?;
-                self.put_latency(scenario_run, load, &outcome);
+                self.latency(scenario_run, broker, load)?;
             }
-            Work::Backlog(load) => return self.backlog(scenario_run, broker, load),
+            Work::LatencyOnSameCpus(load) => {
+                stay_on(&self.installation.cores.broker)?;
+                let measured = self.latency(scenario_run, broker, load);
+                stay_on(&self.installation.cores.load)?;
+                measured?;
+            }
+            Work::Stored(load) => self.stored(scenario_run, broker, load)?,
+            Work::Cold { backlog, other } => self.cold(scenario_run, broker, backlog, other)?,
+            Work::Backlog(load) => self.backlog(scenario_run, broker, load)?,
             Work::Connections { warren, peer } => {
-                self.connections(scenario_run, &broker, scenario_run.either(*warren, *peer))?
+                self.connections(scenario_run, broker, scenario_run.either(*warren, *peer))?
             }
             Work::Queues { warren, peer } => {
-                self.queues(scenario_run, &broker, scenario_run.either(*warren, *peer))?
+                self.queues(scenario_run, broker, scenario_run.either(*warren, *peer))?
             }
             Work::SidecarThroughput(load) => self.sidecar_throughput(scenario_run, load)?,
             Work::SidecarLatency(load, direct) => {
@@ -241,7 +293,7 @@ impl Bench {
             }
             Work::SidecarConnections(count) => self.sidecar_connections(scenario_run, *count)?,
         }
-        Ok(broker)
+        Ok(())
     }
 
     fn start(&mut self, scenario_run: &ScenarioRun, broker: &Broker) -> Result<()> {
@@ -277,10 +329,19 @@ impl Bench {
     ) -> Result<Outcome> {
         let written = || self.disk.as_ref().map(Disk::written).transpose();
         let before = written()?;
-        let (outcome, each) = load_with_processor_time(Broker::ADDRESS, load, broker.pids())?;
+        let (outcome, each) = if broker.product == Product::Nats {
+            let nats = self.installation.nats()?;
+            let replicas = scenario_run.scenario.group.servers();
+            with_processor_time(broker.pids(), |probe| {
+                nats.run(Broker::ADDRESS, replicas, load, probe)
+            })?
+        } else {
+            load_with_processor_time(Broker::ADDRESS, load, broker.pids())?
+        };
         let after = written()?;
         self.put(scenario_run, Metric::Processor, each, None);
-        if let Some((before, after)) = before.zip(after).filter(|_| load.persistent) {
+        let uses_disk = load.persistent || load.consumers == 0;
+        if uses_disk && let Some((before, after)) = before.zip(after) {
             let written = after.saturating_sub(before) as f64 / outcome.verified as f64;
             self.put(
                 scenario_run,
@@ -290,6 +351,16 @@ impl Bench {
             );
         }
         Ok(outcome)
+    }
+
+    /// Measures latency, and the pauses of a virtual machine that can dominate it.
+    fn latency(&mut self, scenario_run: &ScenarioRun, broker: &Broker, load: &Load) -> Result<()> {
+        let before = MachineTime::now()?;
+        let outcome = self.load(scenario_run, broker, load)?;
+        let steal = MachineTime::now()?.steal_percent_since(before);
+        self.put_latency(scenario_run, load, &outcome);
+        self.put(scenario_run, Metric::Steal, steal, None);
+        Ok(())
     }
 
     fn put_latency(&mut self, scenario_run: &ScenarioRun, load: &Load, outcome: &Outcome) {
@@ -319,16 +390,12 @@ impl Bench {
     fn backlog(
         &mut self,
         scenario_run: &ScenarioRun,
-        broker: Broker,
+        broker: &mut Broker,
         load: &Load,
-    ) -> Result<Broker> {
+    ) -> Result<()> {
         let idle = broker.resident()?;
-        let publish = Load {
-            consumers: 0,
-            keep: true,
-            ..load.clone()
-        };
-        let outcome = self.load(scenario_run, &broker, &publish)?;
+        let publish = load.without_consumers();
+        let outcome = self.load(scenario_run, broker, &publish)?;
         self.put(
             scenario_run,
             Metric::PublishRate,
@@ -343,7 +410,7 @@ impl Bench {
             resident.saturating_sub(idle) as f64 / load.count as f64,
             None,
         );
-        let broker = broker.restart(&self.installation)?;
+        broker.restart(&self.installation)?;
         load.wait_until_ready(&mut Connection::with_channel(Broker::ADDRESS)?, load.count)?;
         self.put(
             scenario_run,
@@ -351,15 +418,10 @@ impl Bench {
             broker.started.elapsed().as_secs_f64() * 1e3,
             None,
         );
-        let drain = Load {
-            producers: 0,
-            window: 0,
-            ..load.clone()
-        };
-        let outcome = load::run(Broker::ADDRESS, &drain, |_| Ok(()))?;
+        let outcome = load::run(Broker::ADDRESS, &load.without_producers(), |_| Ok(()))?;
         let limit = scenario_run.limits.loopback / (load.size as f64 + DELIVER_OVERHEAD);
         self.put(scenario_run, Metric::DrainRate, outcome.rate(), Some(limit));
-        Ok(broker)
+        Ok(())
     }
 
     fn connections(
@@ -477,8 +539,16 @@ fn load_with_processor_time(
     load: &Load,
     pids: &[u32],
 ) -> Result<(Outcome, f64)> {
+    with_processor_time(pids, |probe| load::run(address, load, probe))
+}
+
+/// Like [`load_with_processor_time`], for a `generator` that calls its argument at the edges of the measurement.
+fn with_processor_time(
+    pids: &[u32],
+    generator: impl FnOnce(&mut dyn FnMut(Edge) -> Result<()>) -> Result<Outcome>,
+) -> Result<(Outcome, f64)> {
     let mut edges = Vec::new();
-    let outcome = load::run(address, load, |_: Edge| {
+    let outcome = generator(&mut |_: Edge| {
         edges.push(processor_times(pids)?);
         Ok(())
     })?;
@@ -491,6 +561,31 @@ fn load_with_processor_time(
     };
     let each = (end - begin) * 1e6 / (outcome.rate() * outcome.seconds);
     Ok((outcome, each))
+}
+
+/// Runs `work`. If it takes longer than `timeout`, kills these processes, which makes it fail.
+fn kill_after(timeout: Duration, pids: Vec<u32>, work: impl FnOnce() -> Result<()>) -> Result<()> {
+    let (working, ended) = channel::<()>();
+    let watchdog = std::thread::spawn(move || {
+        let is_late = ended.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout);
+        if is_late {
+            for pid in pids
+                .iter()
+                .filter_map(|pid| Pid::from_raw(pid.cast_signed()))
+            {
+                // The process may have ended already.
+                kill_process(pid, Signal::KILL).ok();
+            }
+        }
+        is_late
+    });
+    let result = work();
+    drop(working);
+    let Ok(is_late) = watchdog.join() else {
+        bail!("the watchdog panicked")
+    };
+    ensure!(!is_late, "not complete after {} s", timeout.as_secs());
+    result
 }
 
 /// Declares idle durable queues with these numbers. Waits for every [`PIPELINED`]th answer.

@@ -3,8 +3,8 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use anyhow::{Context, Result};
-use warren_tools::connection::Connection;
-use warren_tools::sidecar::Sidecar;
+use warren_testkit::broker::sidecar::Sidecar;
+use warren_testkit::connection::Connection;
 
 use super::{Bench, ScenarioRun, load_with_processor_time};
 use crate::load::{Load, Outcome};

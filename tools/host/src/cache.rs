@@ -1,4 +1,4 @@
-//! The directory for installed tools, clusters and test data, and locks on its entries.
+//! The directory for installed tools, Kubernetes and test data, and locks on its entries.
 
 use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail};
 /// The cache directory: `$WARREN_CACHE`, or `warren` in `$XDG_CACHE_HOME` or `~/.cache`.
 ///
 /// # Errors
-/// None of the three variables is set, or nodes of the local cluster mount their own directory over
+/// None of the three variables is set, or nodes of the local Kubernetes mount their own directory over
 /// it.
 pub fn cache_folder() -> Result<PathBuf> {
     let variable = |name| {

@@ -23,7 +23,7 @@ pub struct CondaPackage {
     pub program: &'static str,
 }
 
-/// Helm, for the tests of the chart and for local clusters.
+/// Helm, for the tests of the chart and for the local Kubernetes.
 pub const HELM: CondaPackage = CondaPackage {
     name: "kubernetes-helm",
     version: "4.2.0",

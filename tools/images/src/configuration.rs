@@ -6,7 +6,8 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 
-use crate::USER;
+/// User of the processes in the images, which does not exist on nodes.
+pub const USER: u32 = 65532;
 
 /// The settings of an image that a Dockerfile and the OCI image specification have in common.
 #[derive(Debug, Clone, PartialEq, Eq)]

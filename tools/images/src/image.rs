@@ -7,10 +7,7 @@ use anyhow::{Context, Result, bail};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-use crate::{Configuration, Layer};
-
-/// User of the processes in the images, which does not exist on nodes.
-pub const USER: u32 = 65532;
+use crate::{Configuration, Layer, USER};
 
 /// An image with one layer.
 #[derive(Debug)]

@@ -4,12 +4,22 @@
 //! `docker save` (`manifest.json`). `ctr images import`, `docker load` and `kind load
 //! image-archive` can read it. Equal input gives equal bytes: entries are sorted, owned by root and
 //! dated 1970.
+//!
+//! # Modules
+//!
+//! A module imports only from the rows below its own.
+//!
+//! | modules | contain |
+//! | --- | --- |
+//! | `release` | the images of broker and operator, built from this checkout |
+//! | `image` | an image and its archive |
+//! | `configuration`, `layer` | the settings and the files of an image |
 
 mod configuration;
 mod image;
 mod layer;
 pub mod release;
 
-pub use configuration::Configuration;
-pub use image::{Architecture, Image, USER, hexadecimal};
+pub use configuration::{Configuration, USER};
+pub use image::{Architecture, Image, hexadecimal};
 pub use layer::{Layer, capability_attribute};

@@ -18,7 +18,7 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 const BROKER: &str = "warren-broker";
 const OPERATOR: &str = "warren-operator";
 
-/// Name of the sidecar's program, which cargo builds with the broker.
+/// Name of the sidecar's binary and of its package.
 pub const SIDECAR: &str = "warren-sidecar";
 
 /// Name of the program that creates the data directory in a volume of another user.
@@ -242,6 +242,8 @@ fn compile(target: &Path, profile: Profile) -> Result<PathBuf> {
                 "--release",
                 "--package",
                 BROKER,
+                "--package",
+                SIDECAR,
                 "--package",
                 OPERATOR,
             ]);

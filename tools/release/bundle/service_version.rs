@@ -7,11 +7,12 @@ use anyhow::{Context, Result};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
-use warren_tools::release::{VERSION, workspace};
+use warren_testkit::release::{VERSION, workspace};
 
 use super::{NAME, NAMESPACE, text};
+use crate::names::repository;
 
-const ICON: &[u8] = include_bytes!("../../../broker/src/management/page/icon.svg");
+const ICON: &[u8] = include_bytes!("../../../broker/admin/src/management/ui/files/icon.svg");
 
 /// Returns the ClusterServiceVersion for the objects of the chart. `roles`: names of the operator's roles.
 pub(super) fn of(objects: &[Value], roles: &BTreeSet<String>, images: &str) -> Result<Value> {
@@ -20,7 +21,7 @@ pub(super) fn of(objects: &[Value], roles: &BTreeSet<String>, images: &str) -> R
         "apiVersion": "operators.coreos.com/v1alpha1",
         "kind": "ClusterServiceVersion",
         "metadata": metadata(&chart, images)?,
-        "spec": catalog_page(&chart, crate::repository(images))?,
+        "spec": catalog_page(&chart, repository(images))?,
     });
     let modes = [
         "OwnNamespace",
@@ -57,7 +58,7 @@ fn metadata(chart: &Value, images: &str) -> Result<Value> {
             "categories": "Streaming & Messaging",
             "containerImage": format!("{images}/operator:{VERSION}"),
             "description": chart["description"],
-            "repository": format!("https://github.com/{}", crate::repository(images)),
+            "repository": format!("https://github.com/{}", repository(images)),
         },
     }))
 }

@@ -53,7 +53,7 @@ impl<'v> TableBuilder<'v> {
         let mut before = entries.as_bytes();
         while let Some(Ok((name, _))) = entries.next() {
             if keep(name) {
-                let entry = crate::property_changes::between(before, entries.as_bytes());
+                let entry = wire::between(before, entries.as_bytes());
                 self.out.extend_from_slice(entry);
             }
             before = entries.as_bytes();

@@ -70,8 +70,9 @@ impl Spec {
         let node = &mut state.nodes[follower];
         let kept = node.log.prefix(common);
         // The leader may lack confirmed records if it, or an earlier leader, was elected after the wait.
-        let leader_has_mark =
-            self.rules.mark_of_leader_is_reported && leader_log.has_mark_after(common);
+        let leader_has_mark = self.rules.mark_of_leader_is_reported
+            && leader_log.has_mark_after(common)
+            && !is_replaced_safely(&node.log, leader_log.at(common + 1));
         // The node that was away can also return with the higher term. It then replaces the records of the other two.
         let follower_has_mark = self.rules.own_mark_is_reported && node.log.has_mark_after(common);
         if leader_has_mark || follower_has_mark {
@@ -109,6 +110,12 @@ impl Spec {
         }
         follower.is_proven() || leadership.electors.contains(id)
     }
+}
+
+/// Returns whether `next`, the leader's record behind the last common one, shows that no cut record was confirmed in the
+/// terms of `own`. Its leader was elected later and without the wait, so it had all confirmed records.
+fn is_replaced_safely(own: &Log, next: Record) -> bool {
+    !next.is_marked && next.term > own.last().term
 }
 
 /// Writes a record with these voters. It stands for a client's message, an empty record, or a change of the members.

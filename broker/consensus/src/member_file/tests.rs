@@ -1,5 +1,15 @@
 use super::*;
 
+/// Returns the longest history that the file stores.
+fn committed() -> LogTerms {
+    let mut terms = LogTerms::default();
+    for term in 1..COMMITTED_TERMS_MAX as u64 {
+        let index = 3 * term;
+        terms.extend(RecordId { term, index });
+    }
+    terms
+}
+
 fn file() -> MemberFile {
     let node = |id| NodeId(id);
     MemberFile {
@@ -9,11 +19,16 @@ fn file() -> MemberFile {
         node: node(77),
         term: 5,
         vote: Some(node(78)),
-        stored_end: Some(RecordId {
-            term: 4,
-            index: 1000,
+        later_generation: Some(3),
+        needs_new_id: true,
+        committed: committed(),
+        damage: Some(Damage {
+            last: Some(RecordId {
+                term: 4,
+                index: 1000,
+            }),
         }),
-        is_repairing: false,
+        pending_copy: Some(OldRecords::SetAside),
         may_lead_alone: true,
         membership: Membership {
             current: Members {
@@ -49,6 +64,14 @@ fn file_contains_all_fields() {
 }
 
 #[test]
+fn largest_cluster_fits_into_a_slot() {
+    let mut file = file();
+    file.membership.current.voters = (1..MEMBERS_MAX as u64).map(NodeId).collect();
+    file.membership.previous = file.membership.current.clone();
+    assert_eq!(MemberFile::decode(&file.encode()), Ok(file));
+}
+
+#[test]
 fn one_damaged_or_old_slot_is_harmless() {
     let mut file = file();
     let old = file.encode();
@@ -79,10 +102,10 @@ fn one_damaged_or_old_slot_is_harmless() {
 #[test]
 fn newer_format_is_reported() {
     let mut slot = file().encode();
-    slot[8] = 2;
+    slot[8] = 3;
     let crc = crc32c::crc32c(&slot[..SLOT_LEN - 4]);
     slot[SLOT_LEN - 4..].copy_from_slice(&crc.to_le_bytes());
-    assert_eq!(MemberFile::decode(&slot), Err(MemberFileError::Version(2)));
+    assert_eq!(MemberFile::decode(&slot), Err(MemberFileError::Version(3)));
 }
 
 #[test]

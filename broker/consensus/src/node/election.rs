@@ -1,14 +1,15 @@
 //! Elections: timeouts, candidates and voters (Raft §5.2, thesis §9.6).
 
-use std::mem;
 use std::time::Duration;
 
-use super::{HEARTBEAT, Node, Output, Role, SILENCE};
-use crate::auditor::NodeId;
+use super::quorum::Candidacy;
+use super::{NewestLog, Node, Output, Role};
+use crate::era;
 use crate::event::{Event, Rejection, Resignation};
 use crate::log_terms::RecordId;
-use crate::member_file::UNKNOWN_END;
-use crate::message::{Ballot, Body};
+use crate::message::{Ballot, Body, ProcessId, Support};
+use crate::node_id::NodeId;
+use crate::timing::{HEARTBEAT, SILENCE, WAIT};
 
 /// Maximum time between two elections, in multiples of the usual one. A vote can need several seconds on a slow disk.
 const PATIENCE_MAX: u32 = 8;
@@ -25,9 +26,13 @@ impl Node {
         } else if self.next_election().is_some_and(|at| at <= self.now) {
             self.election_timeout = election_timeout;
             self.postpone_election();
+            if let Some(wait) = self.waits_for() {
+                self.report(Event::Waits(wait));
+            }
             let term = self.file.term;
             self.report(Event::AsksForPreVotes { term });
-            self.request_votes(Ballot::PreVote);
+            // A pre-vote does not raise the term, so a node that cannot win does not unseat a working leader.
+            self.request_votes(Candidacy::new(Ballot::PreVote));
         } else if !self.can_lead() && self.now >= self.election_at {
             // A learner must not forward clients to a leader that does not respond any more.
             self.role = Role::Follower { leader: None };
@@ -41,14 +46,14 @@ impl Node {
     pub fn next_tick(&self) -> Option<Duration> {
         match &self.role {
             Role::Leader(leadership) => {
-                let mut members = self.members().all();
-                if members.all(|node| node == self.id()) {
+                if self.members().all().all(|node| node == self.id()) {
                     return None;
                 }
                 Some(self.resigns_at()?.min(leadership.heartbeat_at))
             }
-            _ if !self.can_lead() => self.leader().map(|_| self.election_at),
-            Role::Candidate { .. } => {
+            // Such a node needs a tick only to forget a silent leader.
+            _ if !self.can_lead() => self.leader().is_some().then_some(self.election_at),
+            Role::Candidate(_) => {
                 let election_at = self.next_election().unwrap_or(self.repeat_at);
                 Some(self.repeat_at.min(election_at))
             }
@@ -59,7 +64,10 @@ impl Node {
     /// Returns the time of the next election, unless a slow disk still saves the vote in the last one.
     fn next_election(&self) -> Option<Duration> {
         let is_saving_vote = self.unsaved > 0 && self.file.vote.is_some();
-        (self.can_lead() && !is_saving_vote).then_some(self.election_at)
+        if is_saving_vote || !self.can_lead() {
+            return None;
+        }
+        Some(self.election_at)
     }
 
     /// Reports that the connection to the process that led `term` is closed, and cannot be opened again. The process has
@@ -89,40 +97,44 @@ impl Node {
         if self.is_leader() {
             return Duration::ZERO;
         }
+        // The start and each heartbeat set `silent_until` to their time plus `SILENCE`.
         (now + SILENCE).saturating_sub(self.silent_until)
     }
 
     /// Returns whether this node may become leader.
     pub(super) fn can_lead(&self) -> bool {
-        let is_installing = self.file.stored_end.is_some();
         let is_voter = self.members().voters.contains(&self.id());
-        let has_committed_records = self.log.end() >= self.required;
-        !is_installing && is_voter && has_committed_records && self.others_permit_leadership()
+        let has_committed_records = self.log.end() >= self.known_commit();
+        is_voter && self.has_log() && has_committed_records && self.stopped().is_none()
     }
 
-    /// Starts an election in the next term.
-    pub(super) fn campaign(&mut self, ballot: Ballot) {
-        let may_lead_alone = self.file.may_lead_alone;
-        let skipped = match self.heard {
-            None if !may_lead_alone => self.skipped_terms,
-            _ => 0,
+    /// Starts an election in a later term.
+    pub(super) fn campaign(&mut self, candidacy: Candidacy) {
+        let ballot = candidacy.ballot;
+        let omits_nodes =
+            matches!(ballot, Ballot::AfterWait | Ballot::Alone) || candidacy.has_empty_nodes();
+        // A new cluster has no forgotten terms.
+        let is_first_leader = ballot == Ballot::Alone && self.file.term == 0;
+        let term = if omits_nodes && !is_first_leader {
+            // An omitted node may have led the next term already, so this election skips to a new era.
+            let time_of_day = self.started_at_time_of_day + self.now.saturating_sub(self.started);
+            era::skip(self.file.term, time_of_day, self.random)
+        } else {
+            self.file.term + 1
         };
-        let term = self.file.term + 1 + skipped;
         self.begin_term(term, Some(self.id()));
         self.postpone_election();
         self.report(Event::BecameCandidate { term, ballot });
-        self.request_votes(ballot);
+        self.request_votes(candidacy);
     }
 
     /// The candidate's own vote counts when it is saved. The others save theirs at the same time.
-    fn request_votes(&mut self, ballot: Ballot) {
-        self.role = Role::Candidate {
-            ballot,
-            votes: Vec::new(),
-        };
+    fn request_votes(&mut self, candidacy: Candidacy) {
+        let ballot = candidacy.ballot;
+        self.role = Role::Candidate(candidacy);
         self.repeat_requests();
         if ballot == Ballot::PreVote {
-            self.count_vote(self.id(), ballot);
+            self.count_own_vote(ballot);
         }
     }
 
@@ -133,71 +145,114 @@ impl Node {
         }
         // The other voters may need as long.
         self.postpone_election();
-        if let Role::Candidate { ballot, .. } = self.role
+        if let Role::Candidate(Candidacy { ballot, .. }) = self.role
             && ballot != Ballot::PreVote
         {
-            self.count_vote(self.id(), ballot);
+            self.count_own_vote(ballot);
         }
     }
 
-    /// Sends the candidate's requests to all voters that have not answered.
+    /// Sends the candidate's requests to all nodes that have not answered. Pre-votes are requested again and again, because
+    /// the wait for the other nodes counts only while they arrive.
     fn repeat_requests(&mut self) {
-        let Role::Candidate { ballot, votes } = &self.role else {
+        let Role::Candidate(candidacy) = &self.role else {
             return;
         };
-        let ballot = *ballot;
+        let ballot = candidacy.ballot;
+        let mut nodes = self.electorate();
+        if ballot != Ballot::PreVote {
+            nodes.retain(|node| !candidacy.votes.contains_key(node));
+        }
         let end = self.log.end();
-        let mut voters = self.members().voters.clone();
-        voters.retain(|voter| *voter != self.id() && !votes.contains(voter));
-        for voter in voters {
-            self.send(voter, Body::RequestVote { ballot, end });
+        for node in nodes {
+            let is_voter = self.members().voters.contains(&node);
+            let request = Body::RequestVote {
+                ballot,
+                end,
+                is_voter,
+            };
+            self.send(node, request);
         }
         self.repeat_at = self.now + HEARTBEAT;
     }
 
-    pub(super) fn count_vote(&mut self, from: NodeId, answered: Ballot) {
-        let id = self.id();
-        let Role::Candidate { ballot, votes } = &mut self.role else {
+    fn count_own_vote(&mut self, ballot: Ballot) {
+        let support = self.support(self.log.end());
+        self.count_vote(self.id(), ballot, support);
+    }
+
+    pub(super) fn count_vote(&mut self, from: NodeId, answered: Ballot, support: Support) {
+        let is_own = from == self.id();
+        let Role::Candidate(candidacy) = &mut self.role else {
             return;
         };
-        if *ballot != answered || votes.contains(&from) {
+        // A pre-vote and its election are different ballots, and the answers to one do not count for the other.
+        if candidacy.ballot != answered {
             return;
         }
-        votes.push(from);
-        let votes = mem::take(votes);
-        let voters = &self.members().voters;
-        let granted = voters.iter().filter(|voter| votes.contains(voter)).count();
+        if !is_own && !candidacy.accepts(from, support) {
+            return;
+        }
+        candidacy.votes.insert(from, support);
+        if answered == Ballot::PreVote && !is_own {
+            self.note_supporter(from, support.process);
+        }
+        self.finish_ballot();
+    }
+
+    /// Begins the election after a successful pre-vote, or the leadership after a successful election.
+    pub(super) fn finish_ballot(&mut self) {
+        let Role::Candidate(candidacy) = &self.role else {
+            return;
+        };
         // Without its own vote, the node could lead the same term again after a power cut.
-        if granted <= voters.len() / 2 || !votes.contains(&id) {
-            self.role = Role::Candidate {
-                ballot: answered,
-                votes,
-            };
-        } else if answered == Ballot::PreVote {
-            self.campaign(Ballot::Election);
-        } else {
-            let term = self.file.term;
-            self.report(Event::BecameLeader { term, votes });
-            self.lead();
+        if !candidacy.votes.contains_key(&self.id()) {
+            return;
+        }
+        let is_safe = self.has_proven_majority(candidacy) || self.has_all_votes(candidacy);
+        let is_elected = match candidacy.ballot {
+            Ballot::PreVote => {
+                if is_safe {
+                    self.campaign(candidacy.followed_by(Ballot::Election));
+                } else if self.has_willing_majority(candidacy) && self.has_waited(candidacy) {
+                    self.campaign(candidacy.followed_by(Ballot::AfterWait));
+                }
+                return;
+            }
+            Ballot::Election | Ballot::HandOver => is_safe,
+            Ballot::AfterWait => is_safe || self.has_willing_majority(candidacy),
+            Ballot::Alone => true,
+        };
+        if is_elected {
+            self.lead(&candidacy.clone());
         }
     }
 
-    /// Votes for a candidate, unless there is a reason against it.
-    pub(super) fn consider_vote(&mut self, from: NodeId, ballot: Ballot, end: RecordId) {
+    /// Votes for a candidate, unless there is a reason against it. `is_voter`: see [`Body::RequestVote`].
+    pub(super) fn consider_vote(
+        &mut self,
+        from: NodeId,
+        ballot: Ballot,
+        end: RecordId,
+        is_voter: bool,
+    ) {
         let is_binding = ballot != Ballot::PreVote;
-        let is_candidate = matches!(self.role, Role::Candidate { .. });
+        let is_candidate = matches!(self.role, Role::Candidate(_));
         if is_binding && is_candidate && self.unsaved == 0 {
             // Two candidates have split the votes, so another election is needed soon.
             self.hasten_election();
         }
+        // This comes before the objections, because a rejected candidate is present, too.
+        self.note_log(end);
         let term = self.file.term;
-        if let Some(reason) = self.objection(from, ballot, end) {
-            return self.report(Event::RejectedVote {
+        if let Some(reason) = self.objection(from, ballot, end, is_voter) {
+            self.report(Event::RejectedVote {
                 term,
                 candidate: from,
                 ballot,
                 reason,
             });
+            return;
         }
         if is_binding && self.file.vote.is_none() {
             self.file.vote = Some(from);
@@ -210,47 +265,104 @@ impl Node {
         if is_binding {
             self.postpone_election();
         }
-        self.send(from, Body::Vote { ballot });
+        let support = self.support(end);
+        // A binding vote leaves the node only after the save above.
+        self.send(from, Body::Vote { ballot, support });
+    }
+
+    /// Reports that another node has answered, and that its log ends with `end`. It may end again before it asks for votes.
+    pub fn found_log(&mut self, now: Duration, node: NodeId, end: RecordId) {
+        self.now = self.now.max(now);
+        if self.members().voters.contains(&node) {
+            self.note_log(end);
+        }
+    }
+
+    /// Remembers the newest log of another node. That node is not absent, so no election may omit it.
+    fn note_log(&mut self, end: RecordId) {
+        if let Some(known) = self.newest_log
+            && end < known.end
+            && self.now < known.until
+        {
+            return;
+        }
+        self.newest_log = Some(NewestLog {
+            end,
+            until: self.now + WAIT,
+        });
     }
 
     /// Returns the reason against a vote for this candidate.
-    fn objection(&self, candidate: NodeId, ballot: Ballot, end: RecordId) -> Option<Rejection> {
+    fn objection(
+        &self,
+        candidate: NodeId,
+        ballot: Ballot,
+        end: RecordId,
+        is_voter: bool,
+    ) -> Option<Rejection> {
+        if self.stopped().is_some() {
+            return Some(Rejection::Stopped);
+        }
+        // A leader may still have its lease. Before a hand-over it has resigned, so the lease has ended.
         let is_silent = self.now >= self.silent_until || ballot == Ballot::HandOver;
         if self.is_leader() || !is_silent {
             return Some(Rejection::HasLeader);
         }
-        let own_end = self.file.stored_end.unwrap_or_else(|| self.log.end());
-        let required = own_end.max(self.required);
-        // Its log could lack committed records (Raft §5.4.1).
+        let mut required = self.known_commit();
+        // The candidate could lack committed records (Raft §5.4.1). A learner can have records that their leader lost in a
+        // power cut. It cannot lead, so it must not block the voters with them.
+        if is_voter || self.members().voters.contains(&self.id()) {
+            required = required.max(self.log.end());
+        }
         if end < required {
-            return Some(match required {
-                UNKNOWN_END => Rejection::UnknownEnd,
-                _ => Rejection::LogBehind {
-                    candidate: end,
-                    required,
-                },
+            return Some(Rejection::LogBehind {
+                candidate: end,
+                required,
             });
         }
-        if self.has_old_copy() {
-            return Some(Rejection::OldCopy);
+        // The same candidate gets the vote again, because it repeats its request if the answer is lost.
+        match self.file.vote {
+            Some(vote) if ballot != Ballot::PreVote && vote != candidate => {
+                Some(Rejection::HasVoted(vote))
+            }
+            _ => None,
         }
-        let vote = self.file.vote.filter(|_| ballot != Ballot::PreVote);
-        vote.filter(|vote| *vote != candidate)
-            .map(Rejection::HasVoted)
     }
 
     /// Handles a heartbeat, which delays elections.
-    pub(super) fn hear(&mut self, leader: NodeId, sent: Duration, committed: RecordId) {
-        if self.follow(leader) {
-            self.heard = Some(self.file.term);
-            self.required = self.required.max(committed);
-            self.silent_until = self.now + SILENCE;
-            self.failed_elections = 0;
-            self.postpone_election();
-            self.send(leader, Body::HeartbeatAnswer { sent });
-            // The last acknowledgement may be lost. Without it, a new leader commits no record, serves no client, and
-            // gets no further record to acknowledge.
-            self.acknowledge();
+    pub(super) fn hear(
+        &mut self,
+        leader: NodeId,
+        sent: Duration,
+        committed: RecordId,
+        proves: Option<ProcessId>,
+    ) {
+        if !self.follow(leader) {
+            return;
+        }
+        self.heard = Some(self.file.term);
+        self.silent_until = self.now + SILENCE;
+        self.failed_elections = 0;
+        self.supporters.clear();
+        self.newest_log = None;
+        self.postpone_election();
+        if proves == Some(self.process) {
+            self.become_proven();
+        }
+        let answer = Body::HeartbeatAnswer {
+            sent,
+            process: self.process,
+            standing: self.standing(),
+            is_idle: self.is_idle(),
+        };
+        self.send(leader, answer);
+        // The last acknowledgement may be lost. Without it, a new leader commits no record, serves no client, and
+        // gets no further record to acknowledge.
+        self.acknowledge();
+        self.reported_commit = self.reported_commit.max(committed);
+        // Behind the last shared record, this log can have other records than the committed ones.
+        if let Some(record) = self.log.at(committed.index.min(self.last_shared())) {
+            self.note_commit(record);
         }
     }
 
@@ -274,12 +386,15 @@ impl Node {
     /// Moves the next election to the next 100 ms in which the other nodes may vote. The random part of the election timeout
     /// determines the moment, so that two nodes rarely choose the same.
     fn hasten_election(&mut self) {
+        // The timeout is between 1 and 2 s, so a tenth of its random part is between 0 and 100 ms.
         let delay = self.election_timeout.saturating_sub(SILENCE) / 10 * self.patience();
         let earliest = self.now.max(self.silent_until);
         self.election_at = self.election_at.min(earliest + delay);
     }
 
+    /// Returns the factor for election timeouts. It doubles with each failed election.
     fn patience(&self) -> u32 {
+        // The count includes the current term, whose election has not failed yet.
         let failed = self.failed_elections.saturating_sub(1);
         2_u32.saturating_pow(failed).min(PATIENCE_MAX)
     }

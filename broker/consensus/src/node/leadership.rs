@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-use super::{HEARTBEAT, LEASE, Node, Output, Role};
-use crate::auditor::NodeId;
+use super::quorum::Candidacy;
+use super::{Node, Output, Replica, Role};
 use crate::event::{Event, Resignation};
 use crate::log_terms::{LogTerms, RecordId};
 use crate::member_file::{MEMBERS_MAX, Members};
-use crate::message::Body;
+use crate::message::{Body, ProcessId, Standing};
+use crate::node_id::NodeId;
+use crate::timing::{HEARTBEAT, LEASE};
 
 /// The state of a leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,62 +22,6 @@ pub(super) struct Leadership {
     pub(super) replicas: Vec<Replica>,
     /// The next leader, from the request until it has all records.
     successor: Option<NodeId>,
-}
-
-/// The state of another node's log, as its leader knows it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Replica {
-    /// The node.
-    pub node: NodeId,
-    /// Index of the last record that the node has acknowledged in this term.
-    pub synced: u64,
-    /// Index of the last record that the node had acknowledged before its volume lost it, until the node has it again.
-    lost: Option<u64>,
-    /// Time at which the node acknowledged `synced`.
-    pub synced_at: Duration,
-    pub(super) link: u64,
-    /// Time since which the leader sends heartbeats to the node.
-    pub(super) since: Duration,
-    /// Time at which the leader sent the last heartbeat that the node answered.
-    pub(super) answered: Option<Duration>,
-}
-
-impl Replica {
-    fn new(node: NodeId, since: Duration) -> Self {
-        Self {
-            node,
-            synced: 0,
-            lost: None,
-            synced_at: since,
-            link: 0,
-            since,
-            answered: None,
-        }
-    }
-
-    /// Returns whether the node copies records again that it had acknowledged, because its volume is an old copy.
-    pub fn has_lost_records(&self) -> bool {
-        self.lost.is_some()
-    }
-
-    /// Reports that the node has all records up to `index`. Returns the index that it had acknowledged, if it has lost
-    /// records since then.
-    fn connected(&mut self, index: u64) -> Option<u64> {
-        let has_lost_records = index < self.synced;
-        if has_lost_records {
-            self.lost = self.lost.max(Some(self.synced));
-            self.synced = index;
-        }
-        self.lost = self.lost.filter(|lost| *lost > index);
-        self.lost.filter(|_| has_lost_records)
-    }
-
-    fn acknowledged(&mut self, index: u64, now: Duration) {
-        if index > self.synced {
-            (self.synced, self.synced_at) = (index, now);
-            self.lost = self.lost.filter(|lost| *lost > index);
-        }
-    }
 }
 
 /// The error if another node has to handle a request.
@@ -141,25 +87,28 @@ impl Node {
     /// Starts the link with number `link` to a follower. `log`: the terms of the follower's log.
     /// Returns the last common record. The first batch of the link follows this record.
     ///
-    /// If the follower's volume is an old copy, its log ends before a record that the follower has acknowledged. The lost
-    /// records do not count for commits until it acknowledges them again.
+    /// The acknowledgements on the link count when the `process` is proven. For that it may [need a record](Self::needs_record).
     ///
     /// # Errors
     /// The follower cannot copy records from this node.
     pub fn connect(
         &mut self,
         from: NodeId,
+        process: ProcessId,
         link: u64,
         log: &LogTerms,
     ) -> Result<RecordId, ConnectError> {
+        // The follower would copy removed records that are still on the disk.
         if self.is_cutting {
             return Err(NotLeader.into());
         }
         let common = self.log.last_common(log);
+        let next = self.log.end().index + 1;
         let replica = self.replica(from)?.ok_or(ConnectError::NotMember(from))?;
-        replica.link = link;
+        let acknowledged = replica.synced;
+        replica.connect(process, link, common.map_or(0, |it| it.index), next);
         let common = common.ok_or(ConnectError::NoCommonRecord)?;
-        if let Some(acknowledged) = replica.connected(common.index) {
+        if common.index < acknowledged {
             self.report(Event::LostRecords {
                 node: from,
                 end: common.index,
@@ -169,11 +118,39 @@ impl Node {
         Ok(common)
     }
 
+    /// Returns whether this leader has to append a record, because a follower needs a new one for its proof. The record may
+    /// be empty. The answer is true until such a record is synced.
+    pub fn needs_record(&self) -> bool {
+        // An idle log ends with a record that it does not sync, so that record is never committed.
+        self.replicas()
+            .iter()
+            .filter_map(Replica::awaited_proof)
+            .any(|proof| proof > self.synced)
+    }
+
+    /// Resigns if a majority without this leader has waited for its records for `timeout`. Heartbeats have their own
+    /// connection, so they can arrive while records do not. That majority can elect another leader.
+    pub fn resign_if_records_do_not_arrive(&mut self, timeout: Duration) {
+        let voters = &self.members().voters;
+        let mut starving = 0;
+        for replica in self.replicas() {
+            let has_waited = replica
+                .starves_since
+                .is_some_and(|it| it + timeout <= self.now);
+            if has_waited && voters.contains(&replica.node) && self.answers(self.now, replica.node)
+            {
+                starving += 1;
+            }
+        }
+        if starving > voters.len() / 2 {
+            self.resign(Resignation::RecordsDoNotArrive);
+        }
+    }
+
     /// Returns the term of a link that [`connect`](Self::connect) has started. `None`: the leadership has
     /// ended, or a newer request of the same node has replaced the link. The caller then ends the link.
     pub fn link_term(&self, link: u64) -> Option<u64> {
-        let mut replicas = self.replicas().iter();
-        let is_current = replicas.any(|replica| replica.link == link);
+        let is_current = self.replicas().iter().any(|replica| replica.link == link);
         is_current.then_some(self.file.term)
     }
 
@@ -194,8 +171,13 @@ impl Node {
     /// Returns the end of this leader's lease. Do not send data to clients afterwards, unless a later call returns a higher value.
     /// [`Duration::MAX`]: the node needs no other one. Zero: the node has no lease.
     pub fn lease_end(&self) -> Duration {
-        let start = self.lease_start().filter(|_| self.is_leader());
-        start.map_or(Duration::ZERO, |start| start.saturating_add(LEASE))
+        if !self.is_leader() {
+            return Duration::ZERO;
+        }
+        match self.lease_start() {
+            Some(start) => start.saturating_add(LEASE),
+            None => Duration::ZERO,
+        }
     }
 
     /// Returns the state of the other members, if this node leads.
@@ -209,8 +191,7 @@ impl Node {
     /// Returns whether a member has answered a heartbeat within [`LEASE`]. A learner that does not answer must
     /// not become a voter, because the leader could lose its majority.
     pub fn answers(&self, now: Duration, node: NodeId) -> bool {
-        let mut replicas = self.replicas().iter();
-        let Some(replica) = replicas.find(|replica| replica.node == node) else {
+        let Some(replica) = self.replicas().iter().find(|replica| replica.node == node) else {
             return false;
         };
         replica
@@ -258,7 +239,7 @@ impl Node {
         }
     }
 
-    /// Changes the members (thesis §4.1). Returns the id of the record for the new members, and its
+    /// Changes one voter (thesis §4.1), or adds any number to the only voter. Returns the id of the record for the new members, and its
     /// payload is [`Members::encode`]. The new members count from now on.
     ///
     /// Close the link to a removed node before the record is sent. The node could otherwise have the
@@ -292,14 +273,15 @@ impl Node {
         let added = count_missing(&members.voters, voters);
         let removed = count_missing(voters, &members.voters);
         let changes = added + removed;
-        if changes > 1 {
+        // With several changes, the old and the new voters could each elect a leader. The only voter cannot: it needs the
+        // votes of all listed nodes.
+        if changes > 1 && voters.len() > 1 {
             return Err(ChangeError::SeveralVoters(changes));
         }
         if !members.voters.contains(&self.id()) {
             return Err(ChangeError::RemovesLeader);
         }
-        let mut learners = members.learners.iter();
-        if let Some(node) = learners.find(|node| voters.contains(node)) {
+        if let Some(node) = members.learners.iter().find(|node| voters.contains(node)) {
             return Err(ChangeError::Demotion(*node));
         }
         let count = members.all().count();
@@ -309,7 +291,14 @@ impl Node {
         Ok(())
     }
 
-    pub(super) fn lead(&mut self) {
+    /// Begins the leadership after an election.
+    pub(super) fn lead(&mut self, election: &Candidacy) {
+        self.report(Event::BecameLeader {
+            term: self.file.term,
+            ballot: election.ballot,
+            votes: election.votes.keys().copied().collect(),
+        });
+        let needs_unproven_votes = !self.has_proven_majority(election);
         self.role = Role::Leader(Leadership {
             first: self.log.end().index + 1,
             since: self.now,
@@ -320,32 +309,76 @@ impl Node {
         });
         self.outputs.push_back(Output::Lead);
         self.update_replicas();
+        // Rule 2: the unproven processes that this election needed count for commits and for the lease.
+        if needs_unproven_votes {
+            for (node, vote) in &election.votes {
+                if let Ok(Some(replica)) = self.replica(*node) {
+                    replica.elector = Some(vote.process);
+                }
+            }
+        }
         self.tick_leader();
     }
 
     /// Sends heartbeats. Resigns if no majority has answered within [`LEASE`].
     pub(super) fn tick_leader(&mut self) {
-        let ends_at = self.resigns_at();
-        let committed = self.log.at(self.committed()).unwrap_or_default();
+        let Some(resigns_at) = self.resigns_at() else {
+            return;
+        };
+        if self.now >= resigns_at {
+            self.resign(Resignation::NoMajority);
+            return;
+        }
         let Role::Leader(leadership) = &mut self.role else {
             return;
         };
-        if ends_at <= Some(self.now) {
-            return self.resign(Resignation::NoMajority);
-        }
         if self.now >= leadership.heartbeat_at {
             leadership.heartbeat_at = self.now + HEARTBEAT;
-            let sent = self.now;
-            for replica in leadership.replicas.clone() {
-                self.send(replica.node, Body::Heartbeat { sent, committed });
-            }
+            self.send_heartbeats();
         }
     }
 
-    pub(super) fn extend_lease(&mut self, from: NodeId, sent: Duration) {
-        if let Ok(Some(replica)) = self.replica(from) {
-            replica.answered = replica.answered.max(Some(sent));
+    fn send_heartbeats(&mut self) {
+        let committed = self.log.at(self.committed()).unwrap_or_default();
+        for replica in self.replicas().to_vec() {
+            let heartbeat = Body::Heartbeat {
+                sent: self.now,
+                committed,
+                proves: replica.proven,
+            };
+            self.send(replica.node, heartbeat);
         }
+    }
+
+    /// Handles the answer to a heartbeat, which extends the lease.
+    pub(super) fn count_answer(
+        &mut self,
+        from: NodeId,
+        sent: Duration,
+        process: ProcessId,
+        standing: Standing,
+        is_idle: bool,
+    ) {
+        let Role::Leader(leadership) = &self.role else {
+            return;
+        };
+        // Before its first record is synced, the leader may still be waiting for its own disk.
+        let offered = if self.synced >= leadership.first {
+            self.synced
+        } else {
+            0
+        };
+        let now = self.now;
+        let Ok(Some(replica)) = self.replica(from) else {
+            return;
+        };
+        replica.answer(sent, process, standing);
+        if is_idle && replica.synced < offered {
+            replica.starves_since.get_or_insert(now);
+        } else {
+            replica.starves_since = None;
+        }
+        self.update_commit();
     }
 
     pub(super) fn count_synced(&mut self, from: NodeId, link: u64, index: u64) {
@@ -353,7 +386,7 @@ impl Node {
         if let Ok(Some(replica)) = self.replica(from)
             && replica.link == link
         {
-            replica.acknowledged(index, now);
+            replica.acknowledge(index, now);
             self.update_commit();
             self.finish_hand_over();
         }
@@ -362,14 +395,30 @@ impl Node {
     /// Commits the records that a majority with this leader has synced. Records of earlier terms wait
     /// for the first record of this term (Raft §5.4.2).
     pub(super) fn update_commit(&mut self) {
-        let synced = self.reached(self.synced, |replica| replica.synced);
+        let synced = self.reached(self.synced, |replica| replica.counted);
+        let Role::Leader(leadership) = &mut self.role else {
+            return;
+        };
         // New members have to be durable before they commit records.
-        if self.unsaved == 0
-            && let Role::Leader(leadership) = &mut self.role
-            && synced >= leadership.first
-        {
+        if self.unsaved == 0 && synced >= leadership.first {
             leadership.committed = leadership.committed.max(synced);
         }
+        let index = leadership.committed;
+        if index == 0 {
+            return;
+        }
+        let mut has_new_proof = false;
+        for replica in &mut leadership.replicas {
+            has_new_proof |= replica.prove(index);
+        }
+        if has_new_proof {
+            // Until the follower knows its proof, it cannot help to replace this leader at once.
+            self.send_heartbeats();
+        }
+        // The leader has written the committed record itself, so the record is newer than its process (rule 3).
+        self.become_proven();
+        let term = self.file.term;
+        self.note_commit(RecordId { term, index });
     }
 
     fn finish_hand_over(&mut self) {
@@ -380,8 +429,12 @@ impl Node {
         let Some(successor) = leadership.successor else {
             return;
         };
-        let mut replicas = leadership.replicas.iter();
-        if replicas.any(|replica| replica.node == successor && replica.synced >= end) {
+        // The voters would refuse a successor with a shorter log than theirs.
+        let has_all_records = leadership
+            .replicas
+            .iter()
+            .any(|replica| replica.node == successor && replica.synced >= end);
+        if has_all_records {
             self.send(successor, Body::TakeOver);
             self.resign(Resignation::HandedOver(successor));
         }
@@ -390,7 +443,7 @@ impl Node {
     /// Returns the latest time at which this leader sent a heartbeat that a majority answered. [`Duration::MAX`]: this node
     /// is the majority.
     fn lease_start(&self) -> Option<Duration> {
-        self.reached(Some(Duration::MAX), |replica| replica.answered)
+        self.reached(Some(Duration::MAX), |replica| replica.leased)
     }
 
     /// Returns the time at which this leader resigns, unless a majority answers a later heartbeat.
@@ -398,8 +451,12 @@ impl Node {
         let Role::Leader(leadership) = &self.role else {
             return None;
         };
-        let start = self.lease_start().max(Some(leadership.since));
-        start.map(|start| start.saturating_add(LEASE))
+        // A new leader has no answers yet, and waits for them for the duration of one lease.
+        let start = match self.lease_start() {
+            Some(answered) => answered.max(leadership.since),
+            None => leadership.since,
+        };
+        Some(start.saturating_add(LEASE))
     }
 
     /// Returns the highest value that a majority of voters, including this leader, has reached.
@@ -419,6 +476,7 @@ impl Node {
         values.sort_unstable();
         values.reverse();
         let reached = values.get(needed - 1).copied();
+        // The leader is part of every majority, because its shards read message bodies from its own disk.
         own.min(reached.unwrap_or_default())
     }
 
@@ -438,7 +496,8 @@ impl Node {
 
     /// Adds and removes replicas according to the members.
     fn update_replicas(&mut self) {
-        let (own_id, now) = (self.id(), self.now);
+        let own_id = self.id();
+        let now = self.now;
         let members: Vec<NodeId> = self.members().all().collect();
         let Role::Leader(leadership) = &mut self.role else {
             return;
@@ -456,6 +515,5 @@ impl Node {
 
 /// Counts the nodes that `others` does not contain.
 fn count_missing(nodes: &[NodeId], others: &[NodeId]) -> usize {
-    let missing = nodes.iter().filter(|node| !others.contains(node));
-    missing.count()
+    nodes.iter().filter(|node| !others.contains(node)).count()
 }

@@ -1,11 +1,15 @@
-//! Compaction records, which copy live messages out of a segment before its deletion.
+//! Compaction records, which copy live messages to the end of the log.
 
 use alloc::vec::Vec;
+use core::ops::Range;
 
+use super::trailer::TRAILER_LEN;
 use super::{EntryError, Publish, take_u32};
 use crate::identity::QueueId;
+use crate::location::Place;
 
-const REFERENCE_LEN: usize = 12;
+/// Bytes of a [`Reference`] in a compaction record.
+pub const REFERENCE_LEN: usize = 12;
 
 /// Identifies a logged message, independent of its location in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,33 +20,59 @@ pub struct Reference {
     pub sequence: u64,
 }
 
-/// Encodes a compaction record from publish commands and the references to each of them.
-pub fn encode_compaction<'a>(
-    moved: impl ExactSizeIterator<Item = (&'a [Reference], &'a [u8])>,
-    out: &mut Vec<u8>,
-) {
-    out.extend_from_slice(&(moved.len() as u32).to_le_bytes());
-    for (references, publish) in moved {
-        out.extend_from_slice(&(references.len() as u32).to_le_bytes());
-        for reference in references {
-            out.extend_from_slice(&reference.queue.0.to_le_bytes());
-            out.extend_from_slice(&reference.sequence.to_le_bytes());
-        }
-        out.extend_from_slice(publish);
+/// A live message that compaction copies.
+#[derive(Debug, Clone, Copy)]
+pub struct MovedMessage<'a> {
+    /// References from queues to the message.
+    pub references: &'a [Reference],
+    /// The place from which `command` was read.
+    pub from: Place,
+    /// The publish command.
+    pub command: &'a [u8],
+}
+
+/// The references of a compaction record with the ranges of their messages in its payload, ascending. All shards
+/// [apply](crate::queue::Shard::move_messages) the same value.
+#[derive(Debug)]
+pub struct Moves(pub(crate) Vec<(Reference, Range<u32>)>);
+
+impl Moves {
+    /// Decodes the payload of a compaction record.
+    ///
+    /// # Errors
+    /// Returns an error if `payload` is not a compaction record.
+    pub fn decode(payload: &[u8]) -> Result<Self, EntryError> {
+        let mut moves = Vec::new();
+        decode_compaction(payload, |reference, command| {
+            moves.push((reference, command.start as u32..command.end as u32));
+        })?;
+        moves.sort_unstable_by_key(|(reference, _)| *reference);
+        Ok(Self(moves))
     }
 }
 
-/// Checks that a compaction record can be decoded, and that its messages match their checksums.
+/// Encodes a compaction record, for [`place_compaction`](super::place_compaction).
 ///
-/// # Errors
-/// Returns the first problem.
-pub fn check_compaction(payload: &[u8]) -> Result<(), EntryError> {
-    let mut checked = Ok(());
-    decode_compaction(payload, |_, publish| {
-        let message = Publish::decode(&payload[publish]).and_then(|publish| publish.check());
-        checked = checked.and(message);
-    })?;
-    checked
+/// A command that fails its check at the old location also fails it at the new one.
+pub fn encode_compaction<'a>(
+    moved: impl ExactSizeIterator<Item = MovedMessage<'a>>,
+    out: &mut Vec<u8>,
+) {
+    out.extend_from_slice(&(moved.len() as u32).to_le_bytes());
+    for message in moved {
+        out.extend_from_slice(&(message.references.len() as u32).to_le_bytes());
+        for reference in message.references {
+            out.extend_from_slice(&reference.queue.0.to_le_bytes());
+            out.extend_from_slice(&reference.sequence.to_le_bytes());
+        }
+        out.extend_from_slice(message.command);
+        if let Ok(publish) = Publish::decode(message.command)
+            && let Some(trailer) = publish.trailer()
+        {
+            out.truncate(out.len() - TRAILER_LEN);
+            out.extend_from_slice(&trailer.without_place(message.from).encode());
+        }
+    }
 }
 
 /// Decodes a compaction record. Calls `visit` for each reference with the range of its publish
@@ -52,7 +82,7 @@ pub fn check_compaction(payload: &[u8]) -> Result<(), EntryError> {
 /// Returns an error if `payload` is not a compaction record. `visit` may have been called before.
 pub fn decode_compaction(
     payload: &[u8],
-    mut visit: impl FnMut(Reference, core::ops::Range<usize>),
+    mut visit: impl FnMut(Reference, Range<usize>),
 ) -> Result<(), EntryError> {
     let mut rest = payload;
     for _ in 0..take_u32(&mut rest)? {

@@ -6,8 +6,12 @@
 //! ```text
 //! entry      commands u32 | machine_version u16 | flags u16 | now_ms u64 | epoch u64   24 bytes
 //!            then the commands
-//! publish    1 u8 | exchange_len u8 | routing_key_len u8 | attributes u8 | queues u32 | header_len u32 | body_len u32
-//!            then queues × queue u32 | attributes | exchange | routing key | content header payload | body | checksum u32
+//! publish    1 u8 | flags u8 | attributes u8 | exchange_len u8 | routing_key_len varint | header_len varint
+//!            | body_len varint | queues varint | queues × queue u32 | attributes | message or link | trailer
+//! message    extensions | exchange | routing key | content header payload | body
+//! link       segment u32 | offset u32 | len u32
+//! extensions len varint | len bytes, with any number of (tag varint | value_len varint | value)
+//! trailer    time of arrival in milliseconds u48 | checksum u32
 //! settle     2 u8 | queue varint | ranges varint | ranges × (gap to the previous range varint | len varint)
 //! create     3 u8 | queue u32
 //! delete     4 u8 | queue u32
@@ -17,6 +21,10 @@
 //! forget key 8 u8 | queue u32 | deduplication key u128 | sequence number of the rejected message + 1, or 0, varint
 //! refuse     9 u8 | publisher u128 | number u64
 //! delayed    10 u8 | as failed, with the end of the retry delay after each delivery count, varint
+//! claimant   11 u8 for its beginning, or 12 u8 for its end | queue u32 | token u64
+//! successor  14 u8 for the beginning of a claimant with a predecessor | queue u32 | token u64 | its token u64 | its bound u64
+//! window     13 u8 | queue u32 | sequence number below which claimants may get messages u64
+//! postpone   15 u8 | queue u32 | milliseconds varint
 //! ```
 //!
 //! Each bit of the byte `attributes` marks an attribute that follows, in this order:
@@ -32,42 +40,81 @@
 //! | 6 | binary logarithm of the copies that dead-lettering made | u8 |
 //! | 7 | publisher and number of the publish | u128, u64 |
 //!
-//! The checksum is the CRC-32 of all bytes before it in the command. Each message can so be verified
-//! alone, from its publisher to its consumer. The highest bit of `queues` marks a publish with a
-//! checksum. Entries of version 7 and batches that are not logged have none.
+//! | Bit of a publish's `flags` | Meaning |
+//! | --- | --- |
+//! | 0 | The trailer is present. Each publish in the log has one. |
+//! | 1 | The [extensions](Extension) are present. |
+//! | 2 | A [link](Link) replaces the message. Of the lengths, only `body_len` is not 0. |
 //!
-//! A varint is LEB128 with at most ten bytes. Bit 0 of `flags` marks the first entry of an epoch,
+//! A varint is LEB128 with at most ten bytes. Bit 0 of an entry's `flags` marks the first entry of an epoch,
 //! the term of one leader.
 //!
-//! The session that receives a publish encodes it. Each shard with a target queue gets a copy
-//! of the command, which is shared from there to the log.
+//! # Messages
 //!
-//! The log is the only place of a logged message; queues store its location. Before a segment is
-//! deleted, compaction copies its live messages into a record of their own:
+//! The session that receives a publish encodes it.
+//! A routing key has up to 65,535 bytes. The content header has the format of AMQP 0-9-1, and properties in
+//! another format are an extension.
+//!
+//! The log is the only place of a logged message; queues store its location. A publish without queues and without a
+//! number only stores its message. A link adds a stored message to queues of any shard, which store the
+//! location in the link. A [message for several queues](SharedMessage) takes this form, unless it is
+//! [short](crate::limits::COPIED_MESSAGE_BYTES).
+//!
+//! # Checksums
+//!
+//! The checksum of a record covers all its messages, so each message has one of its own:
+//!
+//! 1. The session computes the CRC-32 of all bytes of the command before the trailer.
+//! 2. When the log appends the entry, [`SealedEntry::place`] sets the time of arrival. It combines the CRC with that time,
+//!    and with the [place](crate::Place) of the command: its segment, its offset and the log's stamp.
+//! 3. A reader [checks](Publish::check_at) the command with the location that its queue has stored, and the stamp that
+//!    the log knows for it.
+//!
+//! So a message is verified from its publisher to its consumer, and an intact message at another place counts as damage.
+//! So does one that a former leader or another cluster has written to the same location.
+//! Followers, backups and restores have the same bytes at the same locations.
+//!
+//! # Compaction
+//!
+//! Compaction copies live messages into a record of their own, to empty their segment or to put them side by side:
 //!
 //! ```text
 //! compaction messages u32, then the messages
-//! message    references u32 | references × (queue u32 | sequence u64) | publish command, unchanged
+//! message    references u32 | references × (queue u32 | sequence u64) | publish command
 //! ```
+//!
+//! Only the checksum of a command changes: the new location replaces the old one in it. The record has the tag of
+//! shard 0, which has no queues. All other shards apply it, because its references belong to any of them.
 
 mod compaction;
+mod entry;
+mod extensions;
+mod message;
+mod placement;
 mod publish;
+mod shared;
 #[cfg(test)]
 mod tests;
+mod trailer;
 
 use alloc::vec::Vec;
 
 use crate::encoding::{put_varint, take_varint};
-use crate::identity::QueueId;
-use crate::queue::QueueSettings;
-pub use compaction::{Reference, check_compaction, decode_compaction, encode_compaction};
-pub use publish::{Attributes, Publish, PublishHead, PublishNumber, add_checksum};
+use crate::identity::{ClaimToken, QueueId};
+use crate::queue_settings::QueueSettings;
+pub use compaction::{
+    MovedMessage, Moves, REFERENCE_LEN, Reference, decode_compaction, encode_compaction,
+};
+pub use entry::{Entry, SealedEntry};
+pub use extensions::{Extension, Extensions};
+pub use message::Message;
+pub(crate) use message::{routing_text, short_key};
+pub use placement::place_compaction;
+pub use publish::{Attributes, Link, Publish, PublishHead, PublishNumber, add_checksum};
+pub use shared::{PendingLinks, SharedMessage};
 
-/// Version of the entry format and of its semantics. A node refuses entries of later versions.
-pub const MACHINE_VERSION: u16 = 8;
-
-/// The oldest version that this program reads. Its messages have no checksums.
-const OLDEST_VERSION: u16 = 7;
+/// Version of the entry format and of its semantics. A node refuses entries of other versions.
+pub const MACHINE_VERSION: u16 = 10;
 
 /// Bytes of an entry before its first command.
 pub(crate) const ENTRY_HEADER_LEN: usize = 24;
@@ -82,6 +129,11 @@ const FAILED: u8 = 7;
 const FORGET_KEY: u8 = 8;
 const REFUSE: u8 = 9;
 const DELAYED: u8 = 10;
+const BEGIN_CLAIMANT: u8 = 11;
+const END_CLAIMANT: u8 = 12;
+const CLAIM_WINDOW: u8 = 13;
+const CONTINUE_CLAIMANT: u8 = 14;
+const POSTPONE_EXPIRY: u8 = 15;
 
 /// Names the program that can read data of version `written` if this program reads version `read`.
 pub(crate) fn program_for_version<V: Ord>(written: V, read: V) -> &'static str {
@@ -108,10 +160,10 @@ pub enum EntryError {
     /// The kind of a command is unknown.
     #[error("entry has a command of unknown kind {0}")]
     Kind(u8),
-    /// The bytes of a message are not those that its publisher's session has encoded.
+    /// The bytes of a message are not those that its publisher's session has encoded, or belong to another location.
     #[error("a message does not match its checksum")]
     Checksum,
-    /// The length of a message differs from its location, or a name is not UTF-8.
+    /// A length or flag of a message is invalid, or a name is not UTF-8.
     #[error("entry has a malformed message")]
     Message,
     /// The settings of a queue are truncated or invalid.
@@ -129,7 +181,7 @@ pub struct EntryHeader {
     pub commands: u32,
     /// Marks the first entry of an epoch.
     pub epoch_start: bool,
-    /// Wall clock of the leader, in milliseconds since the Unix epoch.
+    /// Time of the leader, in milliseconds since the Unix epoch.
     pub now_ms: u64,
     /// Number of the leader's term.
     pub epoch: u64,
@@ -157,7 +209,7 @@ impl EntryHeader {
         let commands = take_u32(entry)?;
         let version = u16::from_le_bytes(take(entry)?);
         let flags = u16::from_le_bytes(take(entry)?);
-        if !(OLDEST_VERSION..=MACHINE_VERSION).contains(&version) {
+        if version != MACHINE_VERSION {
             return Err(EntryError::Version(version));
         }
         let epoch_start = flags & FLAG_EPOCH_START != 0;
@@ -231,6 +283,31 @@ pub enum Command<'a> {
     /// Records that a queue has rejected a numbered publish, so that a repeated publish is rejected
     /// too.
     Refuse(PublishNumber),
+    /// Records which consumers of a queue can claim messages after a restart.
+    Claimant(QueueId, ClaimantChange),
+    /// Moves the expiry of all messages of a queue by this number of milliseconds, after a restore.
+    PostponeExpiry(QueueId, u64),
+}
+
+/// A change of the claimants of a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClaimantChange {
+    /// Precedes the first delivery to a claimant.
+    Begin(ClaimToken, Option<Predecessor>),
+    /// The claimant holds no messages any more.
+    End(ClaimToken),
+    /// The claimants of this epoch may get the messages with smaller sequence numbers.
+    Window(u64),
+}
+
+/// The claimant that a new one continues. A client that has not received the answer to its claim names it again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Predecessor {
+    /// The token in the claim.
+    pub token: ClaimToken,
+    /// The claim gets only smaller sequence numbers. After a restore from a backup, the larger ones belong to other messages than
+    /// those that the client knows.
+    pub below: u64,
 }
 
 /// Encodes a settle command. `ranges` must ascend without overlap.
@@ -284,6 +361,12 @@ pub fn encode_attach(queue: QueueId, out: &mut Vec<u8>) {
     put_queue(ATTACH, queue, out);
 }
 
+/// Encodes a postpone command.
+pub fn encode_postpone_expiry(queue: QueueId, millis: u64, out: &mut Vec<u8>) {
+    put_queue(POSTPONE_EXPIRY, queue, out);
+    put_varint(millis, out);
+}
+
 /// Encodes a configure command.
 pub fn encode_configure(queue: QueueId, settings: &QueueSettings, out: &mut Vec<u8>) {
     put_queue(CONFIGURE, queue, out);
@@ -303,21 +386,19 @@ pub fn encode_refuse(number: PublishNumber, out: &mut Vec<u8>) {
     number.encode(out);
 }
 
-/// Checks that an entry can be decoded, and that its messages match their checksums.
-///
-/// # Errors
-/// Returns the first problem.
-pub fn check_entry(mut entry: &[u8]) -> Result<(), EntryError> {
-    let header = EntryHeader::decode(&mut entry)?;
-    for _ in 0..header.commands {
-        if let Command::Publish(publish) = decode_command(&mut entry)? {
-            publish.check()?;
-        }
-    }
-    if entry.is_empty() {
-        Ok(())
-    } else {
-        Err(EntryError::Trailing)
+/// Encodes a claimant or window command.
+pub fn encode_claimant(queue: QueueId, change: ClaimantChange, out: &mut Vec<u8>) {
+    let (kind, number) = match change {
+        ClaimantChange::Begin(token, None) => (BEGIN_CLAIMANT, token.0),
+        ClaimantChange::Begin(token, Some(_)) => (CONTINUE_CLAIMANT, token.0),
+        ClaimantChange::End(token) => (END_CLAIMANT, token.0),
+        ClaimantChange::Window(below) => (CLAIM_WINDOW, below),
+    };
+    put_queue(kind, queue, out);
+    out.extend_from_slice(&number.to_le_bytes());
+    if let ClaimantChange::Begin(_, Some(Predecessor { token, below })) = change {
+        out.extend_from_slice(&token.0.to_le_bytes());
+        out.extend_from_slice(&below.to_le_bytes());
     }
 }
 
@@ -337,10 +418,8 @@ pub fn decode_command<'a>(bytes: &mut &'a [u8]) -> Result<Command<'a>, EntryErro
         DELETE => take_u32(bytes).map(|queue| Command::Delete(QueueId(queue))),
         ATTACH => take_u32(bytes).map(|queue| Command::Attach(QueueId(queue))),
         FORGET_KEY => {
-            let (queue, key) = (
-                QueueId(take_u32(bytes)?),
-                take(bytes).map(u128::from_le_bytes)?,
-            );
+            let queue = QueueId(take_u32(bytes)?);
+            let key = take(bytes).map(u128::from_le_bytes)?;
             let sequence = take_varint(bytes)
                 .ok_or(EntryError::Truncated)?
                 .checked_sub(1);
@@ -350,7 +429,18 @@ pub fn decode_command<'a>(bytes: &mut &'a [u8]) -> Result<Command<'a>, EntryErro
                 sequence,
             })
         }
+        POSTPONE_EXPIRY => {
+            let queue = QueueId(take_u32(bytes)?);
+            let millis = take_varint(bytes).ok_or(EntryError::Truncated)?;
+            Ok(Command::PostponeExpiry(queue, millis))
+        }
         REFUSE => PublishNumber::decode(bytes).map(Command::Refuse),
+        BEGIN_CLAIMANT => decode_claimant(bytes, |token| {
+            ClaimantChange::Begin(ClaimToken(token), None)
+        }),
+        CONTINUE_CLAIMANT => decode_successor(bytes),
+        END_CLAIMANT => decode_claimant(bytes, |token| ClaimantChange::End(ClaimToken(token))),
+        CLAIM_WINDOW => decode_claimant(bytes, ClaimantChange::Window),
         CONFIGURE => {
             let queue = QueueId(take_u32(bytes)?);
             QueueSettings::decode(bytes)
@@ -359,6 +449,25 @@ pub fn decode_command<'a>(bytes: &mut &'a [u8]) -> Result<Command<'a>, EntryErro
         }
         other => Err(EntryError::Kind(other)),
     }
+}
+
+fn decode_claimant<'a>(
+    bytes: &mut &[u8],
+    change: fn(u64) -> ClaimantChange,
+) -> Result<Command<'a>, EntryError> {
+    let queue = QueueId(take_u32(bytes)?);
+    Ok(Command::Claimant(queue, change(take_u64(bytes)?)))
+}
+
+fn decode_successor<'a>(bytes: &mut &[u8]) -> Result<Command<'a>, EntryError> {
+    let queue = QueueId(take_u32(bytes)?);
+    let token = ClaimToken(take_u64(bytes)?);
+    let predecessor = Predecessor {
+        token: ClaimToken(take_u64(bytes)?),
+        below: take_u64(bytes)?,
+    };
+    let begin = ClaimantChange::Begin(token, Some(predecessor));
+    Ok(Command::Claimant(queue, begin))
 }
 
 fn decode_settle<'a>(bytes: &mut &[u8]) -> Result<Command<'a>, EntryError> {
@@ -373,8 +482,9 @@ fn decode_settle<'a>(bytes: &mut &[u8]) -> Result<Command<'a>, EntryError> {
 fn decode_failed<'a>(bytes: &mut &[u8], has_delays: bool) -> Result<Command<'a>, EntryError> {
     let mut ranges = Vec::new();
     let queue = decode_ranges(bytes, |range, bytes| {
-        let count = take_varint(bytes).and_then(|count| u32::try_from(count).ok());
-        let count = count.ok_or(EntryError::Truncated)?;
+        let count = take_varint(bytes)
+            .and_then(|count| u32::try_from(count).ok())
+            .ok_or(EntryError::Truncated)?;
         let ready_at = if has_delays {
             take_varint(bytes)
         } else {
@@ -395,19 +505,21 @@ fn decode_ranges(
     bytes: &mut &[u8],
     mut each: impl FnMut(SequenceRange, &mut &[u8]) -> Result<(), EntryError>,
 ) -> Result<QueueId, EntryError> {
-    let number = |bytes: &mut &[u8]| take_varint(bytes).ok_or(EntryError::Truncated);
-    let queue = QueueId(u32::try_from(number(bytes)?).map_err(|_| EntryError::Truncated)?);
-    let count = number(bytes)?;
+    let queue = QueueId(u32::try_from(take_number(bytes)?).map_err(|_| EntryError::Truncated)?);
+    let count = take_number(bytes)?;
     let mut end = 0_u64;
     for _ in 0..count {
-        let first = end
-            .checked_add(number(bytes)?)
-            .ok_or(EntryError::Truncated)?;
-        let len = number(bytes)?;
+        let gap = take_number(bytes)?;
+        let first = end.checked_add(gap).ok_or(EntryError::Truncated)?;
+        let len = take_number(bytes)?;
         end = first.checked_add(len).ok_or(EntryError::Truncated)?;
         each(SequenceRange { first, len }, bytes)?;
     }
     Ok(queue)
+}
+
+fn take_number(bytes: &mut &[u8]) -> Result<u64, EntryError> {
+    take_varint(bytes).ok_or(EntryError::Truncated)
 }
 
 fn put_queue(kind: u8, queue: QueueId, out: &mut Vec<u8>) {

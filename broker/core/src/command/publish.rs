@@ -5,23 +5,24 @@ use core::ops::Range;
 
 use bytes::Bytes;
 
-use super::{EntryError, PUBLISH, take, take_u32, take_u64};
-use crate::encoding::bit_if;
+use super::trailer::{TRAILER_LEN, Trailer};
+use super::{EntryError, Extensions, PUBLISH, take, take_u32, take_u64};
+use crate::encoding::{bit_if, put_varint, take_varint};
 use crate::identity::QueueId;
+use crate::location::{Location, Place};
 
-const PUBLISH_HEADER_LEN: usize = 16;
-
-/// Bytes of the checksum at the end of a logged publish.
-const CHECKSUM_LEN: usize = 4;
-
-/// Bit of the number of queues that marks a publish with a checksum.
-const HAS_CHECKSUM: u32 = 1 << 31;
-
-/// Offset of the byte with this bit.
-const HAS_CHECKSUM_AT: usize = 7;
+/// Offset of the byte `flags`.
+const FLAGS_AT: usize = 1;
 
 /// Offset of the byte that marks the attributes.
-const ATTRIBUTES_AT: usize = 3;
+const ATTRIBUTES_AT: usize = 2;
+
+const HAS_TRAILER: u8 = 1;
+const HAS_EXTENSIONS: u8 = 1 << 1;
+const IS_LINK: u8 = 1 << 2;
+
+/// Bytes of the location in a link.
+const LINK_LEN: usize = 12;
 
 /// Number by which a shard recognises a repeated publish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,6 +104,8 @@ pub struct Attributes<'a> {
     /// Number of the publish, if its publisher wants repeated publishes to be ignored. Only the
     /// shard evaluates it.
     pub number: Option<PublishNumber>,
+    /// Further parts of the message, which queues do not evaluate.
+    pub extensions: Extensions<'a>,
 }
 
 const HAS_EXPIRATION: u8 = 1;
@@ -150,7 +153,7 @@ impl<'a> Attributes<'a> {
         }
     }
 
-    /// Decodes the attributes that `flags` marks, and advances `bytes` past them.
+    /// Decodes the attributes that `flags` marks, and advances `bytes` past them. The extensions follow.
     fn decode(flags: u8, bytes: &mut &'a [u8]) -> Result<Self, EntryError> {
         let has = |bit: u8| flags & bit != 0;
         Ok(Self {
@@ -172,6 +175,7 @@ impl<'a> Attributes<'a> {
             number: has(HAS_NUMBER)
                 .then(|| PublishNumber::decode(bytes))
                 .transpose()?,
+            extensions: Extensions::default(),
         })
     }
 }
@@ -192,7 +196,7 @@ pub struct PublishHead<'a> {
     /// Bytes of the exchange name.
     pub exchange_len: u8,
     /// Bytes of the routing key.
-    pub routing_key_len: u8,
+    pub routing_key_len: u16,
     /// Bytes of the content header's payload.
     pub header_len: u32,
     /// Bytes of the body.
@@ -204,36 +208,120 @@ pub struct PublishHead<'a> {
 impl PublishHead<'_> {
     /// Appends the head of a publish to `queues`.
     pub fn encode(&self, queues: impl Iterator<Item = QueueId>, out: &mut Vec<u8>) {
+        let extensions = self.attributes.extensions;
         out.extend_from_slice(&[
             PUBLISH,
-            self.exchange_len,
-            self.routing_key_len,
+            bit_if(HAS_EXTENSIONS, !extensions.is_empty()),
             self.attributes.flags(),
+            self.exchange_len,
         ]);
-        let count_at = out.len();
-        out.extend_from_slice(&[0; 4]);
-        out.extend_from_slice(&self.header_len.to_le_bytes());
-        out.extend_from_slice(&self.body_len.to_le_bytes());
-        let mut count = 0_u32;
-        for queue in queues {
-            out.extend_from_slice(&queue.0.to_le_bytes());
-            count += 1;
-        }
-        out[count_at..count_at + 4].copy_from_slice(&count.to_le_bytes());
+        put_varint(self.routing_key_len.into(), out);
+        put_varint(self.header_len.into(), out);
+        put_varint(self.body_len.into(), out);
+        encode_queues(queues, out);
         self.attributes.encode(out);
+        if !extensions.is_empty() {
+            extensions.encode(out);
+        }
     }
 }
 
-/// Adds a checksum to the publish command that begins at offset `start` of `out` and ends it. The
+/// Appends the number of `queues`, and their ids.
+fn encode_queues(queues: impl Iterator<Item = QueueId>, out: &mut Vec<u8>) {
+    let count_at = out.len();
+    out.push(0);
+    let mut count = 0;
+    for queue in queues {
+        out.extend_from_slice(&queue.0.to_le_bytes());
+        count += 1;
+    }
+    if count < 0x80 {
+        out[count_at] = count as u8;
+    } else {
+        let mut varint = Vec::new();
+        put_varint(count, &mut varint);
+        out.splice(count_at..=count_at, varint);
+    }
+}
+
+/// Adds a trailer to the publish command that begins at offset `start` of `out` and ends it. The
 /// log needs it: a message can be read alone, while the checksum of a record covers all its
 /// messages.
-///
-/// This is the CRC-32 of zlib. It differs from the CRC-32C of the records, so it can confirm that a
-/// record was repaired correctly.
 pub fn add_checksum(out: &mut Vec<u8>, start: usize) {
-    out[start + HAS_CHECKSUM_AT] |= (HAS_CHECKSUM >> 24) as u8;
-    let checksum = crc32fast::hash(&out[start..]);
-    out.extend_from_slice(&checksum.to_le_bytes());
+    out[start + FLAGS_AT] |= HAS_TRAILER;
+    let trailer = Trailer::of(&out[start..]);
+    out.extend_from_slice(&trailer.encode());
+}
+
+/// A publish of a message that the log contains already, in an entry of any shard.
+#[derive(Debug, Clone, Copy)]
+pub struct Link<'a> {
+    /// Location of the publish command that contains the message.
+    pub stored: Location,
+    /// Bytes of its body.
+    pub body_len: u32,
+    /// The attributes that the target queues need. The extensions are those of the stored message.
+    pub attributes: Attributes<'a>,
+}
+
+impl Link<'_> {
+    /// Appends the whole command for `queues`, with its trailer.
+    pub fn encode(&self, queues: impl Iterator<Item = QueueId>, out: &mut Vec<u8>) {
+        let start = out.len();
+        let head = PublishHead {
+            exchange_len: 0,
+            routing_key_len: 0,
+            header_len: 0,
+            body_len: self.body_len,
+            attributes: Attributes {
+                extensions: Extensions::default(),
+                ..self.attributes
+            },
+        };
+        head.encode(queues, out);
+        out[start + FLAGS_AT] |= IS_LINK;
+        put_link(self.stored, out);
+        add_checksum(out, start);
+    }
+}
+
+fn put_link(stored: Location, out: &mut Vec<u8>) {
+    for field in [stored.segment, stored.offset, stored.len] {
+        out.extend_from_slice(&field.to_le_bytes());
+    }
+}
+
+/// Decodes the location in a link to a message with a body of `body_len` bytes.
+fn take_link(bytes: &mut &[u8], body_len: u32) -> Result<Location, EntryError> {
+    let stored = Location {
+        segment: take_u32(bytes)?,
+        offset: take_u32(bytes)?,
+        len: take_u32(bytes)?,
+    };
+    if stored.len <= body_len || stored.offset.checked_add(stored.len).is_none() {
+        return Err(EntryError::Message);
+    }
+    Ok(stored)
+}
+
+/// Decodes a length or a count.
+#[inline]
+fn take_len(bytes: &mut &[u8]) -> Result<u32, EntryError> {
+    // Most of them have one byte.
+    if let [len @ ..0x80, rest @ ..] = *bytes {
+        *bytes = rest;
+        return Ok(u32::from(*len));
+    }
+    let len = take_varint(bytes).ok_or(EntryError::Truncated)?;
+    u32::try_from(len).map_err(|_| EntryError::Message)
+}
+
+/// Advances `bytes` by `len`.
+#[inline]
+fn skip(bytes: &mut &[u8], len: u64) -> Result<(), EntryError> {
+    let len = usize::try_from(len).map_err(|_| EntryError::Truncated)?;
+    *bytes = bytes.get(len..).ok_or(EntryError::Truncated)?;
+    Ok(())
 }
 
 /// A publish command whose lengths have been checked. It borrows the encoded bytes.
@@ -241,81 +329,92 @@ pub fn add_checksum(out: &mut Vec<u8>, start: usize) {
 pub struct Publish<'a> {
     /// The whole command.
     bytes: &'a [u8],
-    queue_count: usize,
-    /// Offset of the exchange name in the command.
+    /// Offset of the end of the attributes in the command.
     message_start: usize,
-    /// Offset of the end of the body in the command.
-    message_end: usize,
+    queue_count: u32,
+    /// Offset of the first queue in the command.
+    queues_start: u8,
     pub(crate) exchange_len: u8,
-    pub(crate) routing_key_len: u8,
+    pub(crate) routing_key_len: u16,
     pub(crate) header_len: u32,
+    /// Bytes of the body, also of a linked one.
+    pub(crate) body_len: u32,
 }
 
 impl<'a> Publish<'a> {
     /// Decodes the publish at the start of `bytes`.
     ///
     /// # Errors
-    /// Returns an error if `bytes` starts with another command or ends early.
+    /// Returns an error if `bytes` starts with another command, is invalid or ends early.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, EntryError> {
-        let (head, rest) = bytes
-            .split_first_chunk::<PUBLISH_HEADER_LEN>()
-            .ok_or(EntryError::Truncated)?;
-        let [
-            kind,
-            exchange_len,
-            routing_key_len,
-            flags,
-            q0,
-            q1,
-            q2,
-            q3,
-            h0,
-            h1,
-            h2,
-            h3,
-            b0,
-            b1,
-            b2,
-            b3,
-        ] = *head;
+        let mut rest = bytes;
+        let [kind, flags, attributes, exchange_len] = take(&mut rest)?;
         if kind != PUBLISH {
             return Err(EntryError::Kind(kind));
         }
-        let count = u32::from_le_bytes([q0, q1, q2, q3]);
-        let queue_count = count & !HAS_CHECKSUM;
-        let checksum_len = if count == queue_count {
-            0
-        } else {
-            CHECKSUM_LEN
-        };
-        let header_len = u32::from_le_bytes([h0, h1, h2, h3]);
-        let body_len = u32::from_le_bytes([b0, b1, b2, b3]);
-        let queues_len = 4 * u64::from(queue_count);
-        if (rest.len() as u64) < queues_len {
-            return Err(EntryError::Truncated);
+        let routing_key_len =
+            u16::try_from(take_len(&mut rest)?).map_err(|_| EntryError::Message)?;
+        let header_len = take_len(&mut rest)?;
+        let body_len = take_len(&mut rest)?;
+        let queue_count = take_len(&mut rest)?;
+        // Four bytes and four varints have at most 44 bytes.
+        let queues_start = (bytes.len() - rest.len()) as u8;
+        skip(&mut rest, 4 * u64::from(queue_count))?;
+        if attributes != 0 {
+            Attributes::decode(attributes, &mut rest)?;
         }
-        let mut behind = &rest[queues_len as usize..];
-        if flags != 0 {
-            Attributes::decode(flags, &mut behind)?;
+        let message_start = bytes.len() - rest.len();
+        let before_body =
+            u64::from(exchange_len) + u64::from(routing_key_len) + u64::from(header_len);
+        match flags & !HAS_TRAILER {
+            0 => skip(&mut rest, before_body + u64::from(body_len))?,
+            HAS_EXTENSIONS => {
+                Extensions::decode(&mut rest).ok_or(EntryError::Truncated)?;
+                skip(&mut rest, before_body + u64::from(body_len))?;
+            }
+            IS_LINK if before_body == 0 => {
+                take_link(&mut rest, body_len)?;
+            }
+            _ => return Err(EntryError::Message),
         }
-        let message_start = bytes.len() - behind.len();
-        let names = u64::from(exchange_len) + u64::from(routing_key_len);
-        let len = names + u64::from(header_len) + u64::from(body_len);
-        if (behind.len() as u64) < len + checksum_len as u64 {
-            return Err(EntryError::Truncated);
+        if flags & HAS_TRAILER != 0 {
+            skip(&mut rest, TRAILER_LEN as u64)?;
         }
-        let message_end = message_start + len as usize;
-        let bytes = &bytes[..message_end + checksum_len];
-        let queue_count = queue_count as usize;
         Ok(Self {
-            bytes,
-            queue_count,
+            bytes: &bytes[..bytes.len() - rest.len()],
             message_start,
-            message_end,
+            queue_count,
+            queues_start,
             exchange_len,
             routing_key_len,
             header_len,
+            body_len,
         })
+    }
+
+    /// Returns the payload of the content header from the first bytes of a publish command, without a check of the checksum.
+    /// Returns `None` if the header ends behind these bytes.
+    pub(crate) fn header_in(start: &'a [u8]) -> Option<&'a [u8]> {
+        let mut rest = start;
+        let [kind, flags, attributes, exchange_len] = take(&mut rest).ok()?;
+        if kind != PUBLISH {
+            return None;
+        }
+        let routing_key_len = take_len(&mut rest).ok()?;
+        let header_len = take_len(&mut rest).ok()?;
+        let _body_len = take_len(&mut rest).ok()?;
+        let queue_count = take_len(&mut rest).ok()?;
+        skip(&mut rest, 4 * u64::from(queue_count)).ok()?;
+        Attributes::decode(attributes, &mut rest).ok()?;
+        if flags & HAS_EXTENSIONS != 0 {
+            Extensions::decode(&mut rest)?;
+        }
+        skip(
+            &mut rest,
+            u64::from(exchange_len) + u64::from(routing_key_len),
+        )
+        .ok()?;
+        rest.get(..header_len as usize)
     }
 
     /// Length of the command in bytes.
@@ -326,8 +425,7 @@ impl<'a> Publish<'a> {
 
     /// Target queues in this shard.
     pub fn queues(&self) -> impl ExactSizeIterator<Item = QueueId> + use<'a> {
-        let end = PUBLISH_HEADER_LEN + 4 * self.queue_count;
-        let (queues, _) = self.bytes[PUBLISH_HEADER_LEN..end].as_chunks();
+        let (queues, _) = self.bytes[usize::from(self.queues_start)..self.queues_end()].as_chunks();
         queues
             .iter()
             .map(|queue| QueueId(u32::from_le_bytes(*queue)))
@@ -352,48 +450,116 @@ impl<'a> Publish<'a> {
         PublishNumber::decode(&mut &self.bytes[start..]).ok()
     }
 
-    /// Checks that the command has not changed since its publisher's session encoded it. Commands
-    /// that were not written to the log have no checksum.
+    /// Returns the time at which the log received the message, in milliseconds since the Unix epoch. Returns 0 for a
+    /// command that is not from the log.
+    pub fn arrival_ms(&self) -> u64 {
+        self.trailer().map_or(0, |trailer| trailer.arrival_ms)
+    }
+
+    /// Checks that the log wrote the command at `at`, and that the command has not changed since its publisher's
+    /// session encoded it.
     ///
     /// # Errors
-    /// The checksum does not match.
-    pub fn check(&self) -> Result<(), EntryError> {
-        let (command, mut checksum) = self.bytes.split_at(self.message_end);
-        if checksum.is_empty() || take_u32(&mut checksum)? == crc32fast::hash(command) {
-            return Ok(());
+    /// The checksum is missing or does not match.
+    pub fn check_at(&self, at: impl Into<Place>) -> Result<(), EntryError> {
+        let trailer = self.trailer().ok_or(EntryError::Checksum)?;
+        self.check_with(trailer.without_place(at.into()))
+    }
+
+    /// Checks a command that the log has not written. It needs no checksum.
+    pub(crate) fn check_unplaced(&self) -> Result<(), EntryError> {
+        self.trailer()
+            .map_or(Ok(()), |trailer| self.check_with(trailer))
+    }
+
+    fn check_with(&self, trailer: Trailer) -> Result<(), EntryError> {
+        if trailer.matches(&self.bytes[..self.message_end()]) {
+            Ok(())
+        } else {
+            Err(EntryError::Checksum)
         }
-        Err(EntryError::Checksum)
     }
 
-    /// Returns whether the command has a checksum.
-    pub(crate) fn has_checksum(&self) -> bool {
-        self.message_end < self.bytes.len()
+    pub(super) fn trailer(&self) -> Option<Trailer> {
+        if !self.has_flag(HAS_TRAILER) {
+            return None;
+        }
+        self.bytes.last_chunk().copied().map(Trailer::decode)
     }
 
-    /// Bytes of the command without the body.
+    /// Returns the location of the command that contains the message, if this one is a [`Link`].
+    pub fn link(&self) -> Option<Location> {
+        if !self.has_flag(IS_LINK) {
+            return None;
+        }
+        take_link(
+            &mut &self.bytes[self.message_start..][..LINK_LEN],
+            self.body_len,
+        )
+        .ok()
+    }
+
+    /// Appends this link with another location.
+    pub(super) fn encode_link_to(&self, stored: Location, out: &mut Vec<u8>) {
+        let start = out.len();
+        out.extend_from_slice(&self.bytes[..self.message_start]);
+        put_link(stored, out);
+        add_checksum(out, start);
+    }
+
+    /// Returns true if [`Self::message`] begins with extensions.
+    pub(crate) fn has_extensions(&self) -> bool {
+        self.has_flag(HAS_EXTENSIONS)
+    }
+
+    fn has_flag(&self, flag: u8) -> bool {
+        self.bytes[FLAGS_AT] & flag != 0
+    }
+
+    fn queues_end(&self) -> usize {
+        usize::from(self.queues_start) + 4 * self.queue_count as usize
+    }
+
+    fn message_end(&self) -> usize {
+        if self.has_flag(HAS_TRAILER) {
+            self.bytes.len() - TRAILER_LEN
+        } else {
+            self.bytes.len()
+        }
+    }
+
+    /// Bytes of the command that contains the message, without the body.
     pub(crate) fn overhead(&self) -> u32 {
-        let names = u32::from(self.exchange_len) + u32::from(self.routing_key_len);
-        let checksum = self.bytes.len() - self.message_end;
-        (self.message_start + checksum) as u32 + names + self.header_len
+        let len = self.link().map_or(self.len() as u32, |stored| stored.len);
+        len - self.body_len
     }
 
     /// Returns the target queue if there is exactly one.
     pub(crate) fn only_queue(&self) -> Option<QueueId> {
         let mut queues = self.queues();
-        queues.next().filter(|_| queues.len() == 0)
+        let first = queues.next()?;
+        if queues.len() > 0 {
+            return None;
+        }
+        Some(first)
     }
 
-    /// Returns the range of the command that contains exchange name, routing key, content header and
-    /// body.
+    /// Returns the range of the command that contains extensions, exchange name, routing key, content
+    /// header and body.
     pub(crate) fn message(&self) -> Range<usize> {
-        self.message_start..self.message_end
+        self.message_start..self.message_end()
     }
 
     /// Decodes the attributes. Few messages have any, so the command does not store them.
     pub fn attributes(&self) -> Attributes<'a> {
-        let mut bytes = &self.bytes[PUBLISH_HEADER_LEN + 4 * self.queue_count..self.message_start];
-        // `decode` has checked the attributes.
-        Attributes::decode(self.bytes[ATTRIBUTES_AT], &mut bytes).unwrap_or_default()
+        let mut bytes = &self.bytes[self.queues_end()..];
+        // `decode` has checked the attributes and the extensions.
+        let mut attributes =
+            Attributes::decode(self.bytes[ATTRIBUTES_AT], &mut bytes).unwrap_or_default();
+        if self.has_extensions() {
+            attributes.extensions = Extensions::decode(&mut bytes).unwrap_or_default();
+        }
+        attributes
     }
 
     /// Returns true for a dead letter.
@@ -411,7 +577,11 @@ impl<'a> Publish<'a> {
 
     /// Checks that the name of the exchange is UTF-8. Sessions have checked their own publishes.
     pub(crate) fn check_exchange(&self) -> Result<(), EntryError> {
-        let exchange = &self.bytes[self.message()][..usize::from(self.exchange_len)];
+        let mut message = &self.bytes[self.message()];
+        if self.has_extensions() {
+            Extensions::decode(&mut message);
+        }
+        let exchange = &message[..usize::from(self.exchange_len)];
         if core::str::from_utf8(exchange).is_ok() {
             Ok(())
         } else {

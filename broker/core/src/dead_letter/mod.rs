@@ -8,7 +8,8 @@
 //! The source queue keeps a message until the router settles it. The router does that when all next queues have
 //! confirmed the message, so a crash can duplicate a message and cannot lose it. The router drops unroutable messages.
 //! With the strategy `at-least-once` it returns them to the source queue, which sends them again after
-//! [`DEAD_LETTER_RETRY_MILLIS`](crate::limits::DEAD_LETTER_RETRY_MILLIS).
+//! [`DEAD_LETTER_RETRY_MILLIS`](crate::limits::DEAD_LETTER_RETRY_MILLIS). With any strategy, it also returns a message
+//! that has no room to [grow](Growth).
 
 mod outgoing;
 mod partial_delivery;
@@ -19,4 +20,4 @@ mod x_death;
 #[cfg(test)]
 mod tests;
 
-pub use router::{CopyMemory, DeadLetterRouter, RouterContext, RouterCounts};
+pub use router::{DeadLetterRouter, Growth, RouterContext, RouterCounts};

@@ -7,10 +7,9 @@ use warren_amqp::{Header, Properties, PropertyChanges, Table, TableBuilder, Valu
 use super::RouterContext;
 use super::target::DeadLetterTarget;
 use super::x_death::{XDeath, XDeathEntry, routing_keys_in};
-use crate::command::Attributes;
+use crate::command::{Attributes, Message, routing_text, short_key};
 use crate::header;
 use crate::limits::DEAD_LETTER_DOUBLINGS;
-use crate::message::{Message, routing_text};
 use crate::queue::{DeadLetter, DeadLetterReason};
 use crate::session::{attributes_for, parse_expiration};
 use crate::shard_inputs::Parts;
@@ -30,6 +29,7 @@ pub(super) struct OutgoingMessage<'a> {
     x_death: Option<XDeath>,
     /// Binary logarithm of the number of copies that the broker has made without a client.
     doublings: u8,
+    is_repeated: bool,
 }
 
 impl<'a> OutgoingMessage<'a> {
@@ -54,15 +54,19 @@ impl<'a> OutgoingMessage<'a> {
                 routing_keys,
                 x_death: None,
                 doublings: message.doublings(),
+                is_repeated: message.is_dead_letter(),
             };
         }
         let published_with = routing_keys(message, headers, &before, &["CC"]);
+        // The content header has to fit into one frame.
+        let mut recorded_keys = published_with.clone();
+        recorded_keys[0] = message.short_routing_key();
         let death = XDeathEntry {
             queue: &dead_letter_target.queue.name,
             reason: dead_letter.reason,
             time_secs: dead_letter.at_ms / 1_000,
             exchange: message.exchange(),
-            routing_keys: &published_with,
+            routing_keys: &recorded_keys,
             expiration: properties.expiration().ok().flatten(),
         };
         let (header, x_death) = death.add_to(message.header(), message.is_dead_letter(), &before);
@@ -76,6 +80,7 @@ impl<'a> OutgoingMessage<'a> {
             header,
             routing_keys,
             x_death: Some(x_death),
+            is_repeated: message.is_dead_letter() && !is_caused_by_client(dead_letter.reason),
             doublings: if is_caused_by_client(dead_letter.reason) {
                 0
             } else {
@@ -84,9 +89,9 @@ impl<'a> OutgoingMessage<'a> {
         }
     }
 
-    /// Returns true if dead-lettering has copied the message before, without a client in between.
-    pub(super) fn is_copy(&self) -> bool {
-        self.doublings > 0
+    /// Returns true if the message was dead-lettered before, without a client in between.
+    pub(super) fn is_repeated(&self) -> bool {
+        self.is_repeated
     }
 
     /// Records the number of target queues. Returns false if they would exceed
@@ -108,7 +113,10 @@ impl<'a> OutgoingMessage<'a> {
         let mut keys = self.routing_keys.iter().copied();
         let routing_key = routing_text(keys.next().unwrap_or_default());
         let texts: Vec<_> = keys.map(routing_text).collect();
-        let further_keys: Vec<_> = texts.iter().map(|key| &**key).collect();
+        let mut further_keys: Vec<_> = texts.iter().map(|key| &**key).collect();
+        // Each repetition of a key would add its queues to the routes again.
+        further_keys.sort_unstable();
+        further_keys.dedup();
         let envelope = Envelope {
             exchange: &self.dead_letter_target.exchange,
             routing_key: &routing_key,
@@ -163,6 +171,7 @@ impl<'a> OutgoingMessage<'a> {
             priority: properties.priority().ok().flatten(),
             dead_letter: self.x_death.is_some() || self.message.is_dead_letter(),
             doublings: self.doublings,
+            extensions: self.message.extensions(),
             ..Attributes::default()
         };
         attributes_for(
@@ -205,7 +214,8 @@ fn routing_keys<'a>(
     let all: Vec<_> = core::iter::once(message.routing_key())
         .chain(further)
         .collect();
-    if message.is_dead_letter() && !before.newest_routing_keys().eq(all.iter().copied()) {
+    let recorded = before.newest_routing_keys().map(short_key);
+    if message.is_dead_letter() && !recorded.eq(all.iter().copied().map(short_key)) {
         return Vec::from([message.routing_key()]);
     }
     all

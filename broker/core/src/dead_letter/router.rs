@@ -8,8 +8,8 @@ use super::outgoing::OutgoingMessage;
 use super::partial_delivery::PartialDeliveries;
 use super::target::TargetCache;
 use crate::identity::{ChannelKey, ConnectionId, QueueId, ShardId};
-use crate::queue::{DeadLetter, Event, PositionRange, Receipt, Settlement, ShardInput};
-use crate::shard_inputs::{BatchKind, Parts, ShardInputs};
+use crate::queue::{BatchKind, DeadLetter, Event, PositionRange, Receipt, Settlement, ShardInput};
+use crate::shard_inputs::{Parts, ShardInputs, bytes_per_queue};
 use crate::topology::{Route, Routes, Topology};
 
 /// Dependencies of the router.
@@ -18,20 +18,27 @@ pub struct RouterContext<'a> {
     pub topology: &'a Topology,
     /// Returns random bits for exchanges that choose queues at random.
     pub random: &'a mut dyn FnMut() -> u128,
-    /// Memory for copies of messages with several target queues.
-    pub copies: CopyMemory,
+    /// Returns whether there is room for a message that grows, and reserves it. Otherwise the message returns to its
+    /// queue, which retries later.
+    pub reserve: &'a mut dyn FnMut(&Growth<'_>) -> bool,
 }
 
-/// Memory for copies of dead letters. A message with a single target queue needs no further memory.
+/// The bytes that a message needs in its next queues beyond those that it frees in its source queue. A message grows
+/// by its header `x-death`, and by each further queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CopyMemory {
-    /// There is enough.
-    Plenty,
-    /// There is little. Messages that dead-lettering has copied before return to their queues, which
-    /// retry later.
-    Low,
-    /// There is none. All messages that need copies return to their queues.
-    Exhausted,
+pub struct Growth<'a> {
+    /// Growth of the queues' sizes. The message counts once for each queue.
+    pub stored_bytes: u64,
+    /// Estimated growth of the memory.
+    pub memory_bytes: u64,
+    /// The part of it that several queues need for their lists of messages. It cannot go to disk.
+    pub queue_bytes: u64,
+    /// The next queues.
+    pub targets: &'a [Route],
+    /// The message was a dead letter before, and no consumer has rejected it since.
+    pub is_repeated: bool,
+    /// The number of the message, see [`DeadLetterRouter::is_in_flight`].
+    pub number: u64,
 }
 
 /// State machine for all messages between two queues. Its size is bounded by the number of messages
@@ -130,7 +137,12 @@ impl DeadLetterRouter {
         self.in_flight_messages.len()
     }
 
-    /// Bytes of publishes since the last call. A message counts once for each target shard.
+    /// Returns true until all next queues have answered the message with this [`Growth::number`].
+    pub fn is_in_flight(&self, number: u64) -> bool {
+        self.in_flight_messages.contains_key(&number)
+    }
+
+    /// Bytes of publishes since the last call, see [`PublishBatch::size`](crate::queue::PublishBatch::size).
     pub fn take_published(&mut self) -> u64 {
         core::mem::take(&mut self.published)
     }
@@ -162,16 +174,8 @@ impl DeadLetterRouter {
             .filter(|route| !outgoing.is_cycle(route, context.topology))
             .copied()
             .collect();
-        let may_copy = match context.copies {
-            CopyMemory::Plenty => true,
-            CopyMemory::Low => !outgoing.is_copy(),
-            CopyMemory::Exhausted => false,
-        };
         if !outgoing.multiply(targets.len()) {
             targets.clear();
-        }
-        if targets.len() > 1 && !may_copy {
-            return self.return_to_queue(source);
         }
         // With `at-least-once`, the message waits until its exchange has a queue for it.
         if targets.is_empty() && dead_letter_target.at_least_once {
@@ -190,10 +194,29 @@ impl DeadLetterRouter {
             return self.acknowledge(source);
         }
         let parts = outgoing.parts(&self.routes);
+        let persistent = outgoing.is_persistent(context.topology);
+        let before = dead_letter.message.size() as u64;
+        let after = parts.len() as u64;
+        let per_queue = bytes_per_queue(parts.attributes.priority, targets.len());
+        let queue_bytes = (targets.len() * per_queue) as u64;
+        let growth = Growth {
+            stored_bytes: (after * targets.len() as u64).saturating_sub(before),
+            memory_bytes: queue_bytes + bytes_in_memory(&targets, persistent, after),
+            queue_bytes,
+            targets: &targets,
+            is_repeated: outgoing.is_repeated(),
+            number: self.last_in_flight + 1,
+        };
+        if growth.stored_bytes > 0 && !(context.reserve)(&growth) {
+            if let Some(accepted) = accepted {
+                self.partial_deliveries.insert(source, accepted);
+            }
+            return self.return_to_queue(source);
+        }
         self.publish(
             InFlight::new(source, dead_letter_target.at_least_once, accepted),
             &targets,
-            outgoing.is_persistent(context.topology),
+            persistent,
             parts,
         );
     }
@@ -207,10 +230,11 @@ impl DeadLetterRouter {
         parts: Parts<'_>,
     ) {
         self.last_in_flight += 1;
+        let bytes_before = self.shards.publish_bytes();
+        let payload = self.shards.payload(parts, targets.len());
         for group in targets.chunk_by(|a, b| !in_flight.is_retry && a.shard == b.shard) {
             for (kind, queues) in BatchKind::split(group, persistent) {
                 self.last_publish += 1;
-                self.published += parts.len() as u64;
                 in_flight.unconfirmed += 1;
                 let connection = ConnectionId::NODE;
                 let receipt = Receipt {
@@ -223,7 +247,7 @@ impl DeadLetterRouter {
                 let queues: Vec<QueueId> = queues.collect();
                 let shard = group[0].shard;
                 self.shards
-                    .publish(shard, kind, queues.iter().copied(), parts, Some(receipt));
+                    .publish(shard, kind, queues.iter().copied(), &payload, Some(receipt));
                 let queues = if in_flight.at_least_once {
                     queues
                 } else {
@@ -238,6 +262,7 @@ impl DeadLetterRouter {
                 );
             }
         }
+        self.published += (self.shards.publish_bytes() - bytes_before) as u64;
         self.in_flight_messages
             .insert(self.last_in_flight, in_flight);
     }
@@ -254,10 +279,11 @@ impl DeadLetterRouter {
             };
             let in_flight = entry.get_mut();
             in_flight.unconfirmed -= 1;
-            in_flight.refused |= !confirmed;
-            in_flight
-                .accepted
-                .extend(publish.queues.iter().filter(|_| confirmed));
+            if confirmed {
+                in_flight.accepted.extend(publish.queues.iter());
+            } else {
+                in_flight.refused = true;
+            }
             if in_flight.unconfirmed == 0 {
                 let in_flight = entry.remove();
                 self.complete(in_flight);
@@ -302,11 +328,20 @@ impl DeadLetterRouter {
     }
 }
 
+/// Returns the memory that a message of `bytes` needs for itself in `targets`. The bytes of a logged message are not in memory.
+/// Those of another one count in full, because the source queue may share its copy with other queues, or have it on disk.
+fn bytes_in_memory(targets: &[Route], persistent: bool, bytes: u64) -> u64 {
+    let mut batches = BatchKind::split(targets, persistent);
+    let is_logged = batches.all(|(kind, _)| kind == BatchKind::Logged);
+    if is_logged { 0 } else { bytes }
+}
+
 impl InFlight {
     /// Creates a message in flight. `accepted` contains the queues that accepted the message in
     /// earlier attempts.
     fn new(source: Source, at_least_once: bool, accepted: Option<Vec<QueueId>>) -> Self {
-        let (is_retry, accepted) = (accepted.is_some(), accepted.unwrap_or_default());
+        let is_retry = accepted.is_some();
+        let accepted = accepted.unwrap_or_default();
         Self {
             source,
             at_least_once,

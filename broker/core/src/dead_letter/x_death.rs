@@ -153,11 +153,11 @@ impl XDeath {
 
     /// Routing keys of the newest entry.
     pub(super) fn newest_routing_keys(&self) -> impl Iterator<Item = &[u8]> {
-        let keys = self
-            .iter()
+        self.iter()
             .next()
-            .and_then(|death| death.get("routing-keys").ok().flatten()?.as_array());
-        keys.into_iter().flat_map(routing_keys_in)
+            .and_then(|death| death.get("routing-keys").ok().flatten()?.as_array())
+            .into_iter()
+            .flat_map(routing_keys_in)
     }
 
     fn array(&self) -> Array<'_> {
@@ -173,7 +173,8 @@ impl XDeath {
     /// Returns the array with `death` added or counted. Removes the oldest entries beyond
     /// `max_bytes`.
     fn with(&self, death: &XDeathEntry<'_>, max_bytes: usize) -> Self {
-        let (mut bytes, mut is_truncated) = (Vec::new(), false);
+        let mut bytes = Vec::new();
+        let mut is_truncated = false;
         let mut array = ArrayBuilder::new(&mut bytes);
         match self.iter().find(|entry| death.is_counted_by(*entry)) {
             Some(before) => array.table(|table| count_up(before, table)),

@@ -12,7 +12,7 @@
 use core::array;
 
 /// Number of age groups.
-const AGES: usize = 31;
+pub(super) const AGES: usize = 31;
 
 /// Age groups per timeout. A message times out at most 1/16 of the timeout late.
 const AGES_PER_TIMEOUT: u64 = 16;
@@ -36,22 +36,15 @@ pub(super) struct AckTimeout {
     ages: [Age; AGES],
     /// Index of the current group.
     now: usize,
-    /// Number of messages that wait in the session. `since_ms` is the time of the first one or of
-    /// the last recall.
-    deferred: Age,
 }
 
 impl AckTimeout {
-    /// Group index of messages that wait in the session. Their timeout has not started.
-    pub(super) const UNSENT: u32 = AGES as u32;
-
     /// Creates a timeout in milliseconds.
     pub(super) fn new(timeout_ms: u64) -> Self {
         Self {
             timeout_ms,
             ages: array::from_fn(|_| Age::default()),
             now: 0,
-            deferred: Age::default(),
         }
     }
 
@@ -71,29 +64,8 @@ impl AckTimeout {
 
     /// Removes a message from its group.
     pub(super) fn release(&mut self, age: u32) {
-        let age = self
-            .ages
-            .get_mut(age as usize)
-            .unwrap_or(&mut self.deferred);
+        let age = &mut self.ages[age as usize];
         age.held = age.held.saturating_sub(1);
-    }
-
-    /// Adds a message that waits in the session.
-    pub(super) fn defer(&mut self, now_ms: u64) {
-        if self.deferred.held == 0 {
-            self.deferred.since_ms = now_ms;
-        }
-        self.deferred.held += 1;
-    }
-
-    /// Returns the time at which to recall messages from the session.
-    pub(super) fn recall_at(&self) -> Option<u64> {
-        (self.deferred.held > 0).then(|| self.deadline_from(self.deferred.since_ms))
-    }
-
-    /// Restarts the recall period.
-    pub(super) fn recall(&mut self, now_ms: u64) {
-        self.deferred.since_ms = now_ms;
     }
 
     /// Restarts the timeout of all messages.
@@ -157,27 +129,6 @@ mod tests {
         assert_eq!(ack_timeout.deadline(), Some(1_500 + 1_600 + 99));
         ack_timeout.release(second);
         assert_eq!(ack_timeout.deadline(), None);
-    }
-
-    #[test]
-    fn unsent_messages_have_their_own_deadline() {
-        let mut ack_timeout = AckTimeout::new(1_600);
-        assert_eq!(ack_timeout.recall_at(), None);
-        ack_timeout.defer(1_000);
-        ack_timeout.defer(1_500);
-        ack_timeout.extend(1_500);
-        assert_eq!(
-            (ack_timeout.deadline(), ack_timeout.recall_at()),
-            (None, Some(1_000 + 1_600 + 99))
-        );
-        ack_timeout.recall(2_700);
-        ack_timeout.release(AckTimeout::UNSENT);
-        assert_eq!(ack_timeout.recall_at(), Some(2_700 + 1_600 + 99));
-        ack_timeout.release(AckTimeout::UNSENT);
-        ack_timeout.release(AckTimeout::UNSENT);
-        assert_eq!(ack_timeout.recall_at(), None);
-        ack_timeout.defer(9_000);
-        assert_eq!(ack_timeout.recall_at(), Some(9_000 + 1_600 + 99));
     }
 
     #[test]

@@ -6,6 +6,7 @@ use alloc::collections::BTreeMap;
 use super::flow_control::CompletionRate;
 use super::{DeadLetterReason, DeadLettering, Delivery, Queue, QueueKind};
 use crate::identity::QueueId;
+use crate::limits::IMMEDIATE_SETTLEMENT_MILLIS;
 
 /// Counters since the creation of the queue or the start of the process. Their names follow
 /// RabbitMQ's `message_stats`.
@@ -147,6 +148,28 @@ pub struct QueueSample {
     pub stalled_ms: u64,
 }
 
+/// Counters of the first settlement after each time without unacknowledged messages.
+///
+/// That message has not waited behind others in its consumer's prefetch window. A consumer that acknowledges before its
+/// work therefore settles it immediately, however long its jobs are.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct FirstSettlements {
+    /// Those within [`IMMEDIATE_SETTLEMENT_MILLIS`] after the delivery.
+    pub immediate: u32,
+    /// The others.
+    pub later: u32,
+}
+
+impl FirstSettlements {
+    fn add(&mut self, millis: u64) {
+        if millis <= IMMEDIATE_SETTLEMENT_MILLIS {
+            self.immediate = self.immediate.wrapping_add(1);
+        } else {
+            self.later = self.later.wrapping_add(1);
+        }
+    }
+}
+
 /// Activity of one queue. `None` until the first use after the start of the process, because a node
 /// may have many idle queues.
 #[derive(Debug, Default)]
@@ -171,6 +194,9 @@ struct ActivityRecord {
     unsettled_since_ms: u64,
     /// Acknowledged and rejected messages at the last update of `unsettled_since_ms`.
     settled: u64,
+    first_settlements: FirstSettlements,
+    /// Set while clients have settled no message since they last held none.
+    awaits_first_settlement: bool,
     /// Set if the shard has a baseline for the next sample.
     has_baseline: bool,
     completion_rate: CompletionRate,
@@ -221,6 +247,12 @@ impl Activity {
             .filter(|since| *since > 0)
     }
 
+    pub(super) fn first_settlements(&self) -> FirstSettlements {
+        self.0
+            .as_ref()
+            .map_or_else(FirstSettlements::default, |record| record.first_settlements)
+    }
+
     /// Returns the rate at which consumers complete messages.
     pub(super) fn completions_per_second(&self) -> u64 {
         self.0
@@ -260,9 +292,18 @@ impl ActivityRecord {
     /// messages.
     fn await_settlement(&mut self, unacked: u64, now_ms: u64) {
         let settled = self.counters.acknowledged + self.counters.rejected;
+        if self.awaits_first_settlement && settled != self.settled {
+            self.awaits_first_settlement = false;
+            self.first_settlements
+                .add(now_ms.saturating_sub(self.unsettled_since_ms));
+        }
         if unacked == 0 {
             self.unsettled_since_ms = 0;
-        } else if self.unsettled_since_ms == 0 || settled != self.settled {
+            self.awaits_first_settlement = false;
+        } else if self.unsettled_since_ms == 0 {
+            self.unsettled_since_ms = now_ms;
+            self.awaits_first_settlement = true;
+        } else if settled != self.settled {
             self.unsettled_since_ms = now_ms;
         }
         self.settled = settled;
@@ -298,8 +339,10 @@ impl Queue {
     /// Returns true if messages are ready and all consumers are at their limits. Streams never
     /// stall, because their consumers do not compete.
     pub(super) fn is_stalled(&self) -> bool {
-        let behind = self.features.as_ref();
-        let behind = behind.and_then(|features| Some(features.key_order.as_ref()?.behind()));
+        let behind = self
+            .features
+            .as_ref()
+            .and_then(|features| Some(features.key_order.as_ref()?.behind()));
         let ready = self.store.ready() > behind.unwrap_or(0);
         self.consumers.consumer_count() > 0 && self.stream.is_none() && ready
     }
@@ -317,7 +360,8 @@ impl Queue {
 
     /// Records activity after an input was handled.
     pub(super) fn record_activity(&mut self, now_ms: u64) {
-        let (stalled, unacked) = (self.is_stalled(), self.unacked());
+        let stalled = self.is_stalled();
+        let unacked = self.unacked();
         let record = self.activity.record();
         record.stalled(stalled, now_ms);
         record.await_settlement(unacked, now_ms);

@@ -103,7 +103,11 @@ impl Queue {
     /// Returns the priority in the store for the priority of a message.
     pub(super) fn level(&self, priority: Option<u8>) -> u8 {
         // Messages with the same key keep their order, whatever their priorities.
-        let priority = priority.filter(|_| self.settings.ordering_key.is_none());
+        let priority = if self.settings.ordering_key.is_some() {
+            None
+        } else {
+            priority
+        };
         match self.settings.kind {
             QueueKind::Quorum => priority.unwrap_or(QUORUM_PRIORITY).min(QUORUM_PRIORITY_MAX),
             QueueKind::Classic => priority.unwrap_or(0).min(self.settings.max_priority),
@@ -127,8 +131,8 @@ impl Queue {
         let time_ms = wait.map_or(0, |millis| arrival.time_ms.saturating_add(millis).max(1));
         let overhead = match (self.settings.max_length_bytes, &arrival.body) {
             (None, _) => 0,
-            (Some(_), Body::Log { .. }) => arrival.publish.overhead(),
             (Some(_), Body::Memory(message)) => (message.size() - message.body().len()) as u32,
+            (Some(_), _) => arrival.publish.overhead(),
         };
         Extra {
             time_ms,
@@ -139,7 +143,7 @@ impl Queue {
 
     /// Returns true if the queue must reject the message.
     fn is_full(&mut self, arrival: &Arrival<'_>, context: &mut QueueContext<'_>) -> bool {
-        let bytes = arrival.publish.len() as u64 - u64::from(arrival.publish.overhead());
+        let bytes = u64::from(arrival.publish.body_len);
         if self.settings.overflow == Overflow::DropHead || !self.would_overflow(bytes) {
             return false;
         }
@@ -172,9 +176,11 @@ impl Queue {
         attributes: &Attributes<'_>,
         context: &mut QueueContext<'_>,
     ) {
-        let key = attributes
-            .deduplication
-            .filter(|_| self.settings.deduplication.is_some());
+        let key = if self.settings.deduplication.is_some() {
+            attributes.deduplication
+        } else {
+            None
+        };
         if let (Some(key), Some(features)) = (key, &mut self.features) {
             features
                 .deduplication_cache
@@ -187,26 +193,25 @@ impl Queue {
             .map_or(0, |features| features.dead.waiting());
         let dead_letters_messages = self.settings.overflow == Overflow::RejectPublishDeadLetter
             && self.dead_letters_messages();
-        match key.filter(|_| arrival.is_logged()) {
-            key if dead_letters_messages && waiting < REFUSED_DEAD_LETTERS => {
-                let extra = self.extra(attributes, &arrival);
-                let position =
-                    self.store
-                        .push(self.level(attributes.priority), arrival.body, extra);
-                self.dead_letter(position, State::Ready, DeadLetterReason::MaxLength, context);
-                key.into_iter().for_each(|key| {
-                    context.settlements.forget_key(RefusedKey {
-                        key,
-                        number: attributes.number,
-                        message: None,
-                    })
+        let is_logged = arrival.is_logged();
+        if dead_letters_messages && waiting < REFUSED_DEAD_LETTERS {
+            let extra = self.extra(attributes, &arrival);
+            let position = self
+                .store
+                .push(self.level(attributes.priority), arrival.body, extra);
+            self.dead_letter(position, State::Ready, DeadLetterReason::MaxLength, context);
+            if is_logged && let Some(key) = key {
+                context.settlements.forget_key(RefusedKey {
+                    key,
+                    number: attributes.number,
+                    message: None,
                 });
             }
-            Some(key) => self.refuse_after_commit(key, arrival, attributes, context),
-            None if arrival.is_logged() => {
-                context.settlements.push_awaited(self.store.skip_sequence())
+        } else if is_logged {
+            match key {
+                Some(key) => self.refuse_after_commit(key, arrival, attributes, context),
+                None => context.settlements.push_awaited(self.store.skip_sequence()),
             }
-            None => {}
         }
     }
 

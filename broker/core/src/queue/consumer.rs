@@ -6,7 +6,9 @@ use bytes::Bytes;
 
 use super::statistics::{ConsumerStatistics, ConsumerStatus};
 use crate::identity::ConsumerKey;
-use crate::limits::{DELIVERY_CREDIT_BYTES, DELIVERY_CREDIT_MESSAGES, DELIVERY_CREDIT_MIN_BYTES};
+use crate::limits::{
+    DELIVERY_BYTES, DELIVERY_CREDIT_BYTES, DELIVERY_CREDIT_MESSAGES, DELIVERY_CREDIT_MIN_BYTES,
+};
 
 /// Options of a consumer (`basic.consume`).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -60,16 +62,11 @@ pub enum StreamOffset {
 pub(super) struct DeliveryRoom {
     /// Bytes that further deliveries may use.
     pub(super) free: u64,
-    /// Bytes that all deliveries may use.
-    pub(super) limit: u64,
 }
 
 impl Default for DeliveryRoom {
     fn default() -> Self {
-        Self {
-            free: u64::MAX,
-            limit: u64::MAX,
-        }
+        Self { free: u64::MAX }
     }
 }
 
@@ -87,19 +84,9 @@ impl DeliveryRoom {
         }
     }
 
-    /// Returns true if a message of `bytes` may be delivered now.
-    ///
-    /// A message can be larger than the limit. It then waits until half of the limit is free, so
-    /// that only one such message is on its way. Small messages never wait, because each consumer
-    /// has the smallest delivery credit in any case.
-    pub(super) fn admits(self, bytes: u32) -> bool {
-        let bytes = u64::from(bytes);
-        bytes <= self.free || bytes <= DELIVERY_CREDIT_MIN_BYTES || self.free >= self.limit / 2
-    }
-
     /// Uses room for a message.
     pub(super) fn record_delivery(&mut self, bytes: usize) {
-        self.free = self.free.saturating_sub(bytes as u64);
+        self.free = self.free.saturating_sub(bytes as u64 + DELIVERY_BYTES);
     }
 }
 
@@ -122,7 +109,7 @@ pub(super) struct Consumer {
     in_turn: bool,
     /// Set while the removal of the consumer waits for the log. It gets no more messages.
     leaving: bool,
-    /// Set after a recall, until the session grants credit. The consumer gets no messages.
+    /// Set while the channel of the consumer is at its prefetch limit. The consumer gets no messages.
     paused: bool,
     /// Set while the connection is drained. The consumer gets no messages.
     drained: bool,
@@ -188,8 +175,8 @@ impl Consumer {
         self.leaving = true;
     }
 
-    pub(super) fn pause(&mut self) {
-        self.paused = true;
+    pub(super) fn set_paused(&mut self, paused: bool) {
+        self.paused = paused;
     }
 
     pub(super) fn drain(&mut self, drained: bool) {
@@ -219,7 +206,6 @@ impl Consumer {
 
     /// Returns delivery credit of messages that were written to the socket.
     pub(super) fn return_credit(&mut self, messages: u32, bytes: u64) {
-        self.paused = false;
         self.unsent_messages = self.unsent_messages.saturating_sub(messages);
         self.unsent_bytes = self.unsent_bytes.saturating_sub(bytes);
     }

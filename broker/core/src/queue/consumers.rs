@@ -4,11 +4,12 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::ack_timeout::AckTimeout;
+use super::ack_timeout::{AGES, AckTimeout};
 use super::consumer::{Consumer, DeliveryRoom, Subscription};
+use super::number_table::NumberTable;
 use super::round_robin::RoundRobin;
 use super::statistics::{ConsumerStatistics, ConsumerStatus};
-use crate::identity::{ChannelKey, ConnectionId, ConsumerKey};
+use crate::identity::{ChannelKey, ClaimToken, ConnectionId, ConsumerKey};
 
 /// A channel that holds messages or has a consumer. The consumer is `None` after `basic.cancel` and
 /// for `basic.get`.
@@ -20,6 +21,8 @@ struct ConsumerEntry {
     consumer: Option<Consumer>,
     /// Set if the messages have an acknowledgement timeout.
     ack_timeout: Option<Box<AckTimeout>>,
+    /// Set if the client can claim the messages after a reconnect.
+    token: Option<ClaimToken>,
 }
 
 /// Identifies the holder of a message in its slot. The lower [`NUMBER_BITS`] bits are the index of
@@ -28,7 +31,9 @@ pub(super) type HolderToken = u32;
 
 /// Allows 134 million holders, more than fit in memory.
 const NUMBER_BITS: u32 = 27;
-const _: () = assert!(AckTimeout::UNSENT < 1 << (u32::BITS - NUMBER_BITS));
+const _: () = assert!(AGES <= 1 << (u32::BITS - NUMBER_BITS));
+
+const HAS_ENTRY: &str = "an entry stays while it has a consumer or holds a message";
 
 /// Returns the index of the holder.
 fn number_of(token: HolderToken) -> u32 {
@@ -55,9 +60,7 @@ pub(super) enum DispatchMode {
 /// Consumers and holders of one queue. Messages refer to them by small numbers.
 #[derive(Debug, Default)]
 pub(super) struct Consumers {
-    /// Entries by number. Unused numbers are in `free`.
-    entries: Vec<ConsumerEntry>,
-    free: Vec<u32>,
+    entries: NumberTable<ConsumerEntry>,
     numbers: BTreeMap<ConsumerKey, u32>,
     consumers: usize,
     /// Sum of the entries' unacknowledged messages. Each input of the queue needs it.
@@ -68,34 +71,23 @@ pub(super) struct Consumers {
     round_robin: RoundRobin,
     /// The single active consumer.
     active: Option<u32>,
-    /// Lower bound for the next acknowledgement timeout or recall.
+    /// Lower bound for the next acknowledgement timeout.
     deadline: Option<u64>,
     /// Memory that deliveries may still use. The shard updates it before each dispatch.
     room: DeliveryRoom,
-    /// Set if the next message is too large for `room`. The shard then dispatches again soon.
-    waits_for_room: bool,
+    /// Tokens of the entries that were removed since [`Self::take_former_claimants`].
+    former_claimants: Vec<ClaimToken>,
 }
 
 impl Consumers {
     /// Begins a dispatch with the memory that deliveries may use.
     pub(super) fn set_room(&mut self, room: DeliveryRoom) {
-        (self.room, self.waits_for_room) = (room, false);
+        self.room = room;
     }
 
     /// Returns the memory that further deliveries may use.
     pub(super) fn room(&self) -> DeliveryRoom {
         self.room
-    }
-
-    /// Returns true if a message of `bytes` may be delivered now.
-    pub(super) fn has_room(&mut self, bytes: u32) -> bool {
-        self.waits_for_room = !self.room.admits(bytes);
-        !self.waits_for_room
-    }
-
-    /// Returns true if the last dispatch ended at a message that is too large for now.
-    pub(super) fn waits_for_room(&self) -> bool {
-        self.waits_for_room
     }
 
     /// Number of consumers.
@@ -108,6 +100,11 @@ impl Consumers {
         self.numbers.len()
     }
 
+    /// Returns true if a consumer or another holder has this number.
+    pub(super) fn contains(&self, number: u32) -> bool {
+        self.entries.get(number).is_some()
+    }
+
     /// Number of unacknowledged messages.
     pub(super) fn held(&self) -> u64 {
         self.held
@@ -115,11 +112,10 @@ impl Consumers {
 
     /// Keys of the consumers, ascending.
     pub(super) fn consumer_keys(&self) -> impl Iterator<Item = ConsumerKey> {
-        let consumers = self
-            .numbers
+        self.numbers
             .iter()
-            .filter(|(_, number)| self.entry(**number).consumer.is_some());
-        consumers.map(|(key, _)| *key)
+            .filter(|(_, number)| self.entry(**number).consumer.is_some())
+            .map(|(key, _)| *key)
     }
 
     pub(super) fn has_exclusive_consumer(&self) -> bool {
@@ -132,9 +128,10 @@ impl Consumers {
         if self.consumers != 1 {
             return None;
         }
-        let exclusive =
-            |holder: &&ConsumerEntry| holder.consumer.as_ref().is_some_and(Consumer::is_exclusive);
-        self.entries.iter().find(exclusive).map(|holder| holder.key)
+        self.entries
+            .values()
+            .find(|holder| holder.consumer.as_ref().is_some_and(Consumer::is_exclusive))
+            .map(|holder| holder.key)
     }
 
     /// Returns the single active consumer.
@@ -183,12 +180,9 @@ impl Consumers {
             held: 0,
             consumer: None,
             ack_timeout: None,
+            token: None,
         };
-        let number = self.free.pop().unwrap_or(self.entries.len() as u32);
-        match self.entries.get_mut(number as usize) {
-            Some(entry) => *entry = holder,
-            None => self.entries.push(holder),
-        }
+        let number = self.entries.insert(holder);
         self.numbers.insert(key, number);
         number
     }
@@ -197,22 +191,114 @@ impl Consumers {
     pub(super) fn subscribe(&mut self, key: ConsumerKey, subscription: Subscription) -> u32 {
         let number = self.number(key);
         self.end_consumer(number);
-        let timeout = subscription
-            .consumer_timeout
-            .filter(|_| !subscription.no_ack);
+        let timeout = if subscription.no_ack {
+            None
+        } else {
+            subscription.consumer_timeout
+        };
         let consumer = Consumer::new(subscription);
-        self.round_robin.push_back(number, consumer.priority());
+        let priority = consumer.priority();
         let holder = self.entry_mut(number);
         holder.consumer = Some(consumer);
-        holder.ack_timeout = timeout.map(|millis| Box::new(AckTimeout::new(millis)));
+        let has_claimed = holder.held > 0;
+        if !has_claimed {
+            holder.ack_timeout = timeout.map(|millis| Box::new(AckTimeout::new(millis)));
+        }
+        if !has_claimed || !self.resume_active(number) {
+            self.round_robin.push_back(number, priority);
+        }
         self.consumers += 1;
         self.activate();
         number
     }
 
+    /// Makes a consumer with claimed messages the single active one, as it was before its reconnect. Returns false if the queue
+    /// needs none, or if the active one holds messages, too.
+    fn resume_active(&mut self, number: u32) -> bool {
+        if !matches!(self.dispatch_mode, DispatchMode::SingleActive { .. }) {
+            return false;
+        }
+        if let Some(active) = self.active {
+            let holder = self.entry(active);
+            match &holder.consumer {
+                Some(consumer) if holder.held == 0 => {
+                    self.round_robin.push_front(active, consumer.priority());
+                }
+                _ => return false,
+            }
+        }
+        self.active = Some(number);
+        true
+    }
+
+    /// Gives a holder its token, and adds its entry if there is none.
+    pub(super) fn add_claimant(&mut self, key: ConsumerKey, token: ClaimToken) {
+        let number = self.number(key);
+        let former = self.entry_mut(number).token.replace(token);
+        self.former_claimants.extend(former);
+    }
+
+    /// Returns whether the holder with this number can claim its messages.
+    #[inline]
+    pub(super) fn has_token(&self, number: u32) -> bool {
+        self.entry(number).token.is_some()
+    }
+
+    /// Returns whether a holder can claim its messages.
+    pub(super) fn is_claimant(&self, key: ConsumerKey) -> bool {
+        let number = self.numbers.get(&key);
+        number.is_some_and(|number| self.has_token(*number))
+    }
+
+    /// Returns up to `count` claimants of a connection that hold messages.
+    pub(super) fn holding_claimants(
+        &self,
+        connection: ConnectionId,
+        count: usize,
+    ) -> Vec<(ConsumerKey, ClaimToken)> {
+        self.keys_of(connection)
+            .map(|(_, number)| self.entry(*number))
+            .filter(|holder| holder.held > 0)
+            .filter_map(|holder| Some((holder.key, holder.token?)))
+            .take(count)
+            .collect()
+    }
+
+    /// Ends the consumer of a holder, and separates the holder from its connection. Returns its new key, or `None` if it holds
+    /// no message and is removed.
+    pub(super) fn disconnect(&mut self, key: ConsumerKey) -> Option<ConsumerKey> {
+        self.unsubscribe(key);
+        let number = self.numbers.remove(&key)?;
+        let holder = self.entry_mut(number);
+        holder.ack_timeout = None;
+        holder.key = ConsumerKey {
+            connection: ConnectionId::FAILED,
+            channel: 1,
+            serial: number,
+        };
+        let key = holder.key;
+        self.numbers.insert(key, number);
+        Some(key)
+    }
+
+    /// Removes a holder that has neither messages nor a consumer.
+    pub(super) fn remove_if_idle(&mut self, key: ConsumerKey) {
+        if let Some(number) = self.numbers.get(&key).copied() {
+            self.free_if_idle(number);
+        }
+    }
+
+    /// Takes the tokens of the holders that were removed since the last call.
+    pub(super) fn take_former_claimants(&mut self) -> Vec<ClaimToken> {
+        core::mem::take(&mut self.former_claimants)
+    }
+
     /// Stops deliveries to consumers whose removal waits for the log.
     pub(super) fn stop_deliveries(&mut self, leaves: impl Fn(&ConsumerKey) -> bool) {
-        let leaving = self.entries.iter_mut().filter(|holder| leaves(&holder.key));
+        let leaving = self
+            .entries
+            .values_mut()
+            .filter(|holder| leaves(&holder.key));
         leaving
             .filter_map(|holder| holder.consumer.as_mut())
             .for_each(Consumer::stop_deliveries);
@@ -267,9 +353,10 @@ impl Consumers {
             self.take_consumer(number);
             held += u64::from(self.entry(number).held);
         }
-        let entries = &self.entries;
-        self.round_robin
-            .remove_all(|number| entries[number as usize].consumer.is_none());
+        self.round_robin.remove_all(|number| {
+            let holder = self.entries.get(number);
+            holder.is_none_or(|holder| holder.consumer.is_none())
+        });
         self.activate();
         held
     }
@@ -293,6 +380,16 @@ impl Consumers {
         if let Some(number) = self.numbers.get(&key).copied() {
             if let Some(consumer) = &mut self.entry_mut(number).consumer {
                 consumer.return_credit(messages, bytes);
+            }
+            self.rejoin_turn(number);
+        }
+    }
+
+    /// Stops or resumes deliveries to a consumer.
+    pub(super) fn set_paused(&mut self, key: ConsumerKey, paused: bool) {
+        if let Some(number) = self.numbers.get(&key).copied() {
+            if let Some(consumer) = &mut self.entry_mut(number).consumer {
+                consumer.set_paused(paused);
             }
             self.rejoin_turn(number);
         }
@@ -379,7 +476,7 @@ impl Consumers {
 
     /// Records a delivery of `bytes` to the consumer and returns its key.
     pub(super) fn record_delivery(&mut self, number: u32, bytes: usize) -> ConsumerKey {
-        let holder = &mut self.entries[number as usize];
+        let holder = self.entries.get_mut(number).expect(HAS_ENTRY);
         let key = holder.key;
         if let Some(consumer) = &mut holder.consumer {
             let needs_ack = !consumer.no_ack();
@@ -402,7 +499,7 @@ impl Consumers {
         key
     }
 
-    /// Records a message for `basic.get` with an acknowledgement timeout in milliseconds, and
+    /// Records a message for `basic.get` or a claim with an acknowledgement timeout in milliseconds, and
     /// returns its token.
     pub(super) fn record_get(
         &mut self,
@@ -423,7 +520,7 @@ impl Consumers {
     /// Returns the token for a message that the holder receives now, and starts its acknowledgement
     /// timeout.
     pub(super) fn start_holding(&mut self, number: u32, now_ms: u64) -> HolderToken {
-        let Some(ack_timeout) = &mut self.entries[number as usize].ack_timeout else {
+        let Some(ack_timeout) = &mut self.entry_mut(number).ack_timeout else {
             return number;
         };
         let age = ack_timeout.start(now_ms);
@@ -433,28 +530,6 @@ impl Consumers {
                 .map_or(deadline, |before| before.min(deadline)),
         );
         number | age << NUMBER_BITS
-    }
-
-    /// Starts the acknowledgement timeout of a message that was `sent`, or pauses it. Returns the
-    /// new token.
-    pub(super) fn set_ack_timer(
-        &mut self,
-        token: HolderToken,
-        sent: bool,
-        now_ms: u64,
-    ) -> HolderToken {
-        let number = number_of(token);
-        let Some(ack_timeout) = &mut self.entry_mut(number).ack_timeout else {
-            return token;
-        };
-        ack_timeout.release(token >> NUMBER_BITS);
-        if sent {
-            return self.start_holding(number, now_ms);
-        }
-        ack_timeout.defer(now_ms);
-        let recall_at = ack_timeout.recall_at();
-        self.deadline = [self.deadline, recall_at].into_iter().flatten().min();
-        number | AckTimeout::UNSENT << NUMBER_BITS
     }
 
     /// Records that a message was settled or requeued.
@@ -487,7 +562,9 @@ impl Consumers {
     /// Records that `channel` settled up to `count` messages of a holder, and returns the actual
     /// number.
     pub(super) fn release_count(&mut self, number: u32, count: u32, channel: ChannelKey) -> u32 {
-        let holder = self.entry_mut(number);
+        let Some(holder) = self.entries.get_mut(number) else {
+            return 0;
+        };
         if holder.held == 0 || holder.key.on_channel() != channel {
             return 0;
         }
@@ -511,10 +588,8 @@ impl Consumers {
     pub(super) fn extend(&mut self, channel: ChannelKey, now_ms: u64) {
         for number in self.of_connection(channel.connection) {
             let holder = self.entry_mut(number);
-            if let Some(ack_timeout) = holder
-                .ack_timeout
-                .as_mut()
-                .filter(|_| holder.key.on_channel() == channel)
+            if holder.key.on_channel() == channel
+                && let Some(ack_timeout) = &mut holder.ack_timeout
             {
                 ack_timeout.extend(now_ms);
             }
@@ -523,7 +598,7 @@ impl Consumers {
 
     /// Restarts all acknowledgement timeouts.
     pub(super) fn extend_all(&mut self, now_ms: u64) {
-        let holders = self.entries.iter_mut();
+        let holders = self.entries.values_mut();
         holders
             .filter_map(|holder| holder.ack_timeout.as_mut())
             .for_each(|ack_timeout| ack_timeout.extend(now_ms));
@@ -539,48 +614,21 @@ impl Consumers {
         if self.deadline.is_none_or(|at| at > now_ms) {
             return Vec::new();
         }
-        let (mut timed_out, mut next) = (Vec::new(), None);
+        let mut timed_out = Vec::new();
+        let mut next = None;
         for (key, number) in &self.numbers {
             match &self.entry(*number).ack_timeout {
                 Some(ack_timeout) if ack_timeout.deadline().is_some_and(|at| at <= now_ms) => {
                     timed_out.push(*key)
                 }
                 Some(ack_timeout) => {
-                    next = [next, ack_timeout.deadline(), ack_timeout.recall_at()]
-                        .into_iter()
-                        .flatten()
-                        .min()
+                    next = [next, ack_timeout.deadline()].into_iter().flatten().min()
                 }
                 None => {}
             }
         }
         self.deadline = next;
         timed_out
-    }
-
-    /// Returns consumers whose messages have waited in the session for the whole timeout. They get
-    /// no messages until their session grants credit. Call this method before [`Self::timed_out`].
-    pub(super) fn recall(&mut self, now_ms: u64) -> Vec<ConsumerKey> {
-        let mut recalled = Vec::new();
-        if self.deadline.is_none_or(|at| at > now_ms) {
-            return recalled;
-        }
-        for (key, number) in &self.numbers {
-            let ConsumerEntry {
-                ack_timeout: Some(ack_timeout),
-                consumer: Some(consumer),
-                ..
-            } = &mut self.entries[*number as usize]
-            else {
-                continue;
-            };
-            if ack_timeout.recall_at().is_some_and(|at| at <= now_ms) {
-                ack_timeout.recall(now_ms);
-                consumer.pause();
-                recalled.push(*key);
-            }
-        }
-        recalled
     }
 
     /// Removes a consumer and returns the number of its unacknowledged messages.
@@ -607,10 +655,12 @@ impl Consumers {
         }
     }
 
-    /// Adds a consumer to the round-robin order again if it can take a message.
+    /// Adds a consumer to the round-robin order again if it still exists and can take a message.
     pub(super) fn rejoin_turn(&mut self, number: u32) {
         let room = self.room;
-        let holder = self.entry_mut(number);
+        let Some(holder) = self.entries.get_mut(number) else {
+            return;
+        };
         let held = holder.held;
         if let Some(priority) = holder
             .consumer
@@ -659,8 +709,9 @@ impl Consumers {
         let holder = self.entry(number);
         if holder.held == 0 && holder.consumer.is_none() {
             let key = holder.key;
+            self.former_claimants.extend(holder.token);
             self.numbers.remove(&key);
-            self.free.push(number);
+            self.entries.remove(number);
         }
     }
 
@@ -683,15 +734,16 @@ impl Consumers {
 
     /// Returns the channel that holds a message.
     #[cfg(test)]
-    pub(super) fn channel_of(&self, token: HolderToken) -> ChannelKey {
-        self.entry(number_of(token)).key.on_channel()
+    pub(super) fn channel_of(&self, token: HolderToken) -> Option<ChannelKey> {
+        let holder = self.entries.get(number_of(token))?;
+        Some(holder.key.on_channel())
     }
 
     fn entry(&self, number: u32) -> &ConsumerEntry {
-        &self.entries[number as usize]
+        self.entries.get(number).expect(HAS_ENTRY)
     }
 
     fn entry_mut(&mut self, number: u32) -> &mut ConsumerEntry {
-        &mut self.entries[number as usize]
+        self.entries.get_mut(number).expect(HAS_ENTRY)
     }
 }

@@ -3,9 +3,9 @@
 use alloc::collections::VecDeque;
 
 use super::activity::DeadLetterCounts;
+use crate::command::Message;
 use crate::identity::QueueId;
 use crate::limits::DEAD_LETTERS_IN_FLIGHT_BYTES;
-use crate::message::Message;
 
 /// Estimated memory of a dead letter besides its message.
 const OVERHEAD_BYTES: u64 = 512;
@@ -26,6 +26,11 @@ impl DeadLetterBudget {
     /// the last one. Queues that wait have precedence.
     pub(super) fn has_room_for(&self, queue: QueueId) -> bool {
         self.has_room() && (self.waiting.is_empty() || self.turn == Some(queue))
+    }
+
+    /// Returns the bytes of the messages in flight.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     fn has_room(&self) -> bool {
@@ -75,7 +80,7 @@ mod tests {
     use super::*;
     use crate::ChannelKey;
     use crate::command::{Attributes, PublishHead};
-    use crate::limits::DEAD_LETTER_RETRY_MILLIS;
+    use crate::limits::{DEAD_LETTER_RETRY_MILLIS, DELIVERY_RETRY_MILLIS};
     use crate::queue::tests::{NOW, QUEUE, World};
 
     const QUEUES: u32 = 5;
@@ -118,8 +123,11 @@ mod tests {
         world.handle(ShardInput::Publish(PublishBatch {
             logged: false,
             commands,
+            linked: Vec::new(),
+            queue_bytes: 0,
             count,
             receipts: vec![],
+            copies: Vec::new(),
         }));
     }
 
@@ -171,6 +179,17 @@ mod tests {
             .filter_map(|id| seen.iter().position(|queue| *queue == QueueId(id)))
             .max();
         assert!(last_to_begin.is_some_and(|at| at < all / 2), "{seen:?}");
+    }
+
+    #[test]
+    fn large_dead_letters_wait_for_the_memory_of_the_node() {
+        let mut world = world();
+        world.log.free_memory = Some(0);
+        world.tick(NOW + 10);
+        assert_eq!(take_dead_letters(&mut world), []);
+        world.log.free_memory = Some(500 << 10);
+        world.tick(NOW + 10 + DELIVERY_RETRY_MILLIS);
+        assert_eq!(take_dead_letters(&mut world), [(QUEUE, 0)]);
     }
 
     /// Settles dead letters like the router: returns the messages of `undeliverable` and

@@ -140,8 +140,10 @@ impl DeduplicationCache {
 
     /// Keys of logged messages with their times, oldest first.
     pub(super) fn logged(&self) -> Vec<(u128, u64)> {
-        let keys = self.logged.order.values();
-        keys.filter_map(|key| Some((*key, self.logged.known.get(key)?.1)))
+        self.logged
+            .order
+            .values()
+            .filter_map(|key| Some((*key, self.logged.known.get(key)?.1)))
             .collect()
     }
 }

@@ -1,30 +1,46 @@
 //! Delivery of messages to consumers and to `basic.get`.
 
 use alloc::vec::Vec;
+use core::task::Poll;
 
 use super::activity::QueueCounters;
+use super::claim_window::ClaimWindow;
+use super::consumer::DeliveryRoom;
 use super::consumers::Consumers;
 use super::dead_letter_budget::DeadLetterBudget;
 use super::event::{Event, ShardOutput};
-use super::key_order::{KeyOrder, OrderingKey};
+use super::key_order::KeyOrder;
 use super::message_cache::MessageCache;
+use super::read_ahead::LogReads;
 use super::settlement_log::SettlementLog;
 use super::store::{AckMode, Body, FoundMessage, Recipient};
 use super::{Delivery, QueueId};
+use crate::body_reader::{BodyReader, MemoryPurpose};
+use crate::command::Message;
 use crate::identity::ConsumerKey;
-use crate::location::BodyReader;
-use crate::message::Message;
+use crate::limits::{CLAIM_TIMEOUT_MILLIS, DELIVERY_CREDIT_MIN_BYTES};
+use crate::location::Location;
+use crate::queue_settings::OrderingKey;
 
 /// Reads messages from the cache or from the log.
 pub(super) struct MessageSource<'a> {
     pub(super) message_cache: &'a mut MessageCache,
     pub(super) bodies: &'a mut dyn BodyReader,
+    /// The result of the last [`prepare`](Self::prepare).
+    prepared: Option<(Location, Option<Message>)>,
+    /// True if the queue has met a message that waits for its repair.
+    pub(super) awaits_repair: bool,
+    /// True if the queue has met a message that is too large for the memory of deliveries.
+    pub(super) awaits_memory: bool,
+    pub(super) reads: LogReads,
 }
 
 /// Dependencies of a queue while it handles an input.
 pub(super) struct QueueContext<'a> {
     /// Clock in milliseconds since the Unix epoch.
     pub(super) now_ms: u64,
+    /// See [`Shard::set_claim_timeout`](super::Shard::set_claim_timeout).
+    pub(super) claim_timeout: Option<u64>,
     pub(super) source: MessageSource<'a>,
     pub(super) out: &'a mut ShardOutput,
     /// Settlements to log.
@@ -32,15 +48,97 @@ pub(super) struct QueueContext<'a> {
     pub(super) budget: &'a mut DeadLetterBudget,
 }
 
-impl MessageSource<'_> {
-    /// Returns the message of `body`, or `None` if it was damaged in the log.
+impl QueueContext<'_> {
+    /// Returns the time until which a claimant that is missing from now on can return.
+    pub(super) fn claim_deadline(&self) -> u64 {
+        let timeout = self.claim_timeout.unwrap_or(CLAIM_TIMEOUT_MILLIS);
+        self.now_ms.saturating_add(timeout)
+    }
+}
+
+impl<'a> MessageSource<'a> {
+    pub(super) fn new(message_cache: &'a mut MessageCache, bodies: &'a mut dyn BodyReader) -> Self {
+        Self {
+            message_cache,
+            bodies,
+            prepared: None,
+            awaits_repair: false,
+            awaits_memory: false,
+            reads: LogReads::default(),
+        }
+    }
+
+    /// Returns whether a message of `bytes` may leave its queue now, see [`BodyReader::reserve`]. A small one needs no
+    /// reservation, because other limits bound their number.
+    #[inline]
+    pub(super) fn reserve(&mut self, bytes: u32, purpose: MemoryPurpose) -> bool {
+        u64::from(bytes) <= DELIVERY_CREDIT_MIN_BYTES || self.reserve_any(bytes, purpose)
+    }
+
+    /// Like [`Self::reserve`], for a consumer of `queue`. Each consumer has the smallest delivery credit in any case, so
+    /// small messages need a reservation, too, when no `room` is left.
+    #[inline]
+    pub(super) fn reserve_delivery(
+        &mut self,
+        bytes: u32,
+        queue: QueueId,
+        room: DeliveryRoom,
+    ) -> bool {
+        let purpose = MemoryPurpose::Delivery(queue);
+        if room.free == 0 {
+            return self.reserve_any(bytes, purpose);
+        }
+        self.reserve(bytes, purpose)
+    }
+
+    fn reserve_any(&mut self, bytes: u32, purpose: MemoryPurpose) -> bool {
+        let is_granted = self.bodies.reserve(bytes, purpose);
+        self.awaits_memory |= !is_granted && matches!(purpose, MemoryPurpose::Delivery(_));
+        is_granted
+    }
+
+    /// Reads a logged message before it leaves its queue, and keeps it for the next [`message`](Self::message). Returns false
+    /// if the message has to stay, because it waits for its repair.
+    pub(super) fn prepare(&mut self, location: Location) -> bool {
+        let message = self.read(location);
+        self.keep(location, message)
+    }
+
+    /// Like [`prepare`](Self::prepare), but also returns false if the read would wait for the disk.
+    pub(super) fn prepare_now(&mut self, location: Location) -> bool {
+        if let Some(message) = self.message_cache.message(location) {
+            return self.keep(location, Some(message));
+        }
+        match self.reads.read_now(location, self.bodies) {
+            Poll::Ready(message) => self.keep(location, message),
+            Poll::Pending => false,
+        }
+    }
+
+    #[inline]
+    fn keep(&mut self, location: Location, message: Option<Message>) -> bool {
+        if message.is_none() && self.bodies.awaits_repair(location) {
+            self.awaits_repair = true;
+            return false;
+        }
+        self.prepared = Some((location, message));
+        true
+    }
+
+    fn read(&mut self, location: Location) -> Option<Message> {
+        let cached = self.message_cache.message(location);
+        cached.or_else(|| self.reads.read(location, self.bodies))
+    }
+
+    /// Returns the message of `body`, or `None` if it was damaged on the disk.
     pub(super) fn message(&mut self, body: Body) -> Option<Message> {
         match body {
             Body::Memory(message) => Some(message),
-            Body::Log { location, .. } => {
-                let cached = self.message_cache.message(location);
-                cached.or_else(|| self.bodies.read(location))
-            }
+            Body::Paged(paged) => paged.read(),
+            Body::Log { location, .. } => match self.prepared.take() {
+                Some((prepared, message)) if prepared == location => message,
+                _ => self.read(location),
+            },
         }
     }
 
@@ -59,6 +157,7 @@ impl MessageSource<'_> {
             redelivered,
             delivery_count,
             offset: None,
+            sequence: None,
             message: self.message(body)?,
         })
     }
@@ -76,6 +175,12 @@ pub(super) struct RoundRobinRecipient<'a, 's> {
     pub(super) number: u32,
     /// Set if the current consumer needs no acknowledgements.
     pub(super) no_ack: bool,
+    /// Set if the queue has claimants.
+    pub(super) window: Option<&'a mut ClaimWindow>,
+    /// Set if messages that wait for the window would be dropped. They go out, although an immediate restart loses their claims.
+    pub(super) is_urgent: bool,
+    /// Sequence number of the current message, if its consumer can claim it.
+    pub(super) sequence: Option<u64>,
     pub(super) delivered: DeliveredCounts,
     /// Set if the queue has an ordering key.
     pub(super) order: Option<(&'a mut KeyOrder, OrderingKey)>,
@@ -115,9 +220,25 @@ impl DeliveredCounts {
 }
 
 impl Recipient for RoundRobinRecipient<'_, '_> {
-    fn next(&mut self, bytes: u32) -> Option<AckMode> {
+    fn next(&mut self, bytes: u32, logged: Option<(Location, u64)>) -> Option<AckMode> {
         let (number, no_ack) = self.consumers.next()?;
-        if !self.consumers.has_room(bytes) {
+        self.sequence = None;
+        if let (Some(window), Some((_, sequence))) = (&mut self.window, logged)
+            && self.consumers.has_token(number)
+        {
+            window.want(sequence);
+            if !window.contains(sequence) && !self.is_urgent {
+                return None;
+            }
+            self.sequence = Some(sequence);
+        }
+        if !self
+            .source
+            .reserve_delivery(bytes, self.queue, self.consumers.room())
+        {
+            return None;
+        }
+        if logged.is_some_and(|(location, _)| !self.source.prepare_now(location)) {
             return None;
         }
         (self.number, self.no_ack) = (number, no_ack);
@@ -129,8 +250,9 @@ impl Recipient for RoundRobinRecipient<'_, '_> {
     }
 
     fn take(&mut self, found: FoundMessage) {
-        let (position, redelivered) = (found.position, found.redelivered);
-        let delivery = match self.source.delivery(self.queue, found) {
+        let position = found.position;
+        let redelivered = found.redelivered;
+        let mut delivery = match self.source.delivery(self.queue, found) {
             Some(delivery) if self.admits(&delivery) => delivery,
             other => {
                 let consumer = self.consumers.record_delivery(self.number, 0);
@@ -144,6 +266,7 @@ impl Recipient for RoundRobinRecipient<'_, '_> {
                 });
             }
         };
+        delivery.sequence = self.sequence;
         self.delivered.messages += 1;
         self.delivered.no_ack += u64::from(self.no_ack);
         self.delivered.redelivered += u64::from(redelivered);
@@ -176,8 +299,9 @@ impl RoundRobinRecipient<'_, '_> {
 
     /// Returns false if the message has to wait for its ordering key.
     fn admits(&mut self, delivery: &Delivery) -> bool {
-        let order = self.order.as_mut();
-        order.is_none_or(|(order, by)| order.admit(delivery.position, &delivery.message, *by))
+        self.order
+            .as_mut()
+            .is_none_or(|(order, by)| order.admit(delivery.position, &delivery.message, *by))
     }
 }
 
@@ -193,8 +317,18 @@ pub(super) struct GetRecipient<'a, 's> {
 }
 
 impl Recipient for GetRecipient<'_, '_> {
-    fn next(&mut self, _: u32) -> Option<AckMode> {
-        self.ack_mode.take()
+    fn next(&mut self, bytes: u32, logged: Option<(Location, u64)>) -> Option<AckMode> {
+        let ack_mode = self.ack_mode.take()?;
+        if !self
+            .source
+            .reserve(bytes, MemoryPurpose::Delivery(self.queue))
+        {
+            return None;
+        }
+        if logged.is_some_and(|(location, _)| !self.source.prepare(location)) {
+            return None;
+        }
+        Some(ack_mode)
     }
 
     fn take(&mut self, found: FoundMessage) {

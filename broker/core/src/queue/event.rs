@@ -4,10 +4,10 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::Delivery;
-use crate::identity::{ConnectionId, ConsumerKey, QueueId};
+use crate::command::Message;
+use crate::identity::{ClaimToken, ConnectionId, ConsumerKey, QueueId};
 #[cfg(doc)]
 use crate::limits::STREAM_CONSUMERS;
-use crate::message::Message;
 
 /// An event of a shard for one connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,6 +34,10 @@ pub enum Event {
     },
     /// Answers a subscribe.
     Subscribed(ConsumerKey, Result<(), SubscribeError>),
+    /// Answers the claim of a holder, before [`Self::Subscribed`].
+    Claimed(ConsumerKey, ClaimAnswer),
+    /// Answers a sync.
+    Synced,
     /// Answers an unsubscribe.
     Unsubscribed(ConsumerKey),
     /// Answers a get. `None` if the queue is empty.
@@ -47,14 +51,25 @@ pub enum Event {
     /// The consumer exceeded the acknowledgement timeout and was removed. Its messages of this
     /// queue were requeued. Serial 0 stands for messages from `basic.get`.
     ConsumerTimedOut(ConsumerKey, QueueId),
-    /// The session must return the messages that it could not send to the client within the
-    /// acknowledgement timeout. The consumer gets new messages after the next
-    /// [`super::ShardInput::GrantCredit`].
-    Recalled(ConsumerKey),
+    /// Answers a pause. No delivery to the consumer follows.
+    ConsumerPaused(ConsumerKey),
+    /// Answers a resume, after the deliveries that were ready for the consumer.
+    ConsumerResumed(ConsumerKey),
     /// A message must go to the dead-letter exchange or leave a delayed queue. Only
     /// [`ConnectionId::NODE`] receives this event. The queue keeps the message until the router
     /// settles it.
     DeadLetter(DeadLetter),
+}
+
+/// The answer to a claim.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClaimAnswer {
+    /// The queue.
+    pub queue: QueueId,
+    /// The token for the next claim of these messages.
+    pub token: ClaimToken,
+    /// The position of each claimed message, or `None` if the claim does not get it. Empty if the queue does not exist.
+    pub positions: Vec<Option<u64>>,
 }
 
 /// The answer to `basic.get`.
@@ -142,6 +157,8 @@ pub struct ShardOutput {
     /// The queues of messages that were damaged in the log, once for each message. The queues have
     /// removed them.
     pub damaged: Vec<QueueId>,
+    /// Number of copies that the queues of subscribers have rejected, by queue.
+    pub dropped_copies: BTreeMap<QueueId, u64>,
 }
 
 impl ShardOutput {

@@ -4,10 +4,11 @@ use super::dead_letter_budget::DeadLetterBudget;
 use super::dispatch::QueueContext;
 use super::event::{DeadLetter, Event};
 use super::feature_state::PendingDeadLetter;
-use super::store::{FoundMessage, State, Transition};
+use super::store::{Body, FoundMessage, State, Transition};
 use super::{DeadLetterReason, DeadLettering, Overflow, Queue, QueueKind};
+use crate::body_reader::MemoryPurpose;
 use crate::identity::ConnectionId;
-use crate::limits::DEAD_LETTER_RETRY_MILLIS;
+use crate::limits::{DEAD_LETTER_RETRY_MILLIS, DELIVERY_RETRY_MILLIS};
 
 /// Holder token of messages that the dead-letter router has.
 pub(super) const HELD_BY_ROUTER: u32 = u32::MAX;
@@ -52,7 +53,8 @@ impl Queue {
         count: u64,
         context: &mut QueueContext<'_>,
     ) {
-        let (kind, dead_lettering) = (self.settings.kind, self.settings.dead_lettering);
+        let kind = self.settings.kind;
+        let dead_lettering = self.settings.dead_lettering;
         let counts = &mut context.budget.dead_letters;
         counts.add(kind, dead_lettering, reason, count);
     }
@@ -67,7 +69,9 @@ impl Queue {
         reason: DeadLetterReason,
         context: &mut QueueContext<'_>,
     ) {
-        self.finish_key(position);
+        if let Some(order) = self.key_order() {
+            order.start_dead_letter(position);
+        }
         // A deferred message was counted before it began to wait.
         if from != State::Deferred {
             self.count_dead_letters(reason, 1, context);
@@ -75,6 +79,7 @@ impl Queue {
         if !self.dead_letters_messages() {
             self.store
                 .transition(position, from, Transition::Removed, context.settlements);
+            self.finish_key(position);
         } else if self.can_leave(context.budget) {
             self.send_to_router(position, from, reason, context);
         } else if let Some(features) = &mut self.features
@@ -115,6 +120,25 @@ impl Queue {
             body,
             ..
         } = found;
+        let size = bytes.saturating_add(self.store.extra(position).overhead);
+        if !context.source.reserve(size, MemoryPurpose::DeadLetter) {
+            let dead_letter = PendingDeadLetter {
+                position,
+                bytes,
+                reason,
+            };
+            return self.wait_for_memory(dead_letter, context);
+        }
+        if let Body::Log { location, .. } = body
+            && !context.source.prepare(location)
+        {
+            let dead_letter = PendingDeadLetter {
+                position,
+                bytes,
+                reason,
+            };
+            return self.schedule_retry(dead_letter, context);
+        }
         let Some(message) = context.source.message(body) else {
             return self.remove_damaged(position, context);
         };
@@ -128,7 +152,8 @@ impl Queue {
                 context.budget.reserve(&message),
             );
         }
-        let (queue, at_ms) = (self.id, context.now_ms);
+        let queue = self.id;
+        let at_ms = context.now_ms;
         let forward = DeadLetter {
             queue,
             position,
@@ -142,6 +167,47 @@ impl Queue {
             .send(ConnectionId::NODE, Event::DeadLetter(forward));
     }
 
+    /// Takes a large message back from the router until other dead letters have freed their memory.
+    fn wait_for_memory(&mut self, dead_letter: PendingDeadLetter, context: &mut QueueContext<'_>) {
+        let deferred = Transition::Deferred { redelivered: false };
+        self.store.transition(
+            dead_letter.position,
+            State::Held,
+            deferred,
+            context.settlements,
+        );
+        if let Some(features) = &mut self.features {
+            features
+                .dead
+                .pause(context.now_ms + DELIVERY_RETRY_MILLIS, dead_letter);
+        }
+    }
+
+    /// Deletes waiting dead letters if the router refuses them, because nothing else might ever free their space.
+    /// At-least-once dead letters stay.
+    pub(super) fn purge_refused_dead_letters(&mut self, context: &mut QueueContext<'_>) {
+        let Some(features) = &mut self.features else {
+            return;
+        };
+        if !features.dead.has_returned()
+            || self.settings.dead_lettering == DeadLettering::AtLeastOnce
+        {
+            return;
+        }
+        features.dead.resume(u64::MAX);
+        while let Some(dead_letter) = features.dead.pop_waiting() {
+            self.store.transition(
+                dead_letter.position,
+                State::Deferred,
+                Transition::Removed,
+                context.settlements,
+            );
+            if let Some(order) = &mut features.key_order {
+                order.finish(dead_letter.position);
+            }
+        }
+    }
+
     /// Schedules another attempt for a message that the router returned. It frees its budget until
     /// then.
     pub(super) fn retry_later(&mut self, position: u64, context: &mut QueueContext<'_>) {
@@ -151,6 +217,15 @@ impl Queue {
         let Some(dead_letter) = features.dead.finish(position, context.budget) else {
             return;
         };
+        self.schedule_retry(dead_letter, context);
+    }
+
+    /// Takes a message from the router until its next attempt.
+    fn schedule_retry(&mut self, dead_letter: PendingDeadLetter, context: &mut QueueContext<'_>) {
+        let Some(features) = &mut self.features else {
+            return;
+        };
+        let position = dead_letter.position;
         let deferred = Transition::Deferred { redelivered: false };
         if self
             .store
@@ -249,7 +324,8 @@ impl Queue {
     /// Drops the oldest messages of the lowest priority while the queue exceeds its length limits.
     /// Returns true if it dropped any. Messages stay if too many dead letters are in flight.
     pub(super) fn enforce_length(&mut self, context: &mut QueueContext<'_>) -> bool {
-        if self.settings.overflow != Overflow::DropHead {
+        // Messages that are held back count as ready, but may be with consumers. The queue would drop newer ones for them.
+        if self.settings.overflow != Overflow::DropHead || self.store.is_holding_back() {
             return false;
         }
         let mut dropped = false;
@@ -257,6 +333,11 @@ impl Queue {
             dropped = true;
         }
         dropped
+    }
+
+    /// Returns whether the queue is about to drop messages that it does not deliver now.
+    pub(super) fn drops_waiting_messages(&mut self, now_ms: u64) -> bool {
+        self.is_too_long() || self.store.heads().any(|(_, it)| it.is_expired(now_ms))
     }
 
     fn is_too_long(&self) -> bool {
@@ -272,19 +353,19 @@ impl Queue {
             .and_then(|features| features.dead.retry_at());
         let next = if self.settings.kind == QueueKind::Delayed {
             // Due messages without budget are handled when the budget is available.
-            let features = self
-                .features
+            self.features
                 .as_deref()
-                .filter(|features| !features.dead.awaits_budget && features.dead.has_room());
-            features
+                .filter(|features| !features.dead.awaits_budget && features.dead.has_room())
                 .and_then(|features| features.delayed.first())
                 .map(|(due, _)| *due)
         } else if !self.has_room_to_wait() {
             // The same applies to expired messages.
             None
         } else {
-            let due = self.key_order().and_then(|order| order.next_due());
-            let due = due.map(|position| self.store.extra(position));
+            let due = self
+                .key_order()
+                .and_then(|order| order.next_due())
+                .map(|position| self.store.extra(position));
             let heads = self.store.heads().map(|(_, extra)| extra);
             heads
                 .chain(due)

@@ -6,9 +6,10 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::dead_letter_budget::DeadLetterBudget;
 use super::deduplication::DeduplicationCache;
 use super::key_order::KeyOrder;
-use super::retry_delays::RetryDelays;
+use super::retry_delays::{LoggedDelays, RetryDelays};
 use super::{DeadLetterReason, DeadLettering, QueueKind, QueueSettings};
-use crate::limits::{DEAD_LETTERS_IN_FLIGHT, DEAD_LETTERS_WAITING};
+use crate::limits::{DEAD_LETTERS_IN_FLIGHT, DEAD_LETTERS_WAITING, DEAD_LETTERS_WAITING_MIN};
+use crate::spare_capacity::SpareCapacity;
 
 /// State of expiry, delays, retries, deduplication and dead-lettering.
 #[derive(Debug, Default)]
@@ -20,7 +21,7 @@ pub(super) struct FeatureState {
     pub(super) dead: PendingDeadLetters,
     pub(super) returning: RetryDelays,
     /// Ends of retry delays by sequence number, until the replay ends.
-    pub(super) replayed_delays: BTreeMap<u64, u64>,
+    pub(super) replayed_delays: LoggedDelays,
     /// Messages of a delayed queue: the due time and the position.
     pub(super) delayed: BTreeSet<(u64, u64)>,
     /// Number of rejected messages that stay until the commit of their rejection.
@@ -56,8 +57,12 @@ pub(super) struct PendingDeadLetters {
     bytes: u64,
     /// Part of `waiting` that counts towards the queue length.
     waiting_load: Load,
+    /// Time of the next attempt, while the first waiting message is too large for the free memory.
+    paused_until: Option<u64>,
     /// Set while the queue waits for the shard's budget.
     pub(super) awaits_budget: bool,
+    /// This queue's share of the shard's waiting dead letters. `None` until the shard has set it.
+    pub(super) waiting_share: Option<usize>,
 }
 
 /// Number and size of messages.
@@ -129,7 +134,10 @@ impl FeatureState {
 
     /// Returns the time at which an unused queue expires.
     pub(super) fn expires_at(&self, settings: &QueueSettings) -> Option<u64> {
-        let expires = settings.expires.filter(|_| !self.expired)?;
+        if self.expired {
+            return None;
+        }
+        let expires = settings.expires?;
         Some(self.used_at.saturating_add(expires))
     }
 
@@ -154,7 +162,8 @@ impl FeatureState {
 impl PendingDeadLetters {
     /// Returns true if another message can be in flight. Returned messages count until their retry.
     pub(super) fn has_room(&self) -> bool {
-        self.in_flight.len() + self.retrying.len() < DEAD_LETTERS_IN_FLIGHT
+        self.paused_until.is_none()
+            && self.in_flight.len() + self.retrying.len() < DEAD_LETTERS_IN_FLIGHT
     }
 
     /// Total number of messages.
@@ -179,7 +188,8 @@ impl PendingDeadLetters {
 
     /// Returns true if another expired message can wait outside the queue.
     pub(super) fn has_room_to_wait(&self) -> bool {
-        self.waiting.len() < DEAD_LETTERS_WAITING
+        let share = self.waiting_share.unwrap_or(DEAD_LETTERS_WAITING);
+        self.waiting.len() < share.clamp(DEAD_LETTERS_WAITING_MIN, DEAD_LETTERS_WAITING)
     }
 
     /// Records a message that was sent to the router.
@@ -218,12 +228,22 @@ impl PendingDeadLetters {
         self.waiting.push_back(dead_letter);
     }
 
+    /// Puts a message before the waiting ones, and sends none of them before `at_ms`.
+    pub(super) fn pause(&mut self, at_ms: u64, dead_letter: PendingDeadLetter) {
+        self.push_waiting(dead_letter);
+        self.waiting.rotate_right(1);
+        self.paused_until = Some(at_ms);
+    }
+
+    /// Returns true if the router has returned messages that wait for their next attempt.
+    pub(super) fn has_returned(&self) -> bool {
+        !self.retrying.is_empty()
+    }
+
     /// Removes the next waiting message.
     pub(super) fn pop_waiting(&mut self) -> Option<PendingDeadLetter> {
         let dead_letter = self.waiting.pop_front()?;
-        if self.waiting.is_empty() {
-            self.waiting.shrink_to(DEAD_LETTERS_IN_FLIGHT);
-        }
+        self.waiting.release_spare();
         self.bytes -= u64::from(dead_letter.bytes);
         self.waiting_load.subtract(&dead_letter);
         Some(dead_letter)
@@ -237,16 +257,21 @@ impl PendingDeadLetters {
 
     /// Returns the time of the next attempt.
     pub(super) fn retry_at(&self) -> Option<u64> {
-        self.retrying.front().map(|(at_ms, _)| *at_ms)
+        let retry = self.retrying.front().map(|(at_ms, _)| *at_ms);
+        retry.into_iter().chain(self.paused_until).min()
     }
 
     /// Moves messages whose retry is due behind the waiting ones.
     pub(super) fn resume(&mut self, now_ms: u64) {
+        if self.paused_until.is_some_and(|at_ms| at_ms <= now_ms) {
+            self.paused_until = None;
+        }
         while let Some((_, dead_letter)) = self.retrying.pop_front_if(|(at_ms, _)| *at_ms <= now_ms)
         {
             self.waiting_load.add(&dead_letter);
             self.waiting.push_back(dead_letter);
         }
+        self.retrying.release_spare();
     }
 
     #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Inputs of a shard.
 
+use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -8,8 +9,8 @@ use bytes::Bytes;
 #[cfg(doc)]
 use super::event::{Event, ShardOutput};
 use super::{PositionRange, QueueSettings, Settlement, Subscription};
-use crate::command::Publish;
-use crate::identity::{ChannelKey, ConnectionId, ConsumerKey, QueueId};
+use crate::command::{Publish, SharedMessage};
+use crate::identity::{ChannelKey, ClaimToken, ConnectionId, ConsumerKey, QueueId};
 
 /// Publishes of one channel, which the shard confirms after it has applied them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,19 +50,71 @@ pub struct PublishBatch {
     pub logged: bool,
     /// Concatenated publish commands, see [`crate::command`].
     pub commands: Bytes,
+    /// The messages of the links in `commands`, in order.
+    pub linked: Vec<SharedMessage>,
+    /// Estimated memory that the queues will need for those messages that have several of them, in bytes.
+    pub queue_bytes: usize,
     /// Number of commands.
     pub count: u32,
     /// Publishes to confirm.
     pub receipts: Vec<Receipt>,
+    /// The target queues that belong to subscribers in other virtual hosts, ascending.
+    pub copies: Vec<QueueId>,
 }
 
 impl PublishBatch {
+    /// Returns true if the queue belongs to a subscriber. It can neither reject a publish nor slow the publisher down.
+    pub fn is_copy(&self, queue: QueueId) -> bool {
+        self.copies.binary_search(&queue).is_ok()
+    }
+
+    /// Returns the bytes of the commands and of their linked messages, and those that their queues will need.
+    pub fn size(&self) -> usize {
+        let linked: usize = self.linked.iter().map(SharedMessage::size).sum();
+        self.commands.len() + linked + self.queue_bytes
+    }
+
     /// Returns the target queues of the first message.
     pub fn first_queues(&self) -> impl Iterator<Item = QueueId> {
         // A session of this process encoded the batch, so decoding does not fail.
         let first = Publish::decode(&self.commands).ok();
         first.into_iter().flat_map(|publish| publish.queues())
     }
+}
+
+/// A request of a consumer or channel that can claim its messages after a reconnect. Its queue is logged and not a stream.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClaimantRequest {
+    /// The queue.
+    pub queue: QueueId,
+    /// The consumer, or the channel that holds the messages.
+    pub holder: ConsumerKey,
+    /// The token for later claims of this holder's messages.
+    pub token: ClaimToken,
+    /// Messages of an earlier connection. The shard answers with [`Event::Claimed`], unless it refuses the consumer.
+    pub claim: Option<Claim>,
+    /// The step after the claim.
+    pub action: ClaimantAction,
+}
+
+/// The messages that a client has received on an earlier connection, and still holds.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Claim {
+    /// The token of their holder.
+    pub token: ClaimToken,
+    /// Their sequence numbers.
+    pub sequences: Vec<u64>,
+}
+
+/// The purpose of a [`ClaimantRequest`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ClaimantAction {
+    /// Like [`ShardInput::Subscribe`].
+    Subscribe(Subscription),
+    /// Like [`ShardInput::Get`] with an acknowledgement.
+    Get,
+    /// The channel only holds the claimed messages.
+    Hold,
 }
 
 /// An input of a shard, from a session, the topology or the dead-letter router.
@@ -155,17 +208,20 @@ pub enum ShardInput {
         /// The channel.
         channel: ChannelKey,
     },
-    /// Pauses or starts the acknowledgement timeout of a delivery. The timeout starts when the
-    /// session sends the message, which may have to wait for the client's prefetch limit.
-    SetAckTimer {
+    /// Stops deliveries to a consumer whose channel is at its prefetch limit. The shard answers with
+    /// [`Event::ConsumerPaused`].
+    PauseConsumer {
         /// The queue.
         queue: QueueId,
         /// The consumer.
         consumer: ConsumerKey,
-        /// Position of the message.
-        position: u64,
-        /// True if the message was sent, false if it waits.
-        sent: bool,
+    },
+    /// Ends a pause. The shard answers with [`Event::ConsumerResumed`].
+    ResumeConsumer {
+        /// The queue.
+        queue: QueueId,
+        /// The consumer.
+        consumer: ConsumerKey,
     },
     /// Creates a queue or changes the settings of an existing one.
     Create {
@@ -190,4 +246,52 @@ pub enum ShardInput {
         /// The queue to detach from, or `None` for all queues of the shard.
         queue: Option<QueueId>,
     },
+    /// Like [`Self::Detach`], for a connection that has failed. The messages of its claimants wait for their claims.
+    Disconnect {
+        /// The connection.
+        connection: ConnectionId,
+        /// The queue to detach from, or `None` for all queues of the shard.
+        queue: Option<QueueId>,
+    },
+    /// Serves a client that can claim its messages.
+    Claimant(Box<ClaimantRequest>),
+    /// Requests [`Event::Synced`] when all commands of earlier inputs are committed.
+    Sync {
+        /// The requesting connection.
+        connection: ConnectionId,
+    },
+    /// Lets claimants get further messages. The shard gives this input to itself, behind the command with this bound.
+    ExtendClaimWindow {
+        /// The queue.
+        queue: QueueId,
+        /// Claimants may get the messages with smaller sequence numbers.
+        below: u64,
+    },
+}
+
+/// Common property of the publishes in a batch.
+///
+/// Publishes to logged and to transient queues never share a batch. Otherwise transient queues
+/// would wait for the log, or publishes would overtake earlier ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BatchKind {
+    /// The publishes are logged.
+    Logged,
+    /// The queues are logged, the publishes are not. They wait for earlier logged publishes.
+    BehindLogged,
+    /// Neither the publishes nor the queues are logged.
+    Transient,
+}
+
+impl BatchKind {
+    pub(crate) const ALL: [Self; 3] = [Self::Logged, Self::BehindLogged, Self::Transient];
+
+    /// Returns the kind of a publish to a queue.
+    pub(crate) fn for_queue(publish_logged: bool, queue_logged: bool) -> Self {
+        match (publish_logged, queue_logged) {
+            (true, _) => Self::Logged,
+            (false, true) => Self::BehindLogged,
+            (false, false) => Self::Transient,
+        }
+    }
 }

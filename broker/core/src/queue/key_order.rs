@@ -1,7 +1,7 @@
 //! Order for each key with many consumers (argument `x-ordering-key`).
 //!
-//! The queue delivers a message after all earlier ones with the same key are settled. Until then, the key is *busy*, and the
-//! message waits behind it in the state [`State::BehindKey`]:
+//! A message makes its key *busy* from its turn until it has left the queue. Later messages with this key wait behind it in
+//! the state [`State::BehindKey`]:
 //!
 //! ```text
 //! line        a1  b1  a2  a3  c1        consumers hold a1, b1 and c1
@@ -9,51 +9,31 @@
 //! ```
 //!
 //! A message leaves the line once, so a delivery costs the same with any backlog. It needs more memory behind its key than
-//! in line. During a memory alarm, the queue therefore stops looking for free keys at [`BEHIND_KEYS_DURING_ALARM`] messages.
+//! in line. During a memory alarm, the queues of a shard therefore stop looking for free keys when they have
+//! [`KEY_ENTRIES_DURING_ALARM`] busy keys and messages behind them.
 //!
-//! The log does not contain this state. After a restart, all messages are in line again.
+//! The log does not contain this state. After a restart, all messages are in line again, including dead letters that the router
+//! had not settled. A dead letter therefore keeps its key busy, so that the log has the settlements of a key in their order.
+//!
+//! A policy can change the ordering key of a queue in use. The queue does not know the new keys of the messages that consumers
+//! hold then. It therefore puts all other messages back in line, and delivers none until those are settled or in line, too.
 
 use alloc::boxed::Box;
 use alloc::collections::btree_map::Entry;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
-use warren_amqp::{Header, Value};
-
 use super::dispatch::QueueContext;
-use super::store::{State, Transition};
+use super::key_value::KeyValue;
+use super::settlement_log::SettlementLog;
+use super::store::{Body, State, Transition};
 use super::{DeadLetterReason, Delivery, PositionRange, Queue};
-use crate::limits::BEHIND_KEYS_DURING_ALARM;
-use crate::message::Message;
-use crate::topology::{hash_name, hash_value, shown};
-
-/// The part of a message that is its key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct OrderingKey(
-    /// 1 for the routing key, or a hash of the header's name. The settings in the log are numbers.
-    pub(super) u64,
-);
-
-impl OrderingKey {
-    /// The routing key.
-    pub const ROUTING_KEY: Self = Self(1);
-
-    /// The value of a header.
-    pub fn header(name: &str) -> Self {
-        Self(hash_name(name) | 1 << 63)
-    }
-
-    /// Returns the key of a message. `None`: the message has none, and needs no order.
-    fn of(self, message: &Message) -> Option<Value<'_>> {
-        if self == Self::ROUTING_KEY {
-            return Some(Value::LongString(message.routing_key()));
-        }
-        let headers = Header::decode(message.header()).ok()?.properties.headers();
-        let mut headers = headers.ok()??.iter().map_while(Result::ok);
-        let value = headers.find(|(name, _)| Self::header(name) == self);
-        value.map(|(_, value)| value)
-    }
-}
+use crate::command::Message;
+use crate::limits::{
+    CLAIM_SCAN_BYTES, CLAIM_SCAN_MESSAGES, KEY_ENTRIES_DURING_ALARM, KEY_ENTRIES_OF_QUEUE,
+};
+use crate::queue_settings::OrderingKey;
+use crate::spare_capacity::SpareCapacity;
 
 /// The busy keys of a queue.
 #[derive(Debug, Default)]
@@ -70,8 +50,12 @@ pub(super) struct KeyOrder {
     behind: u64,
     /// Set if the queue has looked at [`SCANNED_AT_ONCE`] messages in one dispatch.
     pub(super) has_more: bool,
-    /// See [`super::Shard::set_memory_alarm`].
-    pub(super) has_memory_alarm: bool,
+    /// Limit of [`Self::entries`]. `None` without a [memory alarm](super::Shard::set_memory_alarm).
+    max_entries: Option<u64>,
+    /// Set while messages that were delivered before this ordering key applied are with a client or in a retry delay.
+    awaits_earlier_deliveries: bool,
+    /// The position of the first message of each key, from the first [claim](Queue::claim_key) until the wait for claims ends.
+    pub(super) claimable: Option<BTreeMap<u64, u64>>,
 }
 
 #[derive(Debug, Default)]
@@ -106,10 +90,10 @@ impl KeyOrder {
         if self.due.remove(&position) {
             return true;
         }
-        let Some(value) = by.of(message) else {
+        let Some(value) = KeyValue::of(message, by) else {
             return true;
         };
-        let hash = hash_value(value);
+        let hash = value.hash();
         let key = match self.busy.entry(hash) {
             Entry::Vacant(entry) => {
                 entry.insert(BusyKey::default());
@@ -119,7 +103,7 @@ impl KeyOrder {
             Entry::Occupied(entry) => entry.into_mut(),
         };
         if key.behind.is_empty() {
-            key.name = shown(value).into();
+            key.name = value.name();
             self.fronts.insert((position, hash));
         }
         key.behind.push_back(position);
@@ -127,7 +111,12 @@ impl KeyOrder {
         false
     }
 
-    /// Records that a message has left the queue or waits for the dead-letter router. The next one with its key is due.
+    /// Records that a message has become a dead letter. It keeps its key until [`Self::finish`].
+    pub(super) fn start_dead_letter(&mut self, position: u64) {
+        self.due.remove(&position);
+    }
+
+    /// Records that a message has left the queue. The next one with its key is due.
     pub(super) fn finish(&mut self, position: u64) {
         self.due.remove(&position);
         let Some(hash) = self.by_position.remove(&position) else {
@@ -145,6 +134,7 @@ impl KeyOrder {
     fn take_front(&mut self, hash: u64) -> Option<u64> {
         let behind = &mut self.busy.get_mut(&hash)?.behind;
         let front = behind.pop_front()?;
+        behind.release_spare();
         self.behind -= 1;
         self.fronts.remove(&(front, hash));
         self.fronts.extend(behind.front().map(|next| (*next, hash)));
@@ -165,7 +155,25 @@ impl KeyOrder {
 
     /// Returns whether messages may leave the line. Otherwise the queue delivers only due messages.
     pub(super) fn may_scan(&self) -> bool {
-        !self.has_memory_alarm || self.behind < BEHIND_KEYS_DURING_ALARM
+        !self.awaits_earlier_deliveries && !self.is_full()
+    }
+
+    /// Returns whether [`Self::entries`] has reached its limit.
+    pub(super) fn is_full(&self) -> bool {
+        self.max_entries.is_some_and(|max| self.entries() >= max)
+    }
+
+    /// Number of busy keys and of messages behind them.
+    pub(super) fn entries(&self) -> u64 {
+        self.busy.len() as u64 + self.behind
+    }
+
+    /// Sets the limit of [`Self::entries`]. `others`: the entries of the shard's other queues. `queues`: the number of its queues.
+    pub(super) fn limit_entries(&mut self, has_memory_alarm: bool, others: u64, queues: u64) {
+        // Each queue keeps a share, or the backlog of another one could keep its consumers from ending the alarm.
+        let share = (KEY_ENTRIES_DURING_ALARM / queues).max(KEY_ENTRIES_OF_QUEUE);
+        let room = KEY_ENTRIES_DURING_ALARM.saturating_sub(others);
+        self.max_entries = has_memory_alarm.then_some(room.max(share));
     }
 
     /// Position of the next message to deliver before those in line.
@@ -176,7 +184,8 @@ impl KeyOrder {
     /// Removes the oldest message that waits for its key, if it is older than `line`, and returns its position.
     fn take_older(&mut self, line: u64) -> Option<u64> {
         let front = self.fronts.first().copied();
-        let (due, behind) = (self.next_due(), front.map(|(position, _)| position));
+        let due = self.next_due();
+        let behind = front.map(|(position, _)| position);
         let oldest = due
             .into_iter()
             .chain(behind)
@@ -184,7 +193,7 @@ impl KeyOrder {
             .filter(|oldest| *oldest <= line)?;
         match front {
             Some((position, hash)) if position == oldest => self.take_front(hash),
-            // The caller removes a due message, and [`Self::finish`] handles its key.
+            // The caller removes or dead-letters a due message, which also handles its key.
             _ => due,
         }
     }
@@ -196,11 +205,13 @@ impl KeyOrder {
             busiest.insert(rank, key);
             busiest.truncate(BUSIEST);
         }
-        let named = |key: &BusyKey| (key.name.clone(), key.behind.len() as u64);
         KeyStatistics {
             busy: self.busy.len() as u64,
             behind: self.behind,
-            busiest: busiest.into_iter().map(named).collect(),
+            busiest: busiest
+                .into_iter()
+                .map(|key| (key.name.clone(), key.behind.len() as u64))
+                .collect(),
         }
     }
 }
@@ -208,6 +219,49 @@ impl KeyOrder {
 impl Queue {
     pub(super) fn key_order(&mut self) -> Option<&mut KeyOrder> {
         self.features.as_mut()?.key_order.as_deref_mut()
+    }
+
+    /// Forgets all keys after a change of the ordering key in the settings, and puts the messages behind them back in line.
+    pub(super) fn change_ordering_key(&mut self) {
+        let awaits_earlier_deliveries = self.has_unsettled_deliveries();
+        let Some(features) = &mut self.features else {
+            return;
+        };
+        if let Some(old) = features.key_order.take() {
+            let behind = old.busy.into_values().flat_map(|key| key.behind);
+            for position in old.due.into_iter().chain(behind) {
+                // The transition keeps a redelivered flag, and settles nothing.
+                let to = Transition::Ready { redelivered: false };
+                let settlements = &mut SettlementLog::default();
+                self.store
+                    .transition(position, State::BehindKey, to, settlements);
+            }
+        }
+        if self.settings.ordering_key.is_some() {
+            features.key_order = Some(Box::new(KeyOrder {
+                awaits_earlier_deliveries,
+                ..KeyOrder::default()
+            }));
+        }
+    }
+
+    /// Resumes deliveries after a change of the ordering key, if all earlier ones have ended.
+    pub(super) fn end_ordering_key_change(&mut self) {
+        if self
+            .key_order()
+            .is_some_and(|order| order.awaits_earlier_deliveries)
+            && !self.has_unsettled_deliveries()
+            && let Some(order) = self.key_order()
+        {
+            order.awaits_earlier_deliveries = false;
+        }
+    }
+
+    /// Returns whether a message is with a client or in a retry delay. Dead letters do not count, because a full target would
+    /// then stop all keys.
+    fn has_unsettled_deliveries(&self) -> bool {
+        let features = self.features.as_ref();
+        self.consumers.held() > 0 || features.is_some_and(|features| features.returning.count() > 0)
     }
 
     /// Returns false if a message that `basic.get` has taken must wait for its key.
@@ -235,6 +289,10 @@ impl Queue {
         let Some(order) = self.key_order() else {
             return Transition::Ready { redelivered };
         };
+        if order.awaits_earlier_deliveries {
+            // The message has not made its key busy, so it needs its turn in line.
+            return Transition::Ready { redelivered };
+        }
         // Back in line, the message would make the next dispatch scan all messages behind keys again.
         order.due.insert(position);
         Transition::BehindKey { redelivered }
@@ -253,6 +311,64 @@ impl Queue {
         let behind = Transition::BehindKey { redelivered };
         self.store
             .transition(position, State::Held, behind, context.settlements);
+    }
+
+    /// Makes the key of a message busy that a client claims after a restart. Returns false if the claim must fail.
+    ///
+    /// Only the first message of a key can be claimed. Before a later one, an acknowledgement was lost in the restart. If that
+    /// earlier message is delivered again, the later one must follow it again.
+    pub(super) fn claim_key(
+        &mut self,
+        position: u64,
+        body: Body,
+        context: &mut QueueContext<'_>,
+    ) -> bool {
+        let Some(by) = self.settings.ordering_key else {
+            return true;
+        };
+        let Some(message) = context.source.message(body) else {
+            return false;
+        };
+        let Some(hash) = KeyValue::of(&message, by).map(|value| value.hash()) else {
+            return true;
+        };
+        let known = self.key_order().and_then(|order| order.claimable.take());
+        let claimable = known.unwrap_or_else(|| self.first_positions(by, context));
+        let is_first = claimable.get(&hash) == Some(&position);
+        self.key_order().is_some_and(|order| {
+            order.claimable = Some(claimable);
+            is_first && order.admit(position, &message, by)
+        })
+    }
+
+    /// Reads the messages that are held back for claims. Returns the position of the first one of each key.
+    fn first_positions(
+        &self,
+        by: OrderingKey,
+        context: &mut QueueContext<'_>,
+    ) -> BTreeMap<u64, u64> {
+        let below = self.held_back_below();
+        let is_held_back = |position| {
+            self.store
+                .sequence_of(position)
+                .is_some_and(|it| it < below)
+        };
+        let (mut first, mut bytes) = (BTreeMap::new(), 0);
+        let ready = self.store.peek(0).take(CLAIM_SCAN_MESSAGES);
+        for found in ready.filter(|found| is_held_back(found.position)) {
+            // An unreadable message can have any key.
+            let Some(message) = context.source.message(found.body) else {
+                break;
+            };
+            if let Some(value) = KeyValue::of(&message, by) {
+                first.entry(value.hash()).or_insert(found.position);
+            }
+            bytes += message.size();
+            if bytes > CLAIM_SCAN_BYTES {
+                break;
+            }
+        }
+        first
     }
 
     /// Returns whether `basic.get` may take another message after it has put `scanned` messages behind keys.
@@ -311,7 +427,8 @@ impl Queue {
     }
 
     fn remove_behind_key(&mut self, position: u64, context: &mut QueueContext<'_>) {
-        let (from, to) = (State::BehindKey, Transition::Removed);
+        let from = State::BehindKey;
+        let to = Transition::Removed;
         self.store
             .transition(position, from, to, context.settlements);
         self.finish_key(position);

@@ -5,10 +5,9 @@ use alloc::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::command::Publish;
+use crate::command::{Message, Publish};
 use crate::limits::MESSAGE_CACHE_BYTES;
 use crate::location::Location;
-use crate::message::Message;
 
 /// Estimated memory of a batch besides its commands.
 const BATCH_OVERHEAD: usize = 64;
@@ -27,7 +26,12 @@ impl MessageCache {
     /// Adds a batch, even if it exceeds the limit. [`Self::trim`] removes it.
     pub(super) fn push(&mut self, at: Location, commands: Bytes) {
         self.bytes += commands.len() + BATCH_OVERHEAD;
-        self.batches.push_back((at, commands));
+        // Another shard may have stored a linked message before the last batch of this one.
+        let index = match self.batches.back() {
+            Some((last, _)) if at < *last => self.batches.partition_point(|(batch, _)| *batch < at),
+            _ => self.batches.len(),
+        };
+        self.batches.insert(index, (at, commands));
     }
 
     /// Removes the oldest batches until the cache is within its limit.
@@ -124,7 +128,7 @@ mod tests {
             let location = Location {
                 segment: *segment,
                 offset: offset + start,
-                len: 21,
+                len: 13,
             };
             let message = message_cache
                 .message(location)
@@ -135,7 +139,7 @@ mod tests {
             let location = Location {
                 segment: missing.0,
                 offset: missing.1,
-                len: 21,
+                len: 13,
             };
             assert_eq!(message_cache.message(location), None, "{missing:?}");
         }

@@ -21,6 +21,10 @@
 mod ack_timeout;
 mod activity;
 mod admission;
+mod claim_window;
+mod claimants;
+mod claims;
+mod compaction;
 mod consumer;
 mod consumers;
 mod dead_letter_budget;
@@ -30,17 +34,22 @@ mod event;
 mod expiry;
 mod feature_state;
 mod flow_control;
+mod head_timestamp;
 mod input;
 mod key_order;
+mod key_value;
+mod memory_use;
 mod message_cache;
+mod number_table;
 mod outbox;
+mod paging;
 mod peek;
 mod priority_store;
 mod publishers;
+mod read_ahead;
 mod replay;
 mod retry_delays;
 mod round_robin;
-mod settings;
 mod settlement;
 mod settlement_log;
 mod shard;
@@ -54,41 +63,51 @@ mod subscriptions;
 #[cfg(test)]
 mod tests;
 
-pub use activity::{DeadLetterCounts, QueueCounters, QueueSample};
+pub use crate::queue_settings::{
+    DeadLettering, Deduplication, OrderingKey, Overflow, QueueKind, QueueSettings, RetryDelay,
+    RetryType,
+};
+pub use activity::{DeadLetterCounts, FirstSettlements, QueueCounters, QueueSample};
+pub use compaction::{CompactionLimits, CompactionPlan, CompactionPlanner, RunLimits, live_bytes};
 pub use consumer::{StreamOffset, StreamSubscription, Subscription};
 pub use event::{
-    DeadLetter, DeadLetterReason, DeleteError, Deleted, Event, GotMessage, ShardOutput,
-    SubscribeError,
+    ClaimAnswer, DeadLetter, DeadLetterReason, DeleteError, Deleted, Event, GotMessage,
+    ShardOutput, SubscribeError,
 };
-pub use input::{DeleteConditions, PublishBatch, Receipt, ShardInput};
-pub use key_order::{KeyStatistics, OrderingKey};
+pub(crate) use input::BatchKind;
+pub use input::{
+    Claim, ClaimantAction, ClaimantRequest, DeleteConditions, PublishBatch, Receipt, ShardInput,
+};
+pub use key_order::KeyStatistics;
+pub use paging::{Page, PagedMessage, Pager};
 pub use peek::PeekRange;
-pub use settings::{
-    DeadLettering, Deduplication, Overflow, QueueKind, QueueSettings, RetryDelay, RetryType,
-};
-pub use shard::Shard;
+pub use shard::{DrainScope, Shard, StoredMessage};
 pub use snapshot::{LiveRecord, Snapshot, SnapshotError};
 pub use statistics::{
-    ConsumerStatistics, ConsumerStatus, QueueFilter, QueueStatistics, ShardSummary, ShardTotals,
+    ConsumerStatistics, ConsumerStatus, OldestMessage, QueueFilter, QueueStatistics, ShardSummary,
+    ShardTotals,
 };
 
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
+use crate::command::{Extension, Message};
 use crate::header::for_delivery;
 use crate::identity::{ConsumerKey, QueueId};
-use crate::message::Message;
+use crate::queue_settings::SharedSettings;
 use activity::Activity;
 use admission::QUORUM_PRIORITY;
+use claimants::Claimants;
 use consumers::Consumers;
 use dispatch::{
     DeliveredCounts, GetRecipient, QueueContext, RoundRobinRecipient, SkipReason, SkippedMessage,
 };
 use expiry::HELD_BY_ROUTER;
 use feature_state::FeatureState;
+use memory_use::MemoryUse;
 use priority_store::PriorityStore;
-use settings::SharedSettings;
+use read_ahead::ReadAhead;
 use store::{AckMode, State, StopReason, Transition};
 use stream::Stream;
 
@@ -136,17 +155,26 @@ pub struct Delivery {
     pub queue: QueueId,
     /// Position in the source queue, which settlements refer to.
     pub position: u64,
-    /// Marks a message that was delivered before.
+    /// Marks a message that this queue has delivered before. Clients get [`Self::is_redelivered`].
     pub redelivered: bool,
     /// Number of failed deliveries (header `x-delivery-count`), if the queue counts them.
     pub delivery_count: u32,
     /// Offset in the stream (header `x-stream-offset`).
     pub offset: Option<u64>,
+    /// Sequence number of a message that its receiver can claim.
+    pub sequence: Option<u64>,
     /// The message.
     pub message: Message,
 }
 
 impl Delivery {
+    /// Returns whether a client may have received the message before, from this queue or from the one that it was moved from.
+    #[inline]
+    pub fn is_redelivered(&self) -> bool {
+        let mut extensions = self.message.extensions().list();
+        self.redelivered || extensions.any(|extension| extension.tag == Extension::REDELIVERED)
+    }
+
     /// Returns the payload of the content header for the client. It contains the delivery count and the offset.
     #[inline]
     pub fn header(&self) -> Cow<'_, [u8]> {
@@ -168,6 +196,8 @@ struct Queue {
     features: Option<Box<FeatureState>>,
     /// Set for streams, whose `store` stays empty.
     stream: Option<Box<Stream>>,
+    /// Set if the queue has had a claimant in this epoch, or waits for one of an earlier epoch.
+    claimants: Option<Box<Claimants>>,
     has_had_consumer: bool,
     /// Set when an attach command has been logged in this epoch.
     attached: bool,
@@ -177,7 +207,10 @@ struct Queue {
     deadline: Option<u64>,
     /// Set while the shard applies a publish batch to this queue.
     in_batch: bool,
+    /// This queue's part of the shard's total.
+    memory_use: MemoryUse,
     activity: Activity,
+    read_ahead: ReadAhead,
 }
 
 impl Queue {
@@ -189,12 +222,15 @@ impl Queue {
             consumers: Consumers::default(),
             features: None,
             stream: None,
+            claimants: None,
             has_had_consumer: false,
             attached: false,
             configuring: 0,
             deadline: None,
             in_batch: false,
+            memory_use: MemoryUse::default(),
             activity: Activity::default(),
+            read_ahead: ReadAhead::default(),
         };
         queue.configure(settings, now_ms);
         queue
@@ -211,16 +247,17 @@ impl Queue {
         if settings.kind == QueueKind::Quorum {
             self.store.set_base_priority(QUORUM_PRIORITY);
         }
-        if let (Some(_), Some(features)) = (settings.ordering_key, &mut self.features) {
-            features.key_order.get_or_insert_default();
-        }
         if let (None, Some(features)) = (settings.deduplication, &mut self.features) {
             features.deduplication_cache = None;
         }
         let expires = settings.expires != self.settings.expires;
+        let changes_ordering_key = settings.ordering_key != self.settings.ordering_key;
         self.settings = settings.into();
         if expires {
             self.record_use(now_ms);
+        }
+        if changes_ordering_key {
+            self.change_ordering_key();
         }
     }
 
@@ -237,7 +274,8 @@ impl Queue {
             .stream
             .as_ref()
             .and_then(|stream| stream.deadline(&self.settings));
-        let others = [self.consumers.deadline(), stream]
+        let claims = self.claimants.as_ref().and_then(|it| it.deadline());
+        let others = [self.consumers.deadline(), stream, claims]
             .into_iter()
             .flatten()
             .min();
@@ -245,7 +283,11 @@ impl Queue {
             return others;
         };
         let unused = self.consumers.consumer_count() == 0;
-        let expires = features.expires_at(&self.settings).filter(|_| unused);
+        let expires = if unused {
+            features.expires_at(&self.settings)
+        } else {
+            None
+        };
         let returns = features.returning.next_end();
         [others, expires, returns, self.next_time()]
             .into_iter()
@@ -297,6 +339,7 @@ impl Queue {
             return;
         }
         self.end_retry_delays(context);
+        self.end_ordering_key_change();
         self.resume_dead_letters(context);
         if self.settings.kind == QueueKind::Delayed {
             return self.route_due_messages(context);
@@ -345,7 +388,7 @@ impl Queue {
         skipped: &mut Vec<SkippedMessage>,
         context: &mut QueueContext<'_>,
     ) -> StopReason {
-        if self.store.ready() == 0 || !self.consumers.has_available() || self.settings.paused {
+        if self.store.ready() == 0 || !self.consumers.has_available() || self.is_stopped() {
             return StopReason::NoRecipient;
         }
         let QueueContext {
@@ -356,6 +399,7 @@ impl Queue {
             ..
         } = context;
         let now_ms = *now_ms;
+        let is_urgent = self.claimants.is_some() && self.drops_waiting_messages(now_ms);
         let order = self
             .features
             .as_mut()
@@ -368,6 +412,9 @@ impl Queue {
             now_ms,
             number: 0,
             no_ack: false,
+            window: self.claimants.as_mut().map(|it| &mut it.window),
+            is_urgent,
+            sequence: None,
             delivered: DeliveredCounts::default(),
             order: order.zip(self.settings.ordering_key),
             skipped,
@@ -388,6 +435,11 @@ impl Queue {
         }
         recipient.delivered.count(self.activity.counters_mut());
         stop
+    }
+
+    /// Returns whether the queue delivers no message now.
+    fn is_stopped(&self) -> bool {
+        self.settings.paused || self.awaits_claims()
     }
 
     /// Removes a message that was damaged in the log, unless its delivery has removed it.
@@ -417,8 +469,12 @@ impl Queue {
         if self.features.is_some() {
             self.expire_heads(true, context);
         }
+        // A claimant ends when it holds no message, which also happens between the steps of this search.
+        let is_claimant = self.consumers.is_claimant(holder);
+        let (timeout, now_ms) = (self.settings.consumer_timeout, context.now_ms);
+        let search = is_claimant.then(|| self.consumers.record_get(holder, timeout, now_ms));
         let mut got = None;
-        if self.settings.kind != QueueKind::Delayed && !self.settings.paused {
+        if self.settings.kind != QueueKind::Delayed && !self.is_stopped() {
             let mut scanned = 0;
             while got.is_none()
                 && self.store.ready() > 0
@@ -428,7 +484,21 @@ impl Queue {
                 scanned += 1;
             }
         }
-        self.count_get(got.as_ref(), no_ack);
+        if let Some(token) = search {
+            self.consumers.release(token);
+        }
+        if let (Some(delivery), Some(claimants)) = (&mut got, &mut self.claimants)
+            && is_claimant
+            && let Some(sequence) = self.store.sequence_of(delivery.position)
+        {
+            // A client waits for this answer, so it is not held up for the window. The window is ahead of it, unless other
+            // consumers have just taken many messages.
+            claimants.window.want(sequence);
+            delivery.sequence = Some(sequence);
+        }
+        if !context.source.awaits_memory {
+            self.count_get(got.as_ref(), no_ack);
+        }
         got
     }
 
@@ -441,7 +511,8 @@ impl Queue {
         got: &mut Option<Delivery>,
         context: &mut QueueContext<'_>,
     ) -> bool {
-        let (timeout, now_ms) = (self.settings.consumer_timeout, context.now_ms);
+        let timeout = self.settings.consumer_timeout;
+        let now_ms = context.now_ms;
         // A message without acknowledgement must not overtake others with its key, either.
         let has_order = self.settings.ordering_key.is_some();
         let token =
@@ -478,7 +549,8 @@ impl Queue {
         if let Some(delivery) = got
             && has_order
         {
-            let (position, redelivered) = (delivery.position, delivery.redelivered);
+            let position = delivery.position;
+            let redelivered = delivery.redelivered;
             if !self.admits(delivery) {
                 *got = None;
                 self.put_behind_key(position, redelivered, context);
@@ -494,7 +566,8 @@ impl Queue {
     /// Removes a damaged message if no client holds it.
     fn remove_ready(&mut self, sequence: u64, context: &mut QueueContext<'_>) {
         let removed = self.store.position_of(sequence).and_then(|position| {
-            let (from, to) = (State::Ready, Transition::Removed);
+            let from = State::Ready;
+            let to = Transition::Removed;
             self.store
                 .transition(position, from, to, context.settlements)
         });
@@ -505,12 +578,18 @@ impl Queue {
 
     /// Deletes all ready messages and returns their number.
     fn purge(&mut self, context: &mut QueueContext<'_>) -> u64 {
+        if let Some(stream) = &mut self.stream {
+            return stream.messages.purge(context.settlements);
+        }
         if let Some(features) = &mut self.features {
             features.delayed.clear();
         }
+        self.end_lost_claimants(context);
         let count = self.store.ready();
+        self.purge_refused_dead_letters(context);
         self.purge_behind_keys(context);
         self.store.purge(context.settlements);
+        context.source.reads.has_skipped = true;
         count
     }
 
@@ -553,10 +632,15 @@ impl Queue {
         if core::mem::take(&mut self.attached) {
             self.store.mark_redelivered();
         }
+        if let Some(claimants) = &mut self.claimants {
+            claimants.end_epoch(self.store.next_sequence());
+        }
     }
 
     /// Restores delays after a replay, and releases its memory.
     fn end_replay(&mut self) {
+        // A claimant can hold a message whose last retry delay is in the log, so all messages must still be ready here.
+        self.hold_back_for_claims();
         self.restore_delays();
         if let Some(cache) = self.deduplication_cache() {
             cache.end_replay();

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::input::{PublishBatch, Receipt, ShardInput};
 use super::settlement_log::RefusedKey;
-use crate::command::{ENTRY_HEADER_LEN, EntryHeader, PublishNumber};
+use crate::command::{Entry, EntryHeader, PublishNumber};
 use crate::identity::QueueId;
 use crate::limits::{ENTRY_BYTES, ENTRY_COMMANDS};
 
@@ -53,9 +53,8 @@ pub(super) struct PublishOutcome {
 impl PendingStep {
     fn len(&self) -> usize {
         match self {
-            Self::Batch(batch) => batch.commands.len(),
+            Self::Batch(batch) | Self::Deferred(ShardInput::Publish(batch)) => batch.size(),
             Self::Commands { commands, .. } => commands.len(),
-            Self::Deferred(ShardInput::Publish(batch)) => batch.commands.len(),
             Self::Deferred(_) | Self::PublishOutcome(_) => 0,
         }
     }
@@ -98,11 +97,14 @@ impl Outbox {
             PendingStep::PublishOutcome(outcome) => Some(outcome),
             _ => None,
         });
-        let in_flight = self.in_flight.iter().flat_map(|(_, due)| due);
-        let in_flight = in_flight.filter_map(|step| match step {
-            CommittedStep::PublishOutcome(outcome) => Some(outcome),
-            _ => None,
-        });
+        let in_flight =
+            self.in_flight
+                .iter()
+                .flat_map(|(_, due)| due)
+                .filter_map(|step| match step {
+                    CommittedStep::PublishOutcome(outcome) => Some(outcome),
+                    _ => None,
+                });
         let outcomes = in_flight.chain(filling);
         outcomes.flat_map(|outcome| {
             outcome
@@ -197,41 +199,40 @@ impl Outbox {
         self.filling.push_back(step);
     }
 
-    /// Takes the next entry, as slices to write in order. Sets the number of commands in `header`.
-    pub(super) fn take_entry(&mut self, mut header: EntryHeader) -> Vec<Bytes> {
-        let (mut slices, mut due) = (Vec::from([Bytes::new()]), Vec::new());
-        let mut len = ENTRY_HEADER_LEN;
+    /// Takes the next entry.
+    pub(super) fn take_entry(&mut self, header: EntryHeader) -> Entry {
+        let mut entry = Entry::new(header);
+        let mut due = Vec::new();
+        // Linked messages count, because the entry may have to store them.
+        let mut size = 0;
         while let Some(step) = self.filling.pop_front_if(|step| {
-            let has_room = len < ENTRY_HEADER_LEN + ENTRY_BYTES && header.commands < ENTRY_COMMANDS;
+            let has_room = size < ENTRY_BYTES && entry.command_count() < ENTRY_COMMANDS;
             has_room || step.is_free()
         }) {
-            self.waiting_bytes -= step.len();
+            let len = step.len();
+            self.waiting_bytes -= len;
             self.urgent -= usize::from(step.is_urgent());
-            let (commands, count) = match step {
+            match step {
                 PendingStep::Batch(batch) => {
-                    let logged = (batch.commands.clone(), batch.count);
-                    due.push(CommittedStep::Batch(batch, len as u32));
-                    logged
+                    let offset =
+                        entry.push(batch.commands.clone(), batch.count, batch.linked.clone());
+                    due.push(CommittedStep::Batch(batch, offset));
+                    size += len;
                 }
                 PendingStep::Commands {
                     commands, count, ..
-                } => (Bytes::from(commands), count),
-                PendingStep::Deferred(input) => {
-                    due.push(CommittedStep::Deferred(input));
-                    continue;
+                } => {
+                    entry.push(Bytes::from(commands), count, Vec::new());
+                    size += len;
                 }
+                PendingStep::Deferred(input) => due.push(CommittedStep::Deferred(input)),
                 PendingStep::PublishOutcome(outcome) => {
                     due.push(CommittedStep::PublishOutcome(outcome));
-                    continue;
                 }
-            };
-            len += commands.len();
-            header.commands += count;
-            slices.push(commands);
+            }
         }
-        slices[0] = Bytes::copy_from_slice(&header.encode());
         self.in_flight.push_back((header.now_ms, due));
-        slices
+        entry
     }
 
     /// Removes the oldest entry in flight and returns its timestamp and steps.

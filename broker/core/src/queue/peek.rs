@@ -6,8 +6,8 @@ use super::dispatch::MessageSource;
 use super::store::{Body, FoundMessage};
 use super::stream::Stream;
 use super::{Delivery, Queue, Shard};
+use crate::body_reader::BodyReader;
 use crate::identity::QueueId;
-use crate::location::BodyReader;
 
 /// The part of a queue that [`Shard::peek`] returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,12 +29,10 @@ impl Shard {
         range: PeekRange,
         bodies: &mut dyn BodyReader,
     ) -> Vec<Delivery> {
-        let mut source = MessageSource {
-            message_cache: &mut self.message_cache,
-            bodies,
-        };
-        let queue = self.queues.get(&queue);
-        queue.map_or_else(Vec::new, |queue| queue.peek(range, &mut source))
+        let mut source = MessageSource::new(&mut self.message_cache, bodies);
+        self.queues
+            .get(&queue)
+            .map_or_else(Vec::new, |queue| queue.peek(range, &mut source))
     }
 }
 
@@ -67,7 +65,7 @@ impl Queue {
 
 impl Stream {
     /// Messages in order, without the first `skip`. Their positions are their offsets.
-    fn peek(&self, skip: u64) -> impl Iterator<Item = FoundMessage> {
+    pub(super) fn peek(&self, skip: u64) -> impl Iterator<Item = FoundMessage> {
         let first = self.messages.first_offset().saturating_add(skip);
         self.messages
             .starting_at(first)

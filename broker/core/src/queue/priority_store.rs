@@ -6,12 +6,14 @@
 use alloc::vec::Vec;
 
 use super::PositionRange;
+use super::paging::Pager;
 use super::settlement_log::SettlementLog;
 use super::store::{
     AckMode, Amount, Body, Extra, FoundMessage, Held, LoggedMessage, Recipient, SharedStore, State,
     StopReason, Store, Transition,
 };
 use crate::command::SequenceRange;
+use crate::limits::PRIORITY_BYTES;
 use crate::location::Location;
 
 /// Messages of one queue.
@@ -70,16 +72,45 @@ impl PriorityStore {
         self.stores().map(Store::live_bytes).sum()
     }
 
-    /// Size of all messages with their properties and names.
+    /// Size of all messages with their properties and names, and the memory of each further priority with messages.
     pub(super) fn stored_bytes(&self) -> u64 {
-        self.stores().map(Store::stored_bytes).sum()
+        let priorities = self.others.iter().filter(|store| store.live() > 0).count();
+        let messages: u64 = self.stores().map(Store::stored_bytes).sum();
+        messages + (priorities * PRIORITY_BYTES) as u64
     }
 
-    /// Number and size of transient messages.
+    /// Number and size of transient messages in memory.
     pub(super) fn in_memory(&self) -> Amount {
         self.stores()
             .map(Store::in_memory)
             .fold(Amount::default(), Amount::and)
+    }
+
+    /// Number and size of transient messages on disk.
+    pub(super) fn paged(&self) -> Amount {
+        self.stores()
+            .map(Store::paged)
+            .fold(Amount::default(), Amount::and)
+    }
+
+    /// Bytes that paging would free.
+    #[inline]
+    pub(super) fn pageable_bytes(&self) -> u64 {
+        let others = self.others.iter().map(Store::pageable_bytes);
+        self.base.pageable_bytes() + others.sum::<u64>()
+    }
+
+    /// Pages out at least `bytes`, or all messages, beginning with the lowest priority. Returns false if the pager
+    /// accepts no more.
+    pub(super) fn page_out(&mut self, mut bytes: u64, pager: &mut dyn Pager) -> bool {
+        for store in self.stores_mut().rev() {
+            let before = store.pageable_bytes();
+            if !store.page_out(before.saturating_sub(bytes), pager) {
+                return false;
+            }
+            bytes = bytes.saturating_sub(before - store.pageable_bytes());
+        }
+        true
     }
 
     /// Bytes of memory that the stores use, including transient messages.
@@ -141,12 +172,12 @@ impl PriorityStore {
 
     /// Marks the end of a publish batch. `pinned` is the size of a transient batch, whose remaining
     /// messages may be copied to free the rest.
-    pub(super) fn end_batch(&mut self, pinned: Option<usize>) {
+    pub(super) fn end_batch(&mut self, pinned: Option<usize>, now_ms: u64) {
         for store in self.stores_mut() {
             if let Some(pinned) = pinned {
                 store.unpin(pinned);
             }
-            store.end_batch();
+            store.end_batch(now_ms);
         }
     }
 
@@ -154,6 +185,25 @@ impl PriorityStore {
     pub(super) fn is_in_batch(&self, position: u64) -> bool {
         self.store(position)
             .is_some_and(|store| position >= store.batch_start())
+    }
+
+    /// Holds messages back, see [`Store::hold_back`].
+    pub(super) fn hold_back(&mut self, below: u64) {
+        self.stores_mut().for_each(|store| store.hold_back(below));
+    }
+
+    /// Ends [`Self::hold_back`].
+    pub(super) fn release_held_back(&mut self) {
+        self.stores_mut().for_each(Store::release_held_back);
+    }
+
+    pub(super) fn is_holding_back(&self) -> bool {
+        self.stores().any(Store::is_holding_back)
+    }
+
+    /// Returns the body of the message at `position` if it has the state [`State::Ready`].
+    pub(super) fn ready_body(&self, position: u64) -> Option<Body> {
+        self.store(position)?.ready_body(position)
     }
 
     /// Releases unused memory of empty stores.
@@ -210,14 +260,27 @@ impl PriorityStore {
         })
     }
 
+    /// Locations of the next ready messages in the log, in the order of delivery.
+    pub(super) fn upcoming(&self) -> impl Iterator<Item = Location> {
+        self.stores().flat_map(Store::upcoming)
+    }
+
     /// The next message of each priority, highest first.
     pub(super) fn heads(&mut self) -> impl Iterator<Item = (u64, Extra)> {
         self.stores_mut().filter_map(Store::head)
     }
 
-    /// Returns the body of the next message.
-    pub(super) fn head_body(&mut self) -> Option<Body> {
-        self.stores_mut().find_map(Store::head_body)
+    /// The oldest message of each priority, see [`Store::oldest`].
+    pub(super) fn oldest(&self, ignored_holder: u32) -> impl Iterator<Item = (u64, Body)> {
+        self.stores()
+            .filter_map(move |store| store.oldest(ignored_holder))
+    }
+
+    /// The earliest arrival of all priorities, see [`Store::oldest_arrival_ms`].
+    pub(super) fn oldest_arrival_ms(&self, ignored_holder: u32, restored_ms: u64) -> Option<u64> {
+        self.stores()
+            .filter_map(|store| store.oldest_arrival_ms(ignored_holder, restored_ms))
+            .min()
     }
 
     /// Returns the next message of the lowest priority, which the length limit drops first.
@@ -257,6 +320,15 @@ impl PriorityStore {
         let range = SequenceRange { len, ..range };
         self.stores_mut()
             .for_each(|store| store.raise_count(range, count));
+    }
+
+    /// See [`Store::postpone_expiry`].
+    pub(super) fn postpone_expiry(&mut self, millis: u64) -> bool {
+        let mut has_changed = false;
+        for store in self.stores_mut() {
+            has_changed |= store.postpone_expiry(millis);
+        }
+        has_changed
     }
 
     /// Removes unacknowledged messages, see [`Store::finish`].
@@ -400,7 +472,7 @@ impl PriorityStore {
         above.iter().chain([&self.base]).chain(below)
     }
 
-    fn stores_mut(&mut self) -> impl Iterator<Item = &mut Store> {
+    fn stores_mut(&mut self) -> impl DoubleEndedIterator<Item = &mut Store> {
         let above = self.above();
         let (above, below) = self.others.split_at_mut(above);
         above.iter_mut().chain([&mut self.base]).chain(below)
@@ -417,7 +489,7 @@ impl PriorityStore {
 struct Discard;
 
 impl Recipient for Discard {
-    fn next(&mut self, _: u32) -> Option<AckMode> {
+    fn next(&mut self, _: u32, _: Option<(Location, u64)>) -> Option<AckMode> {
         Some(AckMode::Automatic)
     }
 

@@ -107,8 +107,10 @@ impl Publishers {
     /// Returns whether there are publishers of the virtual host of `publisher`.
     pub(super) fn has_vhost(&self, publisher: u128) -> bool {
         let first = u128::from(vhost(publisher)) << 64;
-        let mut of_vhost = self.known.range(first..=first | u128::from(u64::MAX));
-        of_vhost.next().is_some()
+        self.known
+            .range(first..=first | u128::from(u64::MAX))
+            .next()
+            .is_some()
     }
 
     /// Forgets publishers before a new one is added. The result depends only on the recorded
@@ -126,13 +128,19 @@ impl Publishers {
 
     /// Forgets up to `count` publishers of the virtual host with the most, those that published longest ago.
     fn forget_oldest(&mut self, count: usize) {
-        let by_vhost = self.known.iter().map(|(id, known)| (*id, known.time_ms));
-        let by_vhost: Vec<(u128, u64)> = by_vhost.collect();
+        let by_vhost: Vec<(u128, u64)> = self
+            .known
+            .iter()
+            .map(|(id, known)| (*id, known.time_ms))
+            .collect();
         let largest = by_vhost
             .chunk_by(|(id, _), (next, _)| vhost(*id) == vhost(*next))
             .max_by_key(|publishers| publishers.len());
-        let times = largest.into_iter().flatten();
-        let mut times: Vec<(u64, u128)> = times.map(|(id, time_ms)| (*time_ms, *id)).collect();
+        let mut times: Vec<(u64, u128)> = largest
+            .into_iter()
+            .flatten()
+            .map(|(id, time_ms)| (*time_ms, *id))
+            .collect();
         times.sort_unstable();
         let Some((_, first)) = times.first().copied() else {
             return;
@@ -152,10 +160,6 @@ impl Publishers {
             *refusing += usize::from(kept && publisher.is_refusing());
             kept
         });
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.known.is_empty()
     }
 
     /// Estimated memory in bytes.
@@ -182,7 +186,8 @@ impl Publishers {
 
     /// Decodes publishers and advances `bytes`. Returns `None` if the bytes end early.
     pub(super) fn decode(bytes: &mut &[u8]) -> Option<Self> {
-        let (mut publishers, mut before) = (Self::default(), 0_u64);
+        let mut publishers = Self::default();
+        let mut before = 0_u64;
         for _ in 0..take_varint(bytes)? {
             let (id, rest) = bytes.split_first_chunk()?;
             *bytes = rest;

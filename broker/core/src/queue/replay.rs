@@ -1,22 +1,26 @@
 //! Restores a shard from snapshot and log, and takes snapshots.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::admission::Arrival;
+use super::claim_window::ClaimWindow;
+use super::claimants::Claimants;
 use super::deduplication::DeduplicationCache;
 use super::priority_store::PriorityStore;
 use super::publishers::PublishState;
+use super::retry_delays::LoggedDelays;
 use super::settlement_log::SettlementLog;
 use super::shard::Shard;
 use super::snapshot::{QueueSnapshot, Reader, Snapshot, SnapshotError};
 use super::store::{Body, LoggedMessage, State, Transition};
 use super::{Queue, QueueSettings};
-use crate::command::{self, Command, EntryError, EntryHeader, FailedRange, Publish, SequenceRange};
-use crate::identity::QueueId;
-use crate::location::Location;
-use crate::shard_inputs::BatchKind;
+use crate::command::{
+    self, ClaimantChange, Command, EntryError, EntryHeader, FailedRange, Moves, Publish,
+    SequenceRange,
+};
+use crate::location::{Location, Place};
+use crate::queue::BatchKind;
 
 /// Settings of a queue after its create command.
 fn logged() -> QueueSettings {
@@ -48,12 +52,17 @@ impl Shard {
                     reader.messages(&head, |priority, message| queue.restore(priority, message))?;
                 }
             }
-            if let Some(features) = queue.features.as_mut().filter(|_| !head.keys.is_empty()) {
+            if !head.keys.is_empty()
+                && let Some(features) = &mut queue.features
+            {
                 features.deduplication_cache =
                     Some(Box::new(DeduplicationCache::restored(head.keys)));
             }
             if !head.delays.is_empty() {
                 queue.features.get_or_insert_default().replayed_delays = head.delays;
+            }
+            if !head.claimants.all.is_empty() || head.claimants.window > 0 {
+                queue.claimants = Some(Box::new(Claimants::restored(head.claimants)));
             }
             shard.queues.insert(head.id, Box::new(queue));
         }
@@ -81,41 +90,35 @@ impl Shard {
     /// # Errors
     /// Returns an error if `payload` is not a compaction record.
     pub fn apply_compaction(&mut self, at: Location, payload: &[u8]) -> Result<(), EntryError> {
-        let mut in_streams: BTreeMap<QueueId, Vec<(u64, Location)>> = BTreeMap::new();
-        command::decode_compaction(payload, |reference, publish| {
-            let location = at.part(publish.start as u32, publish.len() as u32);
-            let (Some(queue), Some(location)) = (self.queues.get_mut(&reference.queue), location)
-            else {
-                return;
-            };
-            if queue.stream.is_some() {
-                in_streams
-                    .entry(reference.queue)
-                    .or_default()
-                    .push((reference.sequence, location));
-            } else {
-                queue.store.set_location(reference.sequence, location);
-            }
-        })?;
-        for (id, mut moved) in in_streams {
-            moved.sort_unstable();
-            if let Some(stream) = self
-                .queues
-                .get_mut(&id)
-                .and_then(|queue| queue.stream.as_mut())
-            {
-                stream.messages.set_location(&moved);
-            }
-        }
+        self.move_messages(at, &Moves::decode(payload)?);
         Ok(())
     }
 
-    /// Applies the entry at `at` during a replay, before the first [`Self::handle`].
+    /// Like [`Self::apply_compaction`], for a decoded record. Ignores references to other shards and to settled messages.
+    pub fn move_messages(&mut self, at: Location, moves: &Moves) {
+        for moves in moves.0.chunk_by(|(a, _), (b, _)| a.queue == b.queue) {
+            let Some(queue) = self.queues.get_mut(&moves[0].0.queue) else {
+                continue;
+            };
+            let moved = moves.iter().filter_map(|(reference, command)| {
+                let location = at.part(command.start, command.end - command.start)?;
+                Some((reference.sequence, location))
+            });
+            if let Some(stream) = &mut queue.stream {
+                stream.messages.set_location(&moved.collect::<Vec<_>>());
+            } else {
+                moved.for_each(|(sequence, location)| queue.store.set_location(sequence, location));
+            }
+        }
+    }
+
+    /// Applies the entry at `place` during a replay, before the first [`Self::handle`].
     ///
     /// # Errors
     /// After [`EntryError::Version`] the shard must not be used. After other errors it has applied all
     /// commands before the invalid one, and the intact messages behind it.
-    pub fn replay(&mut self, at: Location, entry: &[u8]) -> Result<(), EntryError> {
+    pub fn replay(&mut self, place: impl Into<Place>, entry: &[u8]) -> Result<(), EntryError> {
+        let place = place.into();
         let mut rest = entry;
         let header = EntryHeader::decode(&mut rest)?;
         self.epoch = header.epoch;
@@ -126,8 +129,8 @@ impl Shard {
         }
         for _ in 0..header.commands {
             let start = entry.len() - rest.len();
-            if let Err(error) = self.replay_next(at, entry, &mut rest, header.now_ms) {
-                self.salvage(at, entry, start);
+            if let Err(error) = self.replay_next(place.at, entry, &mut rest, header.now_ms) {
+                self.salvage(place, entry, start);
                 return Err(error);
             }
         }
@@ -155,29 +158,26 @@ impl Shard {
         self.replay_command(command, location, time_ms)
     }
 
-    /// Applies the messages of an entry that match their checksums, from offset `from` on. The other
+    /// Applies the messages of an entry that match their checksums and locations, from offset `from` on. The other
     /// commands have no checksum of their own, so the shard skips them.
     ///
     /// Call this during a replay if the bytes of the entry have changed on the disk, or with an empty
     /// entry if they are lost. Acknowledged messages can then return, flagged as redelivered.
-    pub fn salvage(&mut self, at: Location, entry: &[u8], mut from: usize) {
+    pub fn salvage(&mut self, at: impl Into<Place>, entry: &[u8], mut from: usize) {
+        let at = at.into();
         while let Some(rest) = entry.get(from..).filter(|rest| !rest.is_empty()) {
-            let publish = Publish::decode(rest).ok();
-            let intact =
-                publish.filter(|publish| publish.has_checksum() && publish.check().is_ok());
-            let Some(publish) = intact else {
+            let Some((publish, location)) = intact_publish(rest, at, from) else {
                 from += 1;
                 continue;
             };
-            if let Some(location) = at.part(from as u32, publish.len() as u32) {
-                // A message with invalid names has no queue that could deliver it.
-                let _ = self.replay_command(Command::Publish(publish), location, self.now_ms);
-            }
+            // A message with invalid names has no queue that could deliver it.
+            let _ = self.replay_command(Command::Publish(publish), location, publish.arrival_ms());
             from += publish.len();
         }
         self.has_lost_entries = true;
         for queue in self.queues.values_mut() {
             queue.store.mark_redelivered();
+            queue.claimants = None;
         }
     }
 
@@ -198,18 +198,23 @@ impl Shard {
                         return Ok(());
                     }
                 }
-                let shared = publish.only_queue().is_none();
                 for id in publish.queues() {
                     if let Some(queue) = self.queues.get_mut(&id) {
                         queue.replay(Arrival {
                             publish,
-                            body: Body::Log { location, shared },
+                            body: Body::logged(&publish, location),
                             time_ms,
                         });
                     }
                 }
             }
-            Command::Settle { .. } | Command::Failed { .. } if self.has_lost_entries => {}
+            Command::Settle { .. } | Command::Failed { .. } | Command::Claimant(..)
+                if self.has_lost_entries => {}
+            Command::Claimant(queue, change) => {
+                if let Some(queue) = self.queues.get_mut(&queue) {
+                    queue.replay_claimant(change);
+                }
+            }
             Command::Settle { queue, ranges } => {
                 if let Some(queue) = self.queues.get_mut(&queue) {
                     ranges.into_iter().for_each(|range| queue.forget(range));
@@ -234,21 +239,29 @@ impl Shard {
                 sequence,
             } => {
                 if let Some(queue) = self.queues.get_mut(&queue) {
-                    let cache = queue.deduplication_cache();
-                    let duplicates = cache.map(|cache| cache.take_replayed(key));
-                    let duplicates = duplicates.into_iter().flatten();
-                    duplicates.for_each(|number| publishers.set_refused(number, true));
+                    if let Some(cache) = queue.deduplication_cache() {
+                        for number in cache.take_replayed(key) {
+                            publishers.set_refused(number, true);
+                        }
+                    }
                     queue.forget_key(key);
-                    let sequence = sequence.filter(|_| !self.has_lost_entries);
-                    sequence
-                        .into_iter()
-                        .for_each(|first| queue.forget(SequenceRange { first, len: 1 }));
+                    // After a lost entry, the sequence number can belong to another message.
+                    if !self.has_lost_entries
+                        && let Some(first) = sequence
+                    {
+                        queue.forget(SequenceRange { first, len: 1 });
+                    }
                 }
             }
             Command::Refuse(number) => publishers.set_refused(number, true),
             Command::Configure(id, settings) => {
                 if let Some(queue) = self.queues.get_mut(&id) {
                     queue.configure(settings, 0);
+                }
+            }
+            Command::PostponeExpiry(id, millis) => {
+                if let Some(queue) = self.queues.get_mut(&id) {
+                    queue.store.postpone_expiry(millis);
                 }
             }
             Command::Attach(id) => {
@@ -261,12 +274,29 @@ impl Shard {
     }
 }
 
+/// Returns the publish at the start of `bytes` with its location, if the log wrote it at offset `from` of `entry`.
+fn intact_publish(bytes: &[u8], entry: Place, from: usize) -> Option<(Publish<'_>, Location)> {
+    let publish = Publish::decode(bytes).ok()?;
+    let location = entry.at.part(from as u32, publish.len() as u32)?;
+    publish.check_at(location.stamped(entry.stamp)).ok()?;
+    Some((publish, location))
+}
+
 impl Queue {
     fn next_sequence(&self) -> u64 {
         self.stream.as_ref().map_or_else(
             || self.store.next_sequence(),
             |stream| stream.messages.next_offset(),
         )
+    }
+
+    fn replay_claimant(&mut self, change: ClaimantChange) {
+        let claimants = self.claimants.get_or_insert_default();
+        match change {
+            ClaimantChange::Begin(token, predecessor) => claimants.register(token, predecessor),
+            ClaimantChange::End(token) => drop(claimants.remove(token)),
+            ClaimantChange::Window(below) => claimants.window = ClaimWindow::replayed(below),
+        }
     }
 
     /// Updates returned messages.
@@ -284,7 +314,9 @@ impl Queue {
                 .first
                 .saturating_add(range.len)
                 .min(self.store.next_sequence());
-            delays.extend((range.first..end).map(|sequence| (sequence, ready_at)));
+            for sequence in range.first..end {
+                delays.insert(sequence, ready_at);
+            }
         }
     }
 
@@ -293,8 +325,7 @@ impl Queue {
             && !features.replayed_delays.is_empty()
         {
             let range = range.first..range.first.saturating_add(range.len);
-            let delays = &mut features.replayed_delays;
-            delays.extract_if(range, |_, _| true).for_each(drop);
+            features.replayed_delays.remove(range);
         }
     }
 
@@ -308,7 +339,7 @@ impl Queue {
             // Later messages with the same key would overtake the delayed one, because the key is not known yet.
             return;
         }
-        for (sequence, end) in delays {
+        for (sequence, end) in delays.drain() {
             let Some(position) = self.store.position_of(sequence) else {
                 continue;
             };
@@ -324,14 +355,16 @@ impl Queue {
     }
 
     /// Returns the ends of all retry delays by sequence number.
-    fn delays(&self) -> BTreeMap<u64, u64> {
+    fn delays(&self) -> LoggedDelays {
         let Some(features) = &self.features else {
-            return BTreeMap::new();
+            return LoggedDelays::default();
         };
-        let returning = features.returning.iter();
-        let returning =
-            returning.filter_map(|(end, position)| Some((self.store.sequence_of(position)?, end)));
-        returning.chain(features.replayed_delays.clone()).collect()
+        features
+            .returning
+            .iter()
+            .filter_map(|(end, position)| Some((self.store.sequence_of(position)?, end)))
+            .chain(features.replayed_delays.iter())
+            .collect()
     }
 
     /// Removes settled messages.
@@ -358,12 +391,17 @@ impl Queue {
                 .map(|deduplication_cache| deduplication_cache.logged())
                 .unwrap_or_default(),
             delays: self.delays(),
+            claimants: self
+                .claimants
+                .as_ref()
+                .map(|it| it.logged())
+                .unwrap_or_default(),
             levels: self.store.share(),
             stream: self.stream.as_ref().map(|stream| stream.messages.share()),
         }
     }
 
-    /// Adds a message of a snapshot. A message with an expiration needs [`FeatureState`].
+    /// Adds a message of a snapshot. A message with an expiration needs [`FeatureState`](super::feature_state::FeatureState).
     fn restore(&mut self, priority: u8, message: LoggedMessage) {
         if message.extra.time_ms != 0 && self.features.is_none() {
             self.features = Some(Box::default());

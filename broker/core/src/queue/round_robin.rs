@@ -3,6 +3,8 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
+use crate::spare_capacity::SpareCapacity;
+
 /// Consumers of one priority, the next one first.
 #[derive(Debug)]
 struct PriorityGroup {
@@ -76,8 +78,10 @@ impl RoundRobin {
             let before = waiting.len();
             waiting.retain(|other| *other != number);
             self.waiting -= before - waiting.len();
+            waiting.release_spare();
             if waiting.is_empty() {
                 self.groups.remove(at);
+                self.groups.release_spare();
                 self.first -= usize::from(at < self.first);
             }
         }
@@ -87,8 +91,10 @@ impl RoundRobin {
     pub(super) fn remove_all(&mut self, leaves: impl Fn(u32) -> bool) {
         for group in &mut self.groups {
             group.waiting.retain(|number| !leaves(*number));
+            group.waiting.release_spare();
         }
         self.groups.retain(|group| !group.waiting.is_empty());
+        self.groups.release_spare();
         self.waiting = self.groups.iter().map(|group| group.waiting.len()).sum();
         self.first = 0;
     }

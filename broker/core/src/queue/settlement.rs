@@ -60,9 +60,12 @@ impl Queue {
         is_holder: impl Fn(&Consumers, &Held) -> bool,
     ) -> Option<Vec<Held>> {
         let range = rest.take()?;
-        let held = self.store.held_in(range);
-        let held = held.filter(|held| is_holder(&self.consumers, held));
-        let held: Vec<Held> = held.take(SETTLED_AT_ONCE).collect();
+        let held: Vec<Held> = self
+            .store
+            .held_in(range)
+            .filter(|held| is_holder(&self.consumers, held))
+            .take(SETTLED_AT_ONCE)
+            .collect();
         if held.len() == SETTLED_AT_ONCE
             && let Some(last) = held.last()
         {
@@ -83,25 +86,25 @@ impl Queue {
         };
         let mut acknowledged = 0;
         for range in ranges {
-            self.store.finish(
-                *range,
-                context.settlements,
-                |position, holder| match holder {
-                    HELD_BY_ROUTER if channel == ChannelKey::NODE => {
-                        features.dead.finish(position, context.budget);
-                        true
-                    }
-                    HELD_BY_ROUTER => false,
-                    _ => {
-                        let is_holder = self.consumers.release_on(holder, channel);
-                        acknowledged += u64::from(is_holder);
-                        if let (true, Some(order)) = (is_holder, &mut features.key_order) {
-                            order.finish(position);
+            self.store
+                .finish(*range, context.settlements, |position, holder| {
+                    let is_holder = match holder {
+                        HELD_BY_ROUTER if channel == ChannelKey::NODE => {
+                            features.dead.finish(position, context.budget);
+                            true
                         }
-                        is_holder
+                        HELD_BY_ROUTER => false,
+                        _ => {
+                            let is_holder = self.consumers.release_on(holder, channel);
+                            acknowledged += u64::from(is_holder);
+                            is_holder
+                        }
+                    };
+                    if is_holder && let Some(order) = &mut features.key_order {
+                        order.finish(position);
                     }
-                },
-            );
+                    is_holder
+                });
         }
         self.activity.counters_mut().acknowledged += acknowledged;
     }
@@ -197,6 +200,7 @@ impl Queue {
                         Transition::Removed,
                         context.settlements,
                     );
+                    self.finish_key(position);
                 }
                 Settlement::Requeue | Settlement::Fail | Settlement::Return => {
                     self.retry_later(position, context)
@@ -205,7 +209,8 @@ impl Queue {
         }
         match settlement {
             Settlement::Ack => {
-                let (from, to) = (State::Held, Transition::Removed);
+                let from = State::Held;
+                let to = Transition::Removed;
                 self.store
                     .transition(position, from, to, context.settlements);
                 self.finish_key(position);
@@ -253,17 +258,21 @@ impl Queue {
             delivery_count,
             ..
         } = held;
-        let delay = self.settings.retry_delay;
-        let delay = delay.filter(|delay| [RetryType::All, returned].contains(&delay.retry_type));
+        let delay = self
+            .settings
+            .retry_delay
+            .filter(|delay| [RetryType::All, returned].contains(&delay.retry_type));
         let ready_at = delay.map(|delay| {
             let millis = delay
                 .min_millis
-                .saturating_mul(delivery_count.max(1).into());
-            let millis = millis.min(delay.max_millis);
+                .saturating_mul(delivery_count.max(1).into())
+                .min(delay.max_millis);
             context.now_ms.saturating_add(millis)
         });
         let is_counted = self.settings.kind == QueueKind::Quorum && returned == RetryType::Failed;
-        if let Some(sequence) = sequence.filter(|_| is_counted || ready_at.is_some()) {
+        if (is_counted || ready_at.is_some())
+            && let Some(sequence) = sequence
+        {
             let ready_at = ready_at.unwrap_or_default();
             context.settlements.fail(sequence, delivery_count, ready_at);
         }

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use crate::command::{FailedRange, PublishNumber, SequenceRange};
-use crate::shard_inputs::BatchKind;
+use crate::queue::BatchKind;
 
 /// Sequence numbers of settled messages and of failed deliveries.
 #[derive(Debug, Default)]

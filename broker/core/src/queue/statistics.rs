@@ -3,16 +3,12 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use warren_amqp::Header;
-
-use super::activity::{DeadLetterCounts, QueueCounters, QueueSample};
+use super::activity::{DeadLetterCounts, FirstSettlements, QueueCounters, QueueSample};
+use super::expiry::HELD_BY_ROUTER;
 use super::key_order::KeyStatistics;
-use super::message_cache::MessageCache;
 use super::publishers::Publishers;
-use super::store::Body;
 use super::{Queue, QueueKind, Shard};
 use crate::identity::{ConsumerKey, QueueId};
-use crate::message::Message;
 
 /// Selects the queues and details that [`Shard::statistics`] returns.
 #[derive(Debug, Clone, Default)]
@@ -23,6 +19,8 @@ pub struct QueueFilter {
     pub in_use: bool,
     /// Includes the statistics of consumers.
     pub consumers: bool,
+    /// Asks the owner of the shard to call [`Shard::add_head_timestamps`], which can read from the disk.
+    pub head_timestamps: bool,
 }
 
 /// Statistics of a queue.
@@ -44,10 +42,14 @@ pub struct QueueStatistics {
     pub bytes: u64,
     /// Size of all messages in bytes, always with their properties and names.
     pub stored_bytes: u64,
-    /// Number of transient messages.
+    /// Number of transient messages in memory.
     pub memory_messages: u64,
-    /// Size of the transient messages in bytes.
+    /// Size of these messages in bytes.
     pub memory_bytes: u64,
+    /// Number of transient messages on disk.
+    pub paged_messages: u64,
+    /// Size of these messages in bytes.
+    pub paged_bytes: u64,
     /// Estimated memory of the queue in bytes, including transient messages.
     pub memory: u64,
     /// Number of consumers.
@@ -59,9 +61,11 @@ pub struct QueueStatistics {
     pub single_active: Option<ConsumerKey>,
     /// The exclusive consumer.
     pub exclusive_consumer: Option<ConsumerKey>,
-    /// Property `timestamp` of the next message, in seconds since the Unix epoch. `None` if the
-    /// message is not in memory.
+    /// Property `timestamp` of the oldest ready or unacknowledged message, in seconds since the Unix epoch. `None` until
+    /// [`Shard::add_head_timestamps`].
     pub head_timestamp: Option<u64>,
+    /// The oldest ready or unacknowledged message. `None` without one, and for streams and delayed exchanges.
+    pub oldest: Option<OldestMessage>,
     /// Time of the last activity in milliseconds since the Unix epoch. `None` if the queue has not
     /// been active since the process started.
     pub last_active_ms: Option<u64>,
@@ -76,10 +80,23 @@ pub struct QueueStatistics {
     /// Time since which clients hold messages and have neither acknowledged nor rejected one, in
     /// milliseconds since the Unix epoch. `None` if they hold none.
     pub unsettled_since_ms: Option<u64>,
+    /// Number of consumers behind sidecars that have lost their connection, and for whose claims the queue waits.
+    pub absent_claimants: u64,
+    /// The first settlements after times without unacknowledged messages.
+    pub first_settlements: FirstSettlements,
     /// The keys that hold up messages. `None`: the queue has no ordering key.
     pub keys: Option<KeyStatistics>,
     /// Statistics of the consumers. Empty unless [`QueueFilter::consumers`] is set.
     pub consumers: Vec<ConsumerStatistics>,
+}
+
+/// The oldest message of a queue by the broker's clock. A message from the log counts from the start of the shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OldestMessage {
+    /// Time of its arrival in the queue, in milliseconds since the Unix epoch.
+    pub arrival_ms: u64,
+    /// Milliseconds since then.
+    pub age_ms: u64,
 }
 
 /// Statistics of a consumer.
@@ -155,10 +172,14 @@ pub struct ShardSummary {
     pub ready_bytes: u64,
     /// Size of all messages in bytes.
     pub bytes: u64,
-    /// Number of transient messages.
+    /// Number of transient messages in memory.
     pub memory_messages: u64,
-    /// Size of the transient messages in bytes.
+    /// Size of these messages in bytes.
     pub memory_bytes: u64,
+    /// Number of transient messages on disk.
+    pub paged_messages: u64,
+    /// Size of these messages in bytes.
+    pub paged_bytes: u64,
     /// Memory for all messages in bytes, including their places in the queues and the numbers of
     /// their publishers.
     pub store_bytes: u64,
@@ -192,6 +213,8 @@ impl ShardSummary {
             bytes,
             memory_messages,
             memory_bytes,
+            paged_messages,
+            paged_bytes,
             store_bytes,
             by_kind,
             dead_letters,
@@ -201,6 +224,8 @@ impl ShardSummary {
         self.bytes += bytes;
         self.memory_messages += memory_messages;
         self.memory_bytes += memory_bytes;
+        self.paged_messages += paged_messages;
+        self.paged_bytes += paged_bytes;
         self.store_bytes += store_bytes;
         self.dead_letters.add_all(dead_letters);
         self.by_kind
@@ -237,42 +262,43 @@ impl Shard {
 
     /// Returns the statistics of the selected queues, ascending by id.
     pub fn statistics(&mut self, filter: &QueueFilter) -> Vec<QueueStatistics> {
-        let (message_cache, now_ms) = (&mut self.message_cache, self.now_ms);
-        let mut statistics = |queue: &mut Queue| {
-            (!filter.in_use || queue.is_in_use())
-                .then(|| queue.statistics(filter, message_cache, now_ms))
-        };
+        let mut statistics = Vec::new();
         match &filter.queues {
-            None => self
-                .queues
-                .values_mut()
-                .filter_map(|queue| statistics(queue))
-                .collect(),
-            Some(ids) => ids
-                .iter()
-                .filter_map(|id| statistics(self.queues.get_mut(id)?))
-                .collect(),
+            None => {
+                for queue in self.queues.values_mut() {
+                    if !filter.in_use || queue.is_in_use() {
+                        statistics.push(queue.statistics(filter, self.started_ms, self.now_ms));
+                    }
+                }
+            }
+            Some(ids) => {
+                for id in ids {
+                    if let Some(queue) = self.queues.get_mut(id)
+                        && (!filter.in_use || queue.is_in_use())
+                    {
+                        statistics.push(queue.statistics(filter, self.started_ms, self.now_ms));
+                    }
+                }
+            }
         }
+        statistics
     }
 
     /// Returns the activity of each queue that was used since the last call, ascending by id.
     pub fn sample(&mut self) -> Vec<QueueSample> {
         let now_ms = self.now_ms;
         let used = core::mem::take(&mut self.used);
-        let sampled = used
-            .iter()
-            .filter_map(|(id, before)| Some(self.queues.get_mut(id)?.sample(before, now_ms)));
-        sampled.collect()
+        used.iter()
+            .filter_map(|(id, before)| Some(self.queues.get_mut(id)?.sample(before, now_ms)))
+            .collect()
     }
 }
 
 impl Queue {
     fn add_to(&self, summary: &mut ShardSummary) {
         let stream_bytes = self.stream.as_ref().map(|stream| stream.messages.bytes());
-        let (in_memory, consumers) = (
-            self.store.in_memory(),
-            self.consumers.consumer_count() as u64,
-        );
+        let in_memory = self.store.in_memory();
+        let consumers = self.consumers.consumer_count() as u64;
         summary.totals.add(&ShardTotals {
             queues: 1,
             ready: self.ready(),
@@ -283,6 +309,9 @@ impl Queue {
         summary.bytes += stream_bytes.unwrap_or_else(|| self.store.live_bytes());
         summary.memory_messages += in_memory.messages;
         summary.memory_bytes += in_memory.bytes;
+        let paged = self.store.paged();
+        summary.paged_messages += paged.messages;
+        summary.paged_bytes += paged.bytes;
         summary.store_bytes += self.store.memory_bytes();
         summary.by_kind[self.settings.kind as usize].add(&self.activity.counters());
     }
@@ -290,12 +319,14 @@ impl Queue {
     fn statistics(
         &mut self,
         filter: &QueueFilter,
-        message_cache: &mut MessageCache,
+        started_ms: u64,
         now_ms: u64,
     ) -> QueueStatistics {
         let consumer_count = self.consumers.consumer_count() as u64;
         let in_memory = self.store.in_memory();
-        let (ready, unacked) = (self.ready(), self.unacked());
+        let paged = self.store.paged();
+        let ready = self.ready();
+        let unacked = self.unacked();
         let stream_bytes = self.stream.as_ref().map(|stream| stream.messages.bytes());
         QueueStatistics {
             queue: self.id,
@@ -310,6 +341,8 @@ impl Queue {
             stored_bytes: stream_bytes.unwrap_or_else(|| self.store.stored_bytes()),
             memory_messages: in_memory.messages,
             memory_bytes: in_memory.bytes,
+            paged_messages: paged.messages,
+            paged_bytes: paged.bytes,
             memory: size_of::<Self>() as u64
                 + self.activity.memory_bytes()
                 + self.store.memory_bytes(),
@@ -317,11 +350,14 @@ impl Queue {
             has_capacity: consumer_count > 0 && !self.is_stalled(),
             single_active: self.consumers.single_active(),
             exclusive_consumer: self.consumers.exclusive_consumer(),
-            head_timestamp: self.head_timestamp(message_cache),
+            head_timestamp: None,
+            oldest: self.oldest_message(started_ms, now_ms),
             last_active_ms: self.activity.last_active_ms(),
             counters: self.activity.counters(),
             unacked_message_ms: self.activity.held_message_ms(unacked, now_ms),
             unsettled_since_ms: self.activity.unsettled_since_ms(),
+            absent_claimants: self.absent_claimants(),
+            first_settlements: self.activity.first_settlements(),
             keys: self.key_statistics(),
             consumers: if filter.consumers {
                 self.consumer_statistics()
@@ -331,36 +367,28 @@ impl Queue {
         }
     }
 
+    fn oldest_message(&self, started_ms: u64, now_ms: u64) -> Option<OldestMessage> {
+        if self.settings.kind == QueueKind::Delayed {
+            return None;
+        }
+        let arrival_ms = self.store.oldest_arrival_ms(HELD_BY_ROUTER, started_ms)?;
+        Some(OldestMessage {
+            arrival_ms,
+            age_ms: now_ms.saturating_sub(arrival_ms),
+        })
+    }
+
     fn is_in_use(&self) -> bool {
         self.ready() + self.unacked() > 0 || self.consumers.consumer_count() > 0
     }
 
     fn consumer_statistics(&self) -> Vec<ConsumerStatistics> {
-        let with_lag = |(number, consumer)| ConsumerStatistics {
-            stream_lag: self.stream.as_ref().map(|stream| stream.lag(number)),
-            ..consumer
-        };
-        self.consumers.statistics().map(with_lag).collect()
+        self.consumers
+            .statistics()
+            .map(|(number, consumer)| ConsumerStatistics {
+                stream_lag: self.stream.as_ref().map(|stream| stream.lag(number)),
+                ..consumer
+            })
+            .collect()
     }
-
-    /// Returns the `timestamp` of the next message if the message is in memory, like RabbitMQ. A
-    /// read from disk would block the shard.
-    fn head_timestamp(&mut self, message_cache: &mut MessageCache) -> Option<u64> {
-        if self.settings.kind == QueueKind::Delayed {
-            return None;
-        }
-        let message = match self.store.head_body()? {
-            Body::Memory(message) => message,
-            Body::Log { location, .. } => message_cache.message(location)?,
-        };
-        timestamp(&message)
-    }
-}
-
-fn timestamp(message: &Message) -> Option<u64> {
-    Header::decode(message.header())
-        .ok()?
-        .properties
-        .timestamp()
-        .ok()?
 }

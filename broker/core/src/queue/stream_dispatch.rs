@@ -7,6 +7,7 @@ use super::stream::{Record, Retention, Stream, fingerprint};
 use super::{Delivery, PositionRange, Queue, QueueSettings, Settlement};
 use crate::command::Attributes;
 use crate::identity::ChannelKey;
+use crate::location::Location;
 
 impl Retention {
     fn of(settings: &QueueSettings) -> Self {
@@ -65,6 +66,10 @@ impl Queue {
             Retention::of(&self.settings),
             context.settlements,
         );
+        let consumers = &self.consumers;
+        stream
+            .readers
+            .remove_former(consumers.count(), |number| consumers.contains(number));
         if self.settings.paused {
             return;
         }
@@ -72,10 +77,17 @@ impl Queue {
             self.consumers.rejoin_turn(number)
         });
         while let Some((number, _)) = self.consumers.next() {
-            let consumers = &mut self.consumers;
-            let accepts = |bytes| consumers.has_room(bytes);
-            let Some(read) = stream.readers.read(number, &stream.messages, accepts) else {
-                if self.consumers.waits_for_room() {
+            let source = &mut context.source;
+            source.reads.is_cold = stream.readers.is_cold(number);
+            let accepts = |at: Location| {
+                source.reserve_delivery(at.len, self.id, self.consumers.room())
+                    && source.prepare_now(at)
+            };
+            let read = stream.readers.read(number, &stream.messages, accepts);
+            stream.readers.read_ahead(number, &stream.messages, source);
+            let Some(read) = read else {
+                let awaits_message = source.awaits_repair || source.reads.awaited.is_some();
+                if source.awaits_memory || awaits_message {
                     return;
                 }
                 self.consumers.skip_turn(number);
@@ -95,6 +107,7 @@ impl Queue {
                 redelivered: false,
                 delivery_count: 0,
                 offset: Some(read.offset),
+                sequence: None,
                 message,
             };
             context

@@ -1,9 +1,10 @@
 //! Adds and times out the consumers of a queue.
 
+use alloc::vec::Vec;
+
 use super::consumers::DispatchMode;
 use super::dispatch::QueueContext;
 use super::event::{Event, SubscribeError};
-use super::expiry::HELD_BY_ROUTER;
 use super::{Queue, QueueKind, Settlement, Subscription};
 use crate::identity::ConsumerKey;
 use crate::limits::STREAM_CONSUMERS;
@@ -57,6 +58,29 @@ impl Queue {
             .attach(number, &stream_options, &stream.messages, now_ms);
     }
 
+    /// Cancels the consumers without acknowledgements if the queue has an ordering key. They have subscribed before a policy set
+    /// the key, and a delivery to them would remove a message that has to wait for its key.
+    pub(super) fn cancel_unordered_consumers(&mut self, context: &mut QueueContext<'_>) {
+        if self.settings.ordering_key.is_none() {
+            return;
+        }
+        let mut unordered = Vec::new();
+        for (_, consumer) in self.consumers.statistics() {
+            if !consumer.ack_required {
+                unordered.push(consumer.key);
+            }
+        }
+        for key in unordered {
+            self.unsubscribe(key, context.now_ms);
+            context
+                .out
+                .send(key.connection, Event::ConsumerCancelled(key));
+            if self.is_unused() {
+                context.out.unused.push(self.id);
+            }
+        }
+    }
+
     /// Returns the dispatch mode for the settings of the queue.
     fn dispatch_mode(&self) -> DispatchMode {
         match self.settings.kind {
@@ -68,29 +92,9 @@ impl Queue {
         }
     }
 
-    /// Starts or pauses the acknowledgement timeout of a message if `key` holds it.
-    pub(super) fn set_ack_timer(
-        &mut self,
-        key: ConsumerKey,
-        position: u64,
-        sent: bool,
-        now_ms: u64,
-    ) {
-        if let Some(token) = self.store.token_mut(position)
-            && *token != HELD_BY_ROUTER
-            && self.consumers.is_held_by(*token, key)
-        {
-            *token = self.consumers.set_ack_timer(*token, sent, now_ms);
-        }
-    }
-
     /// Removes consumers that exceeded their acknowledgement timeout and requeues their messages.
-    /// Like in RabbitMQ, this does not increase the delivery count. Also recalls messages that
-    /// sessions could not send within the timeout.
+    /// Like in RabbitMQ, this does not increase the delivery count.
     pub(super) fn remove_timed_out(&mut self, context: &mut QueueContext<'_>) {
-        for key in self.consumers.recall(context.now_ms) {
-            context.out.send(key.connection, Event::Recalled(key));
-        }
         let timed_out = self.consumers.timed_out(context.now_ms);
         if timed_out.is_empty() {
             return;

@@ -76,7 +76,7 @@ impl Session {
                 true => channel.unacked.settle_up_to(holder, tag, settlement, out),
                 false => channel.unacked.settle_one(holder, tag, settlement, out),
             };
-            if !channel.deferred.is_empty() || !channel.recalled.is_empty() {
+            if !channel.deferred.is_empty() || !channel.paused.is_empty() {
                 self.resume_deliveries(origin.channel, out);
             }
             settled
@@ -86,7 +86,7 @@ impl Session {
             Exception::channel(ReplyCode::PreconditionFailed, text)
         })?;
         // In a transaction, `tx_commit` traces the settlements.
-        if let Some(tracing) = self.tracing.as_mut().filter(|_| !in_transaction) {
+        if !in_transaction && let Some(tracing) = &mut self.tracing {
             tracing.settled(origin.channel, tag, multiple, settlement, out);
         }
         Ok(settled)

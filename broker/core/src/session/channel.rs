@@ -1,7 +1,7 @@
 //! State and methods of a channel.
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 
@@ -12,7 +12,7 @@ use super::confirm::{Answer, Confirms};
 use super::deliver::return_delivery;
 use super::direct_reply::ReplyConsumer;
 use super::keep_addresses::KeptAddresses;
-use super::prefetch::{DeferredDelivery, Prefetch};
+use super::prefetch::{DeferredDeliveries, PausedConsumers, Prefetch};
 use super::publish::Assembly;
 use super::publish_once::NumberedPublisher;
 use super::transaction::Transaction;
@@ -20,7 +20,7 @@ use super::unacked::{HeldDelivery, Unacked};
 use super::{ChannelCounters, Origin, Session, SessionContext, SessionOutput, Waiting};
 use crate::command::PublishNumber;
 use crate::error::Exception;
-use crate::identity::ChannelKey;
+use crate::identity::{ChannelKey, ClaimToken};
 use crate::queue::Settlement;
 
 #[derive(Debug, Default)]
@@ -43,14 +43,17 @@ pub(super) struct Channel {
     pub(super) last_delivery_tag: u64,
     pub(super) prefetch: Prefetch,
     /// Deliveries that wait for the prefetch limit of the channel, oldest first.
-    pub(super) deferred: VecDeque<DeferredDelivery>,
-    /// Consumers whose deferred deliveries were returned. They get delivery credit again when the
-    /// prefetch limit allows it.
-    pub(super) recalled: BTreeSet<u32>,
+    pub(super) deferred: DeferredDeliveries,
+    /// Consumers that wait in their queues for the prefetch limit of the channel.
+    pub(super) paused: PausedConsumers,
+    /// `last_delivery_tag` at the last [`Session::check_full_channels`] that found the channel at its limit.
+    pub(super) checked_delivery_tag: u64,
     /// Serial numbers of consumers by tag.
     pub(super) consumer_tags: BTreeMap<String, u32>,
     /// Consumer of direct replies.
     pub(super) replies: Option<ReplyConsumer>,
+    /// The secret from which the tokens of `basic.get` derive, once the channel needs one.
+    pub(super) get_secret: Option<ClaimToken>,
     pub(super) counters: ChannelCounters,
     /// Name of the last declared queue. Methods with an empty queue name use it.
     pub(super) last_queue: String,
@@ -80,10 +83,10 @@ impl Channel {
 
     /// Takes the next `basic.ack` or `basic.nack` for the publisher.
     pub(super) fn confirm_due(&mut self) -> Option<Answer> {
-        self.confirms
-            .as_mut()
-            .filter(|_| !self.closing)
-            .and_then(Confirms::due)
+        if self.closing {
+            return None;
+        }
+        self.confirms.as_mut()?.due()
     }
 
     /// Returns the next delivery tag. `held` is the delivery if it needs an acknowledgement.
@@ -155,7 +158,10 @@ impl Session {
                 self.basic_recover(origin, recover.requeue, false, out)
             }
             ToServer::BasicGet(get) => self.basic_get(context, origin, &get, out),
-            ToServer::BasicConsume(consume) => self.basic_consume(context, origin, &consume, out),
+            ToServer::BasicConsume(consume) => {
+                self.basic_consume(context, origin, &consume, None, out)
+            }
+            ToServer::ClaimRequest(request) => self.claim_request(context, origin, &request, out),
             ToServer::BasicCancel(cancel) => self.basic_cancel(origin, &cancel, out),
             ToServer::BasicCancelOk(_) => Ok(()),
             ToServer::BasicQos(qos) => self.basic_qos(origin, qos, out),
@@ -177,7 +183,7 @@ impl Session {
                 Ok(())
             }
             ToServer::TxSelect(_) => self.tx_select(origin, out),
-            ToServer::TxCommit(_) => self.tx_commit(origin, out),
+            ToServer::TxCommit(_) => self.tx_commit(context, origin, out),
             ToServer::TxRollback(_) => self.tx_rollback(origin, out),
             ToServer::ChannelOpen(_) => Err(Exception::connection(
                 ReplyCode::ChannelError,
@@ -213,7 +219,8 @@ impl Session {
             self.close(Origin::none(0), ReplyCode::NotAllowed, &text, out);
             return Ok(());
         }
-        let (identity, topology) = (&self.identity, context.topology);
+        let identity = &self.identity;
+        let topology = context.topology;
         context
             .connection_counter
             .open_channel(self.channels.len(), &mut |open| {
@@ -310,7 +317,8 @@ impl Session {
         let key = self.key_of(number);
         channel
             .deferred
-            .drain(..)
+            .take()
+            .iter()
             .for_each(|deferred| return_delivery(deferred.shard, key, &deferred.delivery, out));
         channel.unacked.settle_up_to(key, 0, Settlement::Fail, out);
         of_auto_delete

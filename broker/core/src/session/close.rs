@@ -34,6 +34,15 @@ pub(super) struct Deletions {
     state: State,
 }
 
+/// The reason for which a connection leaves its queues.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Departure {
+    /// The client has closed the connection, or has made an error.
+    Closed,
+    /// The socket or the node has ended it. The client may connect again and claim its messages.
+    Failed,
+}
+
 impl Session {
     pub(super) fn finish_close(&mut self, out: &mut SessionOutput) {
         out.send(0, &ToClient::ConnectionCloseOk(connection::CloseOk));
@@ -90,7 +99,7 @@ impl Session {
                 out.send_to_shard(consumer.shard, consumer.unsubscribe(self.id, serial));
             }
         }
-        self.leave_queues(out);
+        self.leave_queues(Departure::Closed, out);
         let has_exclusive = core::mem::take(&mut self.owns_queues);
         if has_exclusive {
             out.request = Some(self.release());
@@ -183,7 +192,7 @@ impl Session {
         match self.state {
             State::Running => {
                 // The shards may not answer any more, so the session does not wait for its consumers.
-                self.leave_queues(out);
+                self.leave_queues(Departure::Failed, out);
                 self.close(Origin::none(0), code, text, out);
             }
             State::Opening(_) => {
@@ -200,7 +209,7 @@ impl Session {
     /// If the connection has exclusive queues, `out` contains a [`Action::ReleaseConnection`] whose
     /// answer can be ignored.
     pub fn disconnect(&mut self, out: &mut SessionOutput) {
-        self.leave_queues(out);
+        self.leave_queues(Departure::Failed, out);
         self.waiting = None;
         self.state = State::Closed;
         if core::mem::take(&mut self.owns_queues) {
@@ -218,12 +227,12 @@ impl Session {
     }
 
     /// Removes consumers and requeues messages in all queues that the connection has used.
-    pub(super) fn leave_queues(&mut self, out: &mut SessionOutput) {
+    pub(super) fn leave_queues(&mut self, departure: Departure, out: &mut SessionOutput) {
         let consumers = &self.consumers;
         for deferred in self
             .channels
             .values_mut()
-            .flat_map(|channel| channel.deferred.drain(..))
+            .flat_map(|channel| channel.deferred.take())
         {
             if let Some(consumer) = consumers.get(deferred.serial) {
                 let holder = ChannelKey {
@@ -233,14 +242,15 @@ impl Session {
                 deliver::return_delivery(deferred.shard, holder, &deferred.delivery, out);
             }
         }
+        let connection = self.id;
+        let may_claim = self.capabilities.claims && departure == Departure::Failed;
         for (shard, queue) in core::mem::take(&mut self.used_queues).into_parts() {
-            out.send_to_shard(
-                shard,
-                ShardInput::Detach {
-                    connection: self.id,
-                    queue,
-                },
-            );
+            let input = if may_claim {
+                ShardInput::Disconnect { connection, queue }
+            } else {
+                ShardInput::Detach { connection, queue }
+            };
+            out.send_to_shard(shard, input);
         }
         out.counts.channels_closed += self
             .channels

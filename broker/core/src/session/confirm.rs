@@ -5,6 +5,7 @@ use alloc::collections::VecDeque;
 use warren_amqp::{ToClient, basic};
 
 use super::Session;
+use crate::spare_capacity::SpareCapacity;
 
 /// Unconfirmed publishes of a channel.
 ///
@@ -115,7 +116,7 @@ impl Confirms {
 
     /// Removes all publishes. Their batches must not have been sent to shards.
     pub(super) fn clear(&mut self) {
-        self.outstanding.clear();
+        self.outstanding = VecDeque::new();
     }
 
     /// Takes the next confirm. Returns `None` if the oldest publish has no answer yet.
@@ -130,6 +131,7 @@ impl Confirms {
             .take_while(|next| **next == oldest)
             .count();
         self.outstanding.drain(..count);
+        self.outstanding.release_spare();
         self.oldest += count as u64;
         let last = self.oldest - self.first;
         Some(Answer {

@@ -1,7 +1,39 @@
-//! Limits of connections and channels.
+//! Limits of connections, channels and stored bytes.
 
 use crate::error::Exception;
-use crate::topology::OpenConnections;
+use crate::topology::{OpenConnections, Route, SubscriberCopies};
+
+/// Publishes that need space in their virtual host. A message counts once for each of its queues.
+#[derive(Debug, Clone, Copy)]
+pub enum SpaceRequest<'a> {
+    /// A message whose body has not arrived yet.
+    Message {
+        /// Size in all queues together.
+        bytes: u64,
+        /// The queues of the message.
+        queues: &'a [Route],
+    },
+    /// The publishes of a transaction that have no space yet.
+    Commit {
+        /// Size in all queues together.
+        bytes: u64,
+        /// True if the full virtual host has granted each of them before. Those grants have ended with the messages.
+        is_admitted: bool,
+        /// True if the transaction also settles messages, which frees space.
+        settles: bool,
+    },
+}
+
+/// The answer to a [`SpaceRequest`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SpaceAnswer {
+    /// The publishes may go to their queues.
+    Granted,
+    /// The client has to wait. Contains the reason for `connection.blocked`.
+    Wait(&'static str),
+    /// The transaction is larger than the limit of the virtual host, which is given in bytes.
+    TooLarge(u64),
+}
 
 /// Counts connections and channels over all sessions of a node.
 ///
@@ -37,6 +69,17 @@ pub trait ConnectionCounter {
     /// Returns the error for the client if consumers and channels use too much memory.
     fn check_consumer(&self) -> Result<(), Exception> {
         Ok(())
+    }
+
+    /// Reserves space in the virtual host. The session calls this for each commit with publishes, and for each message
+    /// after [`Session::set_vhost_full`](super::Session::set_vhost_full).
+    fn reserve_space(&mut self, _request: SpaceRequest<'_>) -> SpaceAnswer {
+        SpaceAnswer::Granted
+    }
+
+    /// Returns whether a subscriber gets its copies of a message with `bytes`, and counts them as stored or as dropped.
+    fn admit_copies(&mut self, _copies: SubscriberCopies<'_>, _bytes: u64) -> bool {
+        true
     }
 }
 

@@ -1,6 +1,7 @@
 //! `basic.consume`, `basic.cancel`, `basic.get` and `queue.purge`, and the answers of the queue's
 //! shard.
 
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
@@ -8,18 +9,20 @@ use alloc::sync::Arc;
 use warren_amqp::{ReplyCode, ToClient, basic, queue};
 
 use super::channel::Channel;
+use super::claims::{new_token, refuse_claim, send_identity};
 use super::deliver::return_delivery;
 use super::direct_reply::DIRECT_REPLY_TO;
 use super::subscription::{ConsumeRequest, check_arguments, exclusive_use, no_consumers};
 use super::{Origin, Session, SessionContext, SessionOutput, Waiting, base64url};
 use crate::error::Exception;
-use crate::identity::{ConnectionId, ConsumerKey, QueueId, ShardId};
+use crate::identity::{ClaimToken, ConnectionId, ConsumerKey, QueueId, ShardId};
 use crate::limits::{
     CONSUMERS_PER_CHANNEL, CONSUMERS_PER_CONNECTION, DELIVERY_CREDIT_MIN_BYTES,
     DELIVERY_CREDIT_MIN_MESSAGES, STREAM_CONSUMERS,
 };
 use crate::queue::{
-    Event, GotMessage, QueueKind, QueueSettings, ShardInput, SubscribeError, Subscription,
+    Claim, ClaimantAction, ClaimantRequest, Event, GotMessage, QueueKind, ShardInput,
+    SubscribeError,
 };
 use crate::topology::{QueueRecord, Topology, Verb};
 
@@ -38,8 +41,12 @@ pub(super) struct Consumer {
     pub(super) prefetch: u16,
     /// Encoded arguments of `basic.consume`.
     pub(super) arguments: Arc<[u8]>,
-    /// The consumer has a consumer timeout.
-    pub(super) has_timeout: bool,
+    /// True if the prefetch limit of the channel applies to the consumer.
+    pub(super) shares_prefetch: bool,
+    /// Set from the request to pause the consumer until the request to resume it.
+    pub(super) is_paused: bool,
+    /// Set if the client can claim the consumer's messages after a reconnect.
+    pub(super) token: Option<ClaimToken>,
     /// Messages written to the socket since the last credit grant.
     sent_messages: u32,
     sent_bytes: u64,
@@ -61,7 +68,10 @@ pub(super) enum Reply {
     Get {
         queue: Arc<QueueRecord>,
         no_ack: bool,
+        token: Option<ClaimToken>,
     },
+    /// `claim.request-ok` for a channel without a consumer, see [`Session::claimed`].
+    ClaimOk,
     DeclareOk {
         queue: Arc<QueueRecord>,
         no_wait: bool,
@@ -122,10 +132,8 @@ impl Consumer {
     }
 
     pub(super) fn grant(&mut self, connection: ConnectionId, serial: u32) -> (ShardId, ShardInput) {
-        let (messages, bytes) = (
-            core::mem::take(&mut self.sent_messages),
-            core::mem::take(&mut self.sent_bytes),
-        );
+        let messages = core::mem::take(&mut self.sent_messages);
+        let bytes = core::mem::take(&mut self.sent_bytes);
         let consumer = self.key(connection, serial);
         (
             self.shard,
@@ -140,15 +148,17 @@ impl Consumer {
 }
 
 impl Session {
+    /// Handles `basic.consume`. `claim`: the messages that the consumer has had on an earlier connection.
     pub(super) fn basic_consume(
         &mut self,
         context: &mut SessionContext<'_>,
         origin: Origin,
         consume: &basic::Consume<'_>,
+        claim: Option<Claim>,
         out: &mut SessionOutput,
     ) -> Result<(), Exception> {
         check_arguments(consume.arguments)?;
-        if consume.queue == DIRECT_REPLY_TO {
+        if consume.queue == DIRECT_REPLY_TO && claim.is_none() {
             return self.consume_replies(context, origin, consume, out);
         }
         check_unused(self.open_channel(origin)?, consume.consumer_tag)?;
@@ -177,6 +187,8 @@ impl Session {
             prefetch: limits,
         };
         let subscription = request.subscription()?;
+        let can_claim = !consume.no_ack && self.can_claim(origin.channel, &settings);
+        let token = can_claim.then(|| new_token(context));
         let channel = self.open_channel(origin)?;
         channel.consumer_tags.insert(tag.clone(), serial);
         self.last_serial = serial;
@@ -189,7 +201,9 @@ impl Session {
             is_on_auto_delete: queue.auto_delete,
             prefetch: limits.consumer,
             arguments: Arc::from(consume.arguments.as_bytes()),
-            has_timeout: has_consumer_timeout(&subscription, &settings),
+            shares_prefetch: !consume.no_ack && subscription.stream.is_none(),
+            is_paused: false,
+            token,
             sent_messages: 0,
             sent_bytes: 0,
         };
@@ -197,10 +211,22 @@ impl Session {
         self.used_queues.insert(queue.shard, queue.id);
         self.client_table_bytes += consumer.arguments.len();
         self.consumers.insert(serial, consumer);
-        let input = ShardInput::Subscribe {
-            queue: queue.id,
-            consumer: key,
-            subscription,
+        if claim.is_some() && token.is_none() {
+            refuse_claim(origin.channel, out);
+        }
+        let input = match token {
+            Some(token) => ShardInput::Claimant(Box::new(ClaimantRequest {
+                queue: queue.id,
+                holder: key,
+                token,
+                claim,
+                action: ClaimantAction::Subscribe(subscription),
+            })),
+            None => ShardInput::Subscribe {
+                queue: queue.id,
+                consumer: key,
+                subscription,
+            },
         };
         let no_wait = consume.no_wait;
         self.request_from_shard(
@@ -254,23 +280,37 @@ impl Session {
 
     pub(super) fn basic_get(
         &mut self,
-        context: &SessionContext<'_>,
+        context: &mut SessionContext<'_>,
         origin: Origin,
         get: &basic::Get<'_>,
         out: &mut SessionOutput,
     ) -> Result<(), Exception> {
         let queue = self.find_queue(context.topology, origin, get.queue, Verb::Get)?;
-        self.check_kind(context.topology, &queue, "basic.get")?;
+        self.check_get(context.topology, &queue)?;
         let holder = ConsumerKey {
             connection: self.id,
             channel: origin.channel,
             serial: 0,
         };
         self.used_queues.insert(queue.shard, queue.id);
-        let input = ShardInput::Get {
-            queue: queue.id,
-            holder,
-            no_ack: get.no_ack,
+        let token = if get.no_ack {
+            None
+        } else {
+            self.token_of_get(context, origin, &queue)?
+        };
+        let input = match token {
+            Some(token) => ShardInput::Claimant(Box::new(ClaimantRequest {
+                queue: queue.id,
+                holder,
+                token,
+                claim: None,
+                action: ClaimantAction::Get,
+            })),
+            None => ShardInput::Get {
+                queue: queue.id,
+                holder,
+                no_ack: get.no_ack,
+            },
         };
         self.request_from_shard(
             origin,
@@ -279,29 +319,40 @@ impl Session {
             Reply::Get {
                 queue,
                 no_ack: get.no_ack,
+                token,
             },
             out,
         );
         Ok(())
     }
 
-    /// Rejects `basic.get` and `queue.purge` on streams, and `basic.get` on the internal queue of a
-    /// delayed exchange.
-    fn check_kind(
-        &self,
-        topology: &Topology,
+    /// Returns the token of a channel's messages from `basic.get` on `queue`, if the client can claim them.
+    fn token_of_get(
+        &mut self,
+        context: &mut SessionContext<'_>,
+        origin: Origin,
         queue: &QueueRecord,
-        method: &str,
-    ) -> Result<(), Exception> {
+    ) -> Result<Option<ClaimToken>, Exception> {
+        if !self.capabilities.claims
+            || !self.can_claim(origin.channel, &context.topology.settings(queue))
+        {
+            return Ok(None);
+        }
+        let channel = self.open_channel(origin)?;
+        let secret = channel.get_secret.get_or_insert_with(|| new_token(context));
+        let of_queue = 2 * u64::from(queue.id.0);
+        Ok(Some(ClaimToken(secret.0.wrapping_add(of_queue))))
+    }
+
+    /// Rejects `basic.get` on streams and on the internal queue of a delayed exchange.
+    fn check_get(&self, topology: &Topology, queue: &QueueRecord) -> Result<(), Exception> {
         match topology.settings(queue).kind {
-            QueueKind::Delayed if method == "basic.get" => {
-                Err(no_consumers(&queue.name, &self.vhost))
-            }
-            QueueKind::Classic | QueueKind::Quorum | QueueKind::Delayed => Ok(()),
+            QueueKind::Classic | QueueKind::Quorum => Ok(()),
+            QueueKind::Delayed => Err(no_consumers(&queue.name, &self.vhost)),
             QueueKind::Stream => Err(Exception::connection(
                 ReplyCode::NotImplemented,
                 format!(
-                    "{method} not supported by stream queues queue '{}' in vhost '{}'",
+                    "basic.get not supported by stream queues queue '{}' in vhost '{}'",
                     queue.name, self.vhost
                 ),
             )),
@@ -316,7 +367,11 @@ impl Session {
         out: &mut SessionOutput,
     ) -> Result<(), Exception> {
         let queue = self.find_queue(context.topology, origin, purge.queue, Verb::Purge)?;
-        self.check_kind(context.topology, &queue, "queue.purge")?;
+        if context.topology.settings(&queue).kind == QueueKind::Stream {
+            // Readers of a stream cannot remove messages otherwise, so a purge needs the permission of a deletion.
+            self.find_queue(context.topology, origin, purge.queue, Verb::Delete)?;
+        }
+        out.purges.push(Arc::clone(&queue.name));
         let input = ShardInput::Purge {
             queue: queue.id,
             connection: self.id,
@@ -354,7 +409,7 @@ impl Session {
         );
     }
 
-    fn request_from_shard(
+    pub(super) fn request_from_shard(
         &mut self,
         origin: Origin,
         queue: Arc<QueueRecord>,
@@ -367,7 +422,7 @@ impl Session {
     }
 
     /// Returns a queue that this connection may access.
-    fn find_queue(
+    pub(super) fn find_queue(
         &mut self,
         topology: &Topology,
         origin: Origin,
@@ -404,6 +459,9 @@ impl Session {
             ) => match result {
                 Ok(()) => {
                     if let (Some(consumer), false) = (self.consumers.get(serial), no_wait) {
+                        if let Some(token) = consumer.token {
+                            send_identity(origin.channel, token, 0, out);
+                        }
                         let ok = basic::ConsumeOk {
                             consumer_tag: &consumer.tag,
                         };
@@ -433,14 +491,26 @@ impl Session {
                 }
                 Ok(())
             }
-            (Reply::Get { queue, no_ack }, Event::Got(got)) => {
+            (
+                Reply::Get {
+                    queue,
+                    no_ack,
+                    token,
+                },
+                Event::Got(got),
+            ) => {
                 match got {
                     None => {
                         out.counts.get_empty += 1;
                         self.open_channel(origin)?.counters.get_empty += 1;
                         out.send(origin.channel, &ToClient::BasicGetEmpty(basic::GetEmpty));
                     }
-                    Some(message) => self.got(origin, &queue, &message, no_ack, out)?,
+                    Some(message) => {
+                        if let Some((token, sequence)) = token.zip(message.delivery.sequence) {
+                            send_identity(origin.channel, token, sequence, out);
+                        }
+                        self.got(origin, &queue, &message, no_ack, out)?;
+                    }
                 }
                 Ok(())
             }
@@ -483,6 +553,7 @@ impl Session {
             Reply::Get {
                 queue,
                 no_ack: false,
+                ..
             },
             Event::Got(Some(GotMessage { delivery, .. })),
         ) = (reply, answer)
@@ -508,12 +579,6 @@ impl Session {
             ),
         }
     }
-}
-
-/// Returns true if a consumer timeout applies to the subscription.
-fn has_consumer_timeout(subscription: &Subscription, settings: &QueueSettings) -> bool {
-    let timeout = subscription.consumer_timeout.or(settings.consumer_timeout);
-    timeout.is_some() && !subscription.no_ack && subscription.stream.is_none()
 }
 
 /// Returns the client's consumer tag, or a generated one if it is empty.

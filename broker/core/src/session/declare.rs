@@ -228,7 +228,8 @@ impl Session {
         reply: Reply,
         out: &mut SessionOutput,
     ) {
-        let (identity, vhost) = (self.identity.clone(), self.vhost.clone());
+        let identity = self.identity.clone();
+        let vhost = self.vhost.clone();
         let request = Request {
             connection: self.id,
             identity,

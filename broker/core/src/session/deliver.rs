@@ -6,6 +6,7 @@ use warren_amqp::delivery::{Content, encode_deliver, encode_get_ok};
 use warren_amqp::{ReplyCode, ToClient, basic};
 
 use super::channel::Channel;
+use super::claims::send_identity;
 use super::consume::{Consumer, count_field};
 use super::declare::Reply;
 use super::prefetch::DeferredDelivery;
@@ -28,7 +29,8 @@ impl Session {
         out: &mut SessionOutput,
     ) -> Result<(), Exception> {
         let GotMessage { delivery, ready } = got;
-        let (number, frame_max) = (origin.channel, self.frame_max);
+        let number = origin.channel;
+        let frame_max = self.frame_max;
         let channel = self.open_channel(origin)?;
         let held = HeldDelivery {
             shard: queue.shard,
@@ -40,9 +42,9 @@ impl Session {
         let message = &delivery.message;
         let method = basic::GetOk {
             delivery_tag,
-            redelivered: delivery.redelivered,
+            redelivered: delivery.is_redelivered(),
             exchange: message.exchange(),
-            routing_key: message.routing_key(),
+            routing_key: message.short_routing_key(),
             message_count: count_field(*ready),
         };
         let header = delivery.header();
@@ -50,7 +52,7 @@ impl Session {
             header_payload: &header,
             body: message.body(),
         };
-        out.count_get(delivery.redelivered, no_ack, &mut channel.counters);
+        out.count_get(method.redelivered, no_ack, &mut channel.counters);
         encode_get_ok(number, &method, content, frame_max, &mut out.frames);
         if let Some(tracing) = &mut self.tracing {
             tracing.sent(
@@ -85,51 +87,34 @@ impl Session {
         let Some(channel) = self.channels.get_mut(consumer.channel) else {
             return;
         };
-        let waits = !consumer.no_ack && channel.is_full();
+        if consumer.is_paused {
+            // The message must not overtake the deferred ones, which have returned to the queue.
+            consumer.sent(delivery.message.size());
+            return return_delivery(shard, key.on_channel(), &delivery, out);
+        }
         let deferred = DeferredDelivery {
             shard,
             serial,
             delivery,
         };
-        if waits {
-            deferred.set_ack_timer(consumer, self.id, false, out);
+        if channel.is_full() && consumer.shares_prefetch {
             channel.deferred.push_back(deferred);
-            return;
-        }
-        let sender = Sender {
-            consumer,
-            channel,
-            frame_max: self.frame_max,
-            tracing: self.tracing.as_deref_mut(),
-        };
-        if sender.send(&deferred, out) {
-            self.grants_due.push(serial);
-        }
-    }
-
-    /// Returns the deferred deliveries of a consumer to the queue, because they have waited for the
-    /// consumer timeout.
-    pub(super) fn recalled(&mut self, key: ConsumerKey, out: &mut SessionOutput) {
-        let Some(consumer) = self.consumers.get_mut(key.serial) else {
-            return;
-        };
-        let Some(channel) = self.channels.get_mut(consumer.channel) else {
-            return;
-        };
-        channel.deferred.retain(|deferred| {
-            let stays = deferred.serial != key.serial;
-            if !stays {
-                return_delivery(deferred.shard, key.on_channel(), &deferred.delivery, out);
-                consumer.sent(deferred.delivery.message.size());
+            self.may_have_deferred = true;
+        } else {
+            let sender = Sender {
+                consumer,
+                channel,
+                frame_max: self.frame_max,
+                tracing: self.tracing.as_deref_mut(),
+            };
+            if sender.send(&deferred, out) {
+                self.grants_due.push(serial);
             }
-            stays
-        });
-        channel.recalled.insert(key.serial);
-        self.resume_deliveries(key.channel, out);
+        }
+        self.may_have_full_channel |= channel.is_full();
     }
 
-    /// Sends deferred deliveries until the prefetch limit is reached. Below the limit, consumers in
-    /// `recalled` get delivery credit again.
+    /// Sends deferred deliveries until the prefetch limit is reached. Below the limit, the next paused consumer resumes.
     pub(super) fn resume_deliveries(&mut self, number: u16, out: &mut SessionOutput) {
         let Some(channel) = self.channels.get_mut(number) else {
             return;
@@ -141,7 +126,6 @@ impl Session {
             let Some(consumer) = self.consumers.get_mut(deferred.serial) else {
                 continue;
             };
-            deferred.set_ack_timer(consumer, self.id, true, out);
             let sender = Sender {
                 consumer,
                 channel,
@@ -152,14 +136,10 @@ impl Session {
                 self.grants_due.push(deferred.serial);
             }
         }
-        if channel.is_full() || channel.recalled.is_empty() {
-            return;
-        }
-        for serial in core::mem::take(&mut channel.recalled) {
-            if let Some(consumer) = self.consumers.get_mut(serial) {
-                let (shard, grant) = consumer.grant(self.id, serial);
-                out.send_to_shard(shard, grant);
-            }
+        if channel.is_full() {
+            self.may_have_full_channel = true;
+        } else if let Some(serial) = channel.paused.pop_next() {
+            self.resume_consumer(serial, out);
         }
     }
 
@@ -252,7 +232,9 @@ impl Session {
             of_it.for_each(|deferred| {
                 return_delivery(deferred.shard, holder, &deferred.delivery, out)
             });
+            channel.unacked.record_cancel();
         }
+        out.counts.consumers_cancelled += 1;
         self.remove_consumer(serial)
     }
 
@@ -262,6 +244,7 @@ impl Session {
         self.client_table_bytes -= consumer.arguments.len();
         if let Some(channel) = self.channels.get_mut(consumer.channel) {
             channel.consumer_tags.remove(&*consumer.tag);
+            channel.paused.remove(serial);
             channel
                 .deferred
                 .retain(|deferred| deferred.serial != serial);
@@ -290,6 +273,7 @@ impl Sender<'_> {
         } = self;
         let delivery = &deferred.delivery;
         let message = &delivery.message;
+        channel.paused.last_served = deferred.serial;
         let held = HeldDelivery {
             shard: deferred.shard,
             queue: delivery.queue,
@@ -299,16 +283,19 @@ impl Sender<'_> {
         let method = basic::Deliver {
             consumer_tag: &consumer.tag,
             delivery_tag: channel.next_delivery_tag((!consumer.no_ack).then_some(held)),
-            redelivered: delivery.redelivered,
+            redelivered: delivery.is_redelivered(),
             exchange: message.exchange(),
-            routing_key: message.routing_key(),
+            routing_key: message.short_routing_key(),
         };
         let header = delivery.header();
         let content = Content {
             header_payload: &header,
             body: message.body(),
         };
-        out.count_delivery(delivery.redelivered, consumer.no_ack, &mut channel.counters);
+        out.count_delivery(method.redelivered, consumer.no_ack, &mut channel.counters);
+        if let Some((token, sequence)) = consumer.token.zip(delivery.sequence) {
+            send_identity(consumer.channel, token, sequence, out);
+        }
         encode_deliver(
             consumer.channel,
             &method,

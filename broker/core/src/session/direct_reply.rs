@@ -17,9 +17,9 @@ use warren_amqp::{ReplyCode, ToClient, basic, queue};
 
 use super::consume::{check_unused, consumer_tag};
 use super::{Origin, Session, SessionContext, SessionOutput, base64url};
+use crate::command::Message;
 use crate::error::Exception;
 use crate::identity::ConnectionId;
-use crate::message::Message;
 use crate::shard_inputs::Parts;
 
 /// Name of the pseudo-queue.
@@ -74,10 +74,8 @@ impl ReplyAddress {
     /// Returns the routing key of the address.
     pub(super) fn routing_key(&self) -> String {
         let place = u128::from(self.connection.0) << 16 | u128::from(self.channel);
-        let (place, key) = (
-            base64url::encode(place, PLACE_LEN),
-            base64url::encode(self.key, base64url::KEY_LEN),
-        );
+        let place = base64url::encode(place, PLACE_LEN);
+        let key = base64url::encode(self.key, base64url::KEY_LEN);
         format!("{DIRECT_REPLY_TO}.{place}{key}")
     }
 
@@ -115,7 +113,8 @@ impl Session {
         consume: &basic::Consume<'_>,
         out: &mut SessionOutput,
     ) -> Result<(), Exception> {
-        let (connection, vhost) = (self.id, Arc::clone(&self.vhost));
+        let connection = self.id;
+        let vhost = Arc::clone(&self.vhost);
         let channel = self.open_channel(origin)?;
         check_unused(channel, consume.consumer_tag)?;
         if channel.replies.is_some() {
@@ -225,7 +224,7 @@ impl Session {
             delivery_tag,
             redelivered: false,
             exchange: message.exchange(),
-            routing_key: message.routing_key(),
+            routing_key: message.short_routing_key(),
         };
         let content = Content {
             header_payload: message.header(),

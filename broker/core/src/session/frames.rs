@@ -78,7 +78,12 @@ impl Session {
             Ok(None) => 0,
             Ok(Some((frame, len))) => {
                 self.frame(context, frame, out);
-                if self.is_blocked() { 0 } else { len }
+                if self.is_blocked() {
+                    return 0;
+                }
+                // The frame may have waited for space, also if its channel has closed since.
+                self.notify_unblocked(out);
+                len
             }
             Err(_) if matches!(self.state, State::Closing) => {
                 self.state = State::Closed;
@@ -183,6 +188,7 @@ impl Session {
                 self.state = State::Closed;
                 Ok(())
             }
+            ToServer::ClaimSync(_) => self.claim_sync(out),
             ToServer::ConnectionUpdateSecret(update) => {
                 self.update_secret(origin, &update, out);
                 Ok(())

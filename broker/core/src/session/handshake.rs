@@ -6,7 +6,8 @@ use alloc::sync::Arc;
 
 use warren_amqp::frame::{PROTOCOL_HEADER, decode_protocol_header};
 use warren_amqp::{
-    ReplyCode, Table, ToClient, ToServer, Value, connection, limits, server_properties,
+    CLAIM_CAPABILITY, ReplyCode, Table, ToClient, ToServer, Value, connection, limits,
+    server_properties,
 };
 
 use super::credentials::AuthenticatedUser;
@@ -31,7 +32,8 @@ impl Session {
         match decode_protocol_header(bytes) {
             Ok(None) => 0,
             Ok(Some(len)) => {
-                let properties = server_properties("Warren", &["warren.publish_once"]);
+                let properties =
+                    server_properties("Warren", &["warren.publish_once", CLAIM_CAPABILITY]);
                 let start = connection::Start {
                     version_major: 0,
                     version_minor: 9,
@@ -177,6 +179,17 @@ impl Session {
         out.send(0, &ToClient::ConnectionTune(tune));
     }
 
+    /// Closes the connection because its credentials cannot be checked now. After 403, many clients would not try again.
+    pub fn handle_unchecked_login(&mut self, reason: &str, out: &mut SessionOutput) {
+        if self
+            .waiting
+            .take_if(|waiting| matches!(waiting, Waiting::Login))
+            .is_some()
+        {
+            self.close(Origin::none(0), ReplyCode::ConnectionForced, reason, out);
+        }
+    }
+
     /// Sends `connection.close` if the client supports it during login. Otherwise the spec requires
     /// the server to close the socket.
     fn reject_login(&mut self, out: &mut SessionOutput) {
@@ -215,7 +228,8 @@ impl Session {
         open: &connection::Open<'_>,
         out: &mut SessionOutput,
     ) -> Result<(), Exception> {
-        let (identity, topology) = (&self.identity, context.topology);
+        let identity = &self.identity;
+        let topology = context.topology;
         context.connection_counter.open_connection(
             identity.name(),
             open.virtual_host,
@@ -260,6 +274,7 @@ fn read_capabilities(client_properties: Table<'_>) -> Capabilities {
         authentication_failure_close: has_capability(capabilities, "authentication_failure_close"),
         consumer_cancel_notify: has_capability(capabilities, "consumer_cancel_notify"),
         connection_blocked: has_capability(capabilities, "connection.blocked"),
+        claims: has_capability(capabilities, CLAIM_CAPABILITY),
     }
 }
 

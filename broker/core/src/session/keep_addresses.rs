@@ -5,10 +5,13 @@
 //!
 //! With `warren-keep-addresses=<id>`, a message of a stream arrives once, even if the client starts again at the beginning of the
 //! stream. Its number is the header `x-stream-offset`.
+//!
+//! Consumers get a message with the flag `redelivered` if it has the header `x-redelivered`. With
+//! `warren-keep-addresses;redelivered`, they get all messages with the flag.
 
 use alloc::format;
 
-use warren_amqp::{ReplyCode, Table};
+use warren_amqp::{ReplyCode, Table, Value};
 
 use super::publish_once::parse_id;
 use crate::command::PublishNumber;
@@ -18,11 +21,18 @@ use crate::topology::{Identity, Topology};
 /// The text with which a channel keeps the exchange and the routing key of each message.
 pub const KEEP_ADDRESSES: &str = "warren-keep-addresses";
 
+/// The end of that text if consumers may have received any of the messages before.
+pub const ALL_REDELIVERED: &str = ";redelivered";
+
+/// The header of a moved message that a consumer or the destination may have received before.
+pub const REDELIVERED_HEADER: &str = "x-redelivered";
+
 /// The settings of a channel that publishes moved messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct KeptAddresses {
     /// The publisher of numbered messages.
     publisher: Option<u128>,
+    are_all_redelivered: bool,
 }
 
 impl KeptAddresses {
@@ -39,16 +49,17 @@ impl KeptAddresses {
         let Some(rest) = text.strip_prefix(KEEP_ADDRESSES) else {
             return Ok(None);
         };
+        let are_all_redelivered = rest.ends_with(ALL_REDELIVERED);
+        let rest = rest.strip_suffix(ALL_REDELIVERED).unwrap_or(rest);
         let publisher = match rest.strip_prefix('=') {
             None if rest.is_empty() => None,
             id => {
-                let malformed = || {
+                let Some(id) = id.and_then(parse_id) else {
                     let text = format!(
                         "{KEEP_ADDRESSES} needs an id of 32 lowercase hex digits, not '{rest}'"
                     );
-                    Exception::connection(ReplyCode::SyntaxError, text)
+                    return Err(Exception::connection(ReplyCode::SyntaxError, text));
                 };
-                let id = id.and_then(parse_id).ok_or_else(malformed)?;
                 Some(PublishNumber::publisher(vhost, id))
             }
         };
@@ -56,7 +67,16 @@ impl KeptAddresses {
             let text = format!("{KEEP_ADDRESSES} needs a user with the tag 'impersonator'");
             return Err(Exception::connection(ReplyCode::NotAllowed, text));
         }
-        Ok(Some(Self { publisher }))
+        Ok(Some(Self {
+            publisher,
+            are_all_redelivered,
+        }))
+    }
+
+    /// Returns whether consumers get the message with these headers with the flag `redelivered`.
+    pub(super) fn is_redelivered(self, headers: Option<Table<'_>>) -> bool {
+        let header = headers.and_then(|headers| headers.get(REDELIVERED_HEADER).ok()?);
+        self.are_all_redelivered || header == Some(Value::Bool(true))
     }
 
     /// Returns the number of a message from a stream.

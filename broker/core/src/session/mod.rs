@@ -13,6 +13,7 @@ mod acknowledge;
 mod base64url;
 mod blocked;
 mod channel;
+mod claims;
 mod close;
 mod confirm;
 mod connection_counter;
@@ -53,11 +54,11 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::num::NonZeroU32;
 
-pub use connection_counter::ConnectionCounter;
+pub use connection_counter::{ConnectionCounter, SpaceAnswer, SpaceRequest};
 pub use credentials::AuthenticatedUser;
 pub use direct_reply::{DirectReply, ReplyAddress};
 pub(crate) use expiration::parse_expiration;
-pub use keep_addresses::KEEP_ADDRESSES;
+pub use keep_addresses::{ALL_REDELIVERED, KEEP_ADDRESSES, REDELIVERED_HEADER};
 pub use output::{
     Counts, Login, LoginRequest, MESSAGE_SIZES, MetadataAnswer, MetadataRequest, Notice,
     SessionOutput,
@@ -77,6 +78,7 @@ use crate::limits::{
     MessageLimits, UNCONFIRMED_PUBLISHES,
 };
 use crate::queue::Event;
+use crate::spare_capacity::SpareCapacity;
 use crate::time::Instant;
 use crate::topology::{Identity, Topology};
 use blocked::Alarm;
@@ -112,6 +114,7 @@ struct Capabilities {
     authentication_failure_close: bool,
     consumer_cancel_notify: bool,
     connection_blocked: bool,
+    claims: bool,
 }
 
 /// State of the connection.
@@ -164,6 +167,12 @@ pub struct Session {
     client_properties: Arc<[u8]>,
     /// See [`Self::client_table_bytes`].
     client_table_bytes: usize,
+    /// False if no channel has deferred deliveries.
+    may_have_deferred: bool,
+    /// False if no channel is at its prefetch limit with a consumer that is not paused.
+    may_have_full_channel: bool,
+    /// Earliest time of the next [`Self::check_full_channels`].
+    next_channel_check: Instant,
     mechanism: String,
     /// User name from the client certificate.
     certified_user: Option<Arc<str>>,
@@ -203,8 +212,12 @@ pub struct Session {
     confirms_due: Vec<u16>,
     /// Queues that may hold messages or consumers of this connection.
     used_queues: UsedQueues,
+    /// Shards that have not answered the last `claim.sync`.
+    syncing_shards: usize,
+    /// Bytes of the claim whose answer the session waits for.
+    claim_bytes: u64,
     owns_queues: bool,
-    /// Set if a channel has had a publisher with [`PublishOptions`].
+    /// Set if a channel has had a publisher with `PublishOptions`.
     has_publish_options: bool,
     /// Number of channels that have published.
     publishers: usize,
@@ -225,6 +238,9 @@ impl Session {
             capabilities: Capabilities::default(),
             client_properties: Arc::default(),
             client_table_bytes: 0,
+            may_have_deferred: false,
+            may_have_full_channel: false,
+            next_channel_check: now,
             mechanism: String::new(),
             certified_user: None,
             identity: Identity::User(Arc::from("")),
@@ -250,6 +266,8 @@ impl Session {
             is_memory_scarce: false,
             confirms_due: Vec::new(),
             used_queues: UsedQueues::default(),
+            syncing_shards: 0,
+            claim_bytes: 0,
             owns_queues: false,
             has_publish_options: false,
             publishers: 0,
@@ -371,9 +389,27 @@ impl Session {
         self.publishers
     }
 
-    /// Bytes of partly received messages and open transactions.
+    /// Bytes of the lists of unacknowledged deliveries. Scans all channels.
+    pub fn unacked_memory_bytes(&self) -> u64 {
+        self.channels
+            .iter()
+            .map(|(_, channel)| channel.unacked.memory_bytes() as u64)
+            .sum()
+    }
+
+    /// Bytes of partly received messages, open transactions and unanswered claims.
     pub fn input_bytes(&self) -> u64 {
-        self.unfinished_bytes + self.uncommitted_bytes
+        self.publish_bytes() + self.claim_bytes
+    }
+
+    /// The part of [`Self::input_bytes`] that makes a client a publisher.
+    pub fn publish_bytes(&self) -> u64 {
+        self.unfinished_bytes + self.uncommitted_bytes + self.alarm.waiting_frame_bytes()
+    }
+
+    /// Returns true while a message has begun and is not complete.
+    pub fn has_unfinished_publishes(&self) -> bool {
+        self.unfinished_bytes > 0
     }
 
     /// Handles an event of a shard.
@@ -391,7 +427,10 @@ impl Session {
                 len,
             } => self.confirmed(channel, |confirms| confirms.refused(first, len)),
             Event::ConsumerTimedOut(key, queue) => self.consumer_timed_out(shard, queue, key, out),
-            Event::Recalled(key) => self.recalled(key, out),
+            Event::ConsumerPaused(key) => self.consumer_paused(key, out),
+            Event::ConsumerResumed(key) => self.resume_deliveries(key.channel, out),
+            Event::Claimed(holder, answer) => self.claimed(shard, holder, &answer, out),
+            Event::Synced => self.shard_synced(out),
             Event::DeadLetter(_) => {}
             Event::ConsumerCancelled(key) => self.consumer_cancelled(key.serial, out),
             Event::Unsubscribed(key) if self.awaits_removal(key.serial) => {
@@ -407,6 +446,7 @@ impl Session {
                     // The event belongs to a consumer that ended with its channel.
                     return;
                 };
+                self.claim_bytes = 0;
                 if self.channel(origin.channel).is_none() {
                     return self.answer_for_closed_channel(origin, &reply, &answer, out);
                 }
@@ -438,8 +478,10 @@ impl Session {
     }
 
     fn unacknowledged(&self) -> u64 {
-        let channels = self.channels.iter();
-        channels.map(|(_, channel)| channel.unacked.len()).sum()
+        self.channels
+            .iter()
+            .map(|(_, channel)| channel.unacked.len())
+            .sum()
     }
 
     /// Sends confirms for all publishes that were applied. Call this method after each batch of
@@ -483,5 +525,6 @@ impl Session {
                 out.send_to_shard(shard, grant);
             }
         }
+        self.grants_due.release_spare();
     }
 }

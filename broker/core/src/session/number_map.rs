@@ -4,6 +4,8 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::cell::Cell;
 
+use crate::spare_capacity::SpareCapacity;
+
 /// Entries sorted by number.
 ///
 /// Consecutive frames usually belong to the same channel, and deliveries to the same consumer, so
@@ -66,17 +68,20 @@ impl<N: Copy + Ord, V> NumberMap<N, V> {
 
     pub(super) fn remove(&mut self, number: N) -> Option<V> {
         let at = self.position(number).ok()?;
-        Some(*self.entries.remove(at).1)
+        let (_, value) = self.entries.remove(at);
+        self.entries.release_spare();
+        Some(*value)
     }
 
     /// Removes the values that match `belongs`, in order.
-    pub(super) fn remove_where(
-        &mut self,
-        belongs: impl Fn(&V) -> bool,
-    ) -> impl Iterator<Item = (N, V)> {
-        self.entries
-            .extract_if(.., move |(_, value)| belongs(value))
+    pub(super) fn remove_where(&mut self, belongs: impl Fn(&V) -> bool) -> Vec<(N, V)> {
+        let removed = self
+            .entries
+            .extract_if(.., |(_, value)| belongs(value))
             .map(|(number, value)| (number, *value))
+            .collect();
+        self.entries.release_spare();
+        removed
     }
 
     pub(super) fn clear(&mut self) {
@@ -123,7 +128,7 @@ mod tests {
                     1 => prop_assert_eq!(map.remove(number), model.remove(&number)),
                     2 => {
                         let divides = |value: &usize| value.is_multiple_of(7);
-                        let removed: Vec<_> = map.remove_where(divides).collect();
+                        let removed = map.remove_where(divides);
                         let expected: Vec<_> = model.extract_if(.., |_, value| divides(value)).collect();
                         prop_assert_eq!(removed, expected);
                     }

@@ -39,10 +39,8 @@ impl Origin {
         let Some(&[class1, class0, method1, method0]) = payload.first_chunk() else {
             return Self::none(channel);
         };
-        let (class_id, method_id) = (
-            u16::from_be_bytes([class1, class0]),
-            u16::from_be_bytes([method1, method0]),
-        );
+        let class_id = u16::from_be_bytes([class1, class0]);
+        let method_id = u16::from_be_bytes([method1, method0]);
         Self {
             channel,
             class_id,

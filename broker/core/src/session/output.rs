@@ -88,6 +88,8 @@ pub struct Counts {
     pub channels_opened: u64,
     /// Closed channels.
     pub channels_closed: u64,
+    /// Consumers that the client has cancelled, or that have lost their permission.
+    pub consumers_cancelled: u64,
     /// Messages published by the client.
     pub received: u64,
     /// The part of `received` on channels with confirms.
@@ -96,6 +98,8 @@ pub struct Counts {
     pub confirmed: u64,
     /// Copies routed to queues.
     pub routed: u64,
+    /// Bytes of these copies, with their names and headers.
+    pub routed_bytes: u64,
     /// Unroutable messages that were returned.
     pub unroutable_returned: u64,
     /// Unroutable messages that were dropped.
@@ -148,6 +152,8 @@ pub struct SessionOutput {
     pub counts: Counts,
     /// Events for the log.
     pub notices: Vec<Notice>,
+    /// Names of the queues that the client purges, for the audit log.
+    pub purges: Vec<Arc<str>>,
     /// Direct replies for consumers of any connection, to deliver with
     /// [`super::Session::deliver_direct_reply`]. They may be lost.
     pub replies: Vec<DirectReply>,
@@ -167,10 +173,12 @@ impl Counts {
         let Self {
             channels_opened,
             channels_closed,
+            consumers_cancelled,
             received,
             received_confirm,
             confirmed,
             routed,
+            routed_bytes,
             unroutable_returned,
             unroutable_dropped,
             delivered,
@@ -186,10 +194,12 @@ impl Counts {
         } = other;
         self.channels_opened += channels_opened;
         self.channels_closed += channels_closed;
+        self.consumers_cancelled += consumers_cancelled;
         self.received += received;
         self.received_confirm += received_confirm;
         self.confirmed += confirmed;
         self.routed += routed;
+        self.routed_bytes += routed_bytes;
         self.unroutable_returned += unroutable_returned;
         self.unroutable_dropped += unroutable_dropped;
         self.delivered += delivered;
@@ -240,6 +250,12 @@ impl SessionOutput {
     /// Returns the bytes of publishes that wait to be sent to shards.
     pub fn publish_bytes(&self) -> usize {
         self.shards.publish_bytes()
+    }
+
+    /// Returns true if [`Self::next_shard_inputs`] has inputs.
+    #[inline]
+    pub fn has_shard_inputs(&self) -> bool {
+        !self.shards.is_empty()
     }
 
     /// Takes the inputs for one shard, in order. Returns `None` if there are no more.

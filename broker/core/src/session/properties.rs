@@ -5,7 +5,6 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use warren_amqp::content::CLASS_BASIC;
-use warren_amqp::limits::{TABLE, TableLimits};
 use warren_amqp::{DecodeError, Header, PropertyChanges, ReplyCode, Table, Value};
 
 use super::deduplication_key::deduplication_key;
@@ -16,7 +15,7 @@ use super::sender_selected::{BCC, SenderSelected};
 use crate::command::Attributes;
 use crate::error::Exception;
 use crate::header;
-use crate::limits::{ANNOUNCED_BODY_BYTES, MessageLimits};
+use crate::limits::{ANNOUNCED_BODY_BYTES, CC_BCC_ROUTING_KEYS, MessageLimits};
 use crate::topology::{Identity, Routes, Topology};
 
 /// Properties of a message with a valid content header.
@@ -55,10 +54,7 @@ impl<'a> CheckedProperties<'a> {
         }
         let properties = header
             .properties
-            .inspect(&TableLimits {
-                bytes: limits.header_bytes,
-                ..TABLE
-            })
+            .inspect(&warren_amqp::limits::headers(limits.header_bytes))
             .map_err(malformed)?;
         let expiration = properties.expiration.map(parse_expiration).transpose()?;
         let copies = properties.headers.map_or(Ok(Copies::None), copies)?;
@@ -115,16 +111,11 @@ impl<'a> CheckedProperties<'a> {
 
     /// Returns the further routing keys.
     pub(super) fn further_keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        let selected = self
-            .routing_properties
-            .headers
-            .filter(|_| self.has_copies())
-            .map(SenderSelected::of);
-        selected
-            .and_then(Result::ok)
-            .flatten()
-            .into_iter()
-            .flat_map(SenderSelected::keys)
+        let selected = match self.routing_properties.headers {
+            Some(headers) if self.has_copies() => SenderSelected::of(headers).ok().flatten(),
+            _ => None,
+        };
+        selected.into_iter().flat_map(SenderSelected::keys)
     }
 
     #[inline]
@@ -203,10 +194,19 @@ pub(super) fn check_size(payload: &[u8], message_bytes: u64) -> Result<u64, Exce
 }
 
 fn copies(headers: Table<'_>) -> Result<Copies, Exception> {
-    Ok(match SenderSelected::of(headers)? {
-        None => Copies::None,
-        Some(SenderSelected { has_bcc: false, .. }) => Copies::Cc,
-        Some(SenderSelected { has_bcc: true, .. }) => Copies::Bcc,
+    let Some(selected) = SenderSelected::of(headers)? else {
+        return Ok(Copies::None);
+    };
+    if selected.keys().nth(CC_BCC_ROUTING_KEYS).is_some() {
+        let text = format!(
+            "the headers CC and BCC have more than {CC_BCC_ROUTING_KEYS} routing keys; publish several messages"
+        );
+        return Err(Exception::channel(ReplyCode::PreconditionFailed, text));
+    }
+    Ok(if selected.has_bcc {
+        Copies::Bcc
+    } else {
+        Copies::Cc
     })
 }
 

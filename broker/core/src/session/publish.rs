@@ -15,12 +15,14 @@ use super::properties::{CheckedProperties, check_size, stored_header};
 use super::publish_once::repeatable_random;
 use super::route_cache::{PublishAddress, Publisher, RoutingProperties};
 use super::trace::MessageView;
-use super::{ChannelCounters, Origin, Session, SessionContext, SessionOutput};
-use crate::command::{Attributes, PublishNumber};
+use super::{
+    ChannelCounters, Origin, Session, SessionContext, SessionOutput, SpaceAnswer, SpaceRequest,
+};
+use crate::command::{Attributes, Extensions, PublishNumber};
 use crate::error::Exception;
 use crate::limits::{BODY_GROWTH, UNFINISHED_BYTES};
-use crate::queue::Receipt;
-use crate::shard_inputs::{BatchKind, Parts};
+use crate::queue::{BatchKind, Receipt};
+use crate::shard_inputs::{Parts, Payload};
 use crate::topology::{Route, Routes};
 
 /// A message that is being received. A body in a single frame needs no buffer.
@@ -30,6 +32,8 @@ pub(super) struct Assembly {
     exchange: String,
     routing_key: Vec<u8>,
     mandatory: bool,
+    /// The full virtual host has reserved space for the message.
+    has_space: bool,
     header: Vec<u8>,
     body: Vec<u8>,
 }
@@ -97,6 +101,7 @@ impl Assembly {
             exchange: publish.exchange.to_string(),
             routing_key: publish.routing_key.to_vec(),
             mandatory: publish.mandatory,
+            has_space: false,
             header: Vec::new(),
             body: Vec::new(),
         }
@@ -146,7 +151,10 @@ impl Session {
         out: &mut SessionOutput,
     ) -> bool {
         let channel = self.channels.get(publish.channel);
-        if self.alarm.is_on() || !channel.is_some_and(|channel| channel.accepts_publish()) {
+        if self.alarm.is_on()
+            || self.alarm.is_vhost_full()
+            || !channel.is_some_and(|channel| channel.accepts_publish())
+        {
             return false;
         }
         let Ok(content) = CheckedProperties::of(
@@ -160,6 +168,7 @@ impl Session {
         let published = PublishedMessage {
             channel: publish.channel,
             mandatory: publish.mandatory,
+            has_space: false,
             exchange: publish.exchange,
             routing_key: publish.routing_key,
             header: publish.header_payload,
@@ -183,6 +192,19 @@ impl Session {
             return Err(assembly.interrupted());
         }
         let body_size = check_size(payload, message_bytes)?;
+        let has_space = self.alarm.is_vhost_full();
+        if has_space
+            && let SpaceAnswer::Wait(reason) =
+                self.reserve_space(number, payload, body_size, context)
+        {
+            self.wait_for_space(reason, payload.len() as u64, out);
+            return Ok(());
+        }
+        self.notify_unblocked(out);
+        let Some(assembly) = self.assembly(number)? else {
+            return Ok(());
+        };
+        assembly.has_space = has_space;
         assembly.header.extend_from_slice(payload);
         assembly.expected = ExpectedFrame::Body(body_size);
         if body_size == 0 {
@@ -192,6 +214,90 @@ impl Session {
         self.check_unfinished_size()
     }
 
+    /// Asks the full virtual host for the space of the message with this content header.
+    #[cold]
+    fn reserve_space(
+        &mut self,
+        number: u16,
+        header: &[u8],
+        body_size: u64,
+        context: &mut SessionContext<'_>,
+    ) -> SpaceAnswer {
+        let Some(channel) = self.channels.get(number) else {
+            return SpaceAnswer::Granted;
+        };
+        let Assembly {
+            exchange,
+            routing_key,
+            ..
+        } = &channel.assembly;
+        let size = (exchange.len() + routing_key.len() + header.len()) as u64 + body_size;
+        let address = PublishAddress {
+            exchange: exchange.as_bytes(),
+            routing_key,
+        };
+        let publisher = Publisher {
+            identity: &self.identity,
+            vhost: &self.vhost,
+        };
+        let content = CheckedProperties::of(
+            header,
+            self.message_limits,
+            &self.identity,
+            context.topology,
+        );
+        let routes = match content {
+            Ok(_) if channel.kept_addresses.is_some() => {
+                let address = PublishAddress {
+                    exchange: b"",
+                    routing_key: channel.last_queue.as_bytes(),
+                };
+                self.routes
+                    .find(context, publisher, address, RoutingProperties::NONE)
+            }
+            Ok(content) if content.has_copies() => {
+                self.routes.find_all(context, publisher, address, &content)
+            }
+            Ok(content) => {
+                self.routes
+                    .find(context, publisher, address, content.routing_properties)
+            }
+            Err(exception) => Err(exception),
+        };
+        // The session reports an error after the last frame. A message without a queue counts once, because
+        // it may have one by then.
+        let queues = routes.map(Routes::as_slice).unwrap_or_default();
+        let bytes = size * queues.len().max(1) as u64;
+        context
+            .connection_counter
+            .reserve_space(SpaceRequest::Message { bytes, queues })
+    }
+
+    /// Asks for the space of a message that began before the virtual host was full. Otherwise a client could
+    /// announce large messages on thousands of channels, and send them later.
+    ///
+    /// A message of which half has arrived needs none. The memory for incomplete messages limits those, and they would keep it.
+    #[cold]
+    fn reserve_late(&mut self, number: u16, context: &mut SessionContext<'_>) -> SpaceAnswer {
+        let Some(channel) = self.channel(number) else {
+            return SpaceAnswer::Granted;
+        };
+        let assembly = &channel.assembly;
+        let ExpectedFrame::Body(missing) = assembly.expected else {
+            return SpaceAnswer::Granted;
+        };
+        let received = assembly.body.len() as u64;
+        if assembly.has_space || received >= missing {
+            return SpaceAnswer::Granted;
+        }
+        let header = assembly.header.clone();
+        let answer = self.reserve_space(number, &header, received + missing, context);
+        if let Some(channel) = self.channel(number) {
+            channel.assembly.has_space = answer == SpaceAnswer::Granted;
+        }
+        answer
+    }
+
     pub(super) fn content_body(
         &mut self,
         number: u16,
@@ -199,6 +305,13 @@ impl Session {
         context: &mut SessionContext<'_>,
         out: &mut SessionOutput,
     ) -> Result<(), Exception> {
+        if self.alarm.is_vhost_full()
+            && let SpaceAnswer::Wait(reason) = self.reserve_late(number, context)
+        {
+            self.wait_for_space(reason, payload.len() as u64, out);
+            return Ok(());
+        }
+        self.notify_unblocked(out);
         let Some(assembly) = self.assembly(number)? else {
             return Ok(());
         };
@@ -265,6 +378,7 @@ impl Session {
         let published = PublishedMessage {
             channel: number,
             mandatory: assembly.mandatory,
+            has_space: assembly.has_space,
             exchange: assembly.exchange.as_bytes(),
             routing_key: &assembly.routing_key,
             header: &assembly.header,
@@ -364,14 +478,20 @@ impl Session {
     ) -> Result<(), Exception> {
         let channel = self.channels.get(published.channel);
         let kept = channel.and_then(|channel| channel.kept_addresses);
-        let queue = channel.filter(|_| kept.is_some());
-        let queue = queue.map(|channel| channel.last_queue.clone());
+        let queue = match channel {
+            Some(channel) if kept.is_some() => Some(channel.last_queue.clone()),
+            _ => None,
+        };
         let headers = content.routing_properties.headers;
         let options = PublishOptions {
             number: channel
                 .and_then(Channel::publish_number)
                 .or_else(|| kept?.number(headers)),
             queue: queue.as_deref(),
+            extensions: match kept {
+                Some(kept) if kept.is_redelivered(headers) => Extensions::REDELIVERED,
+                _ => Extensions::default(),
+            },
         };
         let Some(number) = options.number else {
             return self.route_with(options, published, content, context, out);
@@ -397,7 +517,8 @@ impl Session {
         context: &mut SessionContext<'_>,
         out: &mut SessionOutput,
     ) -> Result<(), Exception> {
-        let (connection, number) = (self.id, published.channel);
+        let connection = self.id;
+        let number = published.channel;
         let Some(channel) = self.channels.get_mut(number) else {
             return Ok(());
         };
@@ -406,6 +527,7 @@ impl Session {
             frame_max: self.frame_max,
             counters: &mut channel.counters,
             publish_number: options.number,
+            extensions: options.extensions,
         };
         let publisher = Publisher {
             identity: &self.identity,
@@ -429,6 +551,15 @@ impl Session {
                 content.routing_properties,
             )?
         };
+        let with_copies;
+        let routes = if routes.has_subscribers() {
+            let counter = &mut *context.connection_counter;
+            with_copies =
+                routes.with_copies(|copies| counter.admit_copies(copies, published.len()));
+            &with_copies
+        } else {
+            routes
+        };
         let copies = routes.len() as u64;
         let confirm = channel.confirms.as_ref().map(Confirms::next);
         let mut receipt = Receipt {
@@ -440,7 +571,8 @@ impl Session {
         };
         let batches = if let Some(transaction) = &mut channel.transaction {
             // Shards receive the message after `tx.commit`, so there is no batch to confirm yet.
-            transaction.reserve(&published, routes, &mut self.uncommitted_bytes)?;
+            let priority = content.attributes_for(routes).priority;
+            transaction.reserve(&published, priority, routes, &mut self.uncommitted_bytes)?;
             transaction.publish(published, content, routes, receipt, publish_context);
             0
         } else {
@@ -479,6 +611,7 @@ struct PublishOptions<'a> {
     number: Option<PublishNumber>,
     /// The queue of the message, instead of the queues for its exchange and routing key.
     queue: Option<&'a str>,
+    extensions: Extensions<'static>,
 }
 
 /// A complete message from a client.
@@ -486,6 +619,8 @@ struct PublishOptions<'a> {
 pub(super) struct PublishedMessage<'a> {
     channel: u16,
     mandatory: bool,
+    /// The full virtual host has reserved space for the message.
+    pub(super) has_space: bool,
     exchange: &'a [u8],
     routing_key: &'a [u8],
     header: &'a [u8],
@@ -499,6 +634,7 @@ pub(super) struct PublishContext<'a> {
     frame_max: u32,
     counters: &'a mut ChannelCounters,
     publish_number: Option<PublishNumber>,
+    extensions: Extensions<'static>,
 }
 
 impl<'a> PublishedMessage<'a> {
@@ -546,6 +682,7 @@ impl<'a> PublishedMessage<'a> {
             frame_max,
             counters,
             publish_number,
+            extensions,
         } = publish_context;
         let Self {
             channel,
@@ -554,9 +691,11 @@ impl<'a> PublishedMessage<'a> {
             routing_key,
             header,
             body,
+            ..
         } = self;
         let attributes = Attributes {
             number: publish_number,
+            extensions,
             ..content.attributes_for(routes)
         };
         let parts = Parts {
@@ -570,13 +709,14 @@ impl<'a> PublishedMessage<'a> {
         let head_len = exchange.len() + routing_key.len() + header.len();
         out.counts.received(head_len, body.len());
         out.counts.routed += routes.len() as u64;
+        out.counts.routed_bytes += self.len() * routes.own_len() as u64;
         let may_reply = routes.is_empty() || content.has_copies();
         let replies = if may_reply {
             send_replies(parts, vhost, content.further_keys(), out)
         } else {
             0
         };
-        if routes.is_empty() && replies == 0 {
+        if routes.is_unroutable() && replies == 0 {
             if mandatory {
                 counters.returned += 1;
                 return_to_publisher(channel, parts, frame_max, out);
@@ -585,9 +725,20 @@ impl<'a> PublishedMessage<'a> {
                 out.counts.unroutable_dropped += 1;
             }
         }
+        let payload = out.shards.payload(parts, routes.len());
+        let has_subscribers = routes.own_len() < routes.len();
         routes
             .by_shard()
-            .map(|routes| add_to_batches(routes, content.persistent, parts, receipt, out))
+            .map(|routes| {
+                add_to_batches(
+                    routes,
+                    has_subscribers,
+                    content.persistent,
+                    &payload,
+                    receipt,
+                    out,
+                )
+            })
             .sum()
     }
 }
@@ -595,8 +746,9 @@ impl<'a> PublishedMessage<'a> {
 /// Adds the message to the publish batches of one shard and returns the number of batches.
 fn add_to_batches(
     routes: &[Route],
+    has_subscribers: bool,
     persistent: bool,
-    parts: Parts<'_>,
+    payload: &Payload<'_>,
     receipt: Option<Receipt>,
     out: &mut SessionOutput,
 ) -> u16 {
@@ -604,7 +756,10 @@ fn add_to_batches(
     for (kind, queues) in BatchKind::split(routes, persistent) {
         if let Some(first) = routes.first() {
             out.shards
-                .publish(first.shard, kind, queues, parts, receipt);
+                .publish(first.shard, kind, queues, payload, receipt);
+            if has_subscribers {
+                out.shards.mark_copies(first.shard, routes);
+            }
             batches += 1;
         }
     }

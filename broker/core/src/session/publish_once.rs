@@ -70,15 +70,24 @@ pub(super) fn repeatable_random(number: PublishNumber) -> impl FnMut() -> u128 {
 }
 
 pub(super) fn parse_id(text: &str) -> Option<u128> {
-    let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
-    let is_id = text.len() == 32 && text.bytes().all(is_digit);
-    is_id.then(|| u128::from_str_radix(text, 16).ok()).flatten()
+    // `from_str_radix` alone would also accept a sign and uppercase digits.
+    let is_hex = text
+        .bytes()
+        .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    if text.len() != 32 || !is_hex {
+        return None;
+    }
+    u128::from_str_radix(text, 16).ok()
 }
 
 fn parse_first(text: &str) -> Option<u64> {
-    let is_number = text.bytes().all(|byte| byte.is_ascii_digit());
-    let first = text.parse().ok().filter(|_| is_number);
-    first.filter(|first| (1..=FIRST_MAX).contains(first))
+    // `parse` alone would also accept a plus sign.
+    if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    text.parse()
+        .ok()
+        .filter(|first| (1..=FIRST_MAX).contains(first))
 }
 
 #[cfg(test)]

@@ -11,9 +11,9 @@ use warren_amqp::{Properties, ReplyCode, Table};
 
 use super::properties::CheckedProperties;
 use super::{ExchangeCounts, SessionContext};
+use crate::command::routing_text;
 use crate::error::Exception;
 use crate::limits::{CACHED_ROUTES, CHEAP_ROUTE, QUEUES_PER_CACHED_ROUTE};
-use crate::message::routing_text;
 use crate::topology::{Envelope, Identity, Routes};
 
 /// Routes and checked permissions by exchange and routing key, for one version of the topology.
@@ -193,8 +193,11 @@ impl RouteCache {
         let routing_key = &*routing_text(address.routing_key);
         let mut seen = BTreeSet::from([routing_key]);
         let texts: Vec<_> = content.further_keys().map(routing_text).collect();
-        let further_keys = texts.iter().map(|key| &**key);
-        let further_keys: Vec<_> = further_keys.filter(|key| seen.insert(key)).collect();
+        let further_keys: Vec<_> = texts
+            .iter()
+            .map(|key| &**key)
+            .filter(|key| seen.insert(key))
+            .collect();
         for routing_key in once(&routing_key).chain(&further_keys) {
             context.topology.may_publish(
                 publisher.identity,
@@ -232,16 +235,15 @@ impl RouteCache {
     /// Takes the counts since the last call.
     pub(super) fn take_counts(&mut self) -> Vec<ExchangeCounts> {
         self.collect_counts();
-        let taken = core::mem::take(&mut self.counts).into_iter();
-        let counts = taken.map(
-            |(exchange, PublishCounts { messages, copies })| ExchangeCounts {
+        core::mem::take(&mut self.counts)
+            .into_iter()
+            .map(|(exchange, counts)| ExchangeCounts {
                 // Routing has checked that the name is UTF-8.
                 exchange: String::from_utf8(exchange).unwrap_or_default(),
-                published_in: messages,
-                published_out: copies,
-            },
-        );
-        counts.collect()
+                published_in: counts.messages,
+                published_out: counts.copies,
+            })
+            .collect()
     }
 
     fn collect_counts(&mut self) {
@@ -286,7 +288,8 @@ impl RouteCache {
         routing_properties: RoutingProperties<'_>,
     ) -> Result<&Routes, Exception> {
         self.other.clear();
-        let (name, key) = (exchange_name(exchange)?, routing_text(routing_key));
+        let name = exchange_name(exchange)?;
+        let key = routing_text(routing_key);
         context
             .topology
             .may_publish(publisher.identity, publisher.vhost, name, &key)?;
@@ -303,7 +306,8 @@ impl RouteCache {
         let known = &mut self.known[self.last];
         exchange.clone_into(&mut known.exchange);
         routing_key.clone_into(&mut known.routing_key);
-        known.cacheable = self.other.is_cacheable() && self.other.len() <= QUEUES_PER_CACHED_ROUTE;
+        known.cacheable = self.other.is_cacheable()
+            && self.other.len_with_subscribers() <= QUEUES_PER_CACHED_ROUTE;
         if !known.cacheable {
             return Ok(&self.other);
         }
@@ -343,7 +347,9 @@ impl RouteCache {
                 format!("vhost {name} not found"),
             ));
         };
-        let result = vhost.route(message, context.random, &mut self.other);
+        let result = context
+            .topology
+            .route(vhost, message, context.random, &mut self.other);
         let cost = self.other.cost();
         if cost >= CHEAP_ROUTE {
             self.routing_cost += cost;

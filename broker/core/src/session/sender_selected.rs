@@ -25,7 +25,8 @@ impl<'a> SenderSelected<'a> {
     /// Reads the keys from validated headers. Returns `None` if there is neither `CC` nor `BCC`.
     #[inline]
     pub(super) fn of(headers: Table<'a>) -> Result<Option<Self>, Exception> {
-        let (mut cc, mut bcc) = (None, None);
+        let mut cc = None;
+        let mut bcc = None;
         for (name, value) in headers.iter().flatten() {
             // If a header occurs more than once, the first one applies.
             match name {

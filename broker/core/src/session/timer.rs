@@ -1,5 +1,6 @@
 //! Heartbeats and deadlines.
 
+use super::close::Departure;
 use super::{Notice, Session, SessionOutput, State, Waiting};
 use crate::limits::CLOSE_MILLIS;
 use crate::time::Instant;
@@ -16,7 +17,10 @@ impl Session {
                     Some(Waiting::Deletions(it)) => Some(it.deadline.unwrap_or(Instant(0))),
                     _ => None,
                 };
-                let deadlines = [beat, deletions, self.expires];
+                let check = self
+                    .may_have_full_channel
+                    .then_some(self.next_channel_check);
+                let deadlines = [beat, deletions, self.expires, check];
                 deadlines.into_iter().flatten().min()
             }
             State::Opening(_) | State::Closing => Some(self.deadline),
@@ -43,6 +47,7 @@ impl Session {
             self.deadline = now.after_millis(CLOSE_MILLIS);
         }
         self.close_if_expired(now, out);
+        self.check_full_channels(now, out);
         if self.next_deadline().is_none_or(|deadline| now < deadline) {
             return;
         }
@@ -60,7 +65,7 @@ impl Session {
                 }
             }));
             self.waiting = None;
-            self.leave_queues(out);
+            self.leave_queues(Departure::Failed, out);
             self.state = State::Closed;
         } else {
             out.frames.extend_from_slice(&warren_amqp::frame::HEARTBEAT);

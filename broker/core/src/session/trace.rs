@@ -296,8 +296,8 @@ impl TraceContext {
         if !trace_number.is_multiple_of(u64::from(one_in.get())) {
             return None;
         }
-        let state = text(headers, "tracestate").filter(|state| state.len() <= TRACESTATE_BYTES);
-        let state = state
+        let state = text(headers, "tracestate")
+            .filter(|state| state.len() <= TRACESTATE_BYTES)
             .and_then(|state| core::str::from_utf8(state).ok())
             .unwrap_or_default();
         Some(Self {
@@ -325,11 +325,9 @@ fn traceparent(bytes: &[u8]) -> Option<([u8; 16], [u8; 8])> {
     if version == 0xff || !is_long_enough || !has_dashes {
         return None;
     }
-    let (trace_id, span_id, [flags]) = (
-        hex(&known[3..35])?,
-        hex(&known[36..52])?,
-        hex(&known[53..])?,
-    );
+    let trace_id = hex(&known[3..35])?;
+    let span_id = hex(&known[36..52])?;
+    let [flags] = hex(&known[53..])?;
     let is_sampled = flags & 1 == 1;
     (is_sampled && trace_id != [0; 16] && span_id != [0; 8]).then_some((trace_id, span_id))
 }

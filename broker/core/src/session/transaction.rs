@@ -12,11 +12,12 @@ use warren_amqp::{ReplyCode, ToClient, tx};
 use super::confirm::Confirms;
 use super::properties::CheckedProperties;
 use super::publish::{PublishContext, PublishedMessage};
-use super::{Origin, Session, SessionOutput, Waiting};
+use super::{Origin, Session, SessionContext, SessionOutput, SpaceAnswer, SpaceRequest, Waiting};
 use crate::error::Exception;
 use crate::identity::QueueId;
 use crate::limits::TRANSACTION_BYTES;
 use crate::queue::Receipt;
+use crate::shard_inputs::{bytes_per_queue, is_shared};
 use crate::topology::Routes;
 
 /// Estimated memory of a publish in each shard besides its message, for a batch of its own.
@@ -32,6 +33,10 @@ pub(super) struct Transaction {
     pub(super) answers: Confirms,
     /// Size of `output` in bytes.
     bytes: u64,
+    /// Bytes that the publishes will have in their queues.
+    needed_space: u64,
+    /// The part of them that a full virtual host has admitted one by one.
+    admitted_space: u64,
     /// A queue has refused a message of the current commit.
     refused: bool,
 }
@@ -42,6 +47,8 @@ impl Transaction {
             output: SessionOutput::default(),
             answers,
             bytes: 0,
+            needed_space: 0,
+            admitted_space: 0,
             refused: false,
         }
     }
@@ -76,12 +83,16 @@ impl Transaction {
     pub(super) fn reserve(
         &mut self,
         published: &PublishedMessage<'_>,
+        priority: Option<u8>,
         routes: &Routes,
         uncommitted: &mut u64,
     ) -> Result<(), Exception> {
-        let copies = routes.by_shard().count().max(1) as u64;
-        let bytes = copies * (published.len() + BATCH_OVERHEAD)
-            + routes.len() as u64 * size_of::<QueueId>() as u64;
+        let shards = routes.by_shard().count().max(1) as u64;
+        let is_shared = is_shared(published.len() as usize, routes.len());
+        let copies = if is_shared { 1 } else { shards };
+        let per_queue = size_of::<QueueId>() + bytes_per_queue(priority, routes.len());
+        let bytes =
+            copies * published.len() + shards * BATCH_OVERHEAD + (routes.len() * per_queue) as u64;
         // One message of the maximum size must be possible.
         if *uncommitted > 0 && *uncommitted + bytes > TRANSACTION_BYTES {
             let text = format!(
@@ -91,6 +102,11 @@ impl Transaction {
         }
         *uncommitted += bytes;
         self.bytes += bytes;
+        let space = published.len() * routes.own_len() as u64;
+        self.needed_space += space;
+        if published.has_space {
+            self.admitted_space += space;
+        }
         Ok(())
     }
 
@@ -99,6 +115,8 @@ impl Transaction {
         self.output = SessionOutput::default();
         self.answers.clear();
         self.bytes = 0;
+        self.needed_space = 0;
+        self.admitted_space = 0;
     }
 }
 
@@ -123,13 +141,51 @@ impl Session {
     }
 
     /// Sends publishes and settlements to the shards. The session reads no frames until all shards
-    /// have answered.
+    /// have answered. The commit waits until the virtual host has space for the publishes.
     pub(super) fn tx_commit(
         &mut self,
+        context: &mut SessionContext<'_>,
         origin: Origin,
         out: &mut SessionOutput,
     ) -> Result<(), Exception> {
         let transaction = self.transaction(origin)?;
+        let bytes = transaction.needed_space;
+        let is_admitted = transaction.admitted_space == bytes;
+        let settles = self.open_channel(origin)?.unacked.uncommitted() > 0;
+        let answer = if bytes == 0 {
+            SpaceAnswer::Granted
+        } else {
+            context
+                .connection_counter
+                .reserve_space(SpaceRequest::Commit {
+                    bytes,
+                    is_admitted,
+                    settles,
+                })
+        };
+        match answer {
+            SpaceAnswer::Granted => {
+                self.notify_unblocked(out);
+                self.commit(origin, out)
+            }
+            SpaceAnswer::Wait(reason) => {
+                self.wait_for_space(reason, 0, out);
+                Ok(())
+            }
+            SpaceAnswer::TooLarge(limit) => {
+                self.notify_unblocked(out);
+                let text = format!(
+                    "the transaction would store {bytes} bytes, and max-stored-bytes of the virtual host is {limit}; commit more often"
+                );
+                Err(Exception::channel(ReplyCode::PreconditionFailed, text))
+            }
+        }
+    }
+
+    fn commit(&mut self, origin: Origin, out: &mut SessionOutput) -> Result<(), Exception> {
+        let transaction = self.transaction(origin)?;
+        transaction.needed_space = 0;
+        transaction.admitted_space = 0;
         let bytes = core::mem::take(&mut transaction.bytes);
         out.absorb(core::mem::take(&mut transaction.output));
         let holder = self.key_of(origin.channel);
@@ -188,11 +244,10 @@ impl Session {
         let Some(Waiting::Commit { origin }) = self.waiting else {
             return;
         };
-        let Some(channel) = self
-            .channels
-            .get_mut(number)
-            .filter(|_| origin.channel == number)
-        else {
+        if origin.channel != number {
+            return;
+        }
+        let Some(channel) = self.channels.get_mut(number) else {
             return;
         };
         let Some(transaction) = &mut channel.transaction else {

@@ -13,6 +13,9 @@ use crate::queue::{PositionRange, Settlement};
 /// Settled runs in the middle of the list that are kept, because removing them moves the others.
 const SETTLED_RUNS_MIN: usize = 64;
 
+/// Bytes that a queue keeps for a receiver of unacknowledged messages, with its acknowledgement timeout.
+const HOLDER_BYTES: usize = 850;
+
 /// A delivery that the client has not settled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct HeldDelivery {
@@ -89,7 +92,10 @@ impl Run {
             && tag == self.tag + len
             && !self.returned
             && (held.queue, held.shard, held.holder) == (self.queue, self.shard, self.receiver);
-        let Some(distance) = held.position.checked_sub(self.position).filter(|_| follows) else {
+        if !follows {
+            return false;
+        }
+        let Some(distance) = held.position.checked_sub(self.position) else {
             return false;
         };
         if len == 1 {
@@ -143,7 +149,8 @@ impl Run {
 
     /// Tags of the unsettled deliveries.
     fn tags(&self) -> impl Iterator<Item = u64> {
-        let (tag, unsettled) = (self.tag, self.unsettled);
+        let tag = self.tag;
+        let unsettled = self.unsettled;
         (0..u64::BITS)
             .filter(move |bit| unsettled >> bit & 1 == 1)
             .map(move |bit| tag + u64::from(bit))
@@ -189,6 +196,10 @@ pub(super) struct Unacked {
     consumed: u64,
     /// Deliveries that are settled when the channel's transaction is committed.
     uncommitted: Vec<(Run, Settlement)>,
+    /// Consumers that were cancelled since the list was last empty.
+    cancelled: usize,
+    /// Queues of the messages from `basic.get` since then.
+    got_from: BTreeSet<QueueId>,
 }
 
 impl Unacked {
@@ -204,7 +215,23 @@ impl Unacked {
                 return;
             }
         }
+        self.push_run(tag, held);
+    }
+
+    fn push_run(&mut self, tag: u64, held: HeldDelivery) {
+        if self.runs.is_empty() && self.uncommitted.is_empty() {
+            self.cancelled = 0;
+            self.got_from.clear();
+        }
+        if held.holder == ReceivedBy::GET {
+            self.got_from.insert(held.queue);
+        }
         self.runs.push_back(Run::new(tag, held));
+    }
+
+    /// Records that a consumer of the channel has ended. Its messages stay with the channel.
+    pub(super) fn record_cancel(&mut self) {
+        self.cancelled += 1;
     }
 
     /// Number of deliveries that the client has not settled.
@@ -224,10 +251,14 @@ impl Unacked {
         self.consumed
     }
 
-    /// Bytes of memory that the deliveries use.
+    /// Bytes of memory that the deliveries use, at most. This includes the entries that their queues keep for `basic.get` and
+    /// for cancelled consumers, which no limit of consumers covers.
     pub(super) fn memory_bytes(&self) -> usize {
+        let runs = self.runs.len() + self.uncommitted.len();
+        let holders = runs.min(self.cancelled + self.got_from.len());
         self.runs.capacity() * size_of::<Run>()
             + self.uncommitted.capacity() * size_of::<(Run, Settlement)>()
+            + holders * HOLDER_BYTES
     }
 
     /// Queues of the deliveries.

@@ -33,6 +33,12 @@ impl UsedQueues {
         self.shards.contains(&shard) || self.queues.contains(&(shard, queue))
     }
 
+    /// Returns the shards of all used queues.
+    pub(super) fn shards(&self) -> BTreeSet<ShardId> {
+        let of_queues = self.queues.iter().map(|(shard, _)| *shard);
+        of_queues.chain(self.shards.iter().copied()).collect()
+    }
+
     /// Returns the queues to detach from, with `None` for all queues of a shard.
     pub(super) fn into_parts(self) -> impl Iterator<Item = (ShardId, Option<QueueId>)> {
         let shards = self.shards.into_iter().map(|shard| (shard, None));

@@ -281,8 +281,14 @@ impl Topology {
         }
     }
 
-    /// Returns true if the user has any permission in the virtual host.
+    /// Returns true if the user may see the objects of the virtual host, which takes any permission there. In the virtual host
+    /// of a team, it takes one for reading, because other teams can have one for publishing.
     pub fn may_access_vhost(&self, identity: &Identity, vhost: &str) -> bool {
+        if matches!(identity, Identity::User(_))
+            && self.vhost(vhost).is_some_and(Vhost::belongs_to_team)
+        {
+            return self.has_read_permission(identity, vhost);
+        }
         self.check(identity, Verb::Open, Resource::Vhost, vhost, "")
             .is_ok()
     }
@@ -380,17 +386,18 @@ impl Topology {
             Identity::Token(token) => token.permits_topic(permission, vhost, &exchange.name, key),
             Identity::Node(name) | Identity::User(name) => {
                 let place = (Arc::clone(&exchange.vhost), Arc::clone(&exchange.name));
-                let permissions = self
-                    .users
+                self.users
                     .get(name)
-                    .and_then(|user| user.topics.get(&place));
-                permissions.is_none_or(|permissions| permissions.allows(permission, key))
+                    .and_then(|user| user.topics.get(&place))
+                    .is_none_or(|permissions| permissions.allows(permission, key))
             }
         };
         if allowed {
             return Ok(());
         }
-        let (permission, name, user) = (permission.name(), &exchange.name, identity.name());
+        let permission = permission.name();
+        let name = &exchange.name;
+        let user = identity.name();
         let text = format!(
             "{permission} access to topic '{key}' in exchange '{name}' in vhost '{vhost}' refused for user '{user}'"
         );
@@ -496,14 +503,12 @@ fn refused(
             return Exception::connection(ReplyCode::NotAllowed, text);
         }
         Requirement::Permission(permission) => {
-            let (permission, resource) = (
-                permission.name(),
-                if resource == Resource::Queue {
-                    "queue"
-                } else {
-                    "exchange"
-                },
-            );
+            let permission = permission.name();
+            let resource = if resource == Resource::Queue {
+                "queue"
+            } else {
+                "exchange"
+            };
             format!(
                 "{permission} access to {resource} '{name}' in vhost '{vhost}' refused for user '{user}'"
             )

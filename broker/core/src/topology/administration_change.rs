@@ -25,7 +25,7 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::change::{ChangeError, Reader, put_arguments, put_name};
+use super::change::{ChangeError, Reader, kind, put_arguments, put_name};
 use super::pattern::{Pattern, PatternError};
 use super::permission_records::{PermissionsRecord, TopicPermissionsRecord};
 use super::policy::{ApplyTo, Policy};
@@ -111,26 +111,27 @@ pub enum AdministrationChange {
 }
 
 impl AdministrationChange {
-    /// Returns true if `kind` is an administrative change in the log.
-    pub(super) const fn is_kind(kind: u8) -> bool {
-        matches!(kind, 8..=17 | 19 | 20 | 22..=24)
-    }
-
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::PutVhost(record) => encode_vhost(record, out),
-            Self::DeleteVhost { name } => put_names(9, [name], out),
+            Self::DeleteVhost { name } => put_names(kind::DELETE_VHOST, [name], out),
             Self::PutUser(record) => encode_user(record, out),
-            Self::DeleteUser { name } => put_names(11, [name], out),
+            Self::DeleteUser { name } => put_names(kind::DELETE_USER, [name], out),
             Self::PutPermissions(record) => {
-                put_names(12, [&record.user, &record.vhost], out);
+                put_names(kind::PUT_PERMISSIONS, [&record.user, &record.vhost], out);
                 [&record.configure, &record.write, &record.read]
                     .iter()
                     .for_each(|text| put_text(text.as_str(), out));
             }
-            Self::DeletePermissions { user, vhost } => put_names(13, [user, vhost], out),
+            Self::DeletePermissions { user, vhost } => {
+                put_names(kind::DELETE_PERMISSIONS, [user, vhost], out)
+            }
             Self::PutTopicPermissions(record) => {
-                put_names(14, [&record.user, &record.vhost, &record.exchange], out);
+                put_names(
+                    kind::PUT_TOPIC_PERMISSIONS,
+                    [&record.user, &record.vhost, &record.exchange],
+                    out,
+                );
                 [&record.write, &record.read]
                     .iter()
                     .for_each(|text| put_text(text.as_str(), out));
@@ -139,86 +140,92 @@ impl AdministrationChange {
                 user,
                 vhost,
                 exchange,
-            } => put_names(15, [user, vhost, exchange], out),
+            } => put_names(kind::DELETE_TOPIC_PERMISSIONS, [user, vhost, exchange], out),
             Self::PutPolicy(policy) => encode_policy(policy, out),
             Self::DeletePolicy {
                 vhost,
                 name,
                 operator,
             } => {
-                put_names(17, [vhost, name], out);
+                put_names(kind::DELETE_POLICY, [vhost, name], out);
                 out.push(u8::from(*operator));
             }
             Self::PutShovel(shovel) => {
-                put_names(22, [&shovel.vhost, &shovel.name], out);
+                put_names(kind::PUT_SHOVEL, [&shovel.vhost, &shovel.name], out);
                 put_name(out, shovel.user.as_deref().unwrap_or_default());
                 put_text(&shovel.definition.0, out);
             }
-            Self::DeleteShovel { vhost, name } => put_names(23, [vhost, name], out),
+            Self::DeleteShovel { vhost, name } => {
+                put_names(kind::DELETE_SHOVEL, [vhost, name], out)
+            }
             Self::SetMigration { settings } => {
-                out.push(24);
+                out.push(kind::SET_MIGRATION);
                 put_text(settings.as_ref().map_or("", |settings| &settings.0), out);
             }
             Self::PutGlobalParameter { name, value } => {
-                put_names(19, [name], out);
+                put_names(kind::PUT_GLOBAL_PARAMETER, [name], out);
                 put_text(value, out);
             }
-            Self::DeleteGlobalParameter { name } => put_names(20, [name], out),
+            Self::DeleteGlobalParameter { name } => {
+                put_names(kind::DELETE_GLOBAL_PARAMETER, [name], out)
+            }
         }
     }
 
-    /// Decodes the fields of a change. `kind` must satisfy [`Self::is_kind`].
+    /// Decodes the fields of a change of this `kind`, which is an error unless it is an administrative one.
     pub(super) fn decode(kind: u8, reader: &mut Reader<'_>) -> Result<Self, ChangeError> {
         Ok(match kind {
-            8 => Self::PutVhost(Arc::new(decode_vhost(reader)?)),
-            9 => Self::DeleteVhost {
+            kind::PUT_VHOST => Self::PutVhost(Arc::new(decode_vhost(reader)?)),
+            kind::DELETE_VHOST => Self::DeleteVhost {
                 name: reader.name()?,
             },
-            10 => Self::PutUser(Arc::new(decode_user(reader)?)),
-            11 => Self::DeleteUser {
+            kind::PUT_USER => Self::PutUser(Arc::new(decode_user(reader)?)),
+            kind::DELETE_USER => Self::DeleteUser {
                 name: reader.name()?,
             },
-            12 => Self::PutPermissions(Arc::new(PermissionsRecord {
+            kind::PUT_PERMISSIONS => Self::PutPermissions(Arc::new(PermissionsRecord {
                 user: reader.name()?,
                 vhost: reader.name()?,
                 configure: reader.permission()?,
                 write: reader.permission()?,
                 read: reader.permission()?,
             })),
-            13 => Self::DeletePermissions {
+            kind::DELETE_PERMISSIONS => Self::DeletePermissions {
                 user: reader.name()?,
                 vhost: reader.name()?,
             },
-            14 => Self::PutTopicPermissions(Arc::new(decode_topic_permissions(reader)?)),
-            15 => Self::DeleteTopicPermissions {
+            kind::PUT_TOPIC_PERMISSIONS => {
+                Self::PutTopicPermissions(Arc::new(decode_topic_permissions(reader)?))
+            }
+            kind::DELETE_TOPIC_PERMISSIONS => Self::DeleteTopicPermissions {
                 user: reader.name()?,
                 vhost: reader.name()?,
                 exchange: reader.name()?,
             },
-            16 => Self::PutPolicy(Arc::new(decode_policy(reader)?)),
-            17 => Self::DeletePolicy {
+            kind::PUT_POLICY => Self::PutPolicy(Arc::new(decode_policy(reader)?)),
+            kind::DELETE_POLICY => Self::DeletePolicy {
                 vhost: reader.name()?,
                 name: reader.name()?,
                 operator: reader.flag()?,
             },
-            19 => Self::PutGlobalParameter {
+            kind::PUT_GLOBAL_PARAMETER => Self::PutGlobalParameter {
                 name: reader.name()?,
                 value: Arc::from(reader.text()?),
             },
-            20 => Self::DeleteGlobalParameter {
+            kind::DELETE_GLOBAL_PARAMETER => Self::DeleteGlobalParameter {
                 name: reader.name()?,
             },
-            22 => Self::PutShovel(Arc::new(Shovel {
+            kind::PUT_SHOVEL => Self::PutShovel(Arc::new(Shovel {
                 vhost: reader.name()?,
                 name: reader.name()?,
                 user: Some(reader.name()?).filter(|user| !user.is_empty()),
                 definition: SecretJson(Arc::from(reader.text()?)),
             })),
-            23 => Self::DeleteShovel {
+            kind::DELETE_SHOVEL => Self::DeleteShovel {
                 vhost: reader.name()?,
                 name: reader.name()?,
             },
-            24 => {
+            kind::SET_MIGRATION => {
                 let settings = Some(reader.text()?).filter(|text| !text.is_empty());
                 Self::SetMigration {
                     settings: settings.map(|text| SecretJson(Arc::from(text))),
@@ -237,7 +244,7 @@ const PROTECTED: u8 = 2;
 const WITH_BYTE_LIMITS: u8 = 4;
 
 fn encode_vhost(record: &VhostRecord, out: &mut Vec<u8>) {
-    put_names(8, [&record.name], out);
+    put_names(kind::PUT_VHOST, [&record.name], out);
     put_text(&record.description, out);
     put_list(&record.tags, out);
     let limits = &record.limits;
@@ -259,7 +266,9 @@ fn encode_vhost(record: &VhostRecord, out: &mut Vec<u8>) {
 }
 
 fn decode_vhost(reader: &mut Reader<'_>) -> Result<VhostRecord, ChangeError> {
-    let (name, description, tags) = (reader.name()?, Arc::from(reader.text()?), reader.list()?);
+    let name = reader.name()?;
+    let description = Arc::from(reader.text()?);
+    let tags = reader.list()?;
     let flags = reader.u8()?;
     if flags & !(WITH_QUEUE_TYPE | PROTECTED | WITH_BYTE_LIMITS) != 0 {
         return Err(ChangeError::UnknownCode(flags));
@@ -292,7 +301,7 @@ fn decode_vhost_limits(flags: u8, reader: &mut Reader<'_>) -> Result<VhostLimits
 }
 
 fn encode_user(record: &UserRecord, out: &mut Vec<u8>) {
-    put_names(10, [&record.name], out);
+    put_names(kind::PUT_USER, [&record.name], out);
     put_list(&record.tags, out);
     put_limit(record.limits.max_connections, out);
     put_limit(record.limits.max_channels, out);
@@ -340,8 +349,10 @@ fn password(reader: &mut Reader<'_>) -> Result<Option<PasswordHash>, ChangeError
     let Some(number) = code.checked_sub(1) else {
         return Ok(None);
     };
-    let algorithm = HashingAlgorithm::ALL.get(usize::from(number)).copied();
-    let algorithm = algorithm.ok_or(ChangeError::UnknownCode(code))?;
+    let algorithm = HashingAlgorithm::ALL
+        .get(usize::from(number))
+        .copied()
+        .ok_or(ChangeError::UnknownCode(code))?;
     Ok(Some(PasswordHash {
         algorithm,
         bytes: reader.arguments()?,
@@ -351,7 +362,9 @@ fn password(reader: &mut Reader<'_>) -> Result<Option<PasswordHash>, ChangeError
 fn decode_topic_permissions(
     reader: &mut Reader<'_>,
 ) -> Result<TopicPermissionsRecord, ChangeError> {
-    let (user, vhost, exchange) = (reader.name()?, reader.name()?, reader.name()?);
+    let user = reader.name()?;
+    let vhost = reader.name()?;
+    let exchange = reader.name()?;
     let write = reader.pattern(|text| Pattern::of_topic(text, &user, &vhost))?;
     let read = reader.pattern(|text| Pattern::of_topic(text, &user, &vhost))?;
     Ok(TopicPermissionsRecord {
@@ -364,7 +377,7 @@ fn decode_topic_permissions(
 }
 
 fn encode_policy(policy: &Policy, out: &mut Vec<u8>) {
-    put_names(16, [&policy.vhost, &policy.name], out);
+    put_names(kind::PUT_POLICY, [&policy.vhost, &policy.name], out);
     out.push(u8::from(policy.operator));
     put_text(policy.pattern.as_str(), out);
     out.push(match policy.apply_to {

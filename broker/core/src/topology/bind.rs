@@ -140,10 +140,8 @@ fn binding_of(
     destination_logged: bool,
 ) -> Binding {
     let record = &source.record;
-    let (name, key) = (
-        Arc::clone(&record.name),
-        Arc::from(bind.routing_key.as_str()),
-    );
+    let name = Arc::clone(&record.name);
+    let key = Arc::from(bind.routing_key.as_str());
     Binding::new(
         target,
         name,
@@ -176,7 +174,8 @@ fn check_binding(
 ) -> Result<(), Exception> {
     let key = &bind.routing_key;
     if key.len() > limits::NAME_BYTES {
-        let (size, limit) = (key.len(), limits::NAME_BYTES);
+        let size = key.len();
+        let limit = limits::NAME_BYTES;
         return Err(precondition(format!(
             "binding key of {size} bytes is longer than {limit}"
         )));
@@ -251,10 +250,11 @@ fn check_local_random(to: Entity, bind: &Bind, vhost: &Vhost) -> Result<(), Exce
             "Non empty binding '{key}' key not permitted"
         )));
     }
-    let Some(queue) = vhost
-        .queue(&bind.destination)
-        .filter(|_| to == Entity::Queue)
-    else {
+    let destination = match to {
+        Entity::Queue => vhost.queue(&bind.destination),
+        Entity::Exchange => None,
+    };
+    let Some(queue) = destination else {
         return Err(precondition(String::from("Destination not found")));
     };
     match QueueType::of(&queue.arguments) {

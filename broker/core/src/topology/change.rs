@@ -102,6 +102,40 @@ pub enum ChangeError {
     UnknownCode(u8),
 }
 
+/// The first byte of each change. All kinds are in this list, so that no number is used twice.
+pub(super) mod kind {
+    pub(in crate::topology) const CREATE_EXCHANGE: u8 = 1;
+    pub(in crate::topology) const DELETE_EXCHANGE: u8 = 2;
+    pub(in crate::topology) const CREATE_QUEUE: u8 = 3;
+    pub(in crate::topology) const DELETE_QUEUE: u8 = 4;
+    pub(in crate::topology) const BIND: u8 = 5;
+    pub(in crate::topology) const UNBIND: u8 = 6;
+    pub(in crate::topology) const QUEUE_IDS: u8 = 7;
+    pub(in crate::topology) const PUT_VHOST: u8 = 8;
+    pub(in crate::topology) const DELETE_VHOST: u8 = 9;
+    pub(in crate::topology) const PUT_USER: u8 = 10;
+    pub(in crate::topology) const DELETE_USER: u8 = 11;
+    pub(in crate::topology) const PUT_PERMISSIONS: u8 = 12;
+    pub(in crate::topology) const DELETE_PERMISSIONS: u8 = 13;
+    pub(in crate::topology) const PUT_TOPIC_PERMISSIONS: u8 = 14;
+    pub(in crate::topology) const DELETE_TOPIC_PERMISSIONS: u8 = 15;
+    pub(in crate::topology) const PUT_POLICY: u8 = 16;
+    pub(in crate::topology) const DELETE_POLICY: u8 = 17;
+    pub(in crate::topology) const PAUSE_QUEUE: u8 = 18;
+    pub(in crate::topology) const PUT_GLOBAL_PARAMETER: u8 = 19;
+    pub(in crate::topology) const DELETE_GLOBAL_PARAMETER: u8 = 20;
+    pub(in crate::topology) const CREATE_AUTO_DELETE_QUEUE: u8 = 21;
+    pub(in crate::topology) const PUT_SHOVEL: u8 = 22;
+    pub(in crate::topology) const DELETE_SHOVEL: u8 = 23;
+    pub(in crate::topology) const SET_MIGRATION: u8 = 24;
+    pub(in crate::topology) const RENAME_QUEUE: u8 = 25;
+}
+
+// The destinations of a binding.
+const TO_QUEUE: u8 = 0;
+const TO_EXCHANGE: u8 = 1;
+
+// The flags of an exchange.
 const AUTO_DELETE: u8 = 1;
 const INTERNAL: u8 = 1 << 1;
 const DELAYED: u8 = 1 << 2;
@@ -126,28 +160,28 @@ impl Change {
         match self {
             Self::CreateExchange(record) => encode_exchange(record, out),
             Self::DeleteExchange { vhost, name, .. } => {
-                out.push(2);
+                out.push(kind::DELETE_EXCHANGE);
                 put_name(out, vhost);
                 put_name(out, name);
             }
             Self::CreateQueue(record) => encode_queue(record, out),
             Self::DeleteQueue { id, .. } => {
-                out.push(4);
+                out.push(kind::DELETE_QUEUE);
                 out.extend_from_slice(&id.0.to_le_bytes());
             }
             Self::RenameQueue { id, name } => {
-                out.push(25);
+                out.push(kind::RENAME_QUEUE);
                 out.extend_from_slice(&id.0.to_le_bytes());
                 put_name(out, name);
             }
-            Self::Bind(record) => encode_binding(5, record, out),
-            Self::Unbind(record) => encode_binding(6, record, out),
+            Self::Bind(record) => encode_binding(kind::BIND, record, out),
+            Self::Unbind(record) => encode_binding(kind::UNBIND, record, out),
             Self::QueueIds { next } => {
-                out.push(7);
+                out.push(kind::QUEUE_IDS);
                 out.extend_from_slice(&next.to_le_bytes());
             }
             Self::PauseQueue { id, paused, .. } => {
-                out.push(18);
+                out.push(kind::PAUSE_QUEUE);
                 out.extend_from_slice(&id.0.to_le_bytes());
                 out.push(u8::from(*paused));
             }
@@ -162,42 +196,40 @@ impl Change {
     pub fn decode(bytes: &[u8]) -> Result<(Self, usize), ChangeError> {
         let mut reader = Reader { rest: bytes };
         let change = match reader.u8()? {
-            1 => Self::CreateExchange(Arc::new(reader.exchange()?)),
-            2 => Self::DeleteExchange {
+            kind::CREATE_EXCHANGE => Self::CreateExchange(Arc::new(reader.exchange()?)),
+            kind::DELETE_EXCHANGE => Self::DeleteExchange {
                 vhost: reader.name()?,
                 name: reader.name()?,
                 logged: true,
             },
-            kind @ (3 | 21) => Self::CreateQueue(Arc::new(reader.queue(kind == 21)?)),
-            4 => Self::DeleteQueue {
+            kind::CREATE_QUEUE => Self::CreateQueue(Arc::new(reader.queue(false)?)),
+            kind::CREATE_AUTO_DELETE_QUEUE => Self::CreateQueue(Arc::new(reader.queue(true)?)),
+            kind::DELETE_QUEUE => Self::DeleteQueue {
                 id: QueueId(reader.u32()?),
                 logged: true,
             },
-            5 => Self::Bind(reader.binding()?),
-            6 => Self::Unbind(reader.binding()?),
-            7 => Self::QueueIds {
+            kind::BIND => Self::Bind(reader.binding()?),
+            kind::UNBIND => Self::Unbind(reader.binding()?),
+            kind::QUEUE_IDS => Self::QueueIds {
                 next: reader.u32()?,
             },
-            25 => Self::RenameQueue {
+            kind::RENAME_QUEUE => Self::RenameQueue {
                 id: QueueId(reader.u32()?),
                 name: reader.name()?,
             },
-            18 => Self::PauseQueue {
+            kind::PAUSE_QUEUE => Self::PauseQueue {
                 id: QueueId(reader.u32()?),
                 paused: reader.flag()?,
                 logged: true,
             },
-            kind if AdministrationChange::is_kind(kind) => {
-                Self::Administration(AdministrationChange::decode(kind, &mut reader)?)
-            }
-            unknown => return Err(ChangeError::UnknownKind(unknown)),
+            other => Self::Administration(AdministrationChange::decode(other, &mut reader)?),
         };
         Ok((change, bytes.len() - reader.rest.len()))
     }
 }
 
 fn encode_exchange(record: &ExchangeRecord, out: &mut Vec<u8>) {
-    out.push(1);
+    out.push(kind::CREATE_EXCHANGE);
     put_name(out, &record.vhost);
     put_name(out, &record.name);
     out.push(record.kind as u8);
@@ -210,7 +242,11 @@ fn encode_exchange(record: &ExchangeRecord, out: &mut Vec<u8>) {
 }
 
 fn encode_queue(record: &QueueRecord, out: &mut Vec<u8>) {
-    out.push(if record.auto_delete { 21 } else { 3 });
+    out.push(if record.auto_delete {
+        kind::CREATE_AUTO_DELETE_QUEUE
+    } else {
+        kind::CREATE_QUEUE
+    });
     out.extend_from_slice(&record.id.0.to_le_bytes());
     out.extend_from_slice(&record.shard.0.to_le_bytes());
     put_name(out, &record.vhost);
@@ -224,11 +260,11 @@ fn encode_binding(kind: u8, record: &BindingRecord, out: &mut Vec<u8>) {
     put_name(out, &record.source);
     match &record.destination {
         Destination::Queue(id) => {
-            out.push(0);
+            out.push(TO_QUEUE);
             out.extend_from_slice(&id.0.to_le_bytes());
         }
         Destination::Exchange(name) => {
-            out.push(1);
+            out.push(TO_EXCHANGE);
             put_name(out, name);
         }
     }
@@ -300,7 +336,8 @@ impl<'a> Reader<'a> {
     }
 
     fn exchange(&mut self) -> Result<ExchangeRecord, ChangeError> {
-        let (vhost, name) = (self.name()?, self.name()?);
+        let vhost = self.name()?;
+        let name = self.name()?;
         let code = self.u8()?;
         let kind = *ExchangeKind::ALL
             .get(usize::from(code))
@@ -339,8 +376,8 @@ impl<'a> Reader<'a> {
             vhost: self.name()?,
             source: self.name()?,
             destination: match self.u8()? {
-                0 => Destination::Queue(QueueId(self.u32()?)),
-                1 => Destination::Exchange(self.name()?),
+                TO_QUEUE => Destination::Queue(QueueId(self.u32()?)),
+                TO_EXCHANGE => Destination::Exchange(self.name()?),
                 unknown => return Err(ChangeError::UnknownCode(unknown)),
             },
             routing_key: self.name()?,

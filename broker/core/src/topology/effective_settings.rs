@@ -13,12 +13,10 @@ use super::queue_arguments::{
 use super::queue_type::QueueType;
 use super::records::QueueRecord;
 use crate::limits;
-use crate::queue::{DeadLettering, Overflow, QueueKind, QueueSettings};
+use crate::queue_settings::{DeadLettering, Overflow, QueueKind, QueueSettings};
 
 /// The default `x-delivery-limit` of quorum queues (RabbitMQ 4.3).
 const DELIVERY_LIMIT: u32 = 20;
-/// The default `x-consumer-timeout` of quorum queues: 30 minutes, in milliseconds (RabbitMQ 4.3).
-const CONSUMER_TIMEOUT: u64 = 1_800_000;
 
 impl Topology {
     /// Returns the settings for the queue's shard.
@@ -36,7 +34,7 @@ impl Topology {
             };
         }
         let options = self.options(queue);
-        let mut settings = with_defaults(settings, options.queue_type);
+        let mut settings = with_defaults(settings, options.queue_type, self.consumer_timeout);
         for argument in QUEUE_ARGUMENTS {
             if let Effect::Setting(apply) = argument.effect
                 && let Some(value) = options.effective(argument)
@@ -94,14 +92,18 @@ impl QueueOptions<'_> {
     }
 }
 
-fn with_defaults(settings: QueueSettings, queue_type: QueueType) -> QueueSettings {
+fn with_defaults(
+    settings: QueueSettings,
+    queue_type: QueueType,
+    consumer_timeout: Option<u64>,
+) -> QueueSettings {
     match queue_type {
         QueueType::Classic => settings,
         QueueType::Quorum => QueueSettings {
             kind: QueueKind::Quorum,
             max_priority: limits::QUORUM_PRIORITY_MAX,
             delivery_limit: Some(DELIVERY_LIMIT),
-            consumer_timeout: Some(CONSUMER_TIMEOUT),
+            consumer_timeout,
             ..settings
         },
         QueueType::Stream => QueueSettings {

@@ -6,13 +6,14 @@ use core::iter::once;
 use rpds::RedBlackTreeSetSync;
 
 use super::binding::Binding;
-use super::hash::{HashInput, WeightedBindings, hash_bytes};
+use super::hash::{HashInput, WeightedBindings};
 use super::header_index::HeaderIndex;
 use super::headers::MessageHeaders;
 use super::records::{ExchangeKind, ExchangeRecord};
 use super::routes::Envelope;
 use super::topic::TopicTree;
 use super::trie::NameMap;
+use crate::stable_hash::hash_bytes;
 
 /// Bindings of one exchange.
 pub(super) type BindingSet = RedBlackTreeSetSync<Arc<Binding>>;

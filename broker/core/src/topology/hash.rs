@@ -15,7 +15,7 @@ use warren_amqp::{DecodeError, Value};
 use super::arguments::lookup;
 use super::binding::Binding;
 use super::routes::Envelope;
-use super::trie::name_hasher;
+use crate::stable_hash::{hash_bytes, hash_value, name_hasher};
 
 /// Part of a message that a consistent-hash exchange hashes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,12 +60,10 @@ impl HashInput {
         let properties = message.properties;
         match self {
             Self::RoutingKey => hash_bytes(message.routing_key.as_bytes()),
-            Self::Header(name) => {
-                let value = message
-                    .headers
-                    .and_then(|headers| headers.get(name).ok().flatten());
-                value.map_or_else(|| hash_bytes(&[]), hash_value)
-            }
+            Self::Header(name) => message
+                .headers
+                .and_then(|headers| headers.get(name).ok().flatten())
+                .map_or_else(|| hash_bytes(&[]), hash_value),
             Self::MessageId => hash_bytes(or_default(properties.message_id())),
             Self::CorrelationId => hash_bytes(or_default(properties.correlation_id())),
             Self::Timestamp => hash_bytes(&or_default(properties.timestamp()).to_le_bytes()),
@@ -75,30 +73,6 @@ impl HashInput {
 
 fn or_default<T: Default>(property: Result<Option<T>, DecodeError>) -> T {
     property.ok().flatten().unwrap_or_default()
-}
-
-/// Returns the same hash on every node and in every version.
-pub(crate) fn hash_value(value: Value<'_>) -> u64 {
-    match value {
-        Value::LongString(bytes) | Value::Binary(bytes) => hash_bytes(bytes),
-        Value::Timestamp(seconds) => hash_bytes(&seconds.to_le_bytes()),
-        Value::Bool(value) => hash_bytes(&[value.into()]),
-        Value::F32(float) => hash_bytes(&f64::from(float).to_le_bytes()),
-        Value::F64(float) => hash_bytes(&float.to_le_bytes()),
-        Value::Table(table) => hash_bytes(table.as_bytes()),
-        other => hash_bytes(&other.as_integer().unwrap_or_default().to_le_bytes()),
-    }
-}
-
-/// Like [`hash_value`], for a name.
-pub(crate) fn hash_name(name: &str) -> u64 {
-    hash_bytes(name.as_bytes())
-}
-
-pub(super) fn hash_bytes(bytes: &[u8]) -> u64 {
-    let mut hasher = name_hasher();
-    hasher.write(bytes);
-    hasher.finish()
 }
 
 /// Bindings of a consistent-hash exchange.
@@ -158,11 +132,9 @@ impl WeightedBindings {
     /// Returns the binding with the highest score, or `None` without bindings.
     pub(super) fn pick(&self, message: &Envelope<'_>) -> Option<&Arc<Binding>> {
         let hash = self.hash_input.hash(message);
-        let scores = self
-            .bindings
+        self.bindings
             .iter()
-            .map(|(binding, weight)| (binding, weight.score(hash)));
-        scores
+            .map(|(binding, weight)| (binding, weight.score(hash)))
             .max_by(|(_, one), (_, other)| one.total_cmp(other))
             .map(|(binding, _)| binding)
     }

@@ -14,8 +14,9 @@ use warren_amqp::{Table, Value};
 use super::binding::Binding;
 use super::exchange::BindingSet;
 use super::headers::{MatchMode, MessageHeaders};
-use super::trie::{Key, Trie, name_hasher};
+use super::trie::{Key, Trie};
 use crate::limits::ROUTING_COST;
+use crate::stable_hash::name_hasher;
 
 /// Arguments by which a binding is indexed. Each one takes time when the binding is declared and deleted.
 const INDEXED_ARGUMENTS: usize = 32;
@@ -120,10 +121,9 @@ impl HeaderIndex {
             }
             return;
         }
-        let rarest = hashes(&binding).take(INDEXED_ARGUMENTS).min_by_key(|hash| {
-            let bindings = self.by_argument.get(hash);
-            bindings.map_or(0, BindingSet::size)
-        });
+        let rarest = hashes(&binding)
+            .take(INDEXED_ARGUMENTS)
+            .min_by_key(|hash| self.by_argument.get(hash).map_or(0, BindingSet::size));
         match rarest {
             Some(hash) => self.insert_at(hash, binding),
             None => self.unconditional.insert_mut(binding),

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 
 use warren_amqp::{Table, Value};
 
-use super::arguments;
+use crate::value_text::{printable, shown};
 
 /// The value of `x-match`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,8 +36,10 @@ impl MatchMode {
 
     /// Returns the mode of a binding. The default is `all`.
     pub(super) fn of(arguments: Table<'_>) -> Self {
-        let value = arguments.get("x-match").ok().flatten();
-        value
+        arguments
+            .get("x-match")
+            .ok()
+            .flatten()
             .and_then(|value| Self::from_name(value.as_str()?))
             .unwrap_or(Self::All)
     }
@@ -69,7 +71,7 @@ pub(super) fn validate(arguments: Table<'_>) -> Result<(), String> {
             let shown = match value {
                 Value::Binary(bytes) => erlang_binary(bytes),
                 Value::Void => "undefined".into(),
-                other => arguments::shown(other),
+                other => shown(other),
             };
             Err(format!(
                 "Invalid x-match field type {} (value {shown}); expected longstr",
@@ -81,7 +83,7 @@ pub(super) fn validate(arguments: Table<'_>) -> Result<(), String> {
 
 /// Formats bytes as in RabbitMQ's error texts: `<<"text">>`.
 pub(super) fn erlang_binary(bytes: &[u8]) -> String {
-    let text = arguments::printable(bytes);
+    let text = printable(bytes);
     match text.as_ref() {
         "" => "<<>>".into(),
         ascii if ascii.is_ascii() => format!("<<\"{ascii}\">>"),

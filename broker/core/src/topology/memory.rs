@@ -7,7 +7,7 @@ use warren_amqp::{Table, Value};
 
 use super::headers::MatchMode;
 use super::records::{ExchangeRecord, QueueRecord};
-use crate::limits::{DEDUPLICATION_KEYS, DEDUPLICATION_KEYS_DEFAULT};
+use crate::limits::{DEDUPLICATION_KEYS, DEDUPLICATION_KEYS_DEFAULT, PRIORITY_BYTES};
 
 /// Bytes of an empty queue without its name and arguments.
 const QUEUE_BYTES: usize = 700;
@@ -35,7 +35,16 @@ impl QueueRecord {
     /// Estimates the memory of the queue in bytes.
     pub(super) fn memory_bytes(&self) -> u64 {
         let arguments = ARGUMENT_COPIES * self.arguments.len();
-        (QUEUE_BYTES + 2 * self.name.len() + arguments + self.key_bytes()) as u64
+        (QUEUE_BYTES + 2 * self.name.len() + arguments + self.key_bytes() + self.priority_bytes())
+            as u64
+    }
+
+    /// Estimates the memory of the declared priorities, if each has a message.
+    fn priority_bytes(&self) -> usize {
+        let highest = self
+            .argument("x-max-priority")
+            .and_then(|highest| u8::try_from(highest.as_integer()?).ok());
+        PRIORITY_BYTES * usize::from(highest.unwrap_or(0))
     }
 
     /// Estimates the memory of all deduplication keys that the queue may keep after its messages.
@@ -43,8 +52,9 @@ impl QueueRecord {
         if self.argument("x-message-deduplication") != Some(Value::Bool(true)) {
             return 0;
         }
-        let size = self.argument("x-cache-size");
-        let size = size.and_then(|size| usize::try_from(size.as_integer()?).ok());
+        let size = self
+            .argument("x-cache-size")
+            .and_then(|size| usize::try_from(size.as_integer()?).ok());
         let keys = size.unwrap_or(DEDUPLICATION_KEYS_DEFAULT as usize);
         KEY_BYTES * keys.min(DEDUPLICATION_KEYS)
     }

@@ -9,7 +9,7 @@
 //! caller publishes a clone after each change. Connections use it to route messages
 //! ([`Vhost::route`]) without locks. They cache routes until [`Topology::version`] changes.
 //!
-//! Messages and consumers are not part of the topology. The module `access` checks all permissions.
+//! Messages and consumers are not part of the topology. The module `access_control` checks all permissions.
 
 use alloc::format;
 use alloc::sync::Arc;
@@ -18,8 +18,8 @@ use alloc::vec::Vec;
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync, VectorSync};
 use warren_amqp::table::TableBuilder;
 
-use crate::limits::TopologyLimits;
-use crate::queue::QueueKind;
+use crate::limits::{CONSUMER_TIMEOUT_MILLIS, TopologyLimits};
+use crate::queue_settings::QueueKind;
 use crate::{ConnectionId, QueueId, ShardId};
 
 mod access_control;
@@ -43,6 +43,7 @@ mod policy_keys;
 mod predeclared;
 mod prepare;
 mod queue_arguments;
+mod queue_selector;
 mod queue_type;
 mod records;
 mod replace;
@@ -50,6 +51,7 @@ mod request;
 mod routes;
 mod shovel;
 mod snapshot;
+mod subscriptions;
 mod token;
 mod topic;
 mod topic_tail;
@@ -63,14 +65,13 @@ mod tests;
 pub use access_control::{Identity, OpenConnections, Resource, Verb};
 pub use administration::{Administration, PolicyDeclaration};
 pub use administration_change::AdministrationChange;
-pub(crate) use arguments::shown;
 pub use change::{Change, ChangeError};
-pub(crate) use hash::{hash_name, hash_value};
 pub use pattern::{Pattern, PatternError};
 pub use permission_records::{Permission, PermissionsRecord, TopicPermissionsRecord};
 pub use policy::{ApplyTo, EffectivePolicy, Policy};
-pub use policy_keys::is_ignored_policy_key;
-pub use queue_arguments::queue_arguments_page;
+pub use policy_keys::{is_ignored_policy_key, policy_key_applies};
+pub use queue_arguments::{is_queue_argument, queue_arguments_page};
+pub use queue_selector::{QueueNames, QueueSelector};
 pub use records::{
     BindingRecord, Destination, ExchangeKind, ExchangeRecord, QueueRecord, VhostLimits, VhostRecord,
 };
@@ -78,7 +79,7 @@ pub use replace::REPLACED;
 pub use request::{
     Action, Bind, ExchangeDeclaration, Outcome, Prepared, QueueDeclaration, Request,
 };
-pub use routes::{Envelope, Logging, Route, RouteError, Routes};
+pub use routes::{Envelope, Logging, Route, RouteError, Routes, SubscriberCopies};
 pub use shovel::{SecretJson, Shovel};
 pub use token::{TokenIdentity, TooManyScopes};
 pub use users::{HashingAlgorithm, PasswordHash, PreviousPassword, UserLimits, UserRecord};
@@ -122,6 +123,8 @@ pub struct Topology {
     /// Estimated memory of exchanges, queues and bindings in bytes.
     memory_bytes: u64,
     logs_all_messages: bool,
+    /// See [`Self::with_consumer_timeout`].
+    consumer_timeout: Option<u64>,
 }
 
 impl Topology {
@@ -131,6 +134,16 @@ impl Topology {
     pub fn with_all_messages_logged(self) -> Self {
         Self {
             logs_all_messages: true,
+            ..self
+        }
+    }
+
+    /// Sets the consumer timeout in milliseconds for quorum queues that have none from an argument or a policy. `None`: they
+    /// have no timeout. The value belongs to the node, and is neither logged nor part of a snapshot.
+    #[must_use]
+    pub fn with_consumer_timeout(self, consumer_timeout: Option<u64>) -> Self {
+        Self {
+            consumer_timeout,
             ..self
         }
     }
@@ -162,6 +175,7 @@ impl Topology {
             next_unlogged_id: FIRST_UNLOGGED_ID,
             memory_bytes,
             logs_all_messages: false,
+            consumer_timeout: Some(CONSUMER_TIMEOUT_MILLIS),
         }
     }
 
@@ -469,12 +483,11 @@ impl Topology {
         &self,
         connection: ConnectionId,
     ) -> impl Iterator<Item = &Arc<QueueRecord>> {
-        let ids = self
-            .exclusive
+        self.exclusive
             .get(&connection)
             .into_iter()
-            .flat_map(RedBlackTreeSetSync::iter);
-        ids.filter_map(|id| self.queue_by_id(*id))
+            .flat_map(RedBlackTreeSetSync::iter)
+            .filter_map(|id| self.queue_by_id(*id))
     }
 
     /// Returns an unused queue id, or `None` if all ids for logged queues are used.

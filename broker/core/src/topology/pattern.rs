@@ -18,6 +18,9 @@ use regex::bytes::{Regex, RegexBuilder};
 
 use crate::limits::{PATTERN_BYTES, PATTERN_CACHE_BYTES, PATTERN_PROGRAM_BYTES};
 
+/// Bytes that the library needs for each compiled part of a pattern, whatever its size.
+const PROGRAM_BASE_BYTES: usize = 10 << 10;
+
 /// A pattern for names. Patterns are equal if their texts and placeholder values are equal.
 #[derive(Clone)]
 pub struct Pattern {
@@ -206,10 +209,9 @@ impl Placeholders {
     /// placeholders.
     fn of(&self, text: &str) -> Option<(&'static str, &str)> {
         let placeholders = [("{username}", &self.username), ("{vhost}", &self.vhost)];
-        let found = placeholders
+        placeholders
             .into_iter()
-            .find(|(placeholder, _)| text.starts_with(placeholder));
-        found
+            .find(|(placeholder, _)| text.starts_with(placeholder))
             .filter(|(_, name)| !name.is_empty())
             .map(|(placeholder, name)| (placeholder, &**name))
     }
@@ -264,21 +266,29 @@ impl Expression {
 fn compile(pattern: &str, programs: usize) -> Result<Program, PatternError> {
     let size_max = PATTERN_PROGRAM_BYTES / programs;
     // The library does not report the size of a program. The estimate is the smallest limit that it accepts.
-    let small = [size_max / 64, size_max / 16, size_max / 4];
-    let small = small.into_iter().find_map(|size| build(pattern, size).ok());
-    small.map_or_else(|| build(pattern, size_max), Ok)
+    let small = [size_max / 64, size_max / 16, size_max / 4]
+        .into_iter()
+        .find_map(|size| build(pattern, size).ok());
+    let program = small.map_or_else(|| build(pattern, size_max), Ok)?;
+    // The translation has removed all capturing groups, unless a comment of `(?x)` has hidden them.
+    if program.regex.captures_len() > 1 {
+        let reason = "comments that contain '[' are not supported; remove them";
+        return Err(PatternError::Syntax(String::from(reason)));
+    }
+    Ok(program)
 }
 
 fn build(pattern: &str, size_max: usize) -> Result<Program, PatternError> {
     let built = RegexBuilder::new(pattern)
         .unicode(false)
         .size_limit(size_max)
-        .dfa_size_limit(PATTERN_CACHE_BYTES)
+        // A short pattern can fill any cache, so the estimate below holds only with this bound.
+        .dfa_size_limit(PATTERN_CACHE_BYTES.min(2 * size_max))
         .build();
     let program = built.map(|regex| Program {
         regex,
         // The library compiles the pattern in both directions, and keeps caches for the matches.
-        memory_bytes: 5 * size_max,
+        memory_bytes: 5 * size_max + PROGRAM_BASE_BYTES,
     });
     program.map_err(|error| match error {
         regex::Error::CompiledTooBig(_) => PatternError::TooLarge,
@@ -309,7 +319,8 @@ fn look_ahead(pattern: &str) -> Result<Option<(bool, &str, &str)>, PatternError>
 
 /// Returns the index of the closing parenthesis. The opening one precedes `pattern`.
 fn closing_parenthesis(pattern: &str) -> Option<usize> {
-    let (mut at, mut depth) = (0, 0_usize);
+    let mut at = 0;
+    let mut depth = 0_usize;
     loop {
         let (piece, len) = piece(&pattern[at..])?;
         match piece {
@@ -335,9 +346,14 @@ fn translated(pattern: &str, names: &Placeholders) -> Result<TranslatedPattern, 
         text: String::with_capacity(pattern.len()),
         alternatives: false,
     };
-    let (mut rest, mut depth, mut repeated) = (pattern, 0_usize, false);
+    let mut rest = pattern;
+    let mut depth = 0_usize;
+    let mut repeated = false;
     while let Some((piece, len)) = piece(rest) {
-        let named = names.of(rest).filter(|_| matches!(piece, Piece::Brace));
+        let named = match piece {
+            Piece::Brace => names.of(rest),
+            _ => None,
+        };
         let (text, behind) = rest.split_at(named.map_or(len, |(placeholder, _)| placeholder.len()));
         match piece {
             Piece::Brace => out.text.push_str(
@@ -347,6 +363,8 @@ fn translated(pattern: &str, names: &Placeholders) -> Result<TranslatedPattern, 
             // The `regex` crate treats these two escapes as word boundaries.
             Piece::Escape if matches!(text, "\\<" | "\\>") => out.text.push_str(&text[1..]),
             Piece::Repetition if repeated && text == "+" => return Err(PatternError::Possessive),
+            // A match would keep the positions of all capturing groups in each state of the pattern, which can be megabytes.
+            Piece::Open if text != "(" || !behind.starts_with('?') => out.text.push_str("(?:"),
             Piece::Escape
             | Piece::Repetition
             | Piece::Open
@@ -423,11 +441,26 @@ fn piece(pattern: &str) -> Option<(Piece, usize)> {
         '*' | '+' | '?' => (Piece::Repetition, 1),
         '{' => repetition_length(pattern)
             .map_or((Piece::Brace, 1), |length| (Piece::Repetition, length)),
-        '(' => (Piece::Open, 1),
+        '(' => (Piece::Open, opening_length(pattern)),
         ')' => (Piece::Close, 1),
         '|' => (Piece::Bar, 1),
         other => (Piece::Other, other.len_utf8()),
     })
+}
+
+/// Returns the length of the parenthesis at the start of a pattern, with the name of its group as in `(?<name>`.
+fn opening_length(pattern: &str) -> usize {
+    let named = pattern
+        .strip_prefix("(?P<")
+        .or_else(|| pattern.strip_prefix("(?<"));
+    let Some(named) = named else {
+        return 1;
+    };
+    // Look-behind begins in the same way, and the library has to reject it.
+    if named.starts_with(['=', '!']) {
+        return 1;
+    }
+    pattern.find('>').map_or(1, |end| end + 1)
 }
 
 /// Returns the length of the class at the start of a pattern. A closing bracket at its first
@@ -503,6 +536,41 @@ mod tests {
         check("^[[:digit:]]+$", &["12"], &["a", ":"]);
         check("^[^\\]]$", &["a"], &["]"]);
         check("(?i)^Q$", &["q", "Q"], &["x"]);
+    }
+
+    #[test]
+    fn groups_may_have_names() {
+        check("^(?<kind>a|b)(?P<number>1)+$", &["a1", "b11"], &["a", "c1"]);
+        assert!(Pattern::of_policy("(?<=a)b>").is_err());
+        assert!(Pattern::of_policy("(?x)#[\n(a)#]").is_err());
+    }
+
+    #[test]
+    fn matches_keep_no_more_memory_than_the_estimate() {
+        let sources = [
+            "(.?)".repeat(200) + "c",
+            (0..100).map(|group| format!("(?<g{group}>.?)")).collect(),
+            "[ab]*a[ab]{20}c".into(),
+            "[ab]*a[ab]{200}c".into(),
+            "^orders\\.".into(),
+        ];
+        // Names without a period lead to many different states.
+        let letter = |number: u32| ['a', 'b'][(number.pow(2) % 251 % 2) as usize];
+        let name = |first: u32| (first..first + 255).map(letter).collect::<String>();
+        let names: Vec<_> = (0..100).map(name).collect();
+        for source in sources {
+            let mut kept = None;
+            let allocated = allocation_counter::measure(|| {
+                let pattern = Pattern::of_policy(&source).expect("valid");
+                for name in &names {
+                    pattern.matches(name);
+                }
+                kept = Some(pattern);
+            });
+            let estimate = kept.expect("compiled").memory_bytes() as i64;
+            let bytes = allocated.bytes_current;
+            assert!(bytes <= estimate, "{source}: {bytes} > {estimate}");
+        }
     }
 
     #[test]

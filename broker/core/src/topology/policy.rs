@@ -17,6 +17,7 @@ use super::pattern::Pattern;
 use super::policy_keys;
 use super::queue_type::QueueType;
 use super::records::QueueRecord;
+use super::subscriptions::SUBSCRIBERS;
 use super::vhost::Vhost;
 use crate::QueueId;
 
@@ -130,6 +131,8 @@ pub(super) enum PolicyTarget {
 pub(super) struct Policies {
     users: Arc<Vec<Arc<Policy>>>,
     operators: Arc<Vec<Arc<Policy>>>,
+    /// True if a policy has the key `subscribers`. Routing would otherwise match policies for each message.
+    have_subscribers: bool,
 }
 
 impl Policies {
@@ -158,12 +161,19 @@ impl Policies {
                 < (-i128::from(policy.priority), &policy.name)
         });
         list.insert(at, Arc::clone(policy));
+        self.have_subscribers |= policy.get(SUBSCRIBERS).is_some();
     }
 
     pub(super) fn delete(&mut self, operator: bool, name: &str) {
         if self.get(operator, name).is_some() {
             Arc::make_mut(self.list_mut(operator)).retain(|policy| *policy.name != *name);
+            self.have_subscribers = self.have_subscribers
+                && self.iter().any(|policy| policy.get(SUBSCRIBERS).is_some());
         }
+    }
+
+    pub(super) fn have_subscribers(&self) -> bool {
+        self.have_subscribers
     }
 
     /// Returns true if no policy has changed between the two clones.
@@ -272,12 +282,12 @@ impl Topology {
     /// Returns the queues of all virtual hosts whose policies have changed since `before`. Each of them
     /// may have new settings, see [`Self::reconfigured_queue`].
     pub fn queues_with_changed_policies(&self, before: &Self) -> Vec<QueueId> {
-        let changed = self.vhosts().filter(|vhost| {
-            before
-                .vhost(vhost.name())
-                .is_some_and(|earlier| !earlier.policies.is_same(&vhost.policies))
-        });
-        changed
+        self.vhosts()
+            .filter(|vhost| {
+                before
+                    .vhost(vhost.name())
+                    .is_some_and(|earlier| !earlier.policies.is_same(&vhost.policies))
+            })
             .flat_map(Vhost::queues)
             .map(|queue| queue.id)
             .collect()

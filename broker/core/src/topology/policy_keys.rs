@@ -1,6 +1,6 @@
 //! Keys of policy definitions: validation, matching and merging.
 //!
-//! Most keys are queue arguments without `x-`, and their rules are in `queue_arguments.rs`. [`POLICY_ONLY`] has the others.
+//! Most keys are queue arguments without `x-`, and their rules are in `queue_arguments/mod.rs`. [`POLICY_ONLY`] has the others.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -8,12 +8,25 @@ use alloc::string::{String, ToString};
 use warren_amqp::{Table, Value};
 
 use super::policy::PolicyTarget;
-use super::queue_arguments::{OperatorMerge, PolicyKey, PolicyValue, QUEUE_ARGUMENTS};
-use super::queue_type::QueueTypes;
+use super::queue_arguments::{
+    OperatorMerge, PolicyKey, PolicyValue, QUEUE_ARGUMENTS, ordering_key,
+};
+use super::queue_type::{QueueType, QueueTypes};
+use super::subscriptions::SUBSCRIBERS;
 use crate::time::interval_millis;
 
 /// Keys without a queue argument, each with the queue types that it applies to.
-static POLICY_ONLY: [(&str, QueueTypes, PolicyKey); 2] = [
+static POLICY_ONLY: [(&str, QueueTypes, PolicyKey); 3] = [
+    (
+        SUBSCRIBERS,
+        QueueTypes::ALL,
+        PolicyKey {
+            value: PolicyValue::Names,
+            error: "is not a list of at most 64 virtual hosts",
+            matches_all_types: true,
+            operator: None,
+        },
+    ),
     (
         "alternate-exchange",
         QueueTypes::ALL,
@@ -91,6 +104,12 @@ pub(super) fn applies_to(name: &str, target: PolicyTarget) -> bool {
     find(name).is_none_or(|(types, key)| key.matches_all_types || types.contains(queue_type))
 }
 
+/// Returns true if a policy with this key can match a queue with this `x-queue-type`.
+pub fn policy_key_applies(key: &str, queue_type: &str) -> bool {
+    QueueType::from_name(queue_type)
+        .is_some_and(|type_| applies_to(key, PolicyTarget::Queue(type_)))
+}
+
 /// Returns the value that takes effect if a policy and an operator policy both have the key.
 pub(super) fn merge<'v>(name: &str, policy: Value<'v>, operator: Value<'v>) -> Value<'v> {
     let rule = find(name).and_then(|(_, key)| key.operator);
@@ -116,9 +135,17 @@ impl PolicyValue {
             Self::Integer => value.as_integer().is_some(),
             Self::Text => value.as_str().is_some(),
             Self::OneOf(texts) => value.as_str().is_some_and(|text| texts.contains(&text)),
+            Self::Names => value.as_array().is_some_and(is_list_of_names),
             Self::Age => value.as_str().is_some_and(is_age),
+            Self::OrderingKey => value.as_str().and_then(ordering_key).is_some(),
         }
     }
+}
+
+/// Returns true for up to 64 texts.
+fn is_list_of_names(list: warren_amqp::Array<'_>) -> bool {
+    let mut names = list.iter();
+    list.iter().count() <= 64 && names.all(|name| name.is_ok_and(|name| name.as_str().is_some()))
 }
 
 /// Returns true for digits with a unit. Unlike a declaration, a policy can have the age 0.

@@ -2,6 +2,7 @@
 //!
 //! Most programs declare their queues when they start. In a virtual host with the tag `predeclared`, a user without the
 //! permission to declare may repeat the declaration of an existing object. It has no effect, and the object keeps its arguments.
+//! For an object with the argument `x-managed-by`, this applies to all users but administrators.
 //!
 //! Such virtual hosts belong to teams that share the broker, so the broker also hides their names from other users.
 
@@ -10,27 +11,35 @@ use alloc::vec::Vec;
 
 use super::Topology;
 use super::access_control::{Resource, Verb};
-use super::prepare::done;
+use super::prepare::{done, string_argument};
 use super::request::{Action, Outcome, Prepared, Request};
 use super::vhost::Vhost;
 
 /// Tag of a virtual host.
 const PREDECLARED_TAG: &str = "predeclared";
 
-fn is_predeclared(vhost: &Vhost) -> bool {
-    let mut tags = vhost.record().tags.iter();
-    tags.any(|tag| &**tag == PREDECLARED_TAG)
+/// Argument with the name of the tool that declares a queue or exchange.
+pub(super) const MANAGED_BY: &str = "x-managed-by";
+
+impl Vhost {
+    /// Returns whether the virtual host has the tag `predeclared`.
+    pub fn belongs_to_team(&self) -> bool {
+        let tags = &self.record().tags;
+        tags.iter().any(|tag| &**tag == PREDECLARED_TAG)
+    }
 }
 
 impl Topology {
     /// Returns whether a virtual host has the tag `predeclared`.
     pub fn has_predeclared_vhost(&self) -> bool {
-        self.vhosts().any(is_predeclared)
+        self.vhosts().any(Vhost::belongs_to_team)
     }
 
     /// Returns the answer to a request that repeats a declaration, or `None` if the usual rules apply.
     pub(super) fn repeated_declaration(&self, request: &Request) -> Option<Prepared> {
-        let vhost = self.vhost(&request.vhost).filter(|it| is_predeclared(it))?;
+        let vhost = self
+            .vhost(&request.vhost)
+            .filter(|it| it.belongs_to_team())?;
         match &request.action {
             Action::DeclareQueue(queue) if !queue.exclusive => {
                 self.repeated_queue(vhost, request, &queue.name)
@@ -54,7 +63,7 @@ impl Topology {
             && (self.may(request, Verb::Consume, Resource::Queue, name)
                 || self.has_read_permission(&request.identity, vhost.name()))
             && self.may(request, Verb::Find, Resource::Queue, name)
-            && !self.may(request, Verb::Declare, Resource::Queue, name);
+            && !self.decides_arguments(request, Resource::Queue, name, &queue.arguments);
         is_repeated.then(|| Prepared {
             changes: Vec::new(),
             outcome: Outcome::Queue(Arc::clone(queue)),
@@ -63,10 +72,30 @@ impl Topology {
 
     /// Consumers declare the exchanges of their queues, for which they need no permission otherwise.
     fn repeated_exchange(&self, vhost: &Vhost, request: &Request, name: &str) -> Option<Prepared> {
-        vhost.exchange(name).filter(|_| !name.is_empty())?;
+        if name.is_empty() {
+            return None;
+        }
+        let arguments = &vhost.exchange(name)?.arguments;
         let is_known = self.may(request, Verb::Find, Resource::Exchange, name)
             || self.has_read_permission(&request.identity, vhost.name());
-        (is_known && !self.may(request, Verb::Declare, Resource::Exchange, name)).then(done)
+        (is_known && !self.decides_arguments(request, Resource::Exchange, name, arguments))
+            .then(done)
+    }
+
+    /// Returns whether a declaration of the user has to match the `arguments` of an existing object.
+    fn decides_arguments(
+        &self,
+        request: &Request,
+        resource: Resource,
+        name: &str,
+        arguments: &[u8],
+    ) -> bool {
+        if string_argument(arguments, MANAGED_BY).is_some() {
+            self.is_administrator(&request.identity)
+                && self.may(request, Verb::Declare, resource, name)
+        } else {
+            self.may(request, Verb::Declare, resource, name)
+        }
     }
 
     fn may(&self, request: &Request, verb: Verb, resource: Resource, name: &str) -> bool {

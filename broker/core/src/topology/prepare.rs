@@ -405,7 +405,8 @@ impl Topology {
         named: &str,
         bytes: u64,
     ) -> Result<(), Exception> {
-        let (used, limit) = (self.memory_bytes(), self.limits.memory_bytes);
+        let used = self.memory_bytes();
+        let limit = self.limits.memory_bytes;
         let is_large = self.vhosts.size() > 1 && vhost.memory_bytes() > limit / 4;
         let reserved = if is_large { limit / 4 } else { 0 };
         if used.saturating_add(bytes) <= limit - reserved {

@@ -159,6 +159,11 @@ impl QueueRecord {
         self.durable && self.exclusive_owner.is_none()
     }
 
+    /// Returns true if the queue ends with its connection or its last consumer, as reply and control queues do.
+    pub fn is_temporary(&self) -> bool {
+        self.auto_delete || self.exclusive_owner.is_some()
+    }
+
     /// Returns the queue type as in `x-queue-type`.
     pub fn queue_type(&self) -> &'static str {
         QueueType::of(&self.arguments).name()

@@ -51,8 +51,9 @@ impl Topology {
         self.require(request, Verb::Delete, Resource::Queue, &name)?;
         let dead_letter = string_argument(&declaration.arguments, "x-dead-letter-exchange");
         self.require_rerouting(request, Resource::Queue, &name, dead_letter)?;
-        let old = vhost.queue(&name);
-        let old = old.ok_or_else(|| not_found(Entity::Queue, &name, vhost))?;
+        let old = vhost
+            .queue(&name)
+            .ok_or_else(|| not_found(Entity::Queue, &name, vhost))?;
         check_owner(old, request.connection)?;
         reject_delayed_queue(Entity::Queue, &name, vhost)?;
         let named = arguments::queue_named(&name, vhost.name());

@@ -1,11 +1,12 @@
 //! Inputs and results of routing.
 
 use alloc::format;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use warren_amqp::{Properties, ReplyCode, Table};
 
-use crate::limits::ROUTING_COST;
+use crate::limits::{ROUTING_COST, SUBSCRIBER_ROUTING_COST};
 use crate::{Exception, QueueId, ShardId};
 
 /// Properties of a message that affect routing.
@@ -38,6 +39,8 @@ pub struct Route {
     pub deduplicates: bool,
     /// True if the queue is a stream, so that it needs the attribute `filter`.
     pub stream: bool,
+    /// True if the queue belongs to a subscriber in another virtual host.
+    pub is_copy: bool,
 }
 
 /// Selects the messages of a queue that are logged and survive a restart.
@@ -54,7 +57,7 @@ pub enum Logging {
 
 /// Queues for a message, without duplicates and sorted by shard. The value can be reused for many
 /// messages.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Routes {
     list: Vec<Route>,
     delay: Option<u64>,
@@ -64,7 +67,38 @@ pub struct Routes {
     needs_attributes: bool,
     /// Bindings and parts of binding keys that were compared.
     cost: usize,
-    accepts_any_cost: bool,
+    cost_limit: usize,
+    /// The subscribers with queues for the message, which are not in `list`.
+    subscribers: Vec<SubscriberRoutes>,
+    /// Number of routes in `list` that lead to subscribers.
+    copies: usize,
+    /// True if copies were dropped. The message is then not unroutable.
+    has_dropped_copies: bool,
+}
+
+/// The queues of another virtual host for a message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct SubscriberRoutes {
+    vhost: Arc<str>,
+    routes: Routes,
+}
+
+/// The copies of a message for one subscriber.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SubscriberCopies<'a> {
+    /// Virtual host of the subscriber.
+    pub vhost: &'a Arc<str>,
+    /// Number of queues.
+    pub count: u64,
+    /// True if the bindings of the subscriber exceed [`SUBSCRIBER_ROUTING_COST`]. The copies are then dropped, and `count` is
+    /// a lower bound.
+    pub are_too_expensive: bool,
+}
+
+impl Default for Routes {
+    fn default() -> Self {
+        Self::new()
+    }
 }
 
 impl Routes {
@@ -76,7 +110,10 @@ impl Routes {
             uncacheable: false,
             needs_attributes: false,
             cost: 0,
-            accepts_any_cost: false,
+            cost_limit: ROUTING_COST,
+            subscribers: Vec::new(),
+            copies: 0,
+            has_dropped_copies: false,
         }
     }
 
@@ -87,12 +124,15 @@ impl Routes {
         self.uncacheable = false;
         self.needs_attributes = false;
         self.cost = 0;
-        self.accepts_any_cost = false;
+        self.cost_limit = ROUTING_COST;
+        self.subscribers.clear();
+        self.copies = 0;
+        self.has_dropped_copies = false;
     }
 
     /// Disables the limit of [`Self::add_cost`] for this message.
     pub(super) fn accept_any_cost(&mut self) {
-        self.accepts_any_cost = true;
+        self.cost_limit = usize::MAX;
     }
 
     /// Returns the work of routing, as the number of bindings and parts of binding keys that were
@@ -104,13 +144,30 @@ impl Routes {
     /// Adds work. Returns an error at the limit for one message.
     pub(super) fn add_cost(&mut self, cost: usize) -> Result<(), RouteError> {
         self.cost += cost;
-        if self.cost > ROUTING_COST && !self.accepts_any_cost {
+        if self.is_too_expensive() {
             return Err(RouteError::TooExpensive);
         }
         Ok(())
     }
 
+    /// Refuses an exchange of a subscriber before its bindings are compared, if they alone exceed the limit.
+    #[inline]
+    pub(super) fn check_subscriber_bindings(
+        &mut self,
+        bindings: impl FnOnce() -> usize,
+    ) -> Result<(), RouteError> {
+        if self.cost_limit == SUBSCRIBER_ROUTING_COST && bindings() > self.cost_limit {
+            return self.add_cost(self.cost_limit + 1);
+        }
+        Ok(())
+    }
+
     /// Returns true if the message is unroutable.
+    pub fn is_unroutable(&self) -> bool {
+        self.list.is_empty() && !self.has_dropped_copies
+    }
+
+    /// Returns true if there is no queue.
     pub fn is_empty(&self) -> bool {
         self.list.is_empty()
     }
@@ -156,6 +213,85 @@ impl Routes {
     /// Returns true if a queue needs the attribute `filter`.
     pub fn has_stream(&self) -> bool {
         self.list.iter().any(|route| route.stream)
+    }
+
+    /// Returns true if queues of other virtual hosts wait for [`Self::with_copies`].
+    #[inline]
+    pub fn has_subscribers(&self) -> bool {
+        !self.subscribers.is_empty()
+    }
+
+    /// Returns the number of queues, including those of all subscribers.
+    pub fn len_with_subscribers(&self) -> usize {
+        let copies = self.subscribers.iter().map(|it| it.routes.len());
+        self.len() + copies.sum::<usize>()
+    }
+
+    /// Returns the number of queues in the virtual host of the publisher.
+    #[inline]
+    pub fn own_len(&self) -> usize {
+        self.len() - self.copies
+    }
+
+    /// Returns the routes with the queues of those subscribers whose copies `admit` accepts.
+    #[cold]
+    #[must_use]
+    pub fn with_copies(&self, mut admit: impl FnMut(SubscriberCopies<'_>) -> bool) -> Self {
+        let mut all = Self {
+            list: self.list.clone(),
+            delay: self.delay,
+            ..Self::new()
+        };
+        for SubscriberRoutes { vhost, routes } in &self.subscribers {
+            let copies = SubscriberCopies {
+                vhost,
+                count: routes.len().max(1) as u64,
+                are_too_expensive: routes.is_too_expensive(),
+            };
+            if admit(copies) && !copies.are_too_expensive {
+                let as_copy = |route: &Route| Route {
+                    is_copy: true,
+                    ..*route
+                };
+                all.list.extend(routes.list.iter().map(as_copy));
+                all.copies += routes.len();
+                all.delay = all.delay.or(routes.delay);
+            } else {
+                all.has_dropped_copies = true;
+            }
+        }
+        all.finish();
+        all
+    }
+
+    /// Adds the queues that `route` finds in the virtual host of a subscriber.
+    pub(super) fn add_subscriber(
+        &mut self,
+        vhost: &Arc<str>,
+        route: impl FnOnce(&mut Self) -> Result<(), RouteError>,
+    ) {
+        // A message can pass several exchanges with the same subscriber.
+        let known = self.subscribers.iter().position(|it| it.vhost == *vhost);
+        let mut routes = match known {
+            Some(at) => self.subscribers.swap_remove(at).routes,
+            None => Self {
+                cost_limit: SUBSCRIBER_ROUTING_COST,
+                ..Self::new()
+            },
+        };
+        let cost_before = routes.cost;
+        let is_too_expensive = routes.is_too_expensive() || route(&mut routes).is_err();
+        routes.finish();
+        self.cost += routes.cost - cost_before;
+        self.uncacheable |= routes.uncacheable;
+        if is_too_expensive || !routes.is_empty() {
+            let vhost = Arc::clone(vhost);
+            self.subscribers.push(SubscriberRoutes { vhost, routes });
+        }
+    }
+
+    fn is_too_expensive(&self) -> bool {
+        self.cost > self.cost_limit
     }
 
     pub(super) fn push(&mut self, route: Route) {

@@ -49,7 +49,8 @@ impl Topology {
         definition: &SecretJson,
     ) -> Result<AdministrationChange, Exception> {
         check_name("shovel", name)?;
-        let (length, limit) = (definition.0.len(), limits::SHOVEL_BYTES);
+        let length = definition.0.len();
+        let limit = limits::SHOVEL_BYTES;
         if length > limit {
             return Err(precondition(format!(
                 "the definition of shovel '{name}' has {length} bytes, more than {limit}"

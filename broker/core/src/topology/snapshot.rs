@@ -71,12 +71,13 @@ impl Topology {
             core::iter::once(record).chain(permissions).chain(topics)
         });
         // Preserve [`Topology::has_had_users`] after the last user was deleted.
-        let no_users = self.has_had_users() && self.users.len() == 0;
-        let no_users = no_users.then(|| AdministrationChange::DeleteUser {
+        let has_lost_all_users = self.has_had_users() && self.users.len() == 0;
+        let no_users = has_lost_all_users.then(|| AdministrationChange::DeleteUser {
             name: Arc::from(""),
         });
         let parameters = self.global_parameters.iter().map(|(name, value)| {
-            let (name, value) = (Arc::clone(name), Arc::clone(value));
+            let name = Arc::clone(name);
+            let value = Arc::clone(value);
             AdministrationChange::PutGlobalParameter { name, value }
         });
         let migration = self.migration.clone().map(|settings| {
@@ -111,15 +112,18 @@ impl Topology {
             .collect();
         queues.sort_unstable_by_key(|record| record.id);
         let queues = queues.into_iter().map(Change::CreateQueue);
-        let paused = self.paused.iter().filter(|id| {
-            self.queue_by_id(**id)
-                .is_some_and(|queue| queue.is_logged())
-        });
-        let paused = paused.map(|id| Change::PauseQueue {
-            id: *id,
-            paused: true,
-            logged: true,
-        });
+        let paused = self
+            .paused
+            .iter()
+            .filter(|id| {
+                self.queue_by_id(**id)
+                    .is_some_and(|queue| queue.is_logged())
+            })
+            .map(|id| Change::PauseQueue {
+                id: *id,
+                paused: true,
+                logged: true,
+            });
         let bindings = self
             .vhosts()
             .flat_map(Vhost::bindings)

@@ -50,7 +50,8 @@ impl TokenIdentity {
         name: &str,
         scopes: impl IntoIterator<Item = &'s str>,
     ) -> Result<Self, TooManyScopes> {
-        let (mut tags, mut permissions) = (Vec::new(), Vec::new());
+        let mut tags = Vec::new();
+        let mut permissions = Vec::new();
         for scope in scopes {
             if tags.len() + permissions.len() >= TOKEN_SCOPES {
                 return Err(TooManyScopes);
@@ -117,7 +118,9 @@ impl ScopePermission {
             _ => return None,
         };
         let mut patterns = patterns.split('/');
-        let (vhost, name, routing_key) = (patterns.next()?, patterns.next()?, patterns.next());
+        let vhost = patterns.next()?;
+        let name = patterns.next()?;
+        let routing_key = patterns.next();
         if patterns.next().is_some() {
             return None;
         }

@@ -225,7 +225,8 @@ impl TopicTree {
         let child = Arc::make_mut(child);
         let before = (child.nodes, child.cost);
         child.remove_below(rest, binding);
-        let (mut nodes, mut cost) = (child.nodes, child.cost);
+        let mut nodes = child.nodes;
+        let mut cost = child.cost;
         if child.is_unused() {
             self.words.remove(word);
             (nodes, cost) = (0, 0);
@@ -282,7 +283,8 @@ fn cost_with(node: Option<&TopicTree>, key: Rest<'_>) -> u32 {
     let any_word = node.and_then(|node| node.any_word.as_deref());
     let any_words = node.and_then(|node| node.any_words.as_deref());
     let word_cost = node.map_or(0, |node| node.word_cost);
-    let (any_word_cost, any_words_cost) = (child_cost(any_word), child_cost(any_words));
+    let any_word_cost = child_cost(any_word);
+    let any_words_cost = child_cost(any_words);
     match key.split_first() {
         None => total_cost(word_cost, any_word_cost, any_words_cost),
         Some(("*", rest)) => total_cost(word_cost, cost_with(any_word, rest), any_words_cost),
@@ -344,8 +346,7 @@ impl<'t> Walk<'t> {
     /// Calls `found` with the bindings whose words after the last `#` match the end of the routing key.
     /// Returns the number of compared bindings.
     fn match_tails(&self, routing_key: &str, found: &mut dyn FnMut(&'t Arc<Binding>)) -> usize {
-        let has_tails = |(node, _): &(&TopicTree, usize)| node.tails.is_some();
-        if !self.anywhere.iter().any(has_tails) {
+        if self.anywhere.iter().all(|(node, _)| node.tails.is_none()) {
             return 0;
         }
         let words: Vec<&str> = words(routing_key).collect();

@@ -8,9 +8,10 @@
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::hash::{BuildHasher, BuildHasherDefault};
+use core::hash::BuildHasher;
 
 use crate::QueueId;
+use crate::stable_hash::NameHash;
 
 /// Bits of the hash for each level.
 const BITS: u32 = 6;
@@ -36,19 +37,7 @@ pub(super) trait Key: Clone {
     fn hash(key: &Self::Lookup) -> u64;
 }
 
-/// SipHash with a fixed key. Names with equal 64-bit hashes are compared one by one. Collisions are
-/// too expensive for an attacker to create in large numbers, so the key need not be random.
-#[expect(
-    deprecated,
-    reason = "the standard library's other hashers are not in core"
-)]
-type NameHash = BuildHasherDefault<core::hash::SipHasher>;
-
-/// Creates a hasher with the same result on every node and in every version.
-pub(super) fn name_hasher() -> impl core::hash::Hasher {
-    NameHash::default().build_hasher()
-}
-
+/// Names with equal 64-bit hashes are compared one by one.
 impl Key for Arc<str> {
     type Lookup = str;
 
@@ -146,7 +135,9 @@ impl<K: Key, V: Clone> Trie<K, V> {
                 match open.last_mut()?.next() {
                     Some(Child::Leaf(_, value)) => return Some(value),
                     Some(Child::Branch(node)) => open.push(node.children.iter()),
-                    None => _ = open.pop(),
+                    None => {
+                        open.pop();
+                    }
                 }
             }
         })

@@ -181,10 +181,8 @@ impl Users {
         match self.by_name.get_mut(&record.name) {
             Some(user) => user.record = Arc::clone(record),
             None => {
-                let (permissions, topics) = (
-                    RedBlackTreeMapSync::new_sync(),
-                    RedBlackTreeMapSync::new_sync(),
-                );
+                let permissions = RedBlackTreeMapSync::new_sync();
+                let topics = RedBlackTreeMapSync::new_sync();
                 let user = User {
                     record: Arc::clone(record),
                     permissions,

@@ -69,7 +69,8 @@ impl Vhost {
     /// Creates a virtual host with the predeclared exchanges.
     pub(super) fn new(record: Arc<VhostRecord>) -> Self {
         let name = &record.name;
-        let (mut exchanges, mut memory_bytes) = (NameMap::new(), 0);
+        let mut exchanges = NameMap::new();
+        let mut memory_bytes = 0;
         for (exchange, kind) in PREDECLARED {
             let record = ExchangeRecord {
                 vhost: Arc::clone(name),
@@ -124,8 +125,10 @@ impl Vhost {
 
     /// Returns the default queue type.
     pub(super) fn default_queue_type(&self) -> QueueType {
-        let name = self.record.default_queue_type.as_deref();
-        name.and_then(QueueType::from_name)
+        self.record
+            .default_queue_type
+            .as_deref()
+            .and_then(QueueType::from_name)
             .unwrap_or(QueueType::Classic)
     }
 
@@ -177,6 +180,17 @@ impl Vhost {
         random: &mut dyn FnMut() -> u128,
         routes: &mut Routes,
     ) -> Result<(), RouteError> {
+        self.route_and_visit(message, random, routes, |_| {})
+    }
+
+    /// Like [`Self::route`], and calls `visit` with each exchange that the message passes.
+    pub(super) fn route_and_visit<'t>(
+        &'t self,
+        message: &Envelope<'_>,
+        random: &mut dyn FnMut() -> u128,
+        routes: &mut Routes,
+        visit: impl FnMut(&'t Exchange),
+    ) -> Result<(), RouteError> {
         if message.exchange.is_empty() {
             self.route_by_queue_name(message, routes);
         } else {
@@ -187,7 +201,7 @@ impl Vhost {
             if first.record.internal {
                 return Err(RouteError::Internal);
             }
-            self.route_through(first, message, random, routes)?;
+            self.route_through(first, message, random, routes, visit)?;
         }
         routes.finish();
         Ok(())
@@ -207,7 +221,7 @@ impl Vhost {
         } else if let Some(first) = self.exchanges.get(message.exchange) {
             routes.accept_any_cost();
             // Only the cost could be an error.
-            let _ = self.route_through(first, message, random, routes);
+            let _ = self.route_through(first, message, random, routes, |_| {});
         }
         routes.finish();
     }
@@ -225,12 +239,13 @@ impl Vhost {
         }
     }
 
-    fn route_through(
-        &self,
-        first: &Exchange,
+    pub(super) fn route_through<'t>(
+        &'t self,
+        first: &'t Exchange,
         message: &Envelope<'_>,
         random: &mut dyn FnMut() -> u128,
         routes: &mut Routes,
+        mut visit: impl FnMut(&'t Exchange),
     ) -> Result<(), RouteError> {
         let decoded = OnceCell::new();
         let decode =
@@ -238,6 +253,16 @@ impl Vhost {
         let mut walk = ExchangeWalk::default();
         let mut next = Some(first);
         while let Some(exchange) = next {
+            visit(exchange);
+            if exchange.depends_on_message() {
+                routes.set_uncacheable();
+            }
+            routes.check_subscriber_bindings(|| exchange.matching_bindings(message.routing_key))?;
+            if exchange.depends_on_message() || exchange.delayed_queue.is_some() {
+                // A message can have tens of thousands of headers, and pass many such exchanges.
+                let bytes = message.headers.unwrap_or_default().as_bytes().len();
+                routes.add_cost(bytes / limits::HEADER_BYTES_PER_BINDING)?;
+            }
             let mut matched = self.delay(exchange, message, routes);
             if !matched {
                 let cost = exchange.matches(message, decode, random, |binding| {
@@ -253,9 +278,6 @@ impl Vhost {
                 self.alternate_of(exchange)
                     .into_iter()
                     .for_each(|name| walk.visit(exchange, name));
-            }
-            if exchange.depends_on_message() {
-                routes.set_uncacheable();
             }
             // The default exchange has no bindings when it is used as an alternate exchange. As in
             // RabbitMQ, it then routes to no queue, but its own alternate exchange from a policy
@@ -459,5 +481,6 @@ pub(super) fn route_to(queue: &QueueRecord) -> Route {
         logging,
         deduplicates: queue.argument("x-message-deduplication") == Some(Value::Bool(true)),
         stream: queue_type == QueueType::Stream,
+        is_copy: false,
     }
 }

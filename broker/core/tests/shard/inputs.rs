@@ -54,8 +54,11 @@ impl World {
         self.put(ShardInput::Publish(PublishBatch {
             logged: messages[0].is_logged(),
             commands: Bytes::from(commands),
+            linked: Vec::new(),
+            queue_bytes: 0,
             count: len as u32,
             receipts: vec![receipt],
+            copies: Vec::new(),
         }));
     }
 

@@ -169,8 +169,11 @@ impl World {
         self.put(ShardInput::Publish(PublishBatch {
             logged: self.logged.contains(&first),
             commands: commands.into(),
+            linked: Vec::new(),
+            queue_bytes: 0,
             count: len as u32,
             receipts,
+            copies: Vec::new(),
         }));
     }
 

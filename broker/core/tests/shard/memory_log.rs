@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use warren_core::command::{Command, Reference, decode_command, encode_compaction};
+use warren_core::command::{
+    Command, Entry, MovedMessage, Reference, decode_command, encode_compaction, place_compaction,
+};
 use warren_core::queue::{LiveRecord, Snapshot};
 use warren_core::{BodyReader, Location, Message};
 
@@ -53,9 +55,11 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    pub(crate) fn append_entry(&mut self, payload: Bytes) -> Location {
+    pub(crate) fn append_entry(&mut self, entry: Entry) -> Location {
         self.entries += 1;
-        let at = self.append(Kind::Entry(self.entries), payload.clone());
+        let entry = entry.seal();
+        let (at, payload) =
+            self.append(Kind::Entry(self.entries), entry.len(), |at| entry.place(at));
         let mut rest = &payload[ENTRY_HEADER_LEN..];
         while !rest.is_empty() {
             let start = payload.len() - rest.len();
@@ -77,9 +81,14 @@ impl Log {
         }
     }
 
-    fn append(&mut self, kind: Kind, payload: Bytes) -> Location {
+    fn append(
+        &mut self,
+        kind: Kind,
+        len: usize,
+        place: impl FnOnce(Location) -> Vec<Bytes>,
+    ) -> (Location, Bytes) {
         let (segment, offset) = self.end;
-        let len = u32::try_from(payload.len()).expect("records are short");
+        let len = len as u32;
         let at = Location {
             segment,
             offset,
@@ -91,8 +100,13 @@ impl Log {
         } else {
             (segment + 1, 4_096)
         };
-        self.records.push(Record { kind, at, payload });
-        at
+        let payload = Bytes::from(place(at).concat());
+        self.records.push(Record {
+            kind,
+            at,
+            payload: payload.clone(),
+        });
+        (at, payload)
     }
 
     /// Returns the number and location of a message.
@@ -135,11 +149,17 @@ impl Log {
         let items = live_records.iter().zip(&publishes);
         let mut payload = Vec::new();
         encode_compaction(
-            items.map(|(record, publish)| (&record.references[..], &publish[..])),
+            items.map(|(record, publish)| MovedMessage {
+                references: &record.references,
+                from: record.location.into(),
+                command: publish,
+            }),
             &mut payload,
         );
-        let payload = Bytes::from(payload);
-        let at = self.append(Kind::Compaction, payload.clone());
+        let parts = [Bytes::from(payload)];
+        let (at, payload) = self.append(Kind::Compaction, parts[0].len(), |at| {
+            place_compaction(&parts, at)
+        });
         let mut start = 4;
         for (record, publish) in live_records.iter().zip(&publishes) {
             start += 4 + 12 * record.references.len();
@@ -208,7 +228,7 @@ impl Log {
     }
 
     fn message(&self, at: Location) -> Message {
-        Message::from_publish(self.bytes(at)).expect("it is the location of a publish")
+        Message::from_log(&self.bytes(at), at).expect("it is the location of a publish")
     }
 
     fn bytes(&self, at: Location) -> Bytes {

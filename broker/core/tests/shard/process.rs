@@ -2,8 +2,7 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
-use warren_core::command::{Attributes, PublishHead};
+use warren_core::command::{Attributes, Entry, PublishHead, add_checksum};
 use warren_core::queue::{Shard, ShardInput, ShardOutput, Snapshot};
 use warren_core::{Location, QueueId};
 
@@ -14,7 +13,7 @@ use crate::memory_log::{Checkpoint, Kind, Log, Point};
 pub(crate) struct Process<E> {
     pub(crate) shard: Shard,
     pub(crate) log: Log,
-    pub(crate) in_flight: VecDeque<(Bytes, E)>,
+    pub(crate) in_flight: VecDeque<(Entry, E)>,
 }
 
 impl<E: Default> Process<E> {
@@ -32,7 +31,7 @@ impl<E: Default> Process<E> {
 
     /// Takes an entry from the shard, and `filling` for it. Returns false if there is none.
     pub(crate) fn take_entry(&mut self, now_ms: u64, filling: &mut E) -> bool {
-        let Some(slices) = self.shard.take_entry(now_ms) else {
+        let Some(entry) = self.shard.take_entry(now_ms) else {
             return false;
         };
         assert_eq!(
@@ -40,15 +39,15 @@ impl<E: Default> Process<E> {
             0,
             "a small entry contains all waiting commands"
         );
-        let entry = (Bytes::from(slices.concat()), std::mem::take(filling));
+        let entry = (entry, std::mem::take(filling));
         self.in_flight.push_back(entry);
         true
     }
 
     /// Writes the oldest entry in flight to the log.
     pub(crate) fn write(&mut self) -> Option<(Location, E)> {
-        let (bytes, entry) = self.in_flight.pop_front()?;
-        Some((self.log.append_entry(bytes), entry))
+        let (entry, model) = self.in_flight.pop_front()?;
+        Some((self.log.append_entry(entry), model))
     }
 
     /// Reports a written entry to the shard.
@@ -114,6 +113,8 @@ pub(crate) fn encode_publish(
         body_len: 8,
         attributes,
     };
+    let start = commands.len();
     head.encode(queues, commands);
     commands.extend_from_slice(&id.to_be_bytes());
+    add_checksum(commands, start);
 }

@@ -218,8 +218,11 @@ impl World {
         self.handle(ShardInput::Publish(PublishBatch {
             logged: true,
             commands,
+            linked: Vec::new(),
+            queue_bytes: 0,
             count: count.into(),
             receipts: vec![],
+            copies: Vec::new(),
         }));
     }
 

@@ -7,16 +7,12 @@ use bytes::{Bytes, BytesMut};
 use warren_consensus::RecordId;
 
 use super::{
-    END_LEN, FILE_NAME, HEAD_LEN_MIN, Head, MAGIC, NO_FOLLOWERS, OLDEST_VERSION, RECORD_ID_LEN,
-    RETAINED_LEN, SNAPSHOT_HEADER_LEN, STEP, Snapshot, VERSION, chained, checksum_of, end,
+    END_LEN, FILE_NAME, HEAD_LEN_MIN, Head, MAGIC, NO_FOLLOWERS, RECORD_ID_LEN, RETAINED_LEN,
+    SNAPSHOT_HEADER_LEN, STEP, Snapshot, TERM_LEN, VERSION, chained, checksum_of, end,
 };
-use crate::disk::{Disk, Files};
-use crate::log::LogError;
-use crate::reader::LogReader;
-use crate::recovery::OpenError;
+use crate::disk::{Files, is_bad_sector};
+use crate::error::{LogError, OpenError};
 use crate::segment::{LogPoint, record_id_at, u32_at, u64_at, u128_at};
-use crate::segment_reader::is_bad_sector;
-use crate::sequence::highest;
 
 /// Maximum index of the last record before the replay position. No log reaches it.
 const INDEX_MAX: u64 = u64::MAX / 2;
@@ -27,28 +23,6 @@ pub(crate) struct RestoredCheckpoint {
     pub(crate) snapshots: Vec<Snapshot>,
     /// Length of the file, in bytes.
     pub(crate) len: u64,
-}
-
-impl RestoredCheckpoint {
-    /// Returns the last record before the replay position.
-    pub(crate) fn previous(&self) -> Result<RecordId, OpenError> {
-        let previous = match self.head.previous {
-            Some(previous) => previous,
-            None => self.highest_record(),
-        };
-        if previous.index > INDEX_MAX {
-            let reason = format!("it contains the invalid record {previous}");
-            return Err(corrupt(0, &reason));
-        }
-        Ok(previous)
-    }
-
-    /// Returns the highest record in the snapshots. Version 1 counted the records of each shard.
-    /// Later records have higher ids than all of them.
-    fn highest_record(&self) -> RecordId {
-        let last = self.snapshots.iter().map(|snapshot| snapshot.last);
-        last.fold(RecordId::default(), highest)
-    }
 }
 
 /// Reads the checkpoint and verifies all checksums.
@@ -68,20 +42,6 @@ pub(crate) fn read<F: Files>(files: &F) -> Result<RestoredCheckpoint, OpenError>
         snapshots,
         len,
     })
-}
-
-impl<D: Disk> LogReader<D> {
-    /// Returns the last record that the checkpoint contains, or `None` without a readable checkpoint. Reads only headers, but
-    /// waits for the disk.
-    pub fn last_in_checkpoint(&self) -> Option<RecordId> {
-        let mut reader = CheckpointReader::open(&self.folder().disk).ok()?;
-        let mut last = reader.head.previous?;
-        while let Some(header) = reader.next().ok()? {
-            last = last.max(header.last);
-            reader.source.offset += header.len.min(reader.source.rest());
-        }
-        Some(last)
-    }
 }
 
 /// Header of a snapshot.
@@ -162,6 +122,16 @@ impl<'a, F: Files> CheckpointReader<'a, F> {
         }))
     }
 
+    /// Returns the last record that the checkpoint contains. Skips the payloads without verifying them.
+    pub(crate) fn last_record(mut self) -> Result<RecordId, OpenError> {
+        let mut last = self.head.previous;
+        while let Some(header) = self.next()? {
+            last = last.max(header.last);
+            self.source.offset += header.len.min(self.source.rest());
+        }
+        Ok(last)
+    }
+
     /// Reads the payload of the snapshot and verifies its checksum.
     pub(crate) fn payload(&mut self, header: &SnapshotHeader) -> Result<Bytes, OpenError> {
         let payload = self.source.take(header.len)?;
@@ -213,11 +183,11 @@ fn read_head<F: Files>(source: &mut FileSource<'_, F>) -> Result<(Head, u32), Op
         return Err(corrupt(0, "its head does not match its checksum"));
     }
     let version = u32_at(body, 8);
-    if !(OLDEST_VERSION..=VERSION).contains(&version) {
+    if version != VERSION {
         let reason = format!(
             "it was written in format version {version}, but this binary supports version {VERSION}"
         );
-        return Err(OpenError::Newer {
+        return Err(OpenError::Version {
             file: FILE_NAME.to_owned(),
             reason,
         });
@@ -230,18 +200,23 @@ fn read_head<F: Files>(source: &mut FileSource<'_, F>) -> Result<(Head, u32), Op
         );
         return Err(corrupt(source.len.min(file_len), &reason));
     }
-    match decode_head(body, version) {
+    match decode_head(body) {
         Some(head) => Ok((head, checksum_of(&bytes))),
         None => Err(corrupt(0, "its head contains invalid values")),
     }
 }
 
 /// Decodes the head, whose checksum is already verified.
-fn decode_head(body: &[u8], version: u32) -> Option<Head> {
+fn decode_head(body: &[u8]) -> Option<Head> {
     let retained_count = u32_at(body, 72) as usize;
     let retained_len = retained_count.checked_mul(RETAINED_LEN)?;
     let (_, lists) = body.split_at(HEAD_LEN_MIN - 4);
-    let (retained, previous) = lists.split_at_checked(retained_len)?;
+    let (retained, rest) = lists.split_at_checked(retained_len)?;
+    let (previous, terms) = rest.split_at_checked(RECORD_ID_LEN)?;
+    if !terms.len().is_multiple_of(TERM_LEN) {
+        return None;
+    }
+    let kept_from = u32_at(body, 40);
     let mut head = Head {
         cluster_id: u128_at(body, 24),
         number: u64_at(body, 48),
@@ -250,26 +225,25 @@ fn decode_head(body: &[u8], version: u32) -> Option<Head> {
             segment: u32_at(body, 64),
             offset: u32_at(body, 68),
         },
-        previous: None,
-        kept_from: None,
+        previous: record_id_at(previous, 0),
+        kept_from: (kept_from != NO_FOLLOWERS).then_some(kept_from),
         retained: BTreeMap::new(),
+        terms: BTreeMap::new(),
     };
+    for term in terms.chunks_exact(TERM_LEN) {
+        let start = LogPoint {
+            segment: u32_at(term, 0),
+            offset: u32_at(term, 4),
+        };
+        head.terms.insert(start, u64_at(term, 8));
+    }
     for segment in retained.chunks_exact(RETAINED_LEN) {
         let seq = u32_at(segment, 0);
         let epoch = u64_at(segment, 4);
         head.retained.insert(seq, epoch);
     }
-    if version > OLDEST_VERSION {
-        if previous.len() != RECORD_ID_LEN {
-            return None;
-        }
-        let kept_from = u32_at(body, 40);
-        head.kept_from = (kept_from != NO_FOLLOWERS).then_some(kept_from);
-        head.previous = Some(record_id_at(previous, 0));
-    } else if !previous.is_empty() {
-        return None;
-    }
-    head.is_valid().then_some(head)
+    let is_valid = head.is_valid() && head.previous.index <= INDEX_MAX;
+    is_valid.then_some(head)
 }
 
 fn corrupt(offset: u64, reason: &str) -> OpenError {

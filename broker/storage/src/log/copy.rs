@@ -1,46 +1,21 @@
 //! The log of a follower: it copies the leader's records, and removes records that the leader does
 //! not have.
 
-use std::io;
-
 use bytes::{Bytes, BytesMut};
 use warren_consensus::{Members, RecordId};
 
-use super::{Log, LogError, STAGED_MAX};
+use super::Log;
+use super::staged::STAGED_MAX;
 use crate::disk::Disk;
+use crate::error::{CopyError, LogError, OpenError};
+use crate::folder::Place;
 use crate::piece::Piece;
-use crate::place::Place;
-use crate::recovery::{self, OpenError, Recovered};
+use crate::recovery::{self, Recovered};
 use crate::segment::{
-    Kind, LogPoint, RECORD_HEADER_LEN, RecordHeader, RecordHeaders, SEGMENT_HEADER_LEN,
-    SEGMENT_VERSION, Salt, SegmentHeader, file_name,
+    Kind, LogEnd, LogPoint, RECORD_HEADER_LEN, RecordHeader, RecordHeaders, SEGMENT_HEADER_LEN,
+    Salt, SegmentHeader, file_name,
 };
-
-/// Errors from changing a log into a copy of the leader's log.
-#[derive(Debug, thiserror::Error)]
-pub enum CopyError {
-    /// The leader's data does not fit this log, which did not change. A new link compares both logs
-    /// again.
-    #[error("this node's log cannot copy the leader's log: {reason}")]
-    Refused {
-        /// The mismatch.
-        reason: String,
-    },
-    /// The leader's data could not be read. The log did not change.
-    #[error("cannot read the leader's data: {0}")]
-    Read(#[source] io::Error),
-    /// The log failed, or the volume is full.
-    #[error(transparent)]
-    Log(#[from] LogError),
-}
-
-impl CopyError {
-    pub(crate) fn refused(reason: impl Into<String>) -> Self {
-        Self::Refused {
-            reason: reason.into(),
-        }
-    }
-}
+use crate::synced_end::SyncedEnd;
 
 impl<D: Disk> Log<D> {
     /// Appends records of the leader's log at the same place. They are durable after
@@ -86,7 +61,7 @@ impl<D: Disk> Log<D> {
             return Err(LogError::Stopped.into());
         }
         let folder = self.folder.clone();
-        // Only one of them changes the start or the end of the log at a time.
+        // The lock keeps a new checkpoint from moving the replay position behind `last` during the cut.
         let checkpoints = folder.checkpoints();
         self.sync()?;
         let place = match self.folder.find(last)? {
@@ -97,21 +72,25 @@ impl<D: Disk> Log<D> {
                 return Err(CopyError::refused(reason));
             }
         };
-        let replay_from = checkpoints
-            .last
-            .map(|checkpoint| checkpoint.replay_from.point);
-        if Some(place.point()) < replay_from {
+        if let Some(checkpoint) = checkpoints.last
+            && place.point() < checkpoint.replay_from.point
+        {
             let reason = format!("its checkpoint contains records after {last}");
             return Err(CopyError::refused(reason));
         }
         Ok(self.unless_failed(|log| log.cut_at(last, place))?)
     }
 
+    /// Ends [`Options::accepts_loss`](crate::Options::accepts_loss) for later replays, because other nodes have copies now.
+    pub fn refuse_loss(&mut self) {
+        self.options.accepts_loss = false;
+    }
+
     /// Syncs the log and visits its content again, as [`open`](Self::open) does. A follower needs
     /// this when it becomes the leader.
     pub fn replay(&mut self, visit: impl FnMut(Recovered)) -> Result<(), OpenError> {
         self.sync()?;
-        let replayed = recovery::replay_open_log(&self.folder, visit)?;
+        let replayed = recovery::replay_open_log(&self.folder, self.options.accepts_loss, visit)?;
         let found = replayed.records.last();
         let last = self.last();
         if found != last {
@@ -168,7 +147,6 @@ impl<D: Disk> Log<D> {
     fn check_header(&self, header: &SegmentHeader) -> Result<(), String> {
         let is_empty = self.tail == SEGMENT_HEADER_LEN;
         let mut expected = SegmentHeader {
-            version: SEGMENT_VERSION,
             cluster_id: self.options.cluster_id,
             previous: self.last(),
             ..*header
@@ -230,12 +208,25 @@ impl<D: Disk> Log<D> {
                 .add(header.id, header.tag.kind, self.point(self.tail));
             self.term = header.id.term;
             at += header.record_len() as usize;
-            self.tail += header.record_len() as u32;
+            let end = self.tail + header.record_len() as u32;
+            self.segment.note_term(self.tail..end, header.id.term);
+            self.tail = end;
         }
         self.staged.push(&[], &[records.freeze()], len);
     }
 
     fn cut_at(&mut self, last: RecordId, place: Place<D::File>) -> Result<(), LogError> {
+        // The synced end moves first. After a crash during the cut, recovery would otherwise report the removed records as lost.
+        if let Some(file) = &self.synced_end {
+            let end = SyncedEnd {
+                end: LogEnd {
+                    point: place.point(),
+                    last,
+                },
+                is_sealed: place.kind == Some(Kind::Seal),
+            };
+            file.lower(&self.folder.disk, end)?;
+        }
         if place.segment.seq < self.segment.seq {
             self.folder.delete_segments_after(place.segment.seq)?;
             let end = self.folder.end_of_segment(&place.segment)?;
@@ -267,11 +258,12 @@ impl<D: Disk> Log<D> {
 }
 
 fn decode_header(bytes: &[u8]) -> Result<SegmentHeader, String> {
-    let Ok(bytes) = bytes.try_into() else {
+    let Some(copy) = bytes.first_chunk() else {
         return Err(format!("a segment's header has {} bytes", bytes.len()));
     };
-    match SegmentHeader::decode(bytes) {
-        Ok(header) => Ok(header),
+    match SegmentHeader::decode(copy) {
+        Ok(header) if header.encode() == bytes => Ok(header),
+        Ok(_) => Err("a segment is invalid: the copies of its header differ".to_owned()),
         Err(error) => Err(format!("a segment is invalid: {error}")),
     }
 }

@@ -1,21 +1,23 @@
 //! Reads the records of a log that is opened, and skips damaged ones if the log accepts their loss.
 
 use std::io::IoSlice;
+use std::ops::Range;
 
 use bytes::Bytes;
 use warren_consensus::{LogTerms, RecordId};
 
-use super::{OpenError, Recovered, corrupt};
+use super::{Recovered, corrupt};
 use crate::checkpoint;
+use crate::damaged_part::DamagedPart;
 use crate::disk::{Disk, Files};
-use crate::folder::{Folder, Segment};
-use crate::log::LogError;
+use crate::error::{LogError, OpenError};
+use crate::folder::Folder;
 use crate::segment::{
-    LogPoint, Position, RECORD_HEADER_LEN, RecordHeader, RecordHeaderBytes, SEGMENT_HEADER_LEN,
-    SEGMENT_VERSION, check_previous, file_name, padded,
+    LogPoint, Position, RECORD_HEADER_LEN, RecordHeader, RecordHeaderBytes, RecordSequence,
+    SEGMENT_HEADER_LEN, Segment, SegmentReader, UNKNOWN_TERM, check_previous, file_name, padded,
+    stamp,
 };
-use crate::segment_reader::SegmentReader;
-use crate::sequence::RecordSequence;
+use crate::synced_end::SyncedEnd;
 
 /// Visits all records of the open segments from `start` on, and adds them to `replayed`. Returns
 /// the end of the last one.
@@ -26,14 +28,20 @@ pub(super) fn visit_records<D: Disk>(
     visit: &mut impl FnMut(Recovered),
 ) -> Result<LogPoint, OpenError> {
     let mut end = start;
-    let segments = folder.segments().into_iter();
-    for segment in segments.skip_while(|segment| segment.seq < start.segment) {
+    for segment in folder
+        .segments()
+        .into_iter()
+        .skip_while(|segment| segment.seq < start.segment)
+    {
         if segment.seq > start.segment {
             let continues =
                 check_finished(end, replayed).and_then(|()| check_continued(&segment, replayed));
-            match continues {
-                Err(_) if replayed.accepts_loss => replayed.skip_to(segment.previous),
-                continues => continues?,
+            if let Err(error) = continues {
+                if !replayed.accepts_loss && !replayed.has_lost_seal {
+                    return Err(error);
+                }
+                // The header of this segment names the last one of the lost records.
+                replayed.skip_to(segment.previous);
             }
             end.offset = SEGMENT_HEADER_LEN;
         } else if start.offset > segment.len {
@@ -64,9 +72,6 @@ fn check_finished(end: LogPoint, replayed: &Replayed) -> Result<(), OpenError> {
 
 /// Checks that a segment begins after the last record.
 fn check_continued<F>(segment: &Segment<F>, replayed: &Replayed) -> Result<(), OpenError> {
-    if segment.version < SEGMENT_VERSION {
-        return Ok(());
-    }
     check_previous(segment.previous, replayed.records.last())
         .map_err(|reason| corrupt(segment.seq, 0, reason))
 }
@@ -76,47 +81,70 @@ pub(crate) struct Replayed {
     pub(crate) records: RecordSequence,
     /// Length of the records in bytes.
     pub(crate) len: u64,
-    /// See [`Options::accepts_loss`].
+    /// See [`Options::accepts_loss`](crate::Options::accepts_loss).
     pub(super) accepts_loss: bool,
-    /// The end of the log, if it is known.
-    pub(super) end: Option<LogPoint>,
+    /// See [`Options::lost_parts`](crate::Options::lost_parts).
+    pub(super) lost_parts: Vec<DamagedPart>,
+    /// The log was synced at least up to here.
+    synced: SyncedEnd,
+    /// True if the log is open, so that it ends at `synced`.
+    is_open: bool,
+    /// True if the rest of the current segment was skipped.
+    has_lost_seal: bool,
     /// The records behind the end of the log, if recovery has read them.
     pub(super) unsynced: Option<LaterRecords>,
 }
 
 impl Replayed {
     /// Creates the state before the first record. `earlier` has the records before it.
-    pub(super) fn new(earlier: LogTerms) -> Self {
+    pub(super) fn new(earlier: LogTerms, synced: SyncedEnd) -> Self {
         Self {
             records: RecordSequence::new(earlier),
             len: 0,
             accepts_loss: false,
-            end: None,
+            lost_parts: Vec::new(),
+            synced,
+            is_open: false,
+            has_lost_seal: false,
             unsynced: None,
         }
     }
 
+    /// Creates the state for a log that is open. `previous`: the last record that is not replayed.
+    pub(super) fn of_open_log<D: Disk>(folder: &Folder<D>, previous: RecordId) -> Self {
+        let written = SyncedEnd {
+            end: folder.ends().written,
+            is_sealed: false,
+        };
+        Self {
+            is_open: true,
+            ..Self::new(LogTerms::new(previous), written)
+        }
+    }
+
+    /// Returns whether the log may continue without the damaged record at `point`.
+    fn may_skip(&self, point: LogPoint) -> bool {
+        self.accepts_loss || self.lost_parts.iter().any(|part| part.contains(point))
+    }
+
     /// Continues behind lost records, of which `last` is the last one.
-    fn skip_to(&mut self, last: RecordId) {
+    pub(super) fn skip_to(&mut self, last: RecordId) {
         self.records = RecordSequence::new(LogTerms::new(last));
     }
 
-    /// Adds the record at `point`.
-    fn add(
-        &mut self,
-        point: LogPoint,
-        header: &RecordHeader,
-        version: u32,
-    ) -> Result<(), OpenError> {
-        let (id, kind) = (header.id, header.tag.kind);
-        if version < SEGMENT_VERSION {
-            self.records.add_version_1(id, kind, point);
-        } else {
-            header
-                .check_order(self.records.last())
-                .map_err(|reason| corrupt(point.segment, point.offset, reason))?;
-            self.records.add(id, kind, point);
+    /// Notes the term of `bytes` in their segment. An open log knows it already, and does not trust the disk instead.
+    fn note_term<F>(&self, segment: &Segment<F>, bytes: Range<u32>, term: u64) {
+        if !self.is_open {
+            segment.note_term(bytes, term);
         }
+    }
+
+    /// Adds the record at `point`.
+    fn add(&mut self, point: LogPoint, header: &RecordHeader) -> Result<(), OpenError> {
+        header
+            .check_order(self.records.last())
+            .map_err(|reason| corrupt(point.segment, point.offset, reason))?;
+        self.records.add(header.id, header.tag.kind, point);
         self.len += header.record_len();
         Ok(())
     }
@@ -134,44 +162,44 @@ fn scan<D: Disk>(
     let mut segment_reader = SegmentReader::new(&folder.disk, segment);
     let mut end = from;
     replayed.records.begin_segment();
+    replayed.has_lost_seal = false;
     while !replayed.records.is_sealed() {
-        let repairs = &folder.bit_repairs;
-        let mut found = if replayed.accepts_loss {
-            // An unconfirmed record may return here, because there is no other log to compare with.
-            repairs.record(&mut segment_reader, end)
-        } else {
-            repairs.unsynced_record(&mut segment_reader, end)
-        };
-        if !matches!(found, Ok(Some(_))) {
-            if !was_synced(folder, segment, &mut segment_reader, end, replayed)? {
-                found?;
-                break;
-            }
-            found = repairs.record(&mut segment_reader, end);
-        }
-        let Some((header, payload)) = found? else {
-            if !replayed.accepts_loss {
+        let point = segment.point(end);
+        let Some((header, payload)) = segment_reader.record(end)? else {
+            if !replayed.may_skip(point)
+                || !was_synced(folder, segment, &mut segment_reader, end, replayed)?
+            {
                 break;
             }
             let damage = Damage::find(&mut segment_reader, end)?;
+            let has_header = damage.record.is_some();
+            let term_before = replayed.records.last().term;
             end = damage.skip(segment, replayed, visit)?;
+            let mut term = replayed.records.last().term;
+            if replayed.has_lost_seal {
+                let next = folder.segment(segment.seq.saturating_add(1));
+                term = next.map_or(UNKNOWN_TERM, |next| next.previous.term);
+            }
+            if !has_header && term != term_before {
+                // The later term begins somewhere in the lost records.
+                term = UNKNOWN_TERM;
+            }
+            replayed.note_term(segment, point.offset..end, term);
             continue;
         };
-        let point = LogPoint {
-            segment: segment.seq,
-            offset: end,
-        };
         let position = payload_position(point, &header);
-        replayed.add(point, &header, segment.version)?;
+        replayed.add(point, &header)?;
         if !header.tag.kind.is_internal() {
             visit(Recovered::Record {
                 tag: header.tag,
                 id: header.id,
                 position,
+                stamp: stamp(segment.epoch, header.id.term),
                 payload,
             });
         }
         end = position.offset + padded(header.len);
+        replayed.note_term(segment, point.offset..end, header.id.term);
     }
     Ok(end)
 }
@@ -195,14 +223,14 @@ fn was_synced<D: Disk>(
     if !segment.contains(offset, RECORD_HEADER_LEN.into()) {
         return Ok(false);
     }
-    if let Some(end) = replayed.end {
-        let point = LogPoint {
-            segment: segment.seq,
-            offset,
-        };
-        return Ok(point < end);
+    if segment.point(offset) < replayed.synced.end.point {
+        return Ok(true);
+    }
+    if replayed.is_open {
+        return Ok(false);
     }
     let segments = folder.segments();
+    // The log syncs a whole segment before it creates the next one.
     if segments.last().is_some_and(|last| last.seq > segment.seq) {
         return Ok(true);
     }
@@ -255,32 +283,43 @@ impl Damage {
             offset: self.start,
         };
         if let Some((header, payload)) = self.record {
-            replayed.add(point, &header, segment.version)?;
+            replayed.add(point, &header)?;
             let position = payload_position(point, &header);
             visit(Recovered::Damaged {
                 tag: Some(header.tag),
                 position,
+                stamp: stamp(segment.epoch, header.id.term),
                 payload,
             });
             return Ok(position.offset + padded(header.len));
         }
-        let end = self.next.map_or(segment.len, |(next, _)| next);
-        if let Some((_, next)) = self.next {
-            replayed.skip_to(RecordId {
+        let end = self.skip_without_header(segment, replayed);
+        visit(Recovered::lost(segment.seq, self.start, end - self.start));
+        Ok(end)
+    }
+
+    /// Continues at the next place whose record is known, and returns its offset.
+    fn skip_without_header<F>(&self, segment: &Segment<F>, replayed: &mut Replayed) -> u32 {
+        let next_offset = self.next.map_or(segment.len, |(offset, _)| offset);
+        let SyncedEnd { end, is_sealed } = replayed.synced;
+        let contains_synced_end = end.point.segment == segment.seq
+            && (self.start + 1..=next_offset).contains(&end.point.offset);
+        if contains_synced_end {
+            // New records then get neither the ids nor the places of lost ones.
+            replayed.skip_to(end.last);
+            if is_sealed {
+                replayed.records.add_lost_seal();
+            }
+            return end.point.offset;
+        }
+        match self.next {
+            Some((_, next)) => replayed.skip_to(RecordId {
                 index: next.id.index.saturating_sub(1),
                 ..next.id
-            });
+            }),
+            None => replayed.has_lost_seal = true,
         }
-        visit(Recovered::Damaged {
-            tag: None,
-            position: Position {
-                segment: segment.seq,
-                offset: self.start,
-                len: end - self.start,
-            },
-            payload: Bytes::new(),
-        });
-        Ok(end)
+        next_offset
     }
 }
 
@@ -310,7 +349,8 @@ pub(super) fn later_records<F: Files>(
     let mut from = invalid;
     while let Some((offset, header)) = segment_reader.next_header(from)? {
         if header.synced_upto > later.synced_upto {
-            (later.synced_upto, later.witness) = (header.synced_upto, offset);
+            later.synced_upto = header.synced_upto;
+            later.witness = offset;
         }
         later.offsets.push(offset);
         from = offset + 8;
@@ -338,12 +378,12 @@ pub(super) fn erase_unsynced_records<D: Disk>(
     // is on the disk.
     let has_part = segment.contains(tail, RECORD_HEADER_LEN.into()) && later.header != zeros;
     for offset in later.offsets.iter().chain(has_part.then_some(&tail)) {
-        let erased = disk.write_at(
+        disk.write_at(
             &segment.file,
             &mut [IoSlice::new(&zeros)],
             u64::from(*offset),
-        );
-        erased.map_err(LogError::io(
+        )
+        .map_err(LogError::io(
             "erase unsynced records in",
             &file_name(segment.seq),
         ))?;

@@ -5,17 +5,27 @@ use std::sync::Arc;
 use warren_consensus::RecordId;
 
 use super::records::later_records;
-use super::{OpenError, check_cluster, corrupt};
-use crate::bit_flip;
-use crate::disk::{Disk, Files, write_synced};
-use crate::folder::{Folder, Segment};
-use crate::log::{LogError, Options};
+use super::{check_cluster, corrupt};
+use crate::checkpoint::CheckpointReader;
+use crate::disk::{Disk, Files, read_around_bad_sectors, write_synced};
+use crate::error::{LogError, OpenError};
+use crate::folder::Folder;
+use crate::options::Options;
 use crate::reader::LogReader;
 use crate::segment::{
-    HeaderError, Kind, LogPoint, RECORD_HEADER_LEN, RecordHeader, SEGMENT_HEADER_LEN,
-    SEGMENT_VERSION, SegmentHeader, SegmentHeaderBytes, file_name, parse_file_name,
+    HEADER_COPY_LEN, HeaderCopy, HeaderError, Kind, LogPoint, SEGMENT_HEADER_LEN, Segment,
+    SegmentHeader, SegmentReader, file_name, parse_file_name,
 };
-use crate::segment_reader::{SegmentReader, is_bad_sector};
+use crate::synced_end::SyncedEnd;
+
+/// Offsets of the two copies of a segment's header.
+const COPY_OFFSETS: [u64; 2] = [0, HEADER_COPY_LEN as u64];
+
+/// The end of a log that was not opened.
+pub(crate) const UNKNOWN_END: LogPoint = LogPoint {
+    segment: u32::MAX,
+    offset: u32::MAX,
+};
 
 /// Returns the sequence numbers of the segment files, in ascending order.
 pub(crate) fn sequence_numbers(names: &[String]) -> Vec<u32> {
@@ -45,8 +55,27 @@ pub fn owner_of_log<D: Disk>(disk: &D) -> Result<Option<u128>, LogError> {
     Ok(None)
 }
 
-/// Returns the last readable record of a log that cannot be opened. Returns `None` if an unknown number of records can
-/// follow it, because the last segment is too short or has no readable header.
+/// Returns whether a segment or the checkpoint belongs to this cluster.
+pub(super) fn has_file_of<D: Disk>(disk: &D, cluster_id: u128) -> Result<bool, LogError> {
+    let names = disk
+        .list()
+        .map_err(LogError::io("list the files of", "the log directory"))?;
+    if CheckpointReader::open(disk).is_ok_and(|reader| reader.head.cluster_id == cluster_id) {
+        return Ok(true);
+    }
+    Ok(sequence_numbers(&names)
+        .into_iter()
+        .any(|seq| owner_of_segment(disk, seq) == Some(cluster_id)))
+}
+
+fn owner_of_segment<D: Disk>(disk: &D, seq: u32) -> Option<u128> {
+    let (header, _) = read_header(disk, seq).ok()?;
+    Some(header.cluster_id)
+}
+
+/// Returns the last record of a log that cannot be opened: the last readable one, or the [last synced](crate::synced_end) one
+/// if that is later. Returns `None` if the last segment is missing, too short, has no readable header, or may belong to
+/// another cluster.
 ///
 /// # Errors
 /// The disk fails.
@@ -54,23 +83,44 @@ pub fn last_readable_record<D: Disk>(disk: &D) -> Result<Option<RecordId>, LogEr
     let names = disk
         .list()
         .map_err(LogError::io("list the files of", "the log directory"))?;
-    let Some(seq) = sequence_numbers(&names).pop() else {
+    let mut sequence = sequence_numbers(&names);
+    let Some(seq) = sequence.pop() else {
         return Ok(None);
     };
+    let synced = SyncedEnd::read(disk)?;
+    // The log has synced records in a later segment, whose file is missing.
+    if synced.segment().is_some_and(|synced| synced > seq) {
+        return Ok(None);
+    }
     let (header, file) = match read_header(disk, seq) {
         Ok(opened) => opened,
         Err(OpenError::Disk(error)) => return Err(error),
         Err(_) => return Ok(None),
     };
-    let segment = Segment::new(&header, file);
-    let len = disk.len(&segment.file);
-    if len.map_err(LogError::io("read the length of", &file_name(seq)))? < segment.len.into() {
+    let mut owners = sequence
+        .iter()
+        .filter_map(|seq| owner_of_segment(disk, *seq))
+        .peekable();
+    if owners.peek().is_some() && owners.all(|owner| owner != header.cluster_id) {
         return Ok(None);
     }
-    match last_of_segment(disk, &segment) {
-        Err(OpenError::Disk(error)) => Err(error),
-        last => Ok(last.ok().flatten()),
+    let segment = Segment::new(&header, file);
+    let len = disk
+        .len(&segment.file)
+        .map_err(LogError::io("read the length of", &file_name(seq)))?;
+    // The missing part of the file can have contained any number of records.
+    if len < segment.len.into() {
+        return Ok(None);
     }
+    let last = match last_of_segment(disk, &segment, synced.end.point) {
+        Ok(Some(last)) => last,
+        Err(OpenError::Disk(error)) => return Err(error),
+        Ok(None) | Err(_) => return Ok(None),
+    };
+    if last.index < synced.end.last.index || last < synced.end.last {
+        return Ok(Some(synced.end.last));
+    }
+    Ok(Some(last))
 }
 
 /// Returns the last readable record of the last segment, or `None` if that is a seal, so that another segment is missing.
@@ -80,14 +130,17 @@ pub fn last_readable_record<D: Disk>(disk: &D) -> Result<Option<RecordId>, LogEr
 fn last_of_segment<D: Disk>(
     disk: &D,
     segment: &Segment<D::File>,
+    synced: LogPoint,
 ) -> Result<Option<RecordId>, OpenError> {
     let mut segment_reader = SegmentReader::new(disk, segment);
     let mut last = Some(segment.previous);
     let mut offset = SEGMENT_HEADER_LEN;
     let mut is_damaged = false;
     while let Some((at, header)) = segment_reader.next_header(offset)? {
-        if !is_damaged && (at > offset || !has_payload(&mut segment_reader, at, &header)?) {
-            if later_records(&mut segment_reader, offset)?.synced_upto <= offset {
+        if !is_damaged && (at > offset || segment_reader.record(at)?.is_none()) {
+            let was_synced = segment.point(offset) < synced
+                || later_records(&mut segment_reader, offset)?.synced_upto > offset;
+            if !was_synced {
                 break;
             }
             is_damaged = true;
@@ -96,17 +149,6 @@ fn last_of_segment<D: Disk>(
         offset = at + header.record_len() as u32;
     }
     Ok(last)
-}
-
-/// Returns whether the payload of the record at `offset` matches its checksum, apart from a flipped bit.
-fn has_payload<F: Files>(
-    segment_reader: &mut SegmentReader<'_, F>,
-    offset: u32,
-    header: &RecordHeader,
-) -> Result<bool, OpenError> {
-    let payload = segment_reader.bytes(offset + RECORD_HEADER_LEN, header.len)?;
-    Ok(crc32c::crc32c(&payload) == header.crc_payload
-        || bit_flip::repair(&mut payload.to_vec(), header.crc_payload).is_some())
 }
 
 /// Returns a reader for the segments of a log that gets no further records, even if its recovery fails. Other nodes can
@@ -118,16 +160,15 @@ pub fn reader_of_segments<D: Disk>(disk: D, options: &Options) -> Result<LogRead
     let (folder, names) = Folder::open(disk, options)?;
     for seq in sequence_numbers(&names) {
         match open_segment(&folder, seq, options) {
-            Ok((header, file)) => _ = folder.insert(Segment::new(&header, file)),
+            Ok((header, file)) => {
+                folder.insert(Segment::new(&header, file));
+            }
             Err(OpenError::Disk(error)) => return Err(error),
             Err(_) => {}
         }
     }
     // The end is unknown, so only checksums and ids show which records exist.
-    folder.ends().written.point = LogPoint {
-        segment: u32::MAX,
-        offset: u32::MAX,
-    };
+    folder.ends().written.point = UNKNOWN_END;
     Ok(LogReader::new(Arc::new(folder)))
 }
 
@@ -136,65 +177,85 @@ pub(super) fn open_segment<D: Disk>(
     seq: u32,
     options: &Options,
 ) -> Result<(SegmentHeader, D::File), OpenError> {
-    let (header, file) = match read_header(&folder.disk, seq) {
-        Err(OpenError::Corrupt { .. }) => repair_header(folder, seq)?,
-        opened => opened?,
-    };
-    if header.version == SEGMENT_VERSION {
-        check_cluster(&file_name(seq), header.cluster_id, options)?;
-    }
+    let (header, file) = read_header(&folder.disk, seq)?;
+    check_cluster(&folder.disk, &file_name(seq), header.cluster_id, options)?;
+    repair_header(&folder.disk, &file, &header)?;
     Ok((header, file))
 }
 
-/// Writes the header of a segment again, if a part of it is intact.
-fn repair_header<D: Disk>(
-    folder: &Folder<D>,
-    seq: u32,
-) -> Result<(SegmentHeader, D::File), OpenError> {
-    let (bytes, file) = read_header_bytes(&folder.disk, seq)?;
-    if let Ok(header) = SegmentHeader::decode_damaged(&bytes) {
-        write_synced(&folder.disk, &file, &header.encode(), 0)
-            .map_err(LogError::io("repair", &file_name(seq)))?;
-        folder.bit_repairs.add();
+/// Writes `header` over each copy in the file that differs from it.
+pub(crate) fn repair_header<D: Disk>(
+    disk: &D,
+    file: &D::File,
+    header: &SegmentHeader,
+) -> Result<(), LogError> {
+    let intact = header.encode_copy();
+    // The first copy is synced before the second one is written, so a power cut can tear only one.
+    for offset in differing_copies(disk, file, header)? {
+        write_synced(disk, file, &intact, offset)
+            .map_err(LogError::io("repair", &file_name(header.seq)))?;
     }
-    read_header(&folder.disk, seq)
+    Ok(())
 }
 
-/// Opens a segment's file and verifies its header.
+/// Returns the offsets of the copies in the file that differ from `header`.
+pub(crate) fn differing_copies<F: Files>(
+    files: &F,
+    file: &F::File,
+    header: &SegmentHeader,
+) -> Result<Vec<u64>, LogError> {
+    let intact = header.encode_copy();
+    let mut offsets = Vec::new();
+    for offset in COPY_OFFSETS {
+        if read_copy(files, file, &file_name(header.seq), offset)? != *intact {
+            offsets.push(offset);
+        }
+    }
+    Ok(offsets)
+}
+
+/// Opens a segment's file, and returns the first intact copy of its header.
 pub(crate) fn read_header<F: Files>(
     files: &F,
     seq: u32,
 ) -> Result<(SegmentHeader, F::File), OpenError> {
-    let name = file_name(seq);
-    let (bytes, file) = read_header_bytes(files, seq)?;
-    let header = match SegmentHeader::decode(&bytes) {
-        Ok(header) => header,
-        Err(error @ HeaderError::Version(_)) => {
-            return Err(OpenError::Newer {
-                file: name,
-                reason: error.to_string(),
-            });
-        }
-        Err(error) => return Err(corrupt(seq, 0, error.to_string())),
-    };
-    if header.seq != seq {
-        let reason = format!("its header is from {}", file_name(header.seq));
-        return Err(corrupt(seq, 0, reason));
-    }
-    Ok((header, file))
+    read_header_of(files, &file_name(seq), seq)
 }
 
-fn read_header_bytes<F: Files>(
+/// As [`read_header`], for a segment whose file has another name.
+pub(crate) fn read_header_of<F: Files>(
     files: &F,
+    name: &str,
     seq: u32,
-) -> Result<(SegmentHeaderBytes, F::File), LogError> {
-    let name = file_name(seq);
-    let file = files.open(&name).map_err(LogError::io("open", &name))?;
-    let mut bytes = [0; SEGMENT_HEADER_LEN as usize];
-    match files.read_at(&file, &mut bytes, 0) {
-        // Zeros do not match the header's checksum.
-        Err(error) if is_bad_sector(&error) => bytes.fill(0),
-        read => read.map_err(LogError::io("read", &name))?,
+) -> Result<(SegmentHeader, F::File), OpenError> {
+    let file = files.open(name).map_err(LogError::io("open", name))?;
+    let mut other_version = None;
+    let mut reason = HeaderError::Checksum.to_string();
+    for offset in COPY_OFFSETS {
+        match SegmentHeader::decode(&read_copy(files, &file, name, offset)?) {
+            Ok(header) if header.seq == seq => return Ok((header, file)),
+            Ok(header) => reason = format!("its header is from {}", file_name(header.seq)),
+            Err(error @ HeaderError::Version(_)) => other_version = Some(error),
+            Err(error @ HeaderError::Length(_)) => reason = error.to_string(),
+            Err(HeaderError::Checksum) => {}
+        }
     }
-    Ok((bytes, file))
+    match other_version {
+        Some(error) => Err(OpenError::Version {
+            file: name.to_owned(),
+            reason: error.to_string(),
+        }),
+        None => Err(corrupt(seq, 0, reason)),
+    }
+}
+
+fn read_copy<F: Files>(
+    files: &F,
+    file: &F::File,
+    name: &str,
+    offset: u64,
+) -> Result<HeaderCopy, LogError> {
+    let mut bytes = [0; HEADER_COPY_LEN];
+    read_around_bad_sectors(files, file, &mut bytes, offset).map_err(LogError::io("read", name))?;
+    Ok(bytes)
 }

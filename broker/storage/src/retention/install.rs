@@ -1,19 +1,55 @@
 //! Installs the checkpoint of the leader in the log of a follower.
 
 use std::io::{self, Read};
+use std::sync::Arc;
 
 use warren_consensus::RecordId;
 
 use super::Retention;
+use crate::checkpoint::copy::verify;
 use crate::checkpoint::{self, Checkpoint, Head};
-use crate::checkpoint_copy::verify;
 use crate::disk::{Disk, write_synced};
+use crate::error::{CopyError, LogError, OpenError};
 use crate::folder::Checkpoints;
-use crate::log::{CopyError, LogError};
-use crate::recovery::OpenError;
+use crate::reader::LogReader;
 
 /// Number of bytes that are written between two syncs.
 const STEP: usize = 1 << 20;
+
+impl<D: Disk> LogReader<D> {
+    /// For a [reader of segments](crate::reader_of_segments), returns a handle that [installs](Retention::install) the
+    /// checkpoint of another node. Returns `None` if the log needs none, because its own one is intact or it has never had
+    /// one. `last`: the [last readable record](crate::last_readable_record).
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn checkpoint_installer(
+        &self,
+        cluster_id: u128,
+        last: RecordId,
+    ) -> Result<Option<Retention<D>>, LogError> {
+        let folder = self.folder();
+        let is_damaged = match verify(&folder.disk, checkpoint::FILE_NAME) {
+            Err(OpenError::Corrupt { .. }) => true,
+            Err(OpenError::Disk(LogError::Io { source, .. }))
+                if source.kind() == io::ErrorKind::NotFound =>
+            {
+                // Only a checkpoint deletes the first segment, so such a log has had one.
+                folder
+                    .continuous_segments()
+                    .first()
+                    .is_some_and(|first| first.seq > 0)
+            }
+            Err(OpenError::Disk(error)) => return Err(error),
+            Ok(_) | Err(_) => false,
+        };
+        if !is_damaged {
+            return Ok(None);
+        }
+        folder.ends().synced = last;
+        Ok(Some(Retention::new(Arc::clone(folder), cluster_id)))
+    }
+}
 
 impl<D: Disk> Retention<D> {
     /// Installs a checkpoint of the leader, which has `len` bytes. Then deletes the same segments
@@ -120,8 +156,10 @@ impl<D: Disk> Retention<D> {
                 head.cluster_id
             )));
         }
-        let own = checkpoints.last.map(|own| own.replay_from.point);
-        if own > Some(replay_from) {
+        // The own checkpoint may have deleted segments that an older one needs.
+        if let Some(own) = checkpoints.last
+            && own.replay_from.point > replay_from
+        {
             let reason = "the checkpoint is older than its own one";
             return Err(CopyError::refused(reason));
         }
@@ -135,10 +173,7 @@ impl<D: Disk> Retention<D> {
     /// Returns whether this log has the checkpoint's replay position, and all segments with live
     /// records.
     fn has_segments(&self, head: &Head) -> Result<bool, LogError> {
-        let Some(previous) = head.previous else {
-            return Ok(false);
-        };
-        let Some(place) = self.folder.find(previous)? else {
+        let Some(place) = self.folder.find(head.previous)? else {
             return Ok(false);
         };
         let replay_from = head.replay_from;
@@ -155,8 +190,9 @@ impl<D: Disk> Retention<D> {
     }
 
     fn has_segment(&self, seq: u32, epoch: u64) -> bool {
-        let segment = self.folder.segment(seq);
-        segment.is_some_and(|segment| segment.epoch == epoch)
+        self.folder
+            .segment(seq)
+            .is_some_and(|segment| segment.epoch == epoch)
     }
 
     fn replace_checkpoint(
@@ -171,6 +207,7 @@ impl<D: Disk> Retention<D> {
             .disk
             .rename(received, name)
             .map_err(LogError::io("rename the file", received))?;
+        // The new name has to be durable before the segments of the old checkpoint are deleted.
         self.folder.sync_name(name)?;
         let checkpoint = head.checkpoint(len);
         self.folder.set_checkpoint(checkpoints, checkpoint);

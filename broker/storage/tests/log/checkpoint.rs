@@ -12,7 +12,7 @@ use warren_storage::{
 
 use crate::world::{Item, item, record, small};
 
-const SEGMENT_LEN: u32 = 8192;
+const SEGMENT_LEN: u32 = 12_288;
 
 /// An opened log and all data that it recovered.
 struct Opened {
@@ -165,9 +165,9 @@ fn plan_that_would_lose_records_is_rejected() {
     };
     let rejected = [
         (plan(unsynced, &[]), "is not synced yet"),
-        (plan(at(9, 4096), &[]), "does not exist"),
-        (plan(at(5, 4096), &[]), "does not exist"),
-        (plan(at(3, 4096), &[]), "before the last checkpoint"),
+        (plan(at(9, 8192), &[]), "does not exist"),
+        (plan(at(5, 8192), &[]), "does not exist"),
+        (plan(at(3, 8192), &[]), "before the last checkpoint"),
         (
             plan(at(segment, offset - 8), &[]),
             "before the last checkpoint",
@@ -217,7 +217,7 @@ fn unfinished_deletion_is_completed_when_opening() {
     let (disk, log, _) = seven_segments();
     disk.set_contents("new-9", &[1; 4096]);
     disk.set_contents("checkpoint.new", &[1; 4096]);
-    disk.set_contents("spare-7-8192", &[1; 8192]);
+    disk.set_contents("spare-7-12288", &[1; 12_288]);
     disk.set_contents("spare-8-4096", &[1; 4096]);
     disk.set_contents("lock", &[]);
     let before: Vec<_> = (0..6)
@@ -333,10 +333,10 @@ fn truncated_replay_segment_is_rejected() {
     log.retention().checkpoint(plan(log.end(), &[])).unwrap();
     // Shorten the segment and the length in its header, so that the replay position is after its
     // end.
-    let mut short = disk.contents(&file_name(7)).unwrap()[..8192].to_vec();
-    short[12..16].copy_from_slice(&8192u32.to_le_bytes());
-    let crc = crc32c::crc32c(&short[..4092]);
-    short[4092..4096].copy_from_slice(&crc.to_le_bytes());
+    let mut short = disk.contents(&file_name(7)).unwrap()[..12_288].to_vec();
+    short[12..16].copy_from_slice(&12_288u32.to_le_bytes());
+    let crc = crc32c::crc32c(&short[..80]);
+    short[80..84].copy_from_slice(&crc.to_le_bytes());
     disk.set_contents(&file_name(7), &short);
     assert!(corruption_error(&disk.restart()).contains("after the end of wal-00000007"));
 }
@@ -410,13 +410,13 @@ fn checkpoint_of_another_cluster_or_newer_version_is_rejected() {
     );
     let mut bytes = disk.contents("checkpoint").unwrap();
     bytes[8] = 9;
-    let head_len = 96 + 2 * 12;
+    let head_len = usize::from(u16::from_le_bytes([bytes[12], bytes[13]]));
     let crc = crc32c::crc32c(&bytes[..head_len - 4]);
     bytes[head_len - 4..head_len].copy_from_slice(&crc.to_le_bytes());
     disk.set_contents("checkpoint", &bytes);
     let error = open_with(&disk, small(SEGMENT_LEN, 2)).err().unwrap();
     assert!(
-        matches!(&error, OpenError::Newer { file, .. } if file == "checkpoint"),
+        matches!(&error, OpenError::Version { file, .. } if file == "checkpoint"),
         "{error}"
     );
 }
@@ -434,6 +434,8 @@ fn damage_after_the_checkpoint_is_rejected() {
     let mut damaged = valid_log.clone();
     damaged[end.point.offset as usize + 44..][..4].fill(0);
     disk.set_contents(&file_name(6), &damaged);
+    assert!(corruption_error(&disk.restart()).contains("it had synced record"));
+    disk.remove("synced-end").unwrap();
     assert!(corruption_error(&disk.restart()).contains("shows that it was synced"));
     damaged = valid_log;
     damaged[end.point.offset as usize - 4] ^= 1;
@@ -546,7 +548,7 @@ fn checkpoint_on_a_full_disk_fails_without_changes() {
             matches!(error, LogError::NoSpace { .. }) && error.to_string().contains("no space"),
             "{error}"
         );
-        let names = ["checkpoint", "wal-00000002", "wal-00000006"];
+        let names = ["checkpoint", "synced-end", "wal-00000002", "wal-00000006"];
         assert_eq!(
             disk.names(),
             names,

@@ -60,7 +60,7 @@ fn installed_checkpoint_deletes_the_same_segments() {
     let interrupted = retention.install(&bytes[..2000], bytes.len() as u64, last);
     assert!(matches!(interrupted, Err(CopyError::Read(_))));
     assert_eq!(content(&copy).previous, before.previous);
-    assert_eq!(copy.names().len(), 6, "an unfinished file remains");
+    assert_eq!(copy.names().len(), 7, "an unfinished file remains");
 
     let begun = copy.changes();
     let installed = install(&bytes, last).unwrap();

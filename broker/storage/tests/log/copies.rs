@@ -19,7 +19,7 @@ fn copy_has_the_same_records_at_the_same_places() {
     for (max_bytes, segment_len) in [
         (1, SEGMENT_LEN),
         (1800, 2 * SEGMENT_LEN),
-        (1 << 20, 4096 * 3),
+        (1 << 20, 4096 * 4),
     ] {
         let copy = FaultyDisk::new(512);
         let (mut follower, _) = open(&copy, segment_len, 2);
@@ -98,7 +98,7 @@ fn pieces_begin_after_every_record() {
             .unwrap()
             .is_none()
     );
-    assert_eq!(disk.names().len(), 6);
+    assert_eq!(disk.names().len(), 7);
 }
 
 #[test]

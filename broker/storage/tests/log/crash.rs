@@ -182,8 +182,8 @@ fn crash_during_small_batches_keeps_synced_records() {
         Append(400),
         Write,
     ];
-    assert!(test_every_crash(512, 8192, &steps) > 300);
-    assert!(test_every_crash(4096, 8192, &steps) > 30);
+    assert!(test_every_crash(512, 12_288, &steps) > 300);
+    assert!(test_every_crash(4096, 12_288, &steps) > 30);
 }
 
 #[test]
@@ -191,8 +191,8 @@ fn crash_during_rewritten_blocks_keeps_synced_records() {
     let sizes = [20, 20, 20, 200, 60, 100, 600, 100, 30, 900];
     let mut steps: Vec<Step> = sizes.iter().flat_map(|len| [Append(*len), Write]).collect();
     steps.insert(9, Sync);
-    assert!(test_every_crash(512, 8192, &steps) > 300);
-    assert!(test_every_crash(4096, 8192, &steps) > 30);
+    assert!(test_every_crash(512, 12_288, &steps) > 300);
+    assert!(test_every_crash(4096, 12_288, &steps) > 30);
 }
 
 #[test]
@@ -210,7 +210,7 @@ fn crash_around_a_new_segment_keeps_synced_records() {
         Append(40),
     ];
     let then = [Append(1500), Append(200), Write];
-    assert!(test_every_crash(512, 8192, &[steps.as_slice(), &then].concat()) > 1000);
+    assert!(test_every_crash(512, 12_288, &[steps.as_slice(), &then].concat()) > 1000);
     let steps = [
         Append(1300),
         Append(1300),
@@ -221,7 +221,7 @@ fn crash_around_a_new_segment_keeps_synced_records() {
         Append(2000),
         Append(2000),
     ];
-    assert!(test_every_crash(4096, 8192, &steps) > 30);
+    assert!(test_every_crash(4096, 12_288, &steps) > 30);
 }
 
 fn random_steps(random: &mut Random) -> Vec<Step> {
@@ -240,7 +240,7 @@ fn random_crashes_keep_synced_records() {
     for_each_seed(40, "crash::random_crashes_keep_synced_records", |seed| {
         let mut random = Random(seed);
         let block_len = [512, 4096][random.below(2)];
-        let segment_len = 4096 * (2 + random.below(6) as u32);
+        let segment_len = 4096 * (3 + random.below(6) as u32);
         let mut disk = FaultyDisk::new(block_len);
         let mut found = Vec::new();
         for generation in 0..4 {
@@ -272,7 +272,7 @@ fn record_after_a_lost_one_stays_discarded() {
     // The first record fills its page, so that a new record in its place does not overwrite the
     // second one.
     let disk = FaultyDisk::new(4096);
-    let history = History::new(disk, 16 << 10, 1, &[], &[Append(4056), Append(100), Write]);
+    let history = History::new(disk, 20 << 10, 1, &[], &[Append(4056), Append(100), Write]);
     let mut blocks = 0;
     let crashed = history.disk.crash(&mut |outcomes| {
         blocks += 1;
@@ -281,7 +281,7 @@ fn record_after_a_lost_one_stays_discarded() {
     });
     assert_eq!(blocks, 3);
     assert_eq!(
-        history.check(&crashed, history.disk.changes(), 16 << 10),
+        history.check(&crashed, history.disk.changes(), 20 << 10),
         []
     );
 }
@@ -289,11 +289,11 @@ fn record_after_a_lost_one_stays_discarded() {
 #[test]
 fn killed_process_loses_no_record_and_recovery_syncs() {
     let steps = [Append(20), Sync, Append(30), Append(40), Write];
-    let history = History::new(FaultyDisk::new(512), 8192, 1, &[], &steps);
+    let history = History::new(FaultyDisk::new(512), 12_288, 1, &[], &steps);
     let killed = history.disk.restart();
-    let (_, found) = open(killed.clone(), small(8192, 2)).unwrap();
+    let (_, found) = open(killed.clone(), small(12_288, 2)).unwrap();
     assert_eq!(found, history.appended);
     // The records that the first opening returned must survive a power cut.
-    let (_, again) = open(killed.crash(&mut |_| 0), small(8192, 3)).unwrap();
+    let (_, again) = open(killed.crash(&mut |_| 0), small(12_288, 3)).unwrap();
     assert_eq!(again, found);
 }

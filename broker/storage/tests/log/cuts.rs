@@ -90,10 +90,10 @@ fn cut_works_on_a_full_disk() {
         log.cut(last),
         Err(CopyError::Log(LogError::NoSpace { .. }))
     ));
-    assert_eq!(disk.names().len(), 6, "an unfinished file remains");
+    assert_eq!(disk.names().len(), 7, "an unfinished file remains");
     // Space for one file is sufficient, also if it has a spare file.
     let len = disk.contents(&file_name(5)).unwrap().len();
-    disk.set_contents("spare-1-8192", &[1; SEGMENT_LEN as usize]);
+    disk.set_contents("spare-1-12288", &[1; SEGMENT_LEN as usize]);
     drop(log);
     let disk = disk.restart();
     disk.set_capacity((used + len) as u64);

@@ -1,4 +1,4 @@
-//! Damage to synced data. A flipped bit is repaired. Other damage is an error, unless the log accepts the loss. Only
+//! Damage to synced data. It is an error, unless a second copy repairs it or the log accepts the loss. Only
 //! records that a crash interrupted are discarded.
 
 use warren_storage::segment::{SEGMENT_HEADER_LEN, file_name};
@@ -7,7 +7,7 @@ use warren_storage::{Disk, FaultyDisk, OpenError, Options, Random, last_readable
 use crate::replicas::leader;
 use crate::world::{Item, item, open, record, small};
 
-const SEGMENT_LEN: u32 = 16 << 10;
+const SEGMENT_LEN: u32 = 20 << 10;
 
 /// A valid log with five synced batches of three records each, and a mark at its end.
 struct ValidLog {
@@ -57,24 +57,19 @@ fn assert_damaged(disk: FaultyDisk, damage: &str) {
 
 /// Checks that the log opens with all records, and that its file is as before.
 fn assert_repaired(valid_log: &ValidLog, disk: FaultyDisk, damage: &str) {
-    let (log, found) = open(disk.clone(), small(SEGMENT_LEN, 2)).expect(damage);
+    let (_, found) = open(disk.clone(), small(SEGMENT_LEN, 2)).expect(damage);
     assert_eq!(found, valid_log.items, "{damage}");
-    assert_eq!(log.reader().repaired_bits(), 1, "{damage}");
     let repaired = disk.contents(&file_name(0)) == valid_log.disk.contents(&file_name(0));
     assert!(repaired, "{damage}");
 }
 
 #[test]
-fn every_flipped_bit_of_a_record_is_repaired() {
+fn every_flipped_bit_of_a_record_is_detected() {
     let valid_log = valid_log();
     for (item, offset) in valid_log.items.iter().zip(&valid_log.offsets) {
         for bit in 0..(40 + item.1.len()) * 8 {
             let disk = valid_log.with(|bytes| bytes[offset + bit / 8] ^= 1 << (bit % 8));
-            assert_repaired(
-                &valid_log,
-                disk,
-                &format!("record {}, bit {bit}", item.0.shard),
-            );
+            assert_damaged(disk, &format!("record {}, bit {bit}", item.0.shard));
         }
     }
 }
@@ -82,58 +77,37 @@ fn every_flipped_bit_of_a_record_is_repaired() {
 #[test]
 fn segment_header_is_repaired_unless_both_copies_are_damaged() {
     let valid_log = valid_log();
-    for offset in 0..4096 {
+    for offset in (0..100).chain(4090..4200) {
         let disk = valid_log.with(|bytes| bytes[offset] ^= 1 << (offset % 8));
         assert_repaired(&valid_log, disk, &format!("segment header, byte {offset}"));
     }
-    for sector in (0..4096).step_by(512) {
-        let disk = valid_log.with(|bytes| bytes[sector..sector + 512].fill(0xff));
-        assert_repaired(
-            &valid_log,
-            disk,
-            &format!("segment header, sector {sector}"),
-        );
+    let other_segment = four_segments(1).0.contents(&file_name(1)).unwrap();
+    for block in [0, 4096] {
+        for content in [&[0; 4096], &other_segment[..4096]] {
+            let disk = valid_log.with(|bytes| bytes[block..][..4096].copy_from_slice(content));
+            assert_repaired(&valid_log, disk, &format!("block at {block}"));
+        }
     }
-    let disk = valid_log.with(|bytes| bytes[..4096].fill(0));
+    let disk = valid_log.with(|bytes| bytes[..8192].fill(0));
     assert_damaged(disk, "no copy is left");
 }
 
 #[test]
-fn unconfirmed_repair_is_rejected() {
-    let valid_log = valid_log();
-    let disk = valid_log.with(|bytes| bytes[valid_log.offsets[4] + 50] ^= 1);
-    let options = Options {
-        is_valid: |_, _| false,
-        ..small(SEGMENT_LEN, 2)
-    };
-    assert!(matches!(
-        open(disk, options),
-        Err(OpenError::Corrupt { .. })
-    ));
-}
-
-#[test]
-fn two_flipped_bits_are_repaired_if_the_payload_can_confirm_them() {
-    let valid_log = valid_log();
-    let payload = valid_log.offsets[5] + 40;
-    let checked = Options {
-        is_valid: |tag, payload| tag.shard != 5 || item(5, 84).1 == payload,
-        ..small(SEGMENT_LEN, 2)
-    };
-    for second in 1..84 * 8 {
-        let damaged = || {
-            valid_log.with(|bytes| {
-                for bit in [second / 2, second] {
-                    bytes[payload + bit / 8] ^= 1 << (bit % 8);
-                }
-            })
+fn log_of_an_earlier_version_is_refused_and_stays_unchanged() {
+    for version in [1, 2] {
+        let disk = valid_log().with(|bytes| {
+            bytes[8] = version;
+            bytes[4096..8192].fill(0);
+        });
+        let before = disk.contents(&file_name(0));
+        let options = Options {
+            accepts_loss: true,
+            ..small(SEGMENT_LEN, 2)
         };
-        assert_damaged(damaged(), "the payload has no checksum of its own");
-        let disk = damaged();
-        let (log, found) = open(disk.clone(), checked.clone()).expect("it is repaired");
-        assert_eq!(found, valid_log.items);
-        assert_eq!(log.reader().repaired_bits(), 2);
-        assert!(disk.contents(&file_name(0)) == valid_log.disk.contents(&file_name(0)));
+        let error = open(disk.clone(), options).err().unwrap();
+        assert!(matches!(error, OpenError::Version { .. }), "{error}");
+        assert_eq!(disk.names(), [file_name(0)]);
+        assert_eq!(disk.contents(&file_name(0)), before);
     }
 }
 
@@ -142,7 +116,7 @@ fn error_names_file_offset_and_remedy() {
     let valid_log = valid_log();
     let disk = valid_log.with(|bytes| bytes[valid_log.offsets[1] + 40..][..4].fill(0));
     let text = open(disk, small(SEGMENT_LEN, 2)).err().unwrap().to_string();
-    assert!(text.contains("wal-00000000 at byte 4152"), "{text}");
+    assert!(text.contains("wal-00000000 at byte 8248"), "{text}");
     assert!(text.contains("restore a backup"), "{text}");
 }
 
@@ -150,7 +124,7 @@ fn error_names_file_offset_and_remedy() {
 fn torn_tail_keeps_all_complete_records() {
     let valid_log = valid_log();
     let end = valid_log.offsets.last().unwrap() + 40 + valid_log.items.last().unwrap().1.len() + 64;
-    for cut in 4096..end {
+    for cut in 8192..end {
         let whole = |(item, offset): &(&Item, &usize)| **offset + 40 + item.1.len() <= cut;
         let kept: Vec<Item> = valid_log
             .items
@@ -208,24 +182,24 @@ fn four_segments(seed: u64) -> (FaultyDisk, usize) {
 }
 
 #[test]
-fn damage_in_a_finished_segment_is_repaired_or_rejected() {
-    let (disk, count) = four_segments(1);
+fn damage_in_a_finished_segment_is_rejected() {
+    let (disk, _) = four_segments(1);
     let valid_log = disk.contents(&file_name(1)).unwrap();
     let mut random = Random(7);
     // The segment contains eleven records of 1040 bytes and the seal.
-    let used = 4096 + 11 * 1040 + 40;
+    let used = 8192 + 11 * 1040 + 40;
     for _ in 0..300 {
-        let (offset, bit) = (random.below(used), random.below(8));
+        let (offset, bit) = (8192 + random.below(used - 8192), random.below(8));
         let mut bytes = valid_log.clone();
         bytes[offset] ^= 1 << bit;
         disk.set_contents(&file_name(1), &bytes);
-        let (_, found) = open(disk.restart(), small(SEGMENT_LEN, 2)).unwrap();
-        assert_eq!(found.len(), count, "byte {offset}, bit {bit}");
-        bytes[4096..][..used - 4096].rotate_left(8);
-        disk.set_contents(&file_name(1), &bytes);
-        assert_damaged(disk.restart(), &format!("moved bytes, bit {bit}"));
+        assert_damaged(disk.restart(), &format!("byte {offset}, bit {bit}"));
     }
-    for cut in [0, 100, 4096, 9000, used - 20] {
+    let mut bytes = valid_log.clone();
+    bytes[8192..used].rotate_left(8);
+    disk.set_contents(&file_name(1), &bytes);
+    assert_damaged(disk.restart(), "moved bytes");
+    for cut in [0, 100, 8192, 13_000, used - 20] {
         disk.set_contents(&file_name(1), &valid_log[..cut]);
         assert_damaged(disk.restart(), &format!("cut at {cut}"));
     }
@@ -265,7 +239,7 @@ fn payload_may_contain_encoded_records() {
     // The payload of a damaged record contains a copy of this log's records. Recovery must not read
     // them as records.
     let valid_log = valid_log();
-    let image = valid_log.disk.contents(&file_name(0)).unwrap()[4096..6000].to_vec();
+    let image = valid_log.disk.contents(&file_name(0)).unwrap()[8192..10_000].to_vec();
     let (mut log, _) = open(valid_log.disk.clone(), small(SEGMENT_LEN, 2)).unwrap();
     let torn = (item(15, 0).0, image.into());
     let offset = log.append(&record(&torn)).unwrap().offset as usize - 40;
@@ -315,7 +289,7 @@ fn end_of_a_log_without_its_last_segment_is_unknown() {
     let mut contents = disk.contents(&name).unwrap();
     disk.set_contents(&name, &contents[..contents.len() / 2]);
     assert_eq!(last_readable_record(&disk).unwrap(), None, "a short file");
-    contents[..4096].fill(0);
+    contents[..8192].fill(0);
     disk.set_contents(&name, &contents);
     assert_eq!(last_readable_record(&disk).unwrap(), None, "no header");
     Disk::remove(&disk, &name).unwrap();
@@ -323,7 +297,7 @@ fn end_of_a_log_without_its_last_segment_is_unknown() {
 }
 
 #[test]
-fn damaged_record_hides_later_ones_until_its_repair() {
+fn records_behind_a_damaged_one_are_found() {
     let (disk, mut leader) = leader();
     leader.sync().unwrap();
     let (last, end) = (leader.last(), leader.end());
@@ -331,11 +305,10 @@ fn damaged_record_hides_later_ones_until_its_repair() {
     assert!(reader.pieces_after(last).unwrap().is_some());
     let name = file_name(end.point.segment);
     let mut contents = disk.contents(&name).unwrap();
-    let intact = contents.clone();
     contents[SEGMENT_HEADER_LEN as usize..][..64].fill(0xa5);
     disk.set_contents(&name, &contents);
-    assert!(reader.pieces_after(last).unwrap().is_none());
-    assert_eq!(reader.segment_with(last), Some(end.point.segment));
-    disk.set_contents(&name, &intact);
-    assert!(reader.pieces_after(last).unwrap().is_some());
+    let mut pieces = reader.pieces_after(last).unwrap().unwrap();
+    leader.append(&record(&item(7, 10))).unwrap();
+    leader.sync().unwrap();
+    assert_eq!(pieces.next(1_000).unwrap().unwrap().last, leader.last());
 }

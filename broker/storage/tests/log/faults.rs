@@ -10,7 +10,7 @@ use crate::world::{Item, item, open, record, small};
 /// Appends and syncs batches of two records until an error occurs. Returns the number of synced
 /// records, all appended records, and the error.
 fn run_until_failure(disk: &FaultyDisk) -> (usize, Vec<Item>, LogError) {
-    let (mut log, _) = open(disk.clone(), small(8192, 1)).unwrap();
+    let (mut log, _) = open(disk.clone(), small(12_288, 1)).unwrap();
     let (mut appended, mut synced) = (Vec::new(), 0);
     let error = loop {
         let next = item(appended.len() as u64, 300);
@@ -40,7 +40,7 @@ fn assert_synced_records_remain(disk: &FaultyDisk, synced: usize, appended: &[It
     let mut random = Random(5);
     for _ in 0..20 {
         let crashed = disk.crash(&mut |outcomes| random.below(outcomes));
-        let (_, found) = open(crashed, small(8192, 2)).unwrap();
+        let (_, found) = open(crashed, small(12_288, 2)).unwrap();
         assert!(found.len() >= synced);
         assert_eq!(found, appended[..found.len()]);
     }
@@ -50,7 +50,7 @@ fn assert_synced_records_remain(disk: &FaultyDisk, synced: usize, appended: &[It
 fn failed_write_stops_the_log() {
     for count in 0..40 {
         let disk = FaultyDisk::new(512);
-        drop(open(disk.clone(), small(8192, 0)).unwrap());
+        drop(open(disk.clone(), small(12_288, 0)).unwrap());
         disk.fail_write_after(count, ErrorKind::Other);
         let (synced, appended, error) = run_until_failure(&disk);
         assert!(matches!(error, LogError::Io { source, .. } if source.kind() == ErrorKind::Other));
@@ -63,7 +63,7 @@ fn failed_sync_stops_the_log_without_retry() {
     // Opening the log needs the first sync.
     for count in 1..40 {
         let disk = FaultyDisk::new(512);
-        drop(open(disk.clone(), small(8192, 0)).unwrap());
+        drop(open(disk.clone(), small(12_288, 0)).unwrap());
         disk.fail_sync_after(count, ErrorKind::Other);
         let (synced, appended, error) = run_until_failure(&disk);
         assert!(matches!(error, LogError::Io { source, .. } if source.kind() == ErrorKind::Other));
@@ -76,8 +76,8 @@ fn log_continues_after_a_full_disk() {
     let set: [fn(&FaultyDisk, u64); 2] = [FaultyDisk::set_capacity, FaultyDisk::set_quota];
     for (segments, set) in (1..5).flat_map(|segments| set.map(|set| (segments, set))) {
         let disk = FaultyDisk::new(512);
-        set(&disk, segments * 8192 + 100);
-        let (mut log, _) = open(disk.clone(), small(8192, 1)).unwrap();
+        set(&disk, segments * 12_288 + 100);
+        let (mut log, _) = open(disk.clone(), small(12_288, 1)).unwrap();
         let items: Vec<Item> = (0..200).map(|index| item(index, 300)).collect();
         let full = items
             .iter()
@@ -99,13 +99,13 @@ fn log_continues_after_a_full_disk() {
         assert_eq!(disk.changes(), changes, "the retry changed the disk");
         assert_eq!(
             disk.names().len() as u64,
-            segments,
+            segments + 1,
             "an unfinished file remains"
         );
         log.mark().unwrap();
         // The failed append has synced all earlier records.
         assert_eq!(
-            open(disk.crash(&mut |_| 0), small(8192, 2)).unwrap().1,
+            open(disk.crash(&mut |_| 0), small(12_288, 2)).unwrap().1,
             items[..full]
         );
         set(&disk, 1 << 20);
@@ -114,7 +114,7 @@ fn log_continues_after_a_full_disk() {
         }
         log.sync().unwrap();
         assert_eq!(
-            open(disk.crash(&mut |_| 0), small(8192, 2)).unwrap().1,
+            open(disk.crash(&mut |_| 0), small(12_288, 2)).unwrap().1,
             items
         );
     }
@@ -123,7 +123,7 @@ fn log_continues_after_a_full_disk() {
 #[test]
 fn long_record_gets_its_own_segment() {
     let disk = FaultyDisk::new(512);
-    let (mut log, _) = open(disk.clone(), small(8192, 1)).unwrap();
+    let (mut log, _) = open(disk.clone(), small(12_288, 1)).unwrap();
     let items = [
         item(0, 100),
         item(1, 50_000),
@@ -146,8 +146,8 @@ fn long_record_gets_its_own_segment() {
     };
     assert_eq!(
         [len(0), len(1), len(2), len(3)],
-        [8192, 57_344, 8192, 12_288]
+        [12_288, 61_440, 12_288, 16_384]
     );
     drop(log);
-    assert_eq!(open(disk.restart(), small(8192, 2)).unwrap().1, items);
+    assert_eq!(open(disk.restart(), small(12_288, 2)).unwrap().1, items);
 }

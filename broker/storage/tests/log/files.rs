@@ -3,13 +3,11 @@
 
 use warren_consensus::RecordId;
 
-const HEADER_LEN: usize = 4096;
+const HEADER_LEN: usize = 8192;
 
 /// Kinds of records in the file format.
 pub(crate) const ENTRY: u8 = 1;
-pub(crate) const VOTE: u8 = 2;
 pub(crate) const SEAL: u8 = 7;
-pub(crate) const MARK: u8 = 8;
 
 /// Header of a segment, without its constant fields.
 #[derive(Clone, Copy)]
@@ -18,7 +16,6 @@ pub(crate) struct Header {
     pub(crate) seq: u32,
     pub(crate) epoch: u64,
     pub(crate) prev_epoch: u64,
-    /// Only for version 2.
     pub(crate) previous: RecordId,
 }
 
@@ -40,11 +37,10 @@ impl SegmentFile {
         put_u32(&mut bytes, 40, header.seq);
         put_u64(&mut bytes, 48, header.epoch);
         put_u64(&mut bytes, 56, header.prev_epoch);
-        if header.version > 1 {
-            put_id(&mut bytes, 64, header.previous);
-        }
-        let crc = crc32c::crc32c(&bytes[..HEADER_LEN - 4]);
-        put_u32(&mut bytes, HEADER_LEN - 4, crc);
+        put_id(&mut bytes, 64, header.previous);
+        let crc = crc32c::crc32c(&bytes[..80]);
+        put_u32(&mut bytes, 80, crc);
+        bytes.copy_within(..4096, 4096);
         let seq = crc32c::crc32c(&header.seq.to_le_bytes());
         Self {
             bytes,
@@ -71,61 +67,6 @@ impl SegmentFile {
         self.bytes[self.end + 40..self.end + 40 + payload.len()].copy_from_slice(payload);
         self.end = (self.end + 40 + payload.len()).next_multiple_of(8);
     }
-}
-
-/// A snapshot in a checkpoint of version 1.
-pub(crate) struct SnapshotV1<'a> {
-    pub(crate) shard: u16,
-    pub(crate) last: RecordId,
-    pub(crate) payload: &'a [u8],
-}
-
-/// Returns checkpoint number 1 in format version 1. `replay` is the epoch, the number and the
-/// offset of the segment in which replay starts. `retained` has the numbers and epochs of older
-/// segments.
-pub(crate) fn checkpoint_v1(
-    replay: (u64, u32, usize),
-    retained: &[(u32, u64)],
-    snapshots: &[SnapshotV1<'_>],
-) -> Vec<u8> {
-    let head_len = 80 + 12 * retained.len();
-    let snapshots_len = snapshots
-        .iter()
-        .map(|snapshot| 40 + snapshot.payload.len())
-        .sum::<usize>();
-    let mut bytes = vec![0; head_len];
-    bytes[..8].copy_from_slice(b"WARRENCP");
-    put_u32(&mut bytes, 8, 1);
-    put_u32(&mut bytes, 12, head_len as u32);
-    put_u64(&mut bytes, 16, (head_len + snapshots_len + 16) as u64);
-    put_u64(&mut bytes, 48, 1);
-    put_u64(&mut bytes, 56, replay.0);
-    put_u32(&mut bytes, 64, replay.1);
-    put_u32(&mut bytes, 68, replay.2 as u32);
-    put_u32(&mut bytes, 72, retained.len() as u32);
-    for (number, (seq, epoch)) in retained.iter().enumerate() {
-        put_u32(&mut bytes, 76 + 12 * number, *seq);
-        put_u64(&mut bytes, 80 + 12 * number, *epoch);
-    }
-    let mut crc = crc32c::crc32c(&bytes[..head_len - 4]);
-    put_u32(&mut bytes, head_len - 4, crc);
-    for snapshot in snapshots {
-        let mut header = [0; 40];
-        header[..2].copy_from_slice(&snapshot.shard.to_le_bytes());
-        put_u32(&mut header, 4, crc32c::crc32c(snapshot.payload));
-        put_id(&mut header, 8, snapshot.last);
-        put_u64(&mut header, 24, snapshot.payload.len() as u64);
-        crc = crc32c::crc32c_append(crc32c::crc32c(&crc.to_le_bytes()), &header[..36]);
-        put_u32(&mut header, 36, crc);
-        bytes.extend_from_slice(&header);
-        bytes.extend_from_slice(snapshot.payload);
-    }
-    let mut end = *b"WARRENCE\0\0\0\0\0\0\0\0";
-    put_u32(&mut end, 8, snapshots.len() as u32);
-    crc = crc32c::crc32c_append(crc32c::crc32c(&crc.to_le_bytes()), &end[..12]);
-    put_u32(&mut end, 12, crc);
-    bytes.extend_from_slice(&end);
-    bytes
 }
 
 fn put_u32(bytes: &mut [u8], at: usize, value: u32) {

@@ -84,7 +84,7 @@ fn modes(folder: &Path) -> (u32, Vec<u32>) {
 fn new_folder_is_private() {
     let folder = Scratch::new("private");
     let inner = folder.0.join("data/log");
-    let (mut log, _) = open(FileDisk::open(&inner).unwrap(), small(8192, 1)).unwrap();
+    let (mut log, _) = open(FileDisk::open(&inner).unwrap(), small(12_288, 1)).unwrap();
     for index in 0..20 {
         log.append(&record(&item(index, 1_000))).unwrap();
     }
@@ -101,7 +101,7 @@ fn new_folder_is_private() {
 #[expect(clippy::disallowed_methods, reason = "the test's own directory")]
 fn readable_folder_becomes_private() {
     let folder = Scratch::new("set_mode");
-    let (mut log, _) = open(FileDisk::open(&folder.0).unwrap(), small(8192, 1)).unwrap();
+    let (mut log, _) = open(FileDisk::open(&folder.0).unwrap(), small(12_288, 1)).unwrap();
     log.append(&record(&item(0, 1_000))).unwrap();
     log.sync().unwrap();
     drop(log);
@@ -182,7 +182,7 @@ fn many_parts_are_written_completely() {
 
 #[test]
 fn foreign_position_is_rejected() {
-    let (mut log, _) = open(FaultyDisk::new(512), small(8192, 1)).unwrap();
+    let (mut log, _) = open(FaultyDisk::new(512), small(12_288, 1)).unwrap();
     let good = log.append(&record(&item(0, 100))).unwrap();
     log.sync().unwrap();
     for position in [

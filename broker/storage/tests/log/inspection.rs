@@ -15,7 +15,7 @@ use warren_storage::{
 
 use crate::world::{for_each_seed, item, open, record, small};
 
-const SEGMENT_LEN: u32 = 8192;
+const SEGMENT_LEN: u32 = 12_288;
 
 fn inspected(disk: &FaultyDisk) -> Inspection {
     inspect(disk).unwrap()
@@ -141,8 +141,11 @@ fn damaged_or_missing_files_are_reported() {
         head.tail.is_some(),
         "the segments are inspected nevertheless"
     );
-    let snapshot = inspected(&damaged(&disk, "checkpoint", |bytes| bytes[200] ^= 1));
-    assert_eq!(locations(&snapshot.faults), [("checkpoint", 96 + 2 * 12)]);
+    let snapshot = inspected(&damaged(&disk, "checkpoint", |bytes| bytes[248] ^= 1));
+    assert_eq!(
+        locations(&snapshot.faults),
+        [("checkpoint", 96 + 2 * 12 + 3 * 16)]
+    );
     let end = inspected(&damaged(&disk, "checkpoint", |bytes| {
         *bytes.last_mut().unwrap() ^= 1
     }));
@@ -192,8 +195,8 @@ fn inspection_agrees_with_opening() {
             .filter(|name| name.starts_with("wal-"))
             .collect();
         let name = &names[random.next_u64() as usize % names.len()];
-        // Opening repairs flipped bits and segment headers, which the inspection reports.
-        let start = 4096 + random.below(SEGMENT_LEN as usize - 4096);
+        // Opening repairs the headers of segments, which the inspection reports.
+        let start = 8192 + random.below(SEGMENT_LEN as usize - 8192);
         let len = 2 + random.below(4096);
         let disk = damaged(&disk, name, |bytes| {
             let end = bytes.len().min(start + len);
@@ -362,9 +365,10 @@ fn foreign_segment_is_a_fault_and_newer_format_an_error() {
     );
 
     let newer = damaged(&disk, &file_name(0), |bytes| {
-        bytes[8] = 3;
-        let crc = crc32c::crc32c(&bytes[..4092]);
-        bytes[4092..4096].copy_from_slice(&crc.to_le_bytes());
+        bytes[8] = 4;
+        let crc = crc32c::crc32c(&bytes[..80]);
+        bytes[80..84].copy_from_slice(&crc.to_le_bytes());
+        bytes.copy_within(..4096, 4096);
     });
     assert!(inspect(&newer).is_err());
 }

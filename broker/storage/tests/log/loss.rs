@@ -10,7 +10,7 @@ use warren_storage::{
 
 use crate::world::{for_each_seed, item, record, small};
 
-const SEGMENT_LEN: u32 = 16 << 10;
+const SEGMENT_LEN: u32 = 20 << 10;
 
 /// Content of a log that was opened.
 #[derive(Debug, Default)]
@@ -127,15 +127,12 @@ fn bad_sectors_of_headers_and_checkpoints_do_not_prevent_a_start() {
     checkpoint(&log);
     let places = fill(&mut log, 50, 50);
     drop(log);
-    let lost = log_segment_between(&places);
+    let damaged = log_segment_between(&places);
     disk.fail_reads("checkpoint", 100..101);
-    disk.fail_reads(&file_name(lost), 0..1);
+    disk.fail_reads(&file_name(damaged), 0..1);
     let (_, found) = open(&disk, 2);
     assert_eq!(found.snapshots, 1);
-    for (number, place) in places {
-        let is_found = found.records.contains(&number);
-        assert_eq!(is_found, place.segment != lost, "{number}");
-    }
+    assert_eq!(found.records.len(), places.len());
 }
 
 /// Returns a segment that is neither the first nor the last one of these records.
@@ -155,7 +152,7 @@ fn missing_and_unreadable_segments_cost_their_own_records() {
         if remove {
             disk.remove(&name).unwrap();
         } else {
-            damage(&disk, &name, 0, 4_096);
+            damage(&disk, &name, 0, 8_192);
         }
         let (_, found) = open(&disk, 2);
         for (number, place) in places {
@@ -182,11 +179,15 @@ fn lost_segment_with_live_records_does_not_prevent_checkpoints() {
         snapshots: Vec::new(),
         live: BTreeMap::from([(1, 900), (2, 900)]),
     };
-    let reclaimed = log.retention().checkpoint(plan).unwrap();
+    let reclaimed = log.retention().checkpoint(plan.clone()).unwrap();
     let retained: Vec<u32> = reclaimed.retained.iter().map(|it| it.segment).collect();
     assert_eq!(retained, [1]);
     drop(log);
     assert_eq!(open(&disk, 3).1.damaged, []);
+
+    // The node has got others, and a stream still has messages in the lost segment.
+    let log = Log::open(disk, small(SEGMENT_LEN, 4), |_| {}).unwrap();
+    log.retention().checkpoint(plan).unwrap();
 }
 
 #[test]
@@ -214,6 +215,31 @@ fn either_copy_of_the_checkpoint_is_sufficient() {
     }
     disk.remove("checkpoint").unwrap();
     assert_eq!(open(&disk, 9).1.snapshots, 1);
+}
+
+#[test]
+fn copies_of_the_checkpoint_with_different_damage_are_combined() {
+    let disk = FaultyDisk::new(512);
+    let (mut log, _) = open(&disk, 1);
+    fill(&mut log, 0, 50);
+    checkpoint(&log);
+    drop(log);
+    let intact = disk.contents("checkpoint");
+    damage(&disk, "checkpoint", 2_048, 512);
+    damage(&disk, "checkpoint.copy", 50, 1);
+    assert_eq!(open(&disk, 2).1.snapshots, 1);
+    assert_eq!(disk.contents("checkpoint"), intact);
+    assert_eq!(disk.contents("checkpoint.copy"), intact);
+
+    damage(&disk, "checkpoint", 2_048, 1);
+    damage(&disk, "checkpoint.copy", 3_000, 1);
+    let changes = disk.changes();
+    let options = Options {
+        accepts_loss: true,
+        ..small(SEGMENT_LEN, 3)
+    };
+    assert!(Log::open(disk.clone(), options, |_| {}).is_err());
+    assert_eq!(disk.changes(), changes + 1, "only the directory is synced");
 }
 
 #[test]
@@ -250,8 +276,6 @@ fn log_opens_after_random_damage() {
             let count = 1 + random.below(40) as u16;
             places.append(&mut fill(&mut log, number, count));
             number += count;
-            // Without a later record, recovery takes damage at the end of the log for an interrupted write.
-            log.mark().unwrap();
             drop(log);
             let files: Vec<String> = disk
                 .names()
@@ -259,7 +283,7 @@ fn log_opens_after_random_damage() {
                 .filter(|name| name.starts_with("wal-"))
                 .collect();
             let file = &files[random.below(files.len())];
-            let (offset, len) = (4_096 + random.below(12_000), 1 + random.below(700));
+            let (offset, len) = (8_192 + random.below(12_000), 1 + random.below(700));
             damage(&disk, file, offset, len);
             for (number, place) in &places {
                 let record = place.offset as usize - 40..(place.offset + place.len) as usize;

@@ -39,7 +39,6 @@ enum Step {
 fn step() -> impl Strategy<Value = Step> {
     let kind = prop_oneof![
         Just(Kind::Entry),
-        Just(Kind::Vote),
         Just(Kind::Compaction),
         Just(Kind::Members)
     ];
@@ -54,7 +53,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn log_matches_a_model_of_a_list(writer in vec(step(), 1..60), segment_pages in 2u32..6) {
+    fn log_matches_a_model_of_a_list(writer in vec(step(), 1..60), segment_pages in 3u32..7) {
         let mut disk = FaultyDisk::new(512);
         let segment_len = 4096 * segment_pages;
         let (mut log, _) = open(disk.clone(), segment_len, 0);

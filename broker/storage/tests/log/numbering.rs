@@ -8,7 +8,7 @@ use warren_storage::{CheckpointPlan, FaultyDisk, Log, LogError, OpenError, Recov
 use crate::files::{ENTRY, Header, SEAL, SegmentFile};
 use crate::world::{item, lead, record, small};
 
-const SEGMENT_LEN: u32 = 8192;
+const SEGMENT_LEN: u32 = 12_288;
 
 fn id(term: u64, index: u64) -> RecordId {
     RecordId { term, index }
@@ -79,7 +79,7 @@ fn terms_of_damaged_records_are_unknown() {
     let file = file_name(0);
     let mut bytes = disk.contents(&file).unwrap();
     // The header of the second record.
-    bytes[4096 + 40 + 504] ^= 0xff;
+    bytes[8192 + 40 + 504] ^= 0xff;
     disk.set_contents(&file, &bytes);
     let (log, _) = open(&disk, 2);
     let known = ids.iter().filter_map(|id| log.terms().at(id.index));
@@ -131,7 +131,7 @@ fn seal_before_the_first_record_of_a_term_belongs_to_it() {
     let disk = FaultyDisk::new(512);
     let (mut log, _) = open(&disk, 1);
     // The segment has space for a seal only.
-    assert_eq!(append(&mut log, 8192 - 4096 - 2 * 40), id(1, 1));
+    assert_eq!(append(&mut log, 12_288 - 8192 - 2 * 40), id(1, 1));
     assert_eq!(lead(&mut log, 2), id(2, 3));
     assert!(log.terms().contains(id(2, 2)));
 }
@@ -159,7 +159,7 @@ fn checkpoint_does_not_begin_in_an_empty_segment() {
 
 fn segment(seq: u32, previous: RecordId) -> SegmentFile {
     let header = Header {
-        version: 2,
+        version: 3,
         seq,
         epoch: 10 + u64::from(seq),
         prev_epoch: if seq == 0 { 0 } else { 10 },

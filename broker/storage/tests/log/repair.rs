@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 
 use warren_consensus::RecordId;
 use warren_storage::segment::file_name;
-use warren_storage::{CheckpointPlan, FaultyDisk, Log, reader_of_segments};
+use warren_storage::{
+    CheckpointPlan, FaultyDisk, Log, Missing, Options, Recovered, reader_of_segments,
+};
 
 use crate::world::{item, lead, open, record, small};
 
-const SEGMENT_LEN: u32 = 16 << 10;
+const SEGMENT_LEN: u32 = 20 << 10;
 
 /// Two nodes with the same 40 records in several segments.
 fn two_nodes() -> [(FaultyDisk, Log<FaultyDisk>); 2] {
@@ -36,9 +38,9 @@ fn two_nodes_repair_each_other() {
     let (reader, other) = (log.reader(), other_log.reader());
     let before = disk.contents(&file_name(1)).unwrap();
     for (disk, offset, len) in [
-        (&disk, 5_000, 10),
-        (&disk, 8_000, 1_500),
-        (&other_disk, 12_000, 700),
+        (&disk, 9_096, 10),
+        (&disk, 12_096, 1_500),
+        (&other_disk, 16_096, 700),
     ] {
         damage(disk, 1, offset, len);
     }
@@ -50,7 +52,8 @@ fn two_nodes_repair_each_other() {
             assert_eq!(damaged.intact_records(&part).unwrap(), None);
             let mut changed = records.to_vec();
             changed[50] ^= 1;
-            assert!(!damaged.replace(&part, &changed).unwrap());
+            damaged.replace(&part, &changed).unwrap();
+            assert_eq!(damaged.damaged_parts(1).unwrap()[0].start, part.start);
             assert!(damaged.replace(&part, &records).unwrap());
         }
         assert_eq!(damaged.damaged_parts(1).unwrap(), []);
@@ -81,7 +84,7 @@ fn end_of_a_segment_is_repaired_with_its_seal() {
             delete_next_segment(&other_log);
         }
         let before = disk.contents(&file_name(1)).unwrap();
-        damage(&disk, 1, 14_000, before.len() - 14_000);
+        damage(&disk, 1, 18_096, before.len() - 18_096);
         let (reader, other) = (log.reader(), other_log.reader());
         let parts = reader.damaged_parts(1).unwrap();
         assert_eq!(parts.len(), 1);
@@ -106,7 +109,7 @@ fn end_of_a_segment_is_not_repaired_with_records_of_a_former_leader() {
     }
     log.sync().unwrap();
     delete_next_segment(&log);
-    damage(&disk, 1, 5_000, SEGMENT_LEN as usize - 5_000);
+    damage(&disk, 1, 9_096, SEGMENT_LEN as usize - 9_096);
     let parts = reader.damaged_parts(1).unwrap();
     assert_eq!((parts.len(), parts[0].last, parts[0].next), (1, None, None));
     assert_eq!(other.intact_records(&parts[0]).unwrap(), None);
@@ -123,7 +126,7 @@ fn end_of_the_log_is_repaired_before_and_after_a_new_term() {
         }
         let (segment, offset) = (end.point.segment, end.point.offset as usize);
         let before = disk.contents(&file_name(segment)).unwrap();
-        damage(&disk, segment, 5_000, offset - 5_000);
+        damage(&disk, segment, 9_096, offset - 9_096);
         let reader = log.reader();
         let mut parts = reader.damaged_parts(segment).unwrap();
         assert_eq!(parts.len(), 1);
@@ -142,17 +145,12 @@ fn end_of_the_log_is_repaired_before_and_after_a_new_term() {
 }
 
 #[test]
-fn flipped_bits_need_no_other_node() {
+fn check_of_an_open_log_repairs_the_header_of_a_segment() {
     let [(disk, log), _] = two_nodes();
     let before = disk.contents(&file_name(1)).unwrap();
-    let mut bytes = before.clone();
-    for offset in [4_100, 4_200, 6_000, 9_999] {
-        bytes[offset] ^= 4;
-    }
-    disk.set_contents(&file_name(1), &bytes);
+    damage(&disk, 1, 0, 8_192);
     assert_eq!(log.reader().damaged_parts(1).unwrap(), []);
     assert_eq!(disk.contents(&file_name(1)).unwrap(), before);
-    assert_eq!(log.reader().repaired_bits(), 4);
 }
 
 /// Both nodes have a record at the same place, but not the same one: their logs differ from there on.
@@ -184,11 +182,53 @@ fn log_that_cannot_be_opened_has_records_for_others() {
 
     let reader = log.reader();
     for (segment, has_it) in [(1, true), (0, false)] {
-        damage(&disk, segment, 8_000, 1_500);
+        damage(&disk, segment, 12_096, 1_500);
         let part = reader.damaged_parts(segment).unwrap()[0];
         assert!(!other.is_before(&part), "it gets no further records");
         let records = other.intact_records(&part).unwrap();
         let is_repaired = records.is_some_and(|it| reader.replace(&part, &it).unwrap());
         assert_eq!(is_repaired, has_it);
     }
+}
+
+/// Repairs segment 1 of `log` as far as `other` has the records. Returns the answers for the remaining parts.
+fn repair_from(log: &Log<FaultyDisk>, other: &Log<FaultyDisk>) -> Vec<Missing> {
+    let (reader, other) = (log.reader(), other.reader());
+    for part in reader.damaged_parts(1).unwrap() {
+        if let Ok(records) = other.offer(&part).unwrap() {
+            assert!(reader.replace(&part, &records).unwrap());
+        }
+    }
+    let parts = reader.damaged_parts(1).unwrap();
+    let answers = parts.iter().map(|part| other.offer(part).unwrap());
+    answers.map(Result::unwrap_err).collect()
+}
+
+#[test]
+fn overlapping_damage_costs_only_the_records_that_no_log_has() {
+    let [(disk, log), (other_disk, other_log)] = two_nodes();
+    // Records have 944 bytes. The first log lacks the records 1 to 4 of the segment, and the other one 4 to 7.
+    damage(&disk, 1, 8_192 + 944, 4 * 944);
+    damage(&other_disk, 1, 8_192 + 4 * 944, 4 * 944);
+    assert_eq!(repair_from(&log, &other_log), [Missing::Damaged]);
+    assert_eq!(repair_from(&other_log, &log), [Missing::Damaged]);
+    let lost_parts = log.reader().damaged_parts(1).unwrap();
+    assert_eq!(lost_parts[0].len(), 944);
+    assert!(!log.reader().is_intact_behind_checkpoint().unwrap());
+
+    let options = Options {
+        lost_parts: lost_parts.clone(),
+        ..small(SEGMENT_LEN, 3)
+    };
+    let mut records = 0;
+    let count = |found| records += usize::from(matches!(found, Recovered::Record { .. }));
+    Log::open(disk.restart(), options.clone(), count).unwrap();
+    assert_eq!(records, 40, "the first record of the term and 39 others");
+    let more_damaged = disk.restart();
+    damage(&more_damaged, 2, 9_000, 10);
+    assert!(Log::open(more_damaged, options, |_| {}).is_err());
+
+    delete_next_segment(&other_log);
+    assert!(other_log.reader().is_intact_behind_checkpoint().unwrap());
+    assert_eq!(repair_from(&log, &other_log), [Missing::Checkpointed]);
 }

@@ -14,7 +14,7 @@ use warren_storage::{
 use crate::world::{item, lead, record, small};
 
 /// Length of a segment in bytes.
-pub(crate) const SEGMENT_LEN: u32 = 8192;
+pub(crate) const SEGMENT_LEN: u32 = 12_288;
 
 const CLUSTER: u128 = 5;
 
@@ -41,6 +41,7 @@ impl Content {
                 id,
                 position,
                 payload,
+                ..
             } => self.records.push((id, position, tag, payload)),
             damaged @ Recovered::Damaged { .. } => panic!("{damaged:?}"),
         }
@@ -151,7 +152,7 @@ pub(crate) fn copy_all(
     max_bytes: u32,
 ) {
     while let Some(piece) = pieces.next(max_bytes).unwrap() {
-        assert_eq!(piece.header.is_some(), piece.start.offset == 4096);
+        assert_eq!(piece.header.is_some(), piece.start.offset == 8192);
         let last = piece.last;
         follower.append_copy(piece).unwrap();
         assert_eq!(follower.last(), last);

@@ -187,6 +187,7 @@ fn open(disk: &FaultyDisk, segment_len: u32, seed: u64) -> (Log<FaultyDisk>, Fou
                 id,
                 position,
                 payload,
+                ..
             } => found.logged.push(Logged {
                 id,
                 tag,
@@ -488,7 +489,7 @@ fn crash_around_a_checkpoint_leaves_a_valid_one() {
         Checkpoint(0),
         Put(9),
     ];
-    let crashes = [512, 4096].map(|block_len| test_every_crash(block_len, 8192, &steps));
+    let crashes = [512, 4096].map(|block_len| test_every_crash(block_len, 12_288, &steps));
     assert!(crashes[0] > 100 && crashes[1] > 50, "{crashes:?}");
 }
 
@@ -518,7 +519,7 @@ fn crash_around_segment_deletion_keeps_live_records() {
         Checkpoint(0),
     ];
     let steps = [synced_puts(6, 1900).as_slice(), &remove, &then].concat();
-    let crashes = test_every_crash(4096, 8192, &steps);
+    let crashes = test_every_crash(4096, 12_288, &steps);
     assert!(crashes > 100, "{crashes}");
 }
 
@@ -537,7 +538,7 @@ fn crash_around_compaction_keeps_moved_messages() {
         Sync,
     ];
     let steps = [&[Put(20), Sync], synced_puts(9, 450).as_slice(), &then].concat();
-    let crashes = test_every_crash(512, 8192, &steps);
+    let crashes = test_every_crash(512, 12_288, &steps);
     assert!(crashes > 100, "{crashes}");
 }
 
@@ -557,17 +558,17 @@ fn records_synced_after_a_kill_survive_a_power_loss() {
         Put(9),
     ];
     let steps = [synced_puts(6, 1900).as_slice(), &then].concat();
-    let mut store = Store::new(512, 8192);
+    let mut store = Store::new(512, 12_288);
     store.run(1, &steps);
     for changes in 0..=store.disk.changes() {
         let killed = store.disk.at(changes).restart();
-        let (mut log, found) = open(&killed, 8192, 1001);
+        let (mut log, found) = open(&killed, 12_288, 1001);
         let records = store.check_found(&found, changes);
         let next = item(1_000_000, 10);
         log.append(&record(&next)).unwrap();
         log.sync().unwrap();
         drop(log);
-        let (log, again) = open(&killed.crash(&mut |_| 0), 8192, 1002);
+        let (log, again) = open(&killed.crash(&mut |_| 0), 12_288, 1002);
         assert_eq!(
             again.logged.last().map(|logged| &logged.payload),
             Some(&next.1),
@@ -601,7 +602,7 @@ fn random_crashes_keep_checkpoints_records_and_messages() {
         |seed| {
             let mut random = Random(seed);
             let block_len = [512, 4096][random.below(2)];
-            let mut store = Store::new(block_len, 4096 * (2 + random.below(4) as u32));
+            let mut store = Store::new(block_len, 4096 * (3 + random.below(4) as u32));
             for generation in 0..5 {
                 let steps = random_steps(&mut random);
                 store.run(seed * 10 + generation, &steps);

@@ -4,7 +4,7 @@ use warren_storage::{CheckpointPlan, FaultyDisk, Files, Log, receive_file, remov
 
 use crate::world::{item, open, record, small};
 
-const SEGMENT_LEN: u32 = 8192;
+const SEGMENT_LEN: u32 = 12_288;
 
 #[test]
 fn copy_of_all_files_opens_with_the_same_records() {

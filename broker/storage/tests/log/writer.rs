@@ -255,7 +255,7 @@ fn waiting_append_continues_when_space_is_free() {
 #[test]
 fn close_syncs_and_reports_all_records() {
     let disk = FaultyDisk::new(512);
-    let (log, _) = open(disk.clone(), small(16 << 10, 1)).unwrap();
+    let (log, _) = open(disk.clone(), small(20 << 10, 1)).unwrap();
     let (sender, events) = channel();
     let writer = LogWriter::spawn(log, EventSender(sender)).unwrap();
     let handle = writer.handle();
@@ -278,7 +278,7 @@ fn close_syncs_and_reports_all_records() {
         })
         .collect();
     assert_eq!(reported, (0..200).collect::<Vec<_>>());
-    let (_, found) = open(disk.crash(&mut |_| 0), small(16 << 10, 2)).unwrap();
+    let (_, found) = open(disk.crash(&mut |_| 0), small(20 << 10, 2)).unwrap();
     assert_eq!(found.len(), 200);
 }
 
@@ -301,12 +301,12 @@ impl Completion for LastWritten {
 #[test]
 fn mark_is_reported_as_written() {
     let disk = FaultyDisk::new(512);
-    let (log, _) = open(disk.clone(), small(16 << 10, 1)).unwrap();
+    let (log, _) = open(disk.clone(), small(20 << 10, 1)).unwrap();
     let written = Arc::<Mutex<RecordId>>::default();
     let writer = LogWriter::spawn(log, LastWritten(Arc::clone(&written))).unwrap();
     writer.handle().append(record(&item(0, 500))).unwrap();
     writer.close();
-    let (log, _) = open(disk, small(16 << 10, 2)).unwrap();
+    let (log, _) = open(disk, small(20 << 10, 2)).unwrap();
     assert_eq!(*written.lock().unwrap(), log.last());
 }
 
@@ -361,15 +361,15 @@ fn prepared_segments_are_used_when_rolling_over() {
     drop(events);
     let (log, found) = open(disk.restart(), small(64 << 10, 2)).unwrap();
     assert_eq!(found.len(), 500);
-    assert_eq!(log.active_segment(), 8);
+    assert_eq!(log.active_segment(), 9);
 }
 
 /// Returns a log on a disk with space for two segments of 8 KiB. Three records of 3000 bytes were
 /// appended.
 fn full_disk() -> (FaultyDisk, LogWriter, Receiver<Event>) {
     let disk = FaultyDisk::new(512);
-    disk.set_capacity(2 * 8192);
-    let (log, _) = open(disk.clone(), small(8192, 1)).unwrap();
+    disk.set_capacity(2 * 12_288 + 100);
+    let (log, _) = open(disk.clone(), small(12_288, 1)).unwrap();
     let (sender, events) = channel();
     let writer = LogWriter::spawn(log, EventSender(sender)).unwrap();
     for index in 0..3 {
@@ -403,7 +403,7 @@ fn full_disk_is_reported_and_retried() {
     assert_eq!(handle.queued_bytes(), 3040 + 56);
     assert!(handle.unsynced_for().is_some());
     assert_eq!(
-        open(disk.crash(&mut |_| 0), small(8192, 2)).unwrap().1,
+        open(disk.crash(&mut |_| 0), small(12_288, 2)).unwrap().1,
         [item(0, 3000), item(1, 3000)]
     );
     disk.set_capacity(1 << 20);
@@ -414,18 +414,18 @@ fn full_disk_is_reported_and_retried() {
     }
     assert_eq!(synced, [2, 3]);
     writer.close();
-    assert_eq!(open(disk.restart(), small(8192, 3)).unwrap().1.len(), 4);
+    assert_eq!(open(disk.restart(), small(12_288, 3)).unwrap().1.len(), 4);
 }
 
 #[test]
 fn checkpoint_deletes_segments_and_frees_space() {
     let disk = FaultyDisk::new(512);
-    disk.set_capacity(4 * 8192 + 1000);
+    disk.set_capacity(4 * 12_288 + 1000);
     let (log, _) = open(
         disk.clone(),
         Options {
             reserve: 500,
-            ..small(8192, 1)
+            ..small(12_288, 1)
         },
     )
     .unwrap();
@@ -463,7 +463,7 @@ fn checkpoint_deletes_segments_and_frees_space() {
     }
     writer.close();
     assert!(retention.segments().len() <= 4);
-    let (_, found) = open(disk.restart(), small(8192, 2)).unwrap();
+    let (_, found) = open(disk.restart(), small(12_288, 2)).unwrap();
     assert_eq!(found.last(), Some(&item(15, 3000)));
 }
 
@@ -509,13 +509,13 @@ fn closing_a_full_log_reports_lost_records() {
         events.recv().is_err(),
         "there was an event after the failure"
     );
-    assert_eq!(open(disk.restart(), small(8192, 2)).unwrap().1.len(), 2);
+    assert_eq!(open(disk.restart(), small(12_288, 2)).unwrap().1.len(), 2);
 }
 
 #[test]
 fn concurrent_checkpoints_keep_later_records() {
     let disk = FaultyDisk::new(4096);
-    let (log, _) = open(disk.clone(), small(16 << 10, 1)).unwrap();
+    let (log, _) = open(disk.clone(), small(20 << 10, 1)).unwrap();
     let (sender, events) = channel();
     let ends = Arc::new(Mutex::new(Vec::new()));
     let (retention, reader) = (log.retention(), log.reader());
@@ -559,7 +559,7 @@ fn concurrent_checkpoints_keep_later_records() {
         "{:?}",
         retention.segments()
     );
-    let (log, found) = open(disk.restart(), small(16 << 10, 2)).unwrap();
+    let (log, found) = open(disk.restart(), small(20 << 10, 2)).unwrap();
     assert!(found.len() < 2000);
     assert_eq!(log.reader().read(kept.unwrap()).unwrap(), item(0, 700).1);
 }

@@ -7,13 +7,37 @@ use http::{Method, StatusCode};
 use serde_json::Value;
 
 use super::{DesiredState, Sync};
+use crate::api::{DEAD_LETTERS_SUFFIX, ObjectReason};
 use crate::broker_api::{BrokerError, encoded};
 use crate::declarations::object::BrokerObject;
 
 /// Type of exchanges that keep messages until their delay is over.
-pub const DELAYED_EXCHANGE: &str = "x-delayed-message";
+pub(crate) const DELAYED_EXCHANGE: &str = "x-delayed-message";
 
 impl Sync<'_> {
+    /// Like [`Self::delete_all`], but a queue that stays keeps its policy and its queue for dead
+    /// letters, because its consumers can still reject messages.
+    pub(super) async fn delete_leftovers(
+        &mut self,
+        leftovers: Vec<BrokerObject>,
+        inherited: &[BrokerObject],
+        desired: &DesiredState,
+    ) -> Result<Vec<BrokerObject>, BrokerError> {
+        let (later, first): (Vec<_>, Vec<_>) = leftovers.iter().cloned().partition(|object| {
+            // The broker deletes a virtual host only after its queues for dead letters.
+            matches!(object, BrokerObject::Vhost(_))
+                || serves_one_of(object, &leftovers)
+                || serves_one_of(object, inherited)
+        });
+        let mut kept = self.delete_all(first, desired).await?;
+        let (needed, unused): (Vec<_>, Vec<_>) = later
+            .into_iter()
+            .partition(|object| serves_one_of(object, &kept) || serves_one_of(object, inherited));
+        kept.extend(needed);
+        kept.extend(self.delete_all(unused, desired).await?);
+        Ok(kept)
+    }
+
     /// Deletes objects that are no longer declared. Returns those that cannot be deleted now.
     pub(super) async fn delete_all(
         &mut self,
@@ -67,9 +91,19 @@ impl Sync<'_> {
             "it is no longer declared, but it cannot be deleted: {reason}. To solve this, {}, or declare it again",
             solution(object, &found)
         );
-        self.add_problem(object, "NotDeleted", message);
+        self.add_problem(object, ObjectReason::NotDeleted, message);
         Ok(false)
     }
+}
+
+/// Returns whether `object` is the policy or the dead-letter queue of a queue in `others`.
+fn serves_one_of(object: &BrokerObject, others: &[BrokerObject]) -> bool {
+    let (vhost, queue) = match object {
+        BrokerObject::Policy(vhost, name) => (vhost, Some(name.as_str())),
+        BrokerObject::Queue(vhost, name) => (vhost, name.strip_suffix(DEAD_LETTERS_SUFFIX)),
+        _ => return false,
+    };
+    queue.is_some_and(|queue| others.contains(&BrokerObject::Queue(vhost.clone(), queue.into())))
 }
 
 fn is_delayed_exchange(found: &Value) -> bool {

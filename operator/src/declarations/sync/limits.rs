@@ -4,7 +4,7 @@ use http::Method;
 use serde_json::json;
 
 use super::Sync;
-use crate::api::VhostLimits;
+use crate::api::{ObjectReason, VhostLimits};
 use crate::broker_api::{BrokerError, encoded};
 use crate::declarations::object::BrokerObject;
 
@@ -34,7 +34,7 @@ impl Sync<'_> {
                 self.report.written.push(format!("{name} of {object}"));
             } else {
                 let message = format!("limit {name}: {}", answer.reason());
-                self.add_problem(&object, "Refused", message);
+                self.add_problem(&object, ObjectReason::Refused, message);
             }
         }
         Ok(())

@@ -8,6 +8,8 @@
 mod deletion;
 mod limits;
 pub mod namespace;
+mod policies;
+mod subscriptions;
 mod users;
 
 use std::collections::{HashMap, HashSet};
@@ -20,18 +22,18 @@ use super::desired::{Declaration, DesiredState, DesiredUser, Login};
 use super::inventory::{self, Inventory, Records};
 use super::object::BrokerObject;
 use super::password::{self, Password};
-use crate::api::ObjectProblem;
+use crate::api::{ObjectProblem, ObjectReason};
 use crate::broker_api::{Answer, BrokerApi, BrokerError};
 use crate::platform::fingerprint::fingerprint;
-pub use deletion::DELAYED_EXCHANGE;
+pub(crate) use deletion::DELAYED_EXCHANGE;
 
 /// Time until a rejected declaration is sent again without a change. An object that it needs may
 /// exist by then.
 const REJECTION_PERIOD: Duration = Duration::from_secs(20);
 
-/// End of the message about an existing queue or exchange that differs from its declaration.
-pub const UNCHANGEABLE: &str = "An existing object cannot be changed: delete it in the broker, and the operator creates it again, or \
-                                adapt its declaration";
+/// Remedy for an existing queue or exchange that differs from `spec.topology`.
+const DIFFERENCE_REMEDY: &str =
+    "delete it in the broker, and the operator creates it again, or adapt its declaration";
 
 /// Explanation of an inherited object, with the remedy.
 const INHERITED: &str = "it was declared only for an earlier MessageQueue, so the operator does not delete it. Declare it again, or delete it \
@@ -63,7 +65,7 @@ pub struct SyncCache {
 
 impl SyncCache {
     /// Makes the next synchronization send all rejected declarations again.
-    pub fn forget_rejections(&mut self) {
+    pub(crate) fn forget_rejections(&mut self) {
         self.objects.retain(|_, object| object.rejection.is_none());
     }
 }
@@ -103,6 +105,7 @@ pub async fn synchronize(
         cache,
         now,
         password_overlap: desired.password_overlap,
+        difference_remedy: DIFFERENCE_REMEDY,
         report: SyncReport::default(),
     };
     let (listed, too_long): (Vec<_>, Vec<_>) = desired
@@ -121,14 +124,20 @@ pub async fn synchronize(
             sync.declare_limits(&vhost.name, limits).await?;
         }
     }
+    let mut declarations = Vec::new();
     for declaration in desired.topology() {
         if too_long.contains(&declaration.object) {
             let message = "its arguments are too long for a declaration: create it in the broker";
-            sync.add_problem(&declaration.object, "TooLong", message.to_owned());
+            sync.add_problem(
+                &declaration.object,
+                ObjectReason::TooLong,
+                message.to_owned(),
+            );
         } else {
-            sync.declare(&declaration).await?;
+            declarations.push(declaration);
         }
     }
+    sync.declare_all(&declarations).await?;
     // They come last, so that a program finds its queues as soon as it can log in.
     for user in &desired.users {
         sync.declare_user(user).await?;
@@ -138,13 +147,16 @@ pub async fn synchronize(
         .iter()
         .cloned()
         .partition(|object| needed.contains(&key(object)));
-    own.extend(sync.delete_all(leftovers, desired).await?);
+    own.extend(
+        sync.delete_leftovers(leftovers, &stored.inherited, desired)
+            .await?,
+    );
     // With the policy Retain, an undeclared object is no problem, and leaves the list.
     let mut inherited = stored.inherited.clone();
     inherited.retain(|object| desired.deletes(object));
     let inherited = sync.keep_inherited(&inherited).await?;
     for object in &inherited {
-        sync.add_problem(object, "Inherited", INHERITED.to_owned());
+        sync.add_problem(object, ObjectReason::Inherited, INHERITED.to_owned());
     }
     let kept = Records { own, inherited };
     if kept.all().count() < stored.all().count() {
@@ -160,12 +172,28 @@ struct Sync<'a> {
     now: Instant,
     /// Time for which a replaced password stays valid.
     password_overlap: Duration,
+    /// Remedy for an existing queue or exchange that differs from its declaration.
+    difference_remedy: &'static str,
     report: SyncReport,
 }
 
 impl Sync<'_> {
     /// Declares an object, unless it looks as after its last declaration.
     async fn declare(&mut self, declaration: &Declaration) -> Result<(), BrokerError> {
+        let query = match declaration.object {
+            // A misspelt argument could not be corrected once the queue exists.
+            BrokerObject::Queue(..) => "?strict=true",
+            _ => "",
+        };
+        self.declare_with(declaration, query).await
+    }
+
+    /// Like [`Self::declare`], with a query for the request that writes the object.
+    async fn declare_with(
+        &mut self,
+        declaration: &Declaration,
+        query: &str,
+    ) -> Result<(), BrokerError> {
         let Declaration { object, body } = declaration;
         let found = self.read(object).await?;
         if found.is_some() && body.as_object().is_some_and(Map::is_empty) {
@@ -178,8 +206,8 @@ impl Sync<'_> {
             match &known.rejection {
                 None => return Ok(()),
                 Some(rejection) if self.now.duration_since(rejection.at) < REJECTION_PERIOD => {
-                    let message = rejection_message(object, found.is_some(), &rejection.reason);
-                    self.add_problem(object, "Refused", message);
+                    let reason = rejection.reason.clone();
+                    self.add_rejection(object, found.is_some(), reason);
                     return Ok(());
                 }
                 Some(_) => {}
@@ -190,7 +218,8 @@ impl Sync<'_> {
             _ => Method::PUT,
         };
         let request = request_body(declaration, found.as_ref());
-        let answer = self.call(method, &object.path(), Some(&request)).await?;
+        let path = format!("{}{query}", object.path());
+        let answer = self.call(method, &path, Some(&request)).await?;
         let declared = if answer.status.is_success() {
             let current = self.read(object).await?;
             if current != found {
@@ -202,8 +231,7 @@ impl Sync<'_> {
             }
         } else {
             let reason = answer.reason();
-            let message = rejection_message(object, found.is_some(), &reason);
-            self.add_problem(object, "Refused", message);
+            self.add_rejection(object, found.is_some(), reason.clone());
             DeclaredObject {
                 fingerprint,
                 rejection: Some(Rejection {
@@ -216,27 +244,49 @@ impl Sync<'_> {
         Ok(())
     }
 
+    /// Returns whether an object exists and the broker refuses its declaration, which is then reported. Creates nothing.
+    async fn differs(&mut self, declaration: &Declaration) -> Result<bool, BrokerError> {
+        let Declaration { object, body } = declaration;
+        let Some(found) = self.read(object).await? else {
+            return Ok(false);
+        };
+        let fingerprint = fingerprint_of(Some(&found), body);
+        let known = self.cache.objects.get(&key(object));
+        if known.is_some_and(|known| known.fingerprint == fingerprint && known.rejection.is_none())
+        {
+            return Ok(false);
+        }
+        self.declare(declaration).await?;
+        Ok(self.has_problem(object))
+    }
+
     /// Reads the fields of an object that a declaration determines. Returns `None` if the object
     /// does not exist.
     async fn read(&self, object: &BrokerObject) -> Result<Option<Value>, BrokerError> {
         let path = format!("{}?columns={}", object.path(), object.fields());
-        let answer = self.call(Method::GET, &path, None).await?;
-        if answer.status == StatusCode::NOT_FOUND {
+        let Some(found) = self.get(&path).await? else {
             return Ok(None);
-        }
-        if !answer.status.is_success() {
-            return Err(BrokerError::Unavailable(answer.reason()));
-        }
+        };
         let BrokerObject::Binding { key, arguments, .. } = object else {
-            return Ok(Some(answer.body));
+            return Ok(Some(found));
         };
         let arguments = json!(arguments);
-        for binding in list(answer.body) {
+        for binding in list(found) {
             if binding["routing_key"] == **key && binding["arguments"] == arguments {
                 return Ok(Some(binding));
             }
         }
         Ok(None)
+    }
+
+    /// Reads `path`. Returns `None` if the object does not exist.
+    async fn get(&self, path: &str) -> Result<Option<Value>, BrokerError> {
+        let answer = self.call(Method::GET, path, None).await?;
+        match answer.status {
+            StatusCode::NOT_FOUND => Ok(None),
+            status if status.is_success() => Ok(Some(answer.body)),
+            _ => Err(BrokerError::Unavailable(answer.reason())),
+        }
     }
 
     /// Sends a request. Responses that are not about the object, such as an overload of the
@@ -258,10 +308,23 @@ impl Sync<'_> {
         }
     }
 
-    fn add_problem(&mut self, object: &BrokerObject, reason: &str, message: String) {
+    /// Reports a declaration that the broker has rejected with `reason`.
+    fn add_rejection(&mut self, object: &BrokerObject, exists: bool, reason: String) {
+        match object {
+            BrokerObject::Queue(..) | BrokerObject::Exchange(..) if exists => {
+                let remedy = self.difference_remedy;
+                let message =
+                    format!("{reason}. An existing queue or exchange cannot be changed: {remedy}");
+                self.add_problem(object, ObjectReason::ArgumentsDiffer, message);
+            }
+            _ => self.add_problem(object, ObjectReason::Refused, reason),
+        }
+    }
+
+    fn add_problem(&mut self, object: &BrokerObject, reason: ObjectReason, message: String) {
         let problem = ObjectProblem {
             object: object.to_string(),
-            reason: reason.to_owned(),
+            reason,
             message,
         };
         if object.is_user() {
@@ -284,15 +347,6 @@ fn request_body(declaration: &Declaration, found: Option<&Value>) -> Value {
         }
     }
     body
-}
-
-fn rejection_message(object: &BrokerObject, exists: bool, reason: &str) -> String {
-    match object {
-        BrokerObject::Queue(..) | BrokerObject::Exchange(..) if exists => {
-            format!("{reason}. {UNCHANGEABLE}")
-        }
-        _ => reason.to_owned(),
-    }
 }
 
 pub(super) fn key(object: &BrokerObject) -> String {

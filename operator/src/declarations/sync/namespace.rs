@@ -3,6 +3,9 @@
 //! A tag of the virtual host contains the UID of its namespace. The operator uses no virtual
 //! host without this tag, so a namespace never gets the messages of an earlier namespace
 //! with its name, or those of the MessageQueue's own users.
+//!
+//! In another Kubernetes cluster, all namespaces have new UIDs. A second tag therefore has the UID of the MessageQueue's
+//! namespace. If that differs too, the broker was restored elsewhere, and the namespace with the same name gets the virtual host.
 
 use std::collections::{BTreeSet, HashSet};
 use std::time::{Duration, Instant};
@@ -11,24 +14,27 @@ use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::{Sync, SyncCache, SyncReport, key, list};
-use crate::api::{DEAD_LETTERS_SUFFIX, VhostLimits};
+use crate::api::{DEAD_LETTERS_SUFFIX, DestinationType, ObjectReason, VhostLimits};
 use crate::broker_api::{BrokerApi, BrokerError};
 use crate::declarations::desired::DesiredState;
 use crate::declarations::inventory::{self, Inventory, Records};
 use crate::declarations::object::BrokerObject;
 
 /// Start of the tag with the UID of the namespace.
-pub const OWNER_TAG: &str = "namespace-uid:";
+pub(crate) const OWNER_TAG: &str = "namespace-uid:";
+
+/// Start of the tag with the UID of the MessageQueue's namespace.
+const HOME_TAG: &str = "broker-namespace-uid:";
 
 /// Tag with which the broker lets programs repeat the declarations of existing objects.
 const PREDECLARED_TAG: &str = "predeclared";
 
 /// Limit for the names of all objects of a namespace, in bytes of JSON. The broker stores them in
 /// global parameters, which all namespaces share.
-pub const INVENTORY_LENGTH_MAX: usize = 256 << 10;
+pub(crate) const INVENTORY_LENGTH_MAX: usize = 256 << 10;
 
-/// Reason of the problem of an object beyond [`INVENTORY_LENGTH_MAX`].
-pub const TOO_LONG: &str = "TooLong";
+/// Remedy for an existing queue or exchange that differs from its Queue. An application may have declared it first.
+const DIFFERENCE_REMEDY: &str = "set type and arguments as it has them, or use another name";
 
 /// An object that can contain messages.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,13 +56,45 @@ pub struct DesiredNamespace {
     pub disposable: BTreeSet<MessageStore>,
     /// Objects whose Queue exists, or was last seen with Retain. They never lose messages.
     pub protected: BTreeSet<MessageStore>,
+    /// Objects that are neither created nor deleted.
+    pub kept: Vec<BrokerObject>,
+    /// Names of the queues whose deliveries are paused.
+    pub paused: BTreeSet<String>,
     /// True if a refused Queue may have objects in the broker. Only users are deleted then.
     pub keeps_topology: bool,
+    /// UID of the MessageQueue's namespace.
+    pub home: String,
+}
+
+impl DesiredNamespace {
+    /// Neither changes nor deletes a queue, its settings among `recorded`, and its dead letters.
+    fn leave_queue(&mut self, name: &str, recorded: &[BrokerObject]) {
+        let names = [name.to_owned(), format!("{name}{DEAD_LETTERS_SUFFIX}")];
+        let own = recorded.iter().filter(|object| match object {
+            BrokerObject::Queue(_, queue)
+            | BrokerObject::Policy(_, queue)
+            | BrokerObject::Binding {
+                destination: queue, ..
+            } => names.contains(queue),
+            _ => false,
+        });
+        self.kept.extend(own.cloned());
+        let topology = &mut self.state.topology;
+        topology.queues.retain(|it| it.name != name);
+        topology.policies.retain(|it| it.name != name);
+        topology
+            .bindings
+            .retain(|it| it.destination != name || it.destination_type != DestinationType::Queue);
+        self.paused.remove(name);
+        for name in names {
+            self.disposable.remove(&MessageStore::Queue(name));
+        }
+    }
 }
 
 /// Owner of the virtual host with the name of a namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum VhostOwner {
+pub(crate) enum VhostOwner {
     /// The virtual host does not exist.
     None,
     /// The namespace with this UID.
@@ -73,6 +111,8 @@ pub struct NamespaceSync<'a> {
     declared: Inventory,
     /// The objects among them that are deleted with their messages.
     disposable: Inventory,
+    /// The queues among them that the operator has paused.
+    paused: Inventory,
     /// The objects of `spec.auth` and `spec.topology`.
     message_queue: Inventory,
 }
@@ -91,11 +131,13 @@ impl<'a> NamespaceSync<'a> {
                 cache,
                 now: Instant::now(),
                 password_overlap: Duration::ZERO,
+                difference_remedy: DIFFERENCE_REMEDY,
                 report: SyncReport::default(),
             },
             namespace,
             declared: Inventory::named(format!("warren_namespace_{namespace}"), owner),
             disposable: Inventory::named(format!("warren_disposable_{namespace}"), owner),
+            paused: Inventory::named(format!("warren_paused_{namespace}"), owner),
             message_queue: Inventory::of_message_queue(owner),
         }
     }
@@ -106,7 +148,7 @@ impl<'a> NamespaceSync<'a> {
     }
 
     /// Returns whether the last step has kept an inherited user.
-    pub fn has_inherited_users(&self) -> bool {
+    pub(crate) fn has_inherited_users(&self) -> bool {
         self.sync.report.inherited.iter().any(BrokerObject::is_user)
     }
 
@@ -114,26 +156,49 @@ impl<'a> NamespaceSync<'a> {
     ///
     /// # Errors
     /// The broker does not respond.
-    pub async fn owner(&self) -> Result<VhostOwner, BrokerError> {
+    pub(crate) async fn owner(&self) -> Result<VhostOwner, BrokerError> {
         let Some(vhost) = self.read_vhost().await? else {
             return Ok(VhostOwner::None);
         };
-        Ok(match owner_uid(&vhost) {
+        Ok(match tag_value(&vhost, OWNER_TAG) {
             Some(uid) => VhostOwner::Namespace(uid.to_owned()),
             None => VhostOwner::Other,
         })
+    }
+
+    /// Returns whether the virtual host comes from another Kubernetes cluster. `home`: see [`DesiredNamespace::home`].
+    ///
+    /// # Errors
+    /// The broker does not respond.
+    pub async fn is_from_elsewhere(&self, home: &str) -> Result<bool, BrokerError> {
+        let vhost = self.read_vhost().await?.unwrap_or_default();
+        Ok(tag_value(&vhost, HOME_TAG).is_some_and(|stored| stored != home))
+    }
+
+    /// Keeps a restore in another Kubernetes cluster from giving the virtual host to a namespace that is locked out here.
+    ///
+    /// # Errors
+    /// The broker does not respond.
+    pub async fn lock_out(&mut self) -> Result<(), BrokerError> {
+        let vhost = self.read_vhost().await?.unwrap_or_default();
+        if let (Some(owner), Some(_)) = (tag_value(&vhost, OWNER_TAG), tag_value(&vhost, HOME_TAG))
+        {
+            self.put_vhost(&[PREDECLARED_TAG.to_owned(), format!("{OWNER_TAG}{owner}")])
+                .await?;
+        }
+        Ok(())
     }
 
     /// Returns whether a limit of the virtual host blocks its publishers.
     ///
     /// # Errors
     /// The broker does not respond.
-    pub async fn are_publishers_blocked(&self) -> Result<bool, BrokerError> {
+    pub(crate) async fn are_publishers_blocked(&self) -> Result<bool, BrokerError> {
         let vhost = self.read_vhost().await?.unwrap_or_default();
         Ok(vhost["publishers_blocked"] == true)
     }
 
-    /// Makes the broker match `desired`. The virtual host must be absent or belong to `uid`.
+    /// Makes the broker match `desired`. The virtual host belongs to `uid` afterwards.
     ///
     /// # Errors
     /// The broker does not respond. The next synchronization continues.
@@ -143,8 +208,7 @@ impl<'a> NamespaceSync<'a> {
         desired: &DesiredNamespace,
     ) -> Result<(), BrokerError> {
         let objects = desired.state.objects();
-        let needed: HashSet<String> = objects.iter().map(key).collect();
-        let is_needed = |object: &BrokerObject| needed.contains(&key(object));
+        let mut needed: HashSet<String> = objects.iter().chain(&desired.kept).map(key).collect();
         let stored = self.declared.read(self.sync.api).await?;
         let mut records = stored.clone();
         records.adopt(&objects);
@@ -152,9 +216,15 @@ impl<'a> NamespaceSync<'a> {
         // Revoked access must not wait for other objects, or for room in the list.
         self.delete_users(&mut records.own, &needed).await?;
         records.inherited = self.keep_inherited(&records.inherited).await?;
-        if !self.declare_vhost(uid).await? {
+        if !self.declare_vhost(uid, &desired.home).await? {
             return Ok(());
         }
+        let desired = &self.without_refused_queues(desired, &records).await?;
+        needed.extend(desired.kept.iter().map(key));
+        let is_needed = |object: &BrokerObject| needed.contains(&key(object));
+        let foreign = self.foreign_objects(desired, &records).await?;
+        let mut objects = desired.state.objects();
+        objects.retain(|object| !foreign.contains(object));
         self.add_new(&mut records, objects);
         if records != stored
             && let Err(error) = self.declared.write(self.sync.api, &records).await
@@ -166,8 +236,10 @@ impl<'a> NamespaceSync<'a> {
         self.sync
             .declare_limits(self.namespace, &desired.limits)
             .await?;
-        self.declare_topology(&desired.state, &records.own).await?;
+        self.declare_topology(&desired.state, &[&records.own[..], &foreign].concat())
+            .await?;
         self.declare_users(&desired.state, &records).await?;
+        self.declare_pauses(desired).await?;
         let (mut kept, leftovers): (Vec<_>, Vec<_>) = records
             .own
             .iter()
@@ -183,7 +255,49 @@ impl<'a> NamespaceSync<'a> {
         Ok(())
     }
 
-    /// Deletes the users in `objects` whose keys are not in `needed`, and removes them from `objects`.
+    /// Omits the queues that exist with another type or other arguments. They and their settings stay as they are.
+    async fn without_refused_queues(
+        &mut self,
+        desired: &DesiredNamespace,
+        records: &Records,
+    ) -> Result<DesiredNamespace, BrokerError> {
+        let mut accepted = desired.clone();
+        for declaration in desired.state.topology() {
+            if let BrokerObject::Queue(_, name) = &declaration.object
+                && self.sync.differs(&declaration).await?
+            {
+                accepted.leave_queue(name, &records.own);
+            }
+        }
+        Ok(accepted)
+    }
+
+    /// Returns the desired objects that an application has declared first. It still needs them without the Queue, so the
+    /// operator does not record them, unless they are disposable.
+    async fn foreign_objects(
+        &self,
+        desired: &DesiredNamespace,
+        records: &Records,
+    ) -> Result<Vec<BrokerObject>, BrokerError> {
+        let disposable = desired.disposable.iter().map(|it| key(&self.object(it)));
+        let owned: HashSet<String> = records.all().map(key).chain(disposable).collect();
+        let mut foreign = Vec::new();
+        for object in desired.state.objects() {
+            let is_declarable = matches!(
+                object,
+                BrokerObject::Queue(..) | BrokerObject::Exchange(..) | BrokerObject::Binding { .. }
+            );
+            if is_declarable
+                && !owned.contains(&key(&object))
+                && self.sync.read(&object).await?.is_some()
+            {
+                foreign.push(object);
+            }
+        }
+        Ok(foreign)
+    }
+
+    /// Deletes the users and subscribers in `objects` whose keys are not in `needed`, and removes them from `objects`.
     async fn delete_users(
         &mut self,
         objects: &mut Vec<BrokerObject>,
@@ -192,7 +306,7 @@ impl<'a> NamespaceSync<'a> {
         let (users, mut kept): (Vec<_>, Vec<_>) = objects
             .iter()
             .cloned()
-            .partition(|object| object.is_user() && !needed.contains(&key(object)));
+            .partition(|object| object.grants_access() && !needed.contains(&key(object)));
         kept.extend(self.sync.delete_all(users, &DesiredState::empty()).await?);
         *objects = kept;
         Ok(())
@@ -234,7 +348,8 @@ impl<'a> NamespaceSync<'a> {
                  remove some",
                 INVENTORY_LENGTH_MAX >> 10
             );
-            self.sync.add_problem(&object, TOO_LONG, message);
+            self.sync
+                .add_problem(&object, ObjectReason::TooLong, message);
         }
         records.own.sort_by_key(|object| !object.is_user());
     }
@@ -254,7 +369,7 @@ impl<'a> NamespaceSync<'a> {
         Ok(())
     }
 
-    /// Declares the other objects that are in `owned`, and checks that the policies take effect.
+    /// Declares the other objects that are in `owned`.
     async fn declare_topology(
         &mut self,
         desired: &DesiredState,
@@ -263,87 +378,72 @@ impl<'a> NamespaceSync<'a> {
         let owned: HashSet<String> = owned.iter().map(key).collect();
         let mut declarations = desired.topology();
         declarations.retain(|it| owned.contains(&key(&it.object)));
-        let mut policies = Vec::new();
-        for declaration in &declarations {
-            if let BrokerObject::Policy(_, queue) = &declaration.object {
-                // A policy for another type could end the dead letters of the existing queue.
-                if self.has_other_type(queue, desired).await? {
-                    continue;
-                }
-                policies.push(queue);
+        self.sync.declare_all(&declarations).await
+    }
+
+    /// Pauses the desired queues, and resumes the others that the operator has paused. A pause by an administrator is not in
+    /// the list, so it stays.
+    async fn declare_pauses(&mut self, desired: &DesiredNamespace) -> Result<(), BrokerError> {
+        let api = self.sync.api;
+        let mut paused = Vec::new();
+        for name in &desired.paused {
+            let queue = self.object(&MessageStore::Queue(name.clone()));
+            let path = format!("{}?columns=state", queue.path());
+            let found = self.sync.get(&path).await?;
+            if found.is_some_and(|found| found["state"] != "paused") {
+                // The operator ends only pauses that it has recorded, so it records this one first.
+                self.paused.extend(api, vec![queue.clone()]).await?;
+                self.set_pause(&queue, "pause").await?;
             }
-            self.sync.declare(declaration).await?;
+            paused.push(queue);
         }
-        for queue in policies {
-            self.check_policy(queue).await?;
+        if desired.keeps_topology {
+            return Ok(());
+        }
+        let listed = self.paused.read(api).await?;
+        let mut kept = listed.clone();
+        kept.adopt(&desired.state.objects());
+        for queue in std::mem::take(&mut kept.own) {
+            if paused.contains(&queue) || !self.set_pause(&queue, "resume").await? {
+                kept.own.push(queue);
+            }
+        }
+        if kept != listed {
+            self.paused.write(api, &kept).await?;
         }
         Ok(())
     }
 
-    /// Returns whether the queue exists with another type than its declaration.
-    async fn has_other_type(
-        &self,
-        name: &str,
-        desired: &DesiredState,
-    ) -> Result<bool, BrokerError> {
-        let declared = desired.topology.queues.iter().find(|it| it.name == name);
-        let declared = declared.and_then(|queue| queue.arguments.get("x-queue-type"));
-        let found = self.read_queue(name).await?;
-        Ok(found
-            .zip(declared)
-            .is_some_and(|(found, declared)| found["type"] != *declared))
-    }
-
-    /// Reports a queue that does not use the policy with its name. The broker accepts a policy with a
-    /// key for another type of queue, and then applies none of its keys.
-    async fn check_policy(&mut self, name: &str) -> Result<(), BrokerError> {
-        let policy = BrokerObject::Policy(self.namespace.to_owned(), name.to_owned());
-        let object = policy.to_string();
-        if self
-            .sync
-            .report
-            .topology
-            .iter()
-            .any(|it| it.object == object)
-        {
-            return Ok(());
+    /// Sends `pause` or `resume` for a queue. Returns false if the broker refuses it.
+    async fn set_pause(&mut self, queue: &BrokerObject, action: &str) -> Result<bool, BrokerError> {
+        let path = format!("{}/{action}", queue.path());
+        let answer = self.sync.call(Method::PUT, &path, None).await?;
+        if answer.status.is_success() {
+            self.sync
+                .report
+                .written
+                .push(format!("{action} of {queue}"));
+        } else if answer.status != StatusCode::NOT_FOUND {
+            self.sync
+                .add_problem(queue, ObjectReason::Refused, answer.reason());
+            return Ok(false);
         }
-        let Some(found) = self.read_queue(name).await? else {
-            return Ok(());
-        };
-        let cause = match found["policy"].as_str() {
-            Some(effective) if effective == name => return Ok(()),
-            Some(other) if !other.is_empty() => {
-                format!("ask an administrator about the policy {other:.255}, or remove")
-            }
-            _ => "remove".to_owned(),
-        };
-        let message = format!(
-            "it does not apply to the queue, so policy and deadLetters have no effect: {cause} the keys that this type of queue does not support"
-        );
-        self.sync.add_problem(&policy, "Refused", message);
-        Ok(())
+        Ok(true)
     }
 
-    async fn read_queue(&self, name: &str) -> Result<Option<Value>, BrokerError> {
-        let queue = BrokerObject::Queue(self.namespace.to_owned(), name.to_owned());
-        self.read(&format!("{}?columns=type,policy", queue.path()))
-            .await
-    }
-
-    /// Deletes the users of the namespace, also inherited ones. All other objects stay.
+    /// Deletes the users and subscribers of the namespace, also inherited ones. All other objects stay.
     ///
     /// # Errors
     /// The broker does not respond.
     pub async fn revoke(&mut self) -> Result<(), BrokerError> {
         let mut records = self.declared.read(self.sync.api).await?;
-        if !records.all().any(BrokerObject::is_user) {
+        if !records.all().any(BrokerObject::grants_access) {
             return Ok(());
         }
         self.delete_users(&mut records.own, &HashSet::new()).await?;
         self.delete_users(&mut records.inherited, &HashSet::new())
             .await?;
-        self.sync.report.inherited.retain(|it| !it.is_user());
+        self.sync.report.inherited.retain(|it| !it.grants_access());
         self.declared.write(self.sync.api, &records).await
     }
 
@@ -368,6 +468,7 @@ impl<'a> NamespaceSync<'a> {
             protected: protected.clone(),
             ..DesiredNamespace::default()
         };
+        self.declare_pauses(&nothing).await?;
         let own = self.delete(own, &inherited, &nothing).await?;
         let kept = Records { own, inherited };
         if kept.all().count() < stored.all().count() {
@@ -383,41 +484,43 @@ impl<'a> NamespaceSync<'a> {
     }
 
     /// Creates the virtual host, or adds a missing tag. Returns whether it exists.
-    async fn declare_vhost(&mut self, uid: &str) -> Result<bool, BrokerError> {
-        let found = self.read_vhost().await?.unwrap_or_default();
-        if list(found["tags"].clone()).contains(&json!(PREDECLARED_TAG)) {
+    async fn declare_vhost(&mut self, uid: &str, home: &str) -> Result<bool, BrokerError> {
+        let found = list(self.read_vhost().await?.unwrap_or_default()["tags"].clone());
+        let tags = [
+            PREDECLARED_TAG.to_owned(),
+            format!("{OWNER_TAG}{uid}"),
+            format!("{HOME_TAG}{home}"),
+        ];
+        if tags.iter().all(|tag| found.contains(&json!(tag))) {
             return Ok(true);
         }
+        self.put_vhost(&tags).await
+    }
+
+    async fn put_vhost(&mut self, tags: &[String]) -> Result<bool, BrokerError> {
         let object = BrokerObject::Vhost(self.namespace.to_owned());
         let body = json!({
             "description": format!("Queues of the namespace {}", self.namespace),
-            "tags": [PREDECLARED_TAG, format!("{OWNER_TAG}{uid}")],
+            "tags": tags,
         });
         let path = object.path();
         let answer = self.sync.call(Method::PUT, &path, Some(&body)).await?;
         if answer.status.is_success() {
             self.sync.report.written.push(object.to_string());
         } else {
-            self.sync.add_problem(&object, "Refused", answer.reason());
+            self.sync
+                .add_problem(&object, ObjectReason::Refused, answer.reason());
         }
         Ok(answer.status.is_success())
     }
 
     async fn read_vhost(&self) -> Result<Option<Value>, BrokerError> {
         let path = BrokerObject::Vhost(self.namespace.to_owned()).path();
-        self.read(&format!(
-            "{path}?disable_stats=true&columns=tags,publishers_blocked"
-        ))
-        .await
-    }
-
-    async fn read(&self, path: &str) -> Result<Option<Value>, BrokerError> {
-        let answer = self.sync.call(Method::GET, path, None).await?;
-        match answer.status {
-            StatusCode::NOT_FOUND => Ok(None),
-            status if status.is_success() => Ok(Some(answer.body)),
-            _ => Err(BrokerError::Unavailable(answer.reason())),
-        }
+        self.sync
+            .get(&format!(
+                "{path}?disable_stats=true&columns=tags,publishers_blocked"
+            ))
+            .await
     }
 
     /// Deletes objects that are no longer declared. Returns the objects that stay.
@@ -432,17 +535,9 @@ impl<'a> NamespaceSync<'a> {
         if desired.keeps_topology {
             return Ok(leftovers);
         }
-        // Consumers of a queue that stays can still reject its messages.
-        let (later, first): (Vec<_>, Vec<_>) = leftovers.iter().cloned().partition(|object| {
-            serves_one_of(object, &leftovers) || serves_one_of(object, inherited)
-        });
-        let mut kept = self.sync.delete_all(first, &desired.state).await?;
-        let (needed, unused): (Vec<_>, Vec<_>) = later
-            .into_iter()
-            .partition(|object| serves_one_of(object, &kept) || serves_one_of(object, inherited));
-        kept.extend(needed);
-        kept.extend(self.sync.delete_all(unused, &desired.state).await?);
-        Ok(kept)
+        self.sync
+            .delete_leftovers(leftovers, inherited, &desired.state)
+            .await
     }
 
     /// Deletes the disposable objects among `leftovers`, and updates their list.
@@ -507,28 +602,20 @@ impl<'a> NamespaceSync<'a> {
     }
 }
 
-/// Returns whether `object` is the policy or the dead-letter queue of a queue in `others`.
-fn serves_one_of(object: &BrokerObject, others: &[BrokerObject]) -> bool {
-    let (vhost, queue) = match object {
-        BrokerObject::Policy(vhost, name) => (vhost, Some(name.as_str())),
-        BrokerObject::Queue(vhost, name) => (vhost, name.strip_suffix(DEAD_LETTERS_SUFFIX)),
-        _ => return false,
-    };
-    queue.is_some_and(|queue| others.contains(&BrokerObject::Queue(vhost.clone(), queue.into())))
-}
-
 /// Names of the virtual hosts that belong to namespaces.
 ///
 /// # Errors
 /// The broker does not respond.
-pub async fn namespaces(api: &BrokerApi) -> Result<BTreeSet<String>, BrokerError> {
+pub(crate) async fn namespaces(api: &BrokerApi) -> Result<BTreeSet<String>, BrokerError> {
     let path = "/api/vhosts?disable_stats=true&columns=name,tags";
     let answer = api.call(Method::GET, path, None).await?;
     if !answer.status.is_success() {
         return Err(BrokerError::Unavailable(answer.reason()));
     }
     let vhosts = list(answer.body);
-    let owned = vhosts.iter().filter(|vhost| owner_uid(vhost).is_some());
+    let owned = vhosts
+        .iter()
+        .filter(|vhost| tag_value(vhost, OWNER_TAG).is_some());
     let names = owned.filter_map(|vhost| vhost["name"].as_str());
     // The user chooses the broker's image, and the names become paths of the API server.
     let names = names.filter(|name| is_namespace(name));
@@ -550,6 +637,11 @@ fn settings_of_queues(inherited: &[BrokerObject], declared: &[BrokerObject]) -> 
     }
     let mut settings = inherited.to_vec();
     settings.retain(|object| match object {
+        // The owner of an exchange could otherwise never withdraw its earlier subscribers.
+        BrokerObject::Policy(vhost, _) if object.grants_access() => {
+            let name = object.subscribed_exchange().unwrap_or_default();
+            declared.contains(&BrokerObject::Exchange(vhost.clone(), name.to_owned()))
+        }
         BrokerObject::Policy(_, queue)
         | BrokerObject::Binding {
             destination: queue, ..
@@ -564,7 +656,8 @@ fn is_namespace(name: &str) -> bool {
     (1..=63).contains(&name.len()) && name.bytes().all(is_valid)
 }
 
-fn owner_uid(vhost: &Value) -> Option<&str> {
+/// Returns the rest of the tag that begins with `start`.
+fn tag_value<'a>(vhost: &'a Value, start: &str) -> Option<&'a str> {
     let mut tags = vhost["tags"].as_array()?.iter();
-    tags.find_map(|tag| tag.as_str()?.strip_prefix(OWNER_TAG))
+    tags.find_map(|tag| tag.as_str()?.strip_prefix(start))
 }

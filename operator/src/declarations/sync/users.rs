@@ -4,6 +4,7 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::{DesiredUser, KnownHash, Login, Password, Sync, list, password};
+use crate::api::ObjectReason;
 use crate::broker_api::{BrokerError, encoded};
 use crate::declarations::object::BrokerObject;
 
@@ -15,13 +16,13 @@ impl Sync<'_> {
             Login::Token => None,
             Login::Password(password) => Some(password),
             Login::Missing(message) => {
-                self.add_problem(&object, "SecretMissing", message.clone());
+                self.add_problem(&object, ObjectReason::SecretMissing, message.clone());
                 return Ok(());
             }
             // An existing user keeps its password until its Secret can be read again.
             Login::Unknown(message) => {
                 if self.read(&object).await?.is_none() {
-                    self.add_problem(&object, "SecretUnreadable", message.clone());
+                    self.add_problem(&object, ObjectReason::SecretUnreadable, message.clone());
                 }
                 return Ok(());
             }
@@ -70,7 +71,7 @@ impl Sync<'_> {
         }
         let answer = self.call(Method::PUT, &object.path(), Some(&body)).await?;
         if !answer.status.is_success() {
-            self.add_problem(&object, "Refused", answer.reason());
+            self.add_problem(&object, ObjectReason::Refused, answer.reason());
             return Ok(false);
         }
         if let Some(password) = password {
@@ -148,8 +149,7 @@ impl Sync<'_> {
             .filter_map(|permission| permission["vhost"].as_str())
         {
             if declared.iter().all(|permission| permission.vhost != vhost) {
-                self.revoke(object, &permission_path(&user.name, vhost))
-                    .await?;
+                self.revoke_vhost(&user.name, vhost).await?;
             }
         }
         Ok(())
@@ -162,7 +162,7 @@ impl Sync<'_> {
             if let Some(vhost) = permission["vhost"].as_str()
                 && vhost != home
             {
-                self.revoke(&object, &permission_path(name, vhost)).await?;
+                self.revoke_vhost(name, vhost).await?;
             }
         }
         Ok(())
@@ -226,10 +226,26 @@ impl Sync<'_> {
             let message = format!(
                 "virtual host {vhost} does not exist: declare it in spec.topology.vhosts, or create it in the broker"
             );
-            self.add_problem(object, "VirtualHostMissing", message);
+            self.add_problem(object, ObjectReason::VirtualHostMissing, message);
         } else {
             let message = format!("permissions in {vhost}: {}", answer.reason());
-            self.add_problem(object, "Refused", message);
+            self.add_problem(object, ObjectReason::Refused, message);
+        }
+        Ok(())
+    }
+
+    /// Removes the permissions of a user in a virtual host. Its connections would still count against the limit there.
+    async fn revoke_vhost(&mut self, name: &str, vhost: &str) -> Result<(), BrokerError> {
+        let user = BrokerObject::User(name.to_owned());
+        self.revoke(&user, &permission_path(name, vhost)).await?;
+        let path = format!("/api/connections/username/{}", encoded(name));
+        for connection in list(self.get(&path).await?.unwrap_or_default()) {
+            if let Some(name) = connection["name"].as_str()
+                && connection["vhost"] == vhost
+            {
+                let path = format!("/api/connections/{}", encoded(name));
+                self.call(Method::DELETE, &path, None).await?;
+            }
         }
         Ok(())
     }

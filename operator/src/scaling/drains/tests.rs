@@ -11,9 +11,9 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 use tower::service_fn;
 
-use super::super::figures::Peer;
 use super::*;
 use crate::api::Target;
+use crate::broker_api::figures::Peer;
 
 /// Kind of the controller that runs the pods of a target.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -182,6 +182,7 @@ impl State {
             ready: self.ready,
             unacked: peers.iter().map(|peer| peer.unacked).sum(),
             peers,
+            paused: Some(false),
             ..Figures::default()
         }
     }
@@ -306,7 +307,7 @@ impl State {
             pod["metadata"]["annotations"][super::super::pods::DELETION_COST] = json!(cost);
         }
         if worker.ends_at.is_some() {
-            pod["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+            pod["metadata"]["deletionTimestamp"] = json!(Timestamp::now());
         }
         pod
     }
@@ -330,6 +331,7 @@ struct World {
     scale: TargetScale,
     broker: BrokerApi,
     drains: Drains,
+    acknowledges_early: bool,
 }
 
 impl World {
@@ -370,6 +372,7 @@ impl World {
             scale,
             broker,
             drains: Drains::new(),
+            acknowledges_early: false,
         };
         world.pass(3, replicas).await;
         world
@@ -390,9 +393,15 @@ impl World {
                 // The clock of the machine differs from that of the simulation.
                 self.drains.checked_at = None;
                 self.drains.retry.succeeded();
+                let queues = ScaledQueues {
+                    selectors: &[],
+                    figures: &figures,
+                    acknowledges_early: self.acknowledges_early,
+                    idle_time: Duration::ZERO,
+                };
                 let remaining = self
                     .drains
-                    .update(&self.scale, Some(&self.broker), &figures, wanted)
+                    .update(&self.scale, Some(&self.broker), queues, wanted)
                     .await;
                 replicas = remaining.replicas.clamp(wanted, size.replicas);
             }
@@ -518,6 +527,51 @@ async fn behind_a_mesh_pods_with_tokens_are_drained_one_by_one() {
 }
 
 #[tokio::test]
+async fn pod_that_another_client_deletes_gets_no_more_messages() {
+    let mut world = World::new(Controller::Deployment, Network::Tokens, 2).await;
+    world.pass(2, 2).await;
+    world.state().workers[0].ends_at = Some(30_000);
+    let pods = world.scale.pods().unwrap().list().await.unwrap();
+    world.drains.notice_terminating(&pods);
+    world.pass(1, 2).await;
+    world.state().ready = 1_000;
+    world.pass(10, 2).await;
+    assert_eq!((world.busy(), world.state().interrupted), (2, 0));
+    world.pass(30, 2).await;
+    assert_eq!(world.state().drained.len(), 0, "the pod is gone");
+}
+
+#[test]
+fn terminating_pod_is_not_drained_long_after_its_grace_period_or_by_an_earlier_broker() {
+    let count = |end: Timestamp, paused| {
+        let pod = json!({"metadata": {"deletionTimestamp": end}});
+        let pods = [serde_json::from_value(pod).unwrap()];
+        let figures = Figures {
+            paused,
+            ..Figures::default()
+        };
+        terminating_to_drain(&pods, &BTreeSet::new(), &figures).len()
+    };
+    let later = Timestamp::now() + Duration::from_secs(3_600);
+    assert_eq!(count(later, Some(false)), 1);
+    assert_eq!(count(later, None), 0);
+    assert_eq!(count(Timestamp::UNIX_EPOCH, Some(false)), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn pod_that_acknowledges_early_stays_for_its_grace_period_after_its_last_message() {
+    let mut world = World::new(Controller::Deployment, Network::Plain, 2).await;
+    world.pass(2, 2).await;
+    world.acknowledges_early = true;
+    for (seconds, replicas) in [(0, 2), (29, 2), (1, 1)] {
+        tokio::time::advance(Duration::from_secs(seconds)).await;
+        world.pass(1, 1).await;
+        assert_eq!(world.replicas(), replicas);
+        assert_eq!(world.state().drained.len(), 1);
+    }
+}
+
+#[tokio::test]
 async fn missing_pods_need_no_drain() {
     for controller in ALL {
         let mut world = World::new(controller, Network::Plain, 2).await;
@@ -621,7 +675,7 @@ async fn a_new_operator_ends_drains_of_pods_that_stay() {
     assert_eq!(world.state().drained.len(), 0);
     world.pass(1, 1).await;
     assert_eq!(world.state().drained.len(), 2);
-    world.drains.end(&world.scale, &world.broker).await;
+    world.drains.end(&world.scale, &world.broker, &[]).await;
     assert_eq!(
         world.state().drained.len(),
         0,

@@ -8,16 +8,17 @@ use axum::body::Body as Lines;
 use axum::extract::RawQuery;
 use axum::routing::get;
 use futures::stream;
-use http::{Request, Response};
+use http::{Request, Response, StatusCode};
 use kube::client::Body;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{sleep, timeout};
 use tower::service_fn;
 
 use super::*;
-use crate::auth::credentials::Credentials;
+use crate::broker_api::credentials::Credentials;
 
 /// Only a task that hangs takes this long.
 const HANG: Duration = Duration::from_secs(120);
@@ -61,31 +62,49 @@ fn cluster(sizes: &Numbers) -> Client {
     Client::new(service, "shop")
 }
 
-/// A broker that sends the figures of a queue ten times per second, and does not answer requests
-/// for drains.
-async fn broker(waiting: &Numbers) -> Endpoint {
+/// Streams of figures that a broker serves at once, and the queues and bytes of each request.
+const STREAMS_MAX: usize = 128;
+const STREAM_QUEUES_MAX: usize = 256;
+const QUERY_LENGTH_MAX: usize = 16 << 10;
+
+/// A broker that sends the figures of the requested queues after each `interval`, and does not answer requests
+/// for drains. It has the limits of a real broker.
+async fn broker(waiting: &Numbers, interval: Duration) -> Endpoint {
     let waiting = Arc::clone(waiting);
+    let readers = Arc::new(Semaphore::new(STREAMS_MAX));
     let say = move |RawQuery(query): RawQuery| async move {
-        let name = query
-            .unwrap_or_default()
-            .rsplit("%2F")
-            .next()
-            .unwrap_or_default()
-            .to_owned();
-        let lines = stream::unfold(1_u64, move |number| {
-            let (name, waiting) = (name.clone(), Arc::clone(&waiting));
+        let query = query.unwrap_or_default();
+        let names: Vec<String> = query
+            .split('&')
+            .filter_map(|queue| queue.rsplit("%2F").next())
+            .map(str::to_owned)
+            .collect();
+        if names.len() > STREAM_QUEUES_MAX || query.len() > QUERY_LENGTH_MAX {
+            return Err(StatusCode::BAD_REQUEST);
+        }
+        let Ok(permit) = readers.try_acquire_owned() else {
+            return Err(StatusCode::SERVICE_UNAVAILABLE);
+        };
+        let lines = stream::unfold((1_u128, permit), move |(number, permit)| {
+            let (names, waiting) = (names.clone(), Arc::clone(&waiting));
             async move {
-                sleep(Duration::from_millis(100)).await;
-                let ready = waiting.lock().unwrap()[&name];
-                let line = json!({
-                    "kind": "queue", "vhost": "/", "name": name, "at_ms": number * 100, "since_ms": 1, "ready": ready,
-                    "unacked": 0, "published": ready, "delivered": 0, "redelivered": 0, "completed": 0,
-                    "unacked_message_ms": 0, "single_active_consumer": false, "stream": false, "peers": [],
-                });
-                Some((Ok::<_, Infallible>(format!("{line}\n")), number + 1))
+                if number > 1 {
+                    sleep(interval).await;
+                }
+                let mut lines = String::new();
+                for name in names {
+                    let ready = waiting.lock().unwrap()[&name];
+                    let line = json!({
+                        "kind": "queue", "vhost": "/", "name": name, "at_ms": number * interval.as_millis(), "since_ms": 1,
+                        "ready": ready, "unacked": 0, "published": ready, "delivered": 0, "redelivered": 0, "completed": 0,
+                        "unacked_message_ms": 0, "single_active_consumer": false, "stream": false, "peers": [],
+                    });
+                    lines += &format!("{line}\n");
+                }
+                Some((Ok::<_, Infallible>(lines), (number + 1, permit)))
             }
         });
-        Lines::from_stream(lines)
+        Ok(Lines::from_stream(lines))
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -131,7 +150,7 @@ impl World {
         Self {
             tasks,
             sizes,
-            endpoint: broker(&waiting).await,
+            endpoint: broker(&waiting, Duration::from_millis(100)).await,
             waiting,
         }
     }
@@ -140,6 +159,7 @@ impl World {
         let spec = ScalingSpec {
             endpoint: self.endpoint.clone(),
             is_ready: true,
+            declared: Vec::new(),
             consumers: vec![consumer(queue, target)],
         };
         self.tasks.set(&QueueRef::new("shop", "hello"), spec, &[]);
@@ -172,6 +192,71 @@ async fn a_new_target_or_queue_starts_a_new_scaler() {
 }
 
 #[tokio::test]
+async fn consumers_of_330_namespaces_scale_with_one_broker() {
+    let (sizes, waiting) = (Numbers::default(), Numbers::default());
+    let endpoint = broker(&waiting, Duration::from_secs(1)).await;
+    let streams = FigureStreams::default();
+    let metrics = ConsumerMetrics::new().unwrap();
+    let mut expected = BTreeMap::new();
+    let mut teams = Vec::new();
+    for team in 0..330 {
+        // The first stream reaches the limit of queues, and the long names exceed the length of one request.
+        let padding = if team < 257 { 0 } else { 240 };
+        let name = format!("team-{team}{}", "x".repeat(padding));
+        let pods = 1 + team % 7;
+        waiting.lock().unwrap().insert(name.clone(), 100 * pods);
+        expected.insert(name.clone(), pods);
+        let tasks = ScalingTasks::new(cluster(&sizes), unbounded_channel().0, metrics.clone())
+            .with_streams(streams.clone())
+            .without_reports()
+            .without_metrics();
+        let spec = ScalingSpec {
+            endpoint: endpoint.clone(),
+            is_ready: true,
+            declared: Vec::new(),
+            consumers: vec![consumer(&name, &name)],
+        };
+        tasks.set(&QueueRef::new(&format!("team-{team}"), "hello"), spec, &[]);
+        teams.push(tasks);
+    }
+    let scaled = async {
+        while *sizes.lock().unwrap() != expected {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let scaled = timeout(HANG, scaled).await;
+    assert!(scaled.is_ok(), "{:?}", sizes.lock().unwrap());
+}
+
+#[tokio::test]
+async fn entries_with_more_queues_than_one_stream_carries_are_scaled() {
+    let world = World::new().await;
+    let mut consumers = Vec::new();
+    for number in 0..9 {
+        let name = format!("target-{number}");
+        let queues: Vec<_> = (0..32).map(|queue| format!("{name}-{queue}")).collect();
+        let waiting = queues.iter().map(|queue| (queue.clone(), 10));
+        world.waiting.lock().unwrap().extend(waiting);
+        consumers.push(Consumer {
+            name: name.clone(),
+            queue: None,
+            queues,
+            ..consumer("", &name)
+        });
+    }
+    let spec = ScalingSpec {
+        endpoint: broker(&world.waiting, Duration::from_secs(1)).await,
+        is_ready: true,
+        declared: Vec::new(),
+        consumers: consumers.clone(),
+    };
+    world.tasks.set(&QueueRef::new("shop", "hello"), spec, &[]);
+    for consumer in consumers {
+        timeout(HANG, world.until(&consumer.name, 4)).await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn growing_does_not_wait_for_drains() {
     let world = World::new().await;
     world.scale("few", "one");
@@ -191,6 +276,7 @@ async fn sets_with_shared_claims_do_not_scale_the_same_target() {
     let spec = ScalingSpec {
         endpoint: second.endpoint.clone(),
         is_ready: true,
+        declared: Vec::new(),
         consumers: vec![consumer.clone()],
     };
     second.tasks.set(&queue, spec, &[]);

@@ -1,8 +1,10 @@
 use std::sync::Arc;
 
+use serde_json::{Value, json};
+
 use super::*;
 use crate::api::ForeignExchange;
-use crate::names::QueueRef;
+use crate::api::names::QueueRef;
 use crate::teams::cache::{shrink_access, shrink_queue};
 
 fn team() -> Team {
@@ -82,6 +84,17 @@ fn oldest_object_owns_a_queue_and_its_deletion_policy() {
 }
 
 #[test]
+fn only_the_owner_of_a_queue_pauses_it() {
+    let queues = vec![
+        object("a", 1, json!({"paused": true})),
+        object("b", 1, json!({})),
+        object("c", 2, json!({"name": "b", "paused": true})),
+    ];
+    let paused = plan_of(queues, vec![]).desired.paused;
+    assert_eq!(paused, ["a".to_owned()].into());
+}
+
+#[test]
 fn another_queue_can_own_the_dead_letters() {
     let source = object(
         "q",
@@ -96,7 +109,11 @@ fn another_queue_can_own_the_dead_letters() {
     let plan = plan_of(vec![source, letters], vec![]);
     let queues = &plan.desired.state.topology.queues;
     assert_eq!(queues.len(), 2);
-    assert_eq!(queues[1].arguments["x-single-active-consumer"], true);
+    assert_eq!(queues[0].settings.arguments["x-queue-type"], "quorum");
+    assert_eq!(
+        queues[1].settings.arguments["x-single-active-consumer"],
+        true
+    );
     assert_eq!(
         plan.desired.disposable,
         [MessageStore::Queue("q".into())].into()
@@ -146,7 +163,7 @@ fn accesses_of_an_account_add_up_to_literal_names_and_opened_exchanges() {
     };
     assert_eq!(user.name, "system:serviceaccount:shop:w");
     let expected = json!({"permissions": [
-        {"vhost": "shop", "configure": r"^amq\.gen-.*$", "write": r"^(amq\.default|amq\.gen-.*|q)$", "read": r"^(\.\*|amq\.gen-.*|q)$"},
+        {"vhost": "shop", "configure": r"^(amq\.gen-.*)$", "write": r"^(amq\.default|amq\.gen-.*|q)$", "read": r"^(\.\*|amq\.gen-.*|q)$"},
         {"vhost": "billing", "configure": "", "write": "^(open)$", "read": ""},
     ]});
     assert_eq!(json!(user.rights), expected);
@@ -256,12 +273,135 @@ fn problem_in_the_broker_belongs_to_the_object_that_declares_it() {
     let report = SyncReport {
         topology: vec![ObjectProblem {
             object: "queue a in shop".into(),
-            reason: "Refused".into(),
-            message: format!("inequivalent arg. {UNCHANGEABLE}"),
+            reason: ObjectReason::ArgumentsDiffer,
+            message: "inequivalent arg".into(),
         }],
         ..SyncReport::default()
     };
     let verdicts = plan.verdicts(&report);
     assert_eq!(verdicts["a"].reason, Reason::ArgumentsDiffer);
     assert!(verdicts["b"].is_ready());
+}
+
+#[test]
+fn declare_permits_names_with_wildcards_and_the_default_exchange() {
+    let access = json!({"serviceAccount": "a", "declare": ["spring.gen-*"], "consume": ["spring.gen-1"], "management": true});
+    let plan = plan_of(Vec::new(), vec![object("a", 0, access)]);
+    let rights = &plan.desired.state.users[0].rights;
+    assert_eq!(
+        rights.permissions[0].configure,
+        r"^(amq\.gen-.*|spring\.gen-.*)$"
+    );
+    assert_eq!(
+        rights.permissions[0].write,
+        r"^(amq\.default|amq\.gen-.*|spring\.gen-.*)$"
+    );
+    assert_eq!(rights.tags, ["management"]);
+    assert_eq!(reason(&plan, "a"), Reason::Declared);
+    for (entry, name, matches) in [
+        ("*", "", true),
+        ("a*b*c", "a-b-c", true),
+        ("a*b*c", "ac", false),
+        ("a*a", "a", false),
+        ("a", "ab", false),
+    ] {
+        assert_eq!(permissions::permits(entry, name), matches, "{entry} {name}");
+    }
+}
+
+#[test]
+fn subscribers_of_all_queues_become_one_policy() {
+    let queue = |name, subscribers: Value| {
+        object(
+            name,
+            0,
+            json!({"exchanges": [{"name": "orders", "subscribers": subscribers}]}),
+        )
+    };
+    let plan = plan_of(
+        vec![
+            queue("a", json!(["billing"])),
+            queue("b", json!(["audit", "billing"])),
+        ],
+        Vec::new(),
+    );
+    let [policy] = &plan.desired.state.topology.policies[..] else {
+        panic!("{:?}", plan.desired);
+    };
+    assert_eq!(
+        json!(policy.definition),
+        json!({"subscribers": ["audit", "billing"]})
+    );
+    assert_eq!(
+        [reason(&plan, "a"), reason(&plan, "b")],
+        [Reason::Declared; 2]
+    );
+}
+
+#[test]
+fn subscription_keeps_its_binding_while_the_owner_is_not_ready() {
+    let source = ForeignExchange {
+        namespace: "billing".into(),
+        exchange: "invoices".into(),
+    };
+    let spec =
+        json!({"bindings": [{"namespace": "billing", "exchange": "invoices", "routingKey": "#"}]});
+    let mut subscribed = Vec::new();
+    for (is_declared, expected, bindings) in [
+        (Some(true), Reason::Declared, 1),
+        (Some(false), Reason::NotOpened, 0),
+        (None, Reason::NotOpened, 0),
+    ] {
+        let offer = is_declared.map(|is_declared| crate::teams::Offer {
+            type_: "fanout".into(),
+            is_declared,
+        });
+        let input = TeamInput {
+            queues: vec![object("copies", 0, spec.clone())],
+            offered: offer
+                .map(|offer| (source.clone(), offer))
+                .into_iter()
+                .collect(),
+            ..TeamInput::default()
+        };
+        let plan = TeamPlan::new(&team(), &BrokerSettings::default(), &input);
+        let topology = &plan.desired.state.topology;
+        assert_eq!(
+            (reason(&plan, "copies"), topology.bindings.len()),
+            (expected, bindings)
+        );
+        assert!(
+            topology
+                .bindings
+                .iter()
+                .all(|it| it.source == "billing/invoices" && it.vhost == "shop")
+        );
+        assert!(
+            topology
+                .exchanges
+                .iter()
+                .all(|it| it.type_ == "fanout" && it.internal)
+        );
+        let mut objects = plan.desired.state.objects();
+        objects.extend(plan.desired.kept);
+        if subscribed.is_empty() {
+            subscribed.clone_from(&objects);
+        }
+        assert!(
+            subscribed.iter().all(|it| objects.contains(it)),
+            "{objects:?}"
+        );
+    }
+}
+
+#[test]
+fn queue_that_is_too_long_keeps_its_subscribers() {
+    let exchanges = json!([{"name": "orders", "subscribers": ["billing"]}]);
+    let spec =
+        json!({"exchanges": exchanges, "arguments": {"x-note": "x".repeat(SPEC_LENGTH_MAX)}});
+    let mut queue: Arc<NamespaceQueue> = object("a", 0, spec);
+    shrink_queue(Arc::make_mut(&mut queue));
+    let plan = plan_of(vec![queue], Vec::new());
+    assert_eq!(reason(&plan, "a"), Reason::TooLong);
+    assert_eq!(plan.desired.state.topology.policies.len(), 1);
 }

@@ -1,7 +1,12 @@
-//! Replaces the log of a node by a copy of the leader's. See `broker/src/cluster/copies.rs`.
+//! Replaces the log of a node by a copy of the leader's. See `broker/node/src/cluster/copies.rs`.
 
-use warren_replication::{LogTerms, Member, Membership, OfferedLog, SharedMember};
-use warren_storage::{LogError, OpenError, reader_of_segments, receive_file, remove_log};
+use warren_replication::{
+    LogTerms, Member, Membership, Node, OfferedLog, OldRecords, SharedMember,
+};
+use warren_storage::{
+    DamagedPart, LogError, OpenError, Options, reader_of_segments, receive_file, remove_log,
+    set_aside_log,
+};
 
 use super::{Environment, Process, Stage, open_log};
 use crate::cluster::network::Frame;
@@ -14,7 +19,7 @@ impl Process {
         };
         let segments = || reader_of_segments(self.disk.clone(), &self.options);
         self.offered_log.wait_for_copy(segments).expect("it reads");
-        if !self.consensus.step(Member::prepare_copy) {
+        if connection.is_none() && !self.prepare_copy() {
             return;
         }
         let Some(connection) = connection.filter(|it| env.network.is_open(*it)) else {
@@ -24,8 +29,8 @@ impl Process {
         match env.network.receive(connection, self.endpoint) {
             None => {}
             Some(Frame::BeginOfFiles) => {
-                let is_saved = self.saved.stored_end.is_some();
-                assert!(is_saved, "a log is deleted before its end is saved");
+                let is_saved = self.saved.pending_copy == Some(OldRecords::Delete);
+                assert!(is_saved, "a log is deleted before that decision is saved");
                 (self.offered_log, self.durable) = (OfferedLog::Replaced, LogTerms::default());
                 remove_log(&self.disk).expect("the disk works");
             }
@@ -33,20 +38,45 @@ impl Process {
                 if receive_file(&self.disk, &name, len, used.len() as u64, &used[..]).is_ok() => {}
             Some(Frame::EndOfFiles(membership)) => {
                 env.coverage.add("copied logs", 1);
-                self.follow_with_own_log(membership);
+                self.follow_with_own_log(membership, Vec::new());
             }
             // The volume is full, or the leader still repairs its own log. The node copies all files again.
             Some(_) => self.stage = Stage::Copies(None),
         }
     }
 
-    /// Opens the copied or repaired log. If it is damaged, copies all files again.
-    pub(super) fn follow_with_own_log(&mut self, mut membership: Membership) {
+    /// Returns whether the old log may be deleted. Sets it aside if it has records that the leader lacks.
+    fn prepare_copy(&mut self) -> bool {
+        let Some(old_records) = self.consensus.node(Node::pending_copy) else {
+            self.needs_files = true;
+            return false;
+        };
+        if !self.consensus.node(Node::is_saved) {
+            return false;
+        }
+        if old_records == OldRecords::SetAside {
+            (self.offered_log, self.durable) = (OfferedLog::Replaced, LogTerms::default());
+            set_aside_log(&self.disk).expect("the disk works");
+            self.consensus.step(Member::old_log_is_set_aside);
+        }
+        old_records == OldRecords::Delete
+    }
+
+    /// Opens the copied or repaired log, without the `lost_parts`. If it is damaged, copies all files again.
+    pub(super) fn follow_with_own_log(
+        &mut self,
+        mut membership: Membership,
+        lost_parts: Vec<DamagedPart>,
+    ) {
         (self.stage, self.offered_log) = (Stage::Copies(None), OfferedLog::Closed);
-        match open_log(&self.disk, self.options.clone(), &mut membership) {
+        let options = Options {
+            lost_parts,
+            ..self.options.clone()
+        };
+        match open_log(&self.disk, options, &mut membership) {
             Ok(log) => {
                 self.consensus
-                    .step(|member| member.finish_copy(log.terms().clone(), membership));
+                    .step(|member| member.open_log(log.terms().clone(), membership));
                 self.follow_with(log);
             }
             Err(OpenError::Corrupt { .. }) => {}

@@ -1,4 +1,4 @@
-//! The member file of a node. See `broker/src/cluster/member_file.rs`.
+//! The member file of a node. See `broker/node/src/cluster/member_file.rs`.
 
 use std::io::IoSlice;
 use std::time::Duration;
@@ -7,7 +7,6 @@ use warren_replication::{Member, MemberFile, SharedMember, SlotWrite, Slots};
 use warren_storage::{Disk, FaultyDisk, Files};
 
 use super::{Environment, Process};
-use crate::cluster::Mistake;
 
 pub(in crate::cluster) const MEMBER_FILE: &str = "members";
 
@@ -21,9 +20,14 @@ pub(super) struct Saving {
     pub(super) ends_at: Duration,
 }
 
-pub(in crate::cluster) fn read_member_file(disk: &FaultyDisk) -> (Slots, MemberFile) {
-    let bytes = disk.contents(MEMBER_FILE).expect("every node has the file");
-    Slots::read(&bytes).expect("one slot is complete")
+/// Returns `None` if the file is missing, or if both slots are damaged.
+pub(in crate::cluster) fn read_member_file(disk: &FaultyDisk) -> Option<(Slots, MemberFile)> {
+    Slots::read(&disk.contents(MEMBER_FILE)?).ok()
+}
+
+/// Replaces the file of a node that does not take part in the consensus.
+pub(in crate::cluster) fn write_member_file(disk: &FaultyDisk, content: &MemberFile) {
+    disk.set_contents(MEMBER_FILE, &content.encode().repeat(2));
 }
 
 pub(super) fn write_or_sync(disk: &FaultyDisk, write: Option<SlotWrite>) {
@@ -47,7 +51,7 @@ impl Process {
             None => self.slots.second_copy(),
         };
         let delay = env.random.below(env.member_file_delay + 1) as u64;
-        let ends_at = env.now + Duration::from_millis(delay);
+        let ends_at = self.now + Duration::from_millis(delay);
         self.saving.push_back(Saving {
             content,
             write,
@@ -57,7 +61,8 @@ impl Process {
 
     /// Performs the next write or sync. Returns false while the disk is busy, or if none is due.
     pub(super) fn save(&mut self, env: &mut Environment<'_>) -> bool {
-        let is_due = |saving: &mut Saving| env.now >= saving.ends_at && !env.random.once_in(3);
+        let now = self.now;
+        let is_due = |saving: &mut Saving| now >= saving.ends_at && !env.random.once_in(3);
         let Some(mut saving) = self.saving.pop_front_if(is_due) else {
             return false;
         };
@@ -67,9 +72,7 @@ impl Process {
             self.saving.push_front(saving);
         } else if let Some(content) = saving.content {
             self.saved = *content;
-            if !Mistake::VoteBeforeSync.is_planted() {
-                self.consensus.step(Member::saved);
-            }
+            self.consensus.step(Member::saved);
         }
         true
     }

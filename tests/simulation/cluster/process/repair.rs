@@ -1,11 +1,13 @@
-//! Repairs the log of a node with the records of others. See `broker/src/cluster/other_logs.rs`.
+//! Repairs the log of a node with the records and checkpoints of others. See `broker/node/src/cluster/other_logs.rs`.
 
 use warren_replication::{
-    FoundRecords, NextStep, OtherLogs, Repaired, SharedMember, ask_members, repair_segment,
+    DamagedLog, FoundRecords, NextStep, OfferedLog, OtherLogs, RecordId, Repaired, SharedMember,
+    ask_members, last_for_checkpoint, repair_segment,
 };
-use warren_storage::DamagedPart;
+use warren_storage::{DamagedPart, FaultyDisk, Retention, reader_of_segments};
 
-use super::{Environment, Presence, Process, Stage};
+use super::peers::Listener;
+use super::{Environment, Process, Stage};
 
 /// The logs that a process can reach now.
 pub(in crate::cluster) struct ReachableLogs<'a>(pub &'a Process, pub &'a Environment<'a>);
@@ -14,30 +16,59 @@ impl OtherLogs for ReachableLogs<'_> {
     fn records(&self, part: &DamagedPart) -> FoundRecords {
         let Self(process, env) = self;
         ask_members(&process.consensus, part, |asked, part| {
-            for (machine, presence) in env.machines.iter().enumerate() {
-                if let Presence::Runs { node, log, .. } = presence
-                    && *node == asked
-                    && env.network.reaches(process.endpoint.machine, machine)
-                {
-                    let found = log.records(part, process.view().leads);
-                    return found.expect("the disk works");
-                }
-            }
-            FoundRecords::Unknown
+            let listener = process.dial(asked, env)?;
+            let found = listener.log.records(part, process.view().leads);
+            found.expect("the disk works")
         })
     }
 }
 
 impl Process {
+    /// Begins the repair of a log that does not open. `last`: its last readable record.
+    pub(super) fn begin_repair(&mut self, last: RecordId) {
+        let reader = reader_of_segments(self.disk.clone(), &self.options).expect("it reads");
+        let installer = reader.checkpoint_installer(self.options.cluster_id, last);
+        if let Some(installer) = installer.expect("the disk works") {
+            self.offered_log = OfferedLog::Readable(reader);
+            self.stage = Stage::RepairsCheckpoint(installer, last);
+        } else {
+            self.begin_repair_of_records(last);
+        }
+    }
+
+    fn begin_repair_of_records(&mut self, last: RecordId) {
+        let opened = DamagedLog::open(self.disk.clone(), self.options.clone(), last);
+        if let Some(damaged) = opened.expect("the disk works") {
+            self.offered_log = OfferedLog::Readable(damaged.reader());
+            self.stage = Stage::Repairs(Box::new(damaged));
+        } else {
+            self.follow_with_own_log(self.consensus.membership(), Vec::new());
+        }
+    }
+
     /// Repairs the log before the node follows, or later the records that it has not read at its start. See also
-    /// `broker/src/node_log/log_check.rs`.
-    pub(super) fn repair(&mut self, env: &Environment<'_>) {
+    /// `broker/node/src/node_log/log_check.rs`.
+    pub(super) fn repair(&mut self, env: &mut Environment<'_>) {
         let others = ReachableLogs(self, env);
-        if let Stage::Repairs(damaged) = &self.stage {
-            let next = damaged.repair(&others, self.view().leader.is_some());
-            match next.expect("the disk works") {
+        let has_leader = self.view().leader.is_some();
+        if let Stage::RepairsCheckpoint(installer, last) = &self.stage {
+            let members = self.consensus.members();
+            let mut listeners = members.all().filter_map(|node| self.dial(node, env));
+            if listeners.any(|listener| self.copy_checkpoint(listener, installer).is_some()) {
+                env.coverage.add("repaired checkpoints", 1);
+                self.begin_repair_of_records(*last);
+            } else if has_leader {
+                self.stage = Stage::Copies(None);
+            }
+        } else if let Stage::Repairs(damaged) = &self.stage {
+            let membership = self.consensus.membership();
+            match damaged.repair(&others, has_leader).expect("the disk works") {
                 NextStep::Repeat => {}
-                NextStep::Open => self.follow_with_own_log(self.consensus.membership()),
+                NextStep::Open => {
+                    env.coverage.add("repaired logs", 1);
+                    self.follow_with_own_log(membership, Vec::new());
+                }
+                NextStep::OpenWithout(parts) => self.follow_with_own_log(membership, parts),
                 NextStep::Copy => self.stage = Stage::Copies(None),
             }
         } else if let Some(log) = self.log() {
@@ -48,5 +79,19 @@ impl Process {
                 repaired.expect("the disk works") != Repaired::NotYet
             });
         }
+    }
+
+    /// Installs the checkpoint of another node. `None`: that node has none that fits this log.
+    fn copy_checkpoint(&self, other: &Listener, installer: &Retention<FaultyDisk>) -> Option<()> {
+        let (OfferedLog::Readable(reader), Some(retention)) = (&other.log, &other.retention) else {
+            return None;
+        };
+        if other.consensus.membership().changed_by > self.consensus.membership().changed_by {
+            return None;
+        }
+        let file = retention.checkpoint_file().expect("the disk works")?;
+        let last = last_for_checkpoint(&other.consensus, reader)?;
+        let len = file.used_len();
+        installer.install(file, len, last).ok().map(drop)
     }
 }

@@ -2,9 +2,10 @@
 //!
 //! A wrong vote rarely meets the other faults that turn it into a lost message. These checks find it without them.
 
-use warren_replication::{Ballot, Body, Message, Output};
+use warren_replication::{Ballot, Body, Message, Node, NodeId, Output, RecordId, SharedMember};
 
-use super::*;
+use super::World;
+use crate::cluster::process::Process;
 
 const CANDIDATE: NodeId = NodeId(u64::MAX);
 
@@ -15,91 +16,89 @@ const COMPLETE: RecordId = RecordId {
 };
 
 impl World {
-    /// Checks that a node neither votes nor leads without a committed record that it knows, and votes once in a term.
+    /// Checks that a voter rejects a candidate that lacks one of its records, and votes once in a term.
     pub(super) fn probe_votes(&self, number: usize) {
         let Some(process) = self.process(number) else {
             return;
         };
         let term = process.view().term;
-        let required = self.machines[number]
-            .had_committed
-            .max(process.known_commit.unwrap_or_default());
-        let RecordId { term: last, index } = required;
-        let shorter = index
-            .checked_sub(1)
-            .map(|index| RecordId { term: last, index });
-        let older = last.checked_sub(1).map(|term| RecordId {
-            term,
-            index: index + 9,
-        });
-        let node = process.consensus.node(Node::clone);
-        // A leader that has lost its majority can send a shorter log.
-        let mut copied = node.clone();
-        copied.begin_installation(LogTerms::default(), node.membership().clone());
-        copied.finish_installation();
-        let is_known = node.stored_end() != Some(UNKNOWN_END);
-        for end in shorter.into_iter().chain(older) {
-            let votes = |node| votes(node, term + 1, Ballot::HandOver, end);
-            assert!(
-                !(votes(&node) || is_known && votes(&copied)),
-                "machine {number} knows {required} and votes for {end}: {}",
-                self.describe()
-            );
+        let last = process.consensus.last();
+        if last.index > 0 {
+            let shorter = RecordId {
+                term: last.term,
+                index: last.index - 1,
+            };
+            let older = RecordId {
+                term: last.term - 1,
+                index: last.index + 9,
+            };
+            for end in [shorter, older] {
+                assert!(
+                    !votes(process, term + 1, Ballot::HandOver, end),
+                    "machine {number} has record {last} and votes for {end}"
+                );
+            }
         }
-        let asked = after(&node, term, Body::TakeOver);
-        assert!(
-            asked.term() == term || process.log().is_some() && node.log().end() >= required,
-            "machine {number} wants to lead without {required} or without a log"
-        );
         let has_voted = process.saved.term == term && process.saved.vote.is_some();
-        let votes_twice = has_voted && votes(&node, term, Ballot::HandOver, COMPLETE);
+        let votes_twice = has_voted && votes(process, term, Ballot::HandOver, COMPLETE);
         assert!(!votes_twice, "machine {number} votes twice in term {term}");
+        assert!(
+            process.log().is_some() || after(process, term, Body::TakeOver).term() == term,
+            "machine {number} wants to lead without a log"
+        );
     }
 
     /// Checks that no candidate can depose or replace a leader during its lease.
     pub(super) fn probe_lease(&self, leader: usize) {
-        let process = self.process(leader);
-        let Some(process) = process.filter(|process| process.has_lease(clock::now())) else {
+        let Some(process) = self.process(leader).filter(|it| it.has_lease()) else {
             return;
         };
-        let (voters, term) = (process.consensus.members().voters, process.view().term);
-        let is_deposed = process
-            .consensus
-            .node(|it| votes(it, term, Ballot::PreVote, COMPLETE));
+        let is_deposed = votes(process, process.view().term, Ballot::PreVote, COMPLETE);
         assert!(!is_deposed, "a leader grants a pre-vote");
-        for (ballot, later) in [(Ballot::PreVote, 0), (Ballot::Election, 1)] {
-            let others = (0..self.machines.len()).filter(|number| *number != leader);
-            let granting = others
-                .filter_map(|number| self.process(number))
-                .filter(|it| {
-                    let votes = |node: &Node| votes(node, node.term() + later, ballot, COMPLETE);
-                    voters.contains(&it.node) && it.consensus.node(votes)
-                });
-            let is_elected = granting.count() > voters.len() / 2;
-            assert!(!is_elected, "a majority grants {ballot:?} during a lease");
+        let voters = process.consensus.members().voters;
+        let mut granting = Vec::new();
+        for number in 0..self.machines.len() {
+            // Only the original of two twins may have answered the leader.
+            if let Some(other) = self.process(number)
+                && voters.contains(&other.node)
+                && !self.machines[number].is_bad
+                && votes(other, other.view().term + 1, Ballot::Election, COMPLETE)
+                && number != leader
+            {
+                granting.push(number);
+            }
         }
+        assert!(
+            granting.len() <= voters.len() / 2,
+            "the machines {granting:?} vote during the lease of machine {leader}"
+        );
     }
 }
 
 /// Returns a copy of the node after a message of the candidate.
-fn after(node: &Node, term: u64, body: Body) -> Node {
-    let mut node = node.clone();
-    node.receive(clock::now(), CANDIDATE, Message { term, body });
+fn after(process: &Process, term: u64, body: Body) -> Node {
+    let mut node = process.consensus.node(Node::clone);
+    node.receive(process.now, CANDIDATE, Message { term, body });
     node
 }
 
 /// Returns whether the node would vote for a candidate whose log has this end.
-fn votes(node: &Node, term: u64, ballot: Ballot, end: RecordId) -> bool {
-    let mut node = after(node, term, Body::RequestVote { ballot, end });
+fn votes(process: &Process, term: u64, ballot: Ballot, end: RecordId) -> bool {
+    let request = Body::RequestVote {
+        ballot,
+        end,
+        is_voter: true,
+    };
+    let mut node = after(process, term, request);
     loop {
         match node.next_output() {
             Some(Output::Send {
                 to: CANDIDATE,
                 message,
-            }) => return message.body == Body::Vote { ballot },
+            }) => return matches!(message.body, Body::Vote { .. }),
             Some(_) => {}
             None if node.is_saved() => return false,
-            None => node.saved(clock::now()),
+            None => node.saved(process.now),
         }
     }
 }

@@ -68,7 +68,7 @@ fn copies_of_one_message_are_bounded() {
 }
 
 #[test]
-fn copies_wait_in_their_queues_while_memory_is_low() {
+fn dead_letters_without_room_to_grow_wait_in_their_queues() {
     let mut node = Node::new();
     node.exchange("all", ExchangeKind::Fanout);
     let arguments = [("x-dead-letter-exchange", "all")];
@@ -76,7 +76,7 @@ fn copies_wait_in_their_queues_while_memory_is_low() {
     for queue in queues {
         node.bind("all", queue, "");
     }
-    node.copies = CopyMemory::Low;
+    node.has_room = |growth| !growth.is_repeated;
     let (copy, targets) = node.route_one(queues[0], DeadLetterReason::Expired, &plain("", "one"));
     assert_eq!(
         targets,
@@ -87,7 +87,7 @@ fn copies_wait_in_their_queues_while_memory_is_low() {
     let output = node.take_output();
     assert!(output.sent.is_empty());
     assert_eq!(output.settled, [(queues[1], 1, Settlement::Return)]);
-    node.copies = CopyMemory::Exhausted;
+    node.has_room = |_| false;
     node.dead_letter(queues[0], 2, DeadLetterReason::Expired, &plain("", "one"));
     let output = node.take_output();
     assert_eq!(
@@ -95,9 +95,23 @@ fn copies_wait_in_their_queues_while_memory_is_low() {
         [(queues[0], 2, Settlement::Return)],
         "the queue retries later"
     );
-    node.copies = CopyMemory::Plenty;
+    node.has_room = |_| true;
     let (_, targets) = node.route_one(queues[1], DeadLetterReason::Expired, &copy);
     assert_eq!(targets, queues[2..]);
+}
+
+#[test]
+fn x_death_counts_as_growth_only_when_it_gets_an_entry() {
+    let mut node = Node::new();
+    let work = node.queue("work", &[("x-dead-letter-exchange", "")]);
+    node.has_room = |_| false;
+    node.dead_letter(work, 1, DeadLetterReason::Rejected, &plain("", "work"));
+    assert_eq!(node.take_output().settled, [(work, 1, Settlement::Return)]);
+    node.has_room = |growth| (100..1_000).contains(&growth.stored_bytes);
+    let (again, _) = node.route_one(work, DeadLetterReason::Rejected, &plain("", "work"));
+    node.has_room = |_| false;
+    let (_, targets) = node.route_one(work, DeadLetterReason::Rejected, &again);
+    assert_eq!(targets, [work]);
 }
 
 #[test]

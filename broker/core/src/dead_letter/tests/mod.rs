@@ -16,12 +16,10 @@ use warren_amqp::content::encode_header_payload;
 use warren_amqp::{BasicProperties, Header, Table, TableBuilder, Value};
 
 use super::router::*;
-use crate::command::{self, Attributes};
+use crate::command::{self, Attributes, Message};
 use crate::identity::{ChannelKey, ConnectionId, QueueId, ShardId};
 use crate::limits::TopologyLimits;
-use crate::message::Message;
-use crate::queue::DeadLetterReason;
-use crate::queue::{DeadLetter, Event, Receipt, Settlement, ShardInput};
+use crate::queue::{DeadLetter, DeadLetterReason, Event, Receipt, Settlement, ShardInput};
 use crate::topology::{
     BindingRecord, Change, Destination, ExchangeKind, ExchangeRecord, QueueRecord, Topology,
 };
@@ -34,7 +32,8 @@ pub(super) struct Node {
     pub(super) topology: Topology,
     last_queue: u32,
     draws: u128,
-    pub(super) copies: CopyMemory,
+    /// Decides whether a message may grow.
+    pub(super) has_room: fn(&Growth<'_>) -> bool,
 }
 
 /// A publish of the router.
@@ -67,7 +66,7 @@ impl Node {
             topology,
             last_queue: 0,
             draws: 0,
-            copies: CopyMemory::Plenty,
+            has_room: |_| true,
         }
     }
 
@@ -159,7 +158,7 @@ impl Node {
         let mut world = RouterContext {
             topology: &self.topology,
             random: &mut random,
-            copies: self.copies,
+            reserve: &mut self.has_room,
         };
         self.router.handle_shard_event(shard, event, &mut world);
     }
@@ -243,6 +242,7 @@ fn binding(source: &str, queue: QueueId, key: &str) -> BindingRecord {
 
 fn sent(shard: ShardId, batch: &crate::queue::PublishBatch) -> Vec<Sent> {
     let mut sent = Vec::new();
+    let mut linked = batch.linked.iter();
     let mut from = 0;
     while from < batch.commands.len() {
         let publish = command::Publish::decode(&batch.commands[from..]).expect("a publish");
@@ -257,12 +257,15 @@ fn sent(shard: ShardId, batch: &crate::queue::PublishBatch) -> Vec<Sent> {
             .find(of)
             .expect("each publish has a receipt");
         assert_eq!(receipt.connection, ConnectionId::NODE);
+        let command = match publish.link().and_then(|_| linked.next()) {
+            Some(shared) => shared.command().clone(),
+            None => batch.commands.slice(from..from + len),
+        };
         sent.push(Sent {
             shard,
             queues: publish.queues().collect(),
             number: receipt.first + index - u64::from(receipt.index),
-            message: Message::from_publish(batch.commands.slice(from..from + len))
-                .expect("a message"),
+            message: Message::from_publish(command).expect("a message"),
             expiration: publish.attributes().expiration,
             priority: publish.attributes().priority,
             logged: batch.logged,
@@ -279,15 +282,25 @@ pub(super) fn message(
     properties: &BasicProperties<'_>,
     body: &[u8],
 ) -> Message {
+    message_with(Attributes::default(), exchange, key, properties, body)
+}
+
+pub(super) fn message_with(
+    attributes: Attributes<'_>,
+    exchange: &str,
+    key: &str,
+    properties: &BasicProperties<'_>,
+    body: &[u8],
+) -> Message {
     let mut header = Vec::new();
     encode_header_payload(body.len() as u64, properties, &mut header);
     let mut bytes = Vec::new();
     command::PublishHead {
         exchange_len: exchange.len() as u8,
-        routing_key_len: key.len() as u8,
+        routing_key_len: key.len() as u16,
         header_len: header.len() as u32,
         body_len: body.len() as u32,
-        attributes: Attributes::default(),
+        attributes,
     }
     .encode(core::iter::empty(), &mut bytes);
     for part in [exchange.as_bytes(), key.as_bytes(), &header, body] {

@@ -53,6 +53,36 @@ fn dead_letter_keeps_its_routing_keys_by_default() {
 }
 
 #[test]
+fn dead_letter_keeps_its_extensions_and_a_long_routing_key() {
+    let mut node = Node::new();
+    node.exchange("dlx", ExchangeKind::Topic);
+    let source = node.queue("source", &[("x-dead-letter-exchange", "dlx")]);
+    let target = node.queue("target", &[]);
+    node.bind("dlx", target, "k.#.k.#.end");
+    let key = "k.".repeat(32_766) + "end";
+    let mut encoded = Vec::new();
+    let unknown = command::Extension {
+        tag: 900,
+        value: b"value",
+    };
+    unknown.encode(&mut encoded);
+    let attributes = Attributes {
+        extensions: command::Extensions::new(&encoded),
+        ..Attributes::default()
+    };
+    let mut message = message_with(attributes, "x", &key, &BasicProperties::default(), b"body");
+    for _ in 0..2 {
+        let (outgoing, queues) = node.route_one(source, DeadLetterReason::Rejected, &message);
+        assert_eq!(queues, [target]);
+        assert_eq!(outgoing.routing_key(), key.as_bytes());
+        assert!(outgoing.extensions().list().eq([unknown]));
+        assert_eq!(outgoing.body(), b"body");
+        assert!(outgoing.header().len() < 1_000, "x-death has a short key");
+        message = outgoing;
+    }
+}
+
+#[test]
 fn delayed_message_keeps_its_expiration_and_gets_no_x_death() {
     let mut node = Node::new();
     node.exchange("later", ExchangeKind::Direct);
@@ -150,11 +180,15 @@ fn dead_letter_is_settled_after_the_last_confirm() {
         usize::from(SHARDS),
         "one publish per shard"
     );
-    let bytes: usize = output.sent.iter().map(|sent| sent.message.size()).sum();
-    assert_eq!(
-        (node.router.take_published(), node.router.take_published()),
-        (bytes as u64, 0)
+    let (size, published) = (
+        output.sent[0].message.size() as u64,
+        node.router.take_published(),
     );
+    assert!(
+        (size..2 * size).contains(&published),
+        "it counts once: {published} for {size}"
+    );
+    assert_eq!(node.router.take_published(), 0);
     for (index, sent) in output.sent.iter().enumerate() {
         assert_eq!(node.router.in_flight_count(), 1);
         node.answer(sent, true);

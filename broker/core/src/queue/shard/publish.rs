@@ -7,10 +7,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::{Shard, ShardContext};
-use crate::command::{Publish, PublishNumber};
+use crate::command::{Message, Publish, PublishNumber, SharedMessage};
 use crate::location::Location;
-use crate::message::Message;
-use crate::queue::Queue;
 use crate::queue::admission::Arrival;
 use crate::queue::dispatch::{MessageSource, QueueContext};
 use crate::queue::event::{Event, ShardOutput};
@@ -18,7 +16,7 @@ use crate::queue::input::{PublishBatch, Receipt};
 use crate::queue::outbox::PublishOutcome;
 use crate::queue::publishers::PublishState;
 use crate::queue::store::{Body, Extra};
-use crate::shard_inputs::BatchKind;
+use crate::queue::{BatchKind, Queue};
 
 impl Shard {
     /// Enqueues the messages of a batch, delivers them and notifies publishers.
@@ -32,15 +30,14 @@ impl Shard {
         time_ms: u64,
         shard_context: &mut ShardContext<'_>,
     ) {
-        self.enqueue(&batch.commands, at, time_ms, shard_context);
+        self.enqueue(&batch, at, time_ms, shard_context);
         let mut updated = core::mem::take(&mut self.updated);
         updated.sort_unstable();
         for id in updated.drain(..) {
             self.update(id, shard_context, |queue, _| queue.in_batch = false);
             if let Some(queue) = self.queues.get_mut(&id) {
-                queue
-                    .store
-                    .end_batch(at.is_none().then_some(batch.commands.len()));
+                let pinned = at.is_none().then_some(batch.commands.len());
+                queue.store.end_batch(pinned, self.now_ms);
             }
         }
         self.updated = updated;
@@ -78,17 +75,12 @@ impl Shard {
     /// Enqueues the messages of a batch and collects their queues in `updated`.
     fn enqueue(
         &mut self,
-        commands: &Bytes,
+        batch: &PublishBatch,
         at: Option<Location>,
         time_ms: u64,
         shard_context: &mut ShardContext<'_>,
     ) {
-        let mut publishes = Publishes {
-            commands,
-            from: 0,
-            index: 0,
-        }
-        .peekable();
+        let mut publishes = Publishes::of(batch).peekable();
         while let Some(next) = publishes.next() {
             if next.publish.is_numbered() && self.is_repeated(&next, at.is_some(), time_ms) {
                 continue;
@@ -111,36 +103,33 @@ impl Shard {
                 let first = next.index;
                 let mut last = first;
                 let mut message = Some(next);
-                while let Some(BatchedPublish {
-                    from,
-                    publish,
-                    index,
-                }) = message
-                {
-                    let body = body(commands, at, from, &publish);
+                while let Some(batched) = message {
+                    let BatchedPublish { publish, index, .. } = batched;
+                    let body = batched.body(&batch.commands, at);
                     if publish.is_plain() && queue.is_plain() {
                         queue.store.push(queue.level(None), body, Extra::default());
                     } else {
-                        let source = MessageSource {
-                            message_cache: &mut self.message_cache,
-                            bodies: shard_context.bodies,
-                        };
-                        let (now_ms, out) = (self.now_ms, &mut *shard_context.out);
+                        let source =
+                            MessageSource::new(&mut self.message_cache, shard_context.bodies);
+                        let now_ms = self.now_ms;
+                        let out = &mut *shard_context.out;
                         let mut context = QueueContext {
+                            claim_timeout: self.claim_timeout,
                             now_ms,
                             source,
                             out,
                             settlements: &mut self.settlements,
                             budget: &mut self.budget,
                         };
-                        if !queue.admit(
-                            Arrival {
-                                publish,
-                                body,
-                                time_ms,
-                            },
-                            &mut context,
-                        ) {
+                        let arrival = Arrival {
+                            publish,
+                            body,
+                            time_ms,
+                        };
+                        let is_refused = !queue.admit(arrival, &mut context);
+                        if is_refused && batch.is_copy(id) {
+                            *shard_context.out.dropped_copies.entry(id).or_default() += 1;
+                        } else if is_refused {
                             self.outcome.refused.push(index);
                             if let Some(number) = publish.number() {
                                 let kind =
@@ -172,8 +161,11 @@ impl Shard {
         self.outbox.push_batch(PublishBatch {
             logged: true,
             commands: PublishNumber::forget_vhost(publisher),
+            linked: Vec::new(),
+            queue_bytes: 0,
             count: 1,
             receipts: Vec::new(),
+            copies: Vec::new(),
         });
     }
 
@@ -205,26 +197,10 @@ impl Shard {
     /// Returns the first queue of a batch that exists. Either all queues of a batch are logged or
     /// none.
     pub(super) fn first_queue(&self, batch: &PublishBatch) -> Option<&Queue> {
-        let publishes = Publishes {
-            commands: &batch.commands,
-            from: 0,
-            index: 0,
-        };
-        let mut queues = publishes.flat_map(|next| next.publish.queues());
-        queues
+        Publishes::of(batch)
+            .flat_map(|next| next.publish.queues())
             .find_map(|id| self.queues.get(&id))
             .map(|queue| &**queue)
-    }
-}
-
-/// Body of the publish at offset `from` of a batch, as its queue stores it.
-fn body(commands: &Bytes, at: Option<Location>, from: usize, publish: &Publish<'_>) -> Body {
-    match at.and_then(|at| at.part(from as u32, publish.len() as u32)) {
-        Some(location) => Body::Log {
-            location,
-            shared: publish.only_queue().is_none(),
-        },
-        None => Body::Memory(Message::within(commands, from, publish)),
     }
 }
 
@@ -284,8 +260,21 @@ impl Receipt {
 /// does not fail.
 struct Publishes<'a> {
     commands: &'a [u8],
+    /// The messages of the remaining links.
+    linked: &'a [SharedMessage],
     from: usize,
     index: u32,
+}
+
+impl<'a> Publishes<'a> {
+    fn of(batch: &'a PublishBatch) -> Self {
+        Self {
+            commands: &batch.commands,
+            linked: &batch.linked,
+            from: 0,
+            index: 0,
+        }
+    }
 }
 
 /// A publish with its offset and index in the batch.
@@ -293,20 +282,47 @@ struct Publishes<'a> {
 struct BatchedPublish<'a> {
     from: usize,
     publish: Publish<'a>,
+    /// The message of a link.
+    shared: Option<&'a SharedMessage>,
     index: u32,
+}
+
+impl BatchedPublish<'_> {
+    /// Returns the body as a queue stores it. `at`: the location of the batch's `commands` if they are logged.
+    #[inline]
+    fn body(&self, commands: &Bytes, at: Option<Location>) -> Body {
+        if let Some(shared) = self.shared {
+            if at.is_none() {
+                return Body::Memory(shared.message().clone());
+            }
+            return Body::Log {
+                location: shared
+                    .location()
+                    .expect("the log stores a message before its links"),
+                shared: true,
+            };
+        }
+        match at.and_then(|at| at.part(self.from as u32, self.publish.len() as u32)) {
+            Some(location) => Body::logged(&self.publish, location),
+            None => Body::Memory(Message::within(commands, self.from, &self.publish)),
+        }
+    }
 }
 
 impl<'a> Iterator for Publishes<'a> {
     type Item = BatchedPublish<'a>;
 
     fn next(&mut self) -> Option<BatchedPublish<'a>> {
-        let (from, index) = (self.from, self.index);
+        let from = self.from;
+        let index = self.index;
         let publish = Publish::decode(&self.commands[from..]).ok()?;
         self.from += publish.len();
         self.index += 1;
+        let shared = publish.link().and_then(|_| self.linked.split_off_first());
         Some(BatchedPublish {
             from,
             publish,
+            shared,
             index,
         })
     }

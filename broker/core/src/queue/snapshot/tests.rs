@@ -47,7 +47,8 @@ fn snapshot(queues: &[(u32, Messages<'_>)]) -> Snapshot {
             redelivered_below,
             settings,
             keys,
-            delays: BTreeMap::new(),
+            delays: LoggedDelays::default(),
+            claimants: LoggedClaimants::default(),
             levels,
             stream,
         }
@@ -106,7 +107,7 @@ fn snapshot_has_the_documented_format() {
     )])
     .encode();
     let million = [0xc0, 0x84, 0x3d];
-    let head = [&[VERSION, 5, 1, 2, 1][..], &million, &[3, 1, 0, 2]].concat();
+    let head = [&[VERSION, 5, 0, 1, 2, 1][..], &million, &[3, 1, 0, 2]].concat();
     let messages = [SKIPS | SEGMENT | OFFSET | LEN, 1, 14, 48, 100, SHARED];
     assert_eq!(bytes, [&head[..], &messages].concat());
 }
@@ -134,7 +135,8 @@ fn consecutive_messages_of_similar_size_take_one_byte() {
             ..QueueSettings::default()
         },
         keys: vec![],
-        delays: BTreeMap::new(),
+        delays: LoggedDelays::default(),
+        claimants: LoggedClaimants::default(),
         levels: store.share(),
         stream: None,
     };
@@ -159,7 +161,7 @@ fn settings_round_trip() {
 #[test]
 fn retry_delays_round_trip() {
     let mut snapshot = sample_snapshot();
-    snapshot.queues[0].delays = BTreeMap::from([(1, 5_000), (9, 4_000), (10, 4_000)]);
+    snapshot.queues[0].delays = LoggedDelays::from_iter([(1, 5_000), (9, 4_000), (10, 4_000)]);
     let bytes = snapshot.encode();
     assert_round_trips(&bytes);
     assert_truncated_are_rejected(&bytes);
@@ -192,41 +194,43 @@ fn invalid_values_are_rejected() {
     let cases: [(&[u8], SnapshotError); 10] = [
         (&[1], SnapshotError::Version(1)),
         (
-            &[VERSION, 0, 1, 0, 16, 0, 0, 0],
+            &[VERSION, 0, 0, 1, 0, 32, 0, 0, 0],
             SnapshotError::Invalid("queue flags"),
         ),
         (
-            &[VERSION, 0, 1, 0, 2, 0, 0, 1, 2, 1, 9],
+            &[VERSION, 0, 0, 1, 0, 2, 0, 0, 1, 2, 1, 9],
             SnapshotError::Invalid("queue settings"),
         ),
         (
-            &[VERSION, 0, 1, 0, 0, 3, 4, 0],
+            &[VERSION, 0, 0, 1, 0, 0, 3, 4, 0],
             SnapshotError::Invalid("sequence number"),
         ),
         (
-            &[VERSION, 0, 1, 0, 0, 1, 0, 1, 0, 1, SKIPS, 1],
+            &[VERSION, 0, 0, 1, 0, 0, 1, 0, 1, 0, 1, SKIPS, 1],
             SnapshotError::Invalid("sequence number"),
         ),
         (
-            &[VERSION, 0, 1, 0, 0, 1, 0, 1, 0, 1, SEGMENT, 1],
+            &[VERSION, 0, 0, 1, 0, 0, 1, 0, 1, 0, 1, SEGMENT, 1],
             SnapshotError::Invalid("location"),
         ),
         (
-            &[VERSION, 0, 1, 0, 0, 1, 0, 1, 0, 1, OVERHEAD, 1],
+            &[VERSION, 0, 0, 1, 0, 0, 1, 0, 1, 0, 1, OVERHEAD, 1],
             SnapshotError::Invalid("location"),
         ),
         (
             &[
-                VERSION, 0, 1, 0, 0, 1, 0, 1, 0, 1, COUNT, 0xff, 0xff, 0xff, 0xff, 0x1f,
+                VERSION, 0, 0, 1, 0, 0, 1, 0, 1, 0, 1, COUNT, 0xff, 0xff, 0xff, 0xff, 0x1f,
             ],
             SnapshotError::Invalid("delivery count"),
         ),
         (
-            &[VERSION, 0, 1, 0, 0, 1, 0, 2, 3, 0, 3, 0],
+            &[VERSION, 0, 0, 1, 0, 0, 1, 0, 2, 3, 0, 3, 0],
             SnapshotError::Invalid("priority"),
         ),
         (
-            &[VERSION, 0, 2, 0, 0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x0f],
+            &[
+                VERSION, 0, 0, 2, 0, 0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x0f,
+            ],
             SnapshotError::Invalid("queue id"),
         ),
     ];
@@ -236,14 +240,14 @@ fn invalid_values_are_rejected() {
     let version_error = std::format!("{}", SnapshotError::Version(1));
     assert_eq!(
         version_error,
-        "snapshot has version 1, this binary reads 3 and 4; run the older warren-broker that wrote it"
+        "snapshot has version 1, this binary reads 5; run the older warren-broker that wrote it"
     );
     // A huge count without data must not allocate memory for it.
     for head in [
         &[VERSION, 0][..],
-        &[VERSION, 0, 1, 0, 0, 5, 0],
-        &[VERSION, 0, 1, 0, 0, 5, 0, 1, 0],
-        &[VERSION, 0, 1, 0, 4, 5, 0],
+        &[VERSION, 0, 0, 1, 0, 0, 5, 0],
+        &[VERSION, 0, 0, 1, 0, 0, 5, 0, 1, 0],
+        &[VERSION, 0, 0, 1, 0, 4, 5, 0],
     ] {
         assert_eq!(
             Shard::restore(&[head, &huge].concat()).err(),

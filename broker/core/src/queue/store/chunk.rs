@@ -5,15 +5,20 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use super::slots::Slots;
+use super::transient::TransientMessages;
 use super::{
     AckMode, Body, Extra, FoundMessage, Held, LoggedMessage, Recipient, StopReason, Transition,
 };
+use crate::command::Message;
 use crate::location::Location;
-use crate::message::Message;
+use crate::queue::paging::Pager;
 use crate::queue::settlement_log::SettlementLog;
 
 /// Slots per chunk, which use 4 to 12 KiB.
 pub(super) const CHUNK_SLOTS: usize = 512;
+
+/// Slots from which a new chunk needs less memory than a copy.
+const COPIED_SLOTS: usize = 16;
 
 /// State of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,12 +48,14 @@ pub(super) const LOGGED: u8 = 1;
 const REDELIVERED: u8 = 1 << 1;
 /// Flag of messages whose publish command has other target queues too.
 pub(super) const SHARED: u8 = 1 << 2;
+/// Flag of transient messages on disk.
+pub(super) const PAGED: u8 = 1 << 3;
 
 /// Slot of a message.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Slot {
-    /// Location of the publish command. For a transient message, `segment` is the index in
-    /// [`Chunk::memory`] and `len` the size.
+    /// Location of the publish command. For a transient message, `len` is its size, and either `segment` its
+    /// index in memory or `offset` its offset in its page.
     pub(super) location: Location,
     /// Sequence number relative to the chunk. A transient message has the number of the next logged
     /// one.
@@ -109,12 +116,12 @@ impl Amount {
         }
     }
 
-    fn add(&mut self, bytes: u32) {
+    pub(super) fn add(&mut self, bytes: u32) {
         self.messages += 1;
         self.bytes += u64::from(bytes);
     }
 
-    fn subtract(&mut self, bytes: u32) {
+    pub(super) fn subtract(&mut self, bytes: u32) {
         self.messages -= 1;
         self.bytes -= u64::from(bytes);
     }
@@ -134,13 +141,10 @@ pub(super) struct Chunk {
     pub(super) ready_bytes: u64,
     /// Sum of [`Extra::overhead`] over all slots, also removed ones.
     overhead: u32,
-    /// Number and size of transient messages.
-    pub(super) in_memory: Amount,
     pub(super) slots: Slots,
     /// Attributes by slot. `None` until a message has attributes.
     pub(super) extras: Option<Arc<Vec<Extra>>>,
-    /// Transient messages in order. `None` after their removal.
-    pub(super) memory: Vec<Option<Message>>,
+    pub(super) transient: TransientMessages,
 }
 
 impl Chunk {
@@ -152,10 +156,9 @@ impl Chunk {
             live: 0,
             ready_bytes: 0,
             overhead: 0,
-            in_memory: Amount::default(),
             slots: Slots::with_capacity(capacity),
             extras: None,
-            memory: Vec::new(),
+            transient: TransientMessages::default(),
         }
     }
 
@@ -166,15 +169,19 @@ impl Chunk {
             Some(Some(extras)) => extras.clear(),
             _ => self.extras = None,
         }
-        self.memory.clear();
+        self.transient.clear();
         self.overhead = 0;
         (self.position, self.sequence) = (position, sequence);
     }
 
     /// Returns true if the chunk has a free slot and can store the sequence number as a difference
     /// of 32 bits.
+    ///
+    /// A chunk that a snapshot shares has no room. One message to thousands of queues would otherwise double their memory.
     pub(super) fn has_room_for(&self, sequence: u64) -> bool {
-        self.slots.len() < CHUNK_SLOTS
+        let len = self.slots.len();
+        len < CHUNK_SLOTS
+            && (len < COPIED_SLOTS || !self.slots.is_shared())
             && sequence
                 .checked_sub(self.sequence)
                 .is_some_and(|distance| distance <= u32::MAX.into())
@@ -191,17 +198,8 @@ impl Chunk {
                 location,
                 shared: false,
             } => (location, LOGGED),
-            Body::Memory(message) => {
-                let location = Location {
-                    segment: self.memory.len() as u32,
-                    offset: 0,
-                    len: message.size() as u32,
-                };
-                self.memory.push(Some(message));
-                self.in_memory
-                    .add(location.len.saturating_sub(extra.overhead));
-                (location, 0)
-            }
+            Body::Memory(message) => (self.transient.push(message, extra.overhead), 0),
+            Body::Paged(_) => unreachable!("a new message is in memory or in the log"),
         };
         if extra != Extra::default() || self.extras.is_some() {
             self.extras_mut().push(extra);
@@ -240,16 +238,30 @@ impl Chunk {
 
     /// Returns the holder token of an unacknowledged message.
     pub(super) fn token_mut(&mut self, index: usize) -> Option<&mut u32> {
-        let slot = self
-            .slots
+        self.slots
             .to_mut()
             .get_mut(index)
-            .filter(|slot| slot.state == State::Held);
-        slot.map(|slot| &mut slot.holder)
+            .filter(|slot| slot.state == State::Held)
+            .map(|slot| &mut slot.holder)
     }
 
     pub(super) fn set_count(&mut self, index: usize, count: u32) {
         self.extras_mut()[index].count = count;
+    }
+
+    /// Returns whether a message expires, and therefore has a later expiry now.
+    pub(super) fn postpone_expiry(&mut self, millis: u64) -> bool {
+        let Some(extras) = &mut self.extras else {
+            return false;
+        };
+        let mut has_changed = false;
+        for extra in Arc::make_mut(extras) {
+            if extra.time_ms != 0 {
+                extra.time_ms = extra.time_ms.saturating_add(millis);
+                has_changed = true;
+            }
+        }
+        has_changed
     }
 
     /// Size of messages that are held or deferred.
@@ -275,8 +287,9 @@ impl Chunk {
             return self.overhead.into();
         }
         let slots = self.slots.iter().enumerate();
-        let live = slots.filter(|(_, slot)| slot.state != State::Removed);
-        live.map(|(index, _)| u64::from(self.extra(index).overhead))
+        slots
+            .filter(|(_, slot)| slot.state != State::Removed)
+            .map(|(index, _)| u64::from(self.extra(index).overhead))
             .sum()
     }
 
@@ -286,8 +299,7 @@ impl Chunk {
             .extras
             .as_ref()
             .map_or(0, |extras| extras.capacity() * size_of::<Extra>());
-        let memory = self.memory.capacity() * size_of::<Option<Message>>();
-        size_of::<Self>() + self.slots.memory_bytes() + extras + memory
+        size_of::<Self>() + self.slots.memory_bytes() + extras + self.transient.memory_bytes()
     }
 
     pub(super) fn end(&self) -> u64 {
@@ -328,10 +340,11 @@ impl Chunk {
             if extra.is_expired(scan.now_ms) && position < scan.batch_start {
                 return Some((position, StopReason::Expired));
             }
-            let Some(ack_mode) = recipient.next(slot.location.len) else {
+            let sequence = self.sequence + u64::from(slot.sequence);
+            let logged = slot.has(LOGGED).then_some((slot.location, sequence));
+            let Some(ack_mode) = recipient.next(slot.location.len, logged) else {
                 return Some((position, StopReason::NoRecipient));
             };
-            let sequence = self.sequence + u64::from(slot.sequence);
             let redelivered =
                 slot.has(REDELIVERED) || slot.has(LOGGED) && sequence < scan.redelivered_below;
             let bytes = slot.location.len.saturating_sub(extra.overhead);
@@ -352,16 +365,12 @@ impl Chunk {
                     shared: slot.has(SHARED),
                 }
             } else {
-                let kept = &mut self.memory[slot.location.segment as usize];
-                let message = if ack_mode == AckMode::Automatic {
-                    self.in_memory.subtract(bytes);
-                    kept.take()
+                let body = if ack_mode == AckMode::Automatic {
+                    self.transient.remove(index, slot, bytes)
                 } else {
-                    kept.clone()
+                    self.transient.get(index, slot)
                 };
-                Body::Memory(
-                    message.expect("the chunk keeps a transient message until it is settled"),
-                )
+                body.expect("the chunk keeps a transient message until it is settled")
             };
             recipient.take(FoundMessage {
                 position,
@@ -387,23 +396,50 @@ impl Chunk {
         Some(self.position + found as u64)
     }
 
+    /// See [`Store::oldest`](super::Store::oldest).
+    pub(super) fn oldest(&self, ignored_holder: u32) -> Option<(u64, Body)> {
+        let position = self.oldest_position(ignored_holder)?;
+        Some((position, self.body((position - self.position) as usize)?))
+    }
+
+    /// Returns the position of the [oldest](Self::oldest) message.
+    pub(super) fn oldest_position(&self, ignored_holder: u32) -> Option<u64> {
+        if self.live == 0 {
+            return None;
+        }
+        let index = self.slots.iter().position(|slot| {
+            slot.state.is_ready() || slot.state == State::Held && slot.holder != ignored_holder
+        })?;
+        Some(self.position + index as u64)
+    }
+
+    /// Returns the position of the first message that is not removed.
+    pub(super) fn first_position(&self) -> Option<u64> {
+        let mut slots = self.slots.iter();
+        let index = slots.position(|slot| slot.state != State::Removed)?;
+        Some(self.position + index as u64)
+    }
+
     /// Indices of ready messages.
     pub(super) fn ready_indices(&self) -> impl Iterator<Item = usize> {
         let end = if self.ready == 0 { 0 } else { self.slots.len() };
         (0..end).filter(|index| {
-            let slot = self.slots.get(*index);
-            slot.is_some_and(|slot| slot.state.is_ready())
+            self.slots
+                .get(*index)
+                .is_some_and(|slot| slot.state.is_ready())
         })
     }
 
-    fn is_ready(&self, index: usize) -> bool {
-        let slot = self.slots.get(index);
-        slot.is_some_and(|slot| slot.state == State::Ready)
+    pub(super) fn is_ready(&self, index: usize) -> bool {
+        self.slots
+            .get(index)
+            .is_some_and(|slot| slot.state == State::Ready)
     }
 
     /// Returns a message without a change of its state.
     pub(super) fn peek(&self, index: usize, redelivered_below: u64) -> Option<FoundMessage> {
-        let (slot, extra) = (self.slots.get(index)?, self.extra(index));
+        let slot = self.slots.get(index)?;
+        let extra = self.extra(index);
         let is_older = slot.has(LOGGED) && self.sequence_of(&slot) < redelivered_below;
         Some(FoundMessage {
             position: self.position + index as u64,
@@ -423,10 +459,7 @@ impl Chunk {
                 shared: slot.has(SHARED),
             });
         }
-        self.memory
-            .get(slot.location.segment as usize)?
-            .clone()
-            .map(Body::Memory)
+        self.transient.get(index, &slot)
     }
 
     /// Changes the state of a message if its state is `from`. Returns the message.
@@ -478,15 +511,10 @@ impl Chunk {
                 location: slot.location,
                 shared: slot.has(SHARED),
             }
+        } else if slot.state == State::Removed {
+            self.transient.remove(index, slot, bytes)?
         } else {
-            let kept = &mut self.memory[slot.location.segment as usize];
-            let message = if slot.state == State::Removed {
-                self.in_memory.subtract(bytes);
-                kept.take()
-            } else {
-                kept.clone()
-            };
-            Body::Memory(message?)
+            self.transient.get(index, slot)?
         };
         let position = self.position + index as u64;
         Some(FoundMessage {
@@ -525,9 +553,8 @@ impl Chunk {
                 settlements.push(self.sequence + u64::from(slot.sequence));
             } else {
                 let overhead = extras.get(index).map_or(0, |extra| extra.overhead);
-                self.in_memory
-                    .subtract(slot.location.len.saturating_sub(overhead));
-                self.memory[slot.location.segment as usize] = None;
+                let bytes = slot.location.len.saturating_sub(overhead);
+                self.transient.remove(index, slot, bytes);
             }
         }
     }
@@ -615,18 +642,22 @@ impl Chunk {
         is_logged.then(|| self.sequence_of(&slot))
     }
 
+    /// Returns the number of slots with smaller sequence numbers.
+    pub(super) fn slots_below(&self, sequence: u64) -> usize {
+        self.slots
+            .partition_point(|slot| self.sequence_of(slot) < sequence)
+    }
+
     /// Returns the slot of a logged message that is not removed.
     pub(super) fn index_of(&self, sequence: u64) -> Option<usize> {
-        let start = self
-            .slots
-            .partition_point(|slot| self.sequence_of(slot) < sequence);
+        let start = self.slots_below(sequence);
         let mut same = (start..self.slots.len()).map_while(|index| {
             let slot = self.slots.get(index)?;
             (self.sequence_of(&slot) == sequence).then_some((index, slot))
         });
         // Transient messages before the logged one have the same sequence number.
-        let found = same.find(|(_, slot)| slot.has(LOGGED) && slot.state != State::Removed);
-        found.map(|(index, _)| index)
+        same.find(|(_, slot)| slot.has(LOGGED) && slot.state != State::Removed)
+            .map(|(index, _)| index)
     }
 
     pub(super) fn set_location(&mut self, sequence: u64, location: Location) {
@@ -639,13 +670,45 @@ impl Chunk {
         }
     }
 
-    /// Transient messages from `position` on.
+    /// Transient messages from `position` on that are in the buffer of their batch.
     pub(super) fn memory_from(&mut self, position: u64) -> impl Iterator<Item = &mut Message> {
         let Range { start, .. } = self.indices(position, u64::MAX);
         let mut slots = (start..self.slots.len()).filter_map(|index| self.slots.get(index));
         let first = slots.find(|slot| !slot.has(LOGGED));
-        let start = first.map_or(self.memory.len(), |slot| slot.location.segment as usize);
-        self.memory[start..].iter_mut().flatten()
+        self.transient.unshared_from(first)
+    }
+
+    /// Pages out the first messages in memory, until they have `bytes` together. Returns false if the pager accepts none.
+    pub(super) fn page_out(&mut self, bytes: u64, pager: &mut dyn Pager) -> bool {
+        let mut indices = Vec::new();
+        let mut messages = Vec::new();
+        let mut size = 0;
+        for (index, slot) in self.slots.iter().enumerate() {
+            if size >= bytes {
+                break;
+            }
+            if !slot.has(LOGGED | PAGED)
+                && slot.state != State::Removed
+                && let Some(Body::Memory(message)) = self.transient.get(index, &slot)
+            {
+                size += message.size() as u64;
+                indices.push(index);
+                messages.push(message);
+            }
+        }
+        let Some(paged) = pager.write(&messages) else {
+            return false;
+        };
+        for (index, paged) in indices.into_iter().zip(paged) {
+            let overhead = self.extra(index).overhead;
+            let slot = &mut self.slots.to_mut()[index];
+            let bytes = slot.location.len.saturating_sub(overhead);
+            self.transient.replace(index, slot, bytes, paged);
+        }
+        if self.slots.len() == CHUNK_SLOTS {
+            self.slots.pack();
+        }
+        true
     }
 }
 

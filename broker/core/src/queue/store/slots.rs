@@ -60,6 +60,12 @@ impl Slots {
             + packed.map_or(0, |packed| size_of_val(&*packed.slots))
     }
 
+    /// Returns true if a change would have to copy the slots, because a snapshot has them.
+    #[inline]
+    pub(super) fn is_shared(&self) -> bool {
+        Arc::strong_count(&self.open) > 1
+    }
+
     pub(super) fn get(&self, index: usize) -> Option<Slot> {
         match &self.packed {
             Some(packed) => packed.get(index),
@@ -108,24 +114,34 @@ impl Slots {
     }
 }
 
+impl PackedSlot {
+    /// Returns `None` if the slot is not ready, differs from the `first` one in a shared field, or has too large numbers.
+    fn new(slot: &Slot, first: &Slot) -> Option<Self> {
+        let is_alike = slot.state == State::Ready
+            && slot.flags == first.flags
+            && slot.location.segment == first.location.segment;
+        if !is_alike {
+            return None;
+        }
+        Some(Self {
+            offset: slot.location.offset,
+            len: slot.location.len.try_into().ok()?,
+            sequence: slot.sequence.try_into().ok()?,
+        })
+    }
+}
+
 impl PackedSlots {
     /// Returns `None` if the slots differ too much, or if there are none.
     fn new(slots: &[Slot]) -> Option<Self> {
         let first = slots.first()?;
-        let pack = |slot: &Slot| {
-            let is_alike = slot.state == State::Ready
-                && slot.flags == first.flags
-                && slot.location.segment == first.location.segment;
-            is_alike.then_some(PackedSlot {
-                offset: slot.location.offset,
-                len: slot.location.len.try_into().ok()?,
-                sequence: slot.sequence.try_into().ok()?,
-            })
-        };
         Some(Self {
             segment: first.location.segment,
             flags: first.flags,
-            slots: slots.iter().map(pack).collect::<Option<_>>()?,
+            slots: slots
+                .iter()
+                .map(|slot| PackedSlot::new(slot, first))
+                .collect::<Option<_>>()?,
         })
     }
 

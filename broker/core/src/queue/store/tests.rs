@@ -49,7 +49,7 @@ fn push_memory(store: &mut PriorityStore, count: u8) -> usize {
             body_len: 1,
             attributes: Attributes::default(),
         }
-        .encode([QueueId(1)].into_iter(), &mut commands);
+        .encode([1, 2, 3].map(QueueId).into_iter(), &mut commands);
         commands.push(number);
     }
     let commands = Bytes::from(commands);
@@ -69,7 +69,7 @@ struct CountedRecipient {
 }
 
 impl Recipient for CountedRecipient {
-    fn next(&mut self, _: u32) -> Option<AckMode> {
+    fn next(&mut self, _: u32, _: Option<(Location, u64)>) -> Option<AckMode> {
         (self.found.len() < self.count).then_some(self.ack_mode)
     }
 
@@ -494,13 +494,13 @@ fn few_remaining_messages_release_the_buffer_of_their_batch() {
                     message.as_bytes().as_ptr(),
                     message.body().to_vec(),
                 ),
-                Body::Log { .. } => panic!("the message is transient"),
+                Body::Log { .. } | Body::Paged(_) => panic!("the message is in memory"),
             })
             .collect()
     };
     let before = kept(&mut store);
     settle(&mut store, before[0].0, 5, Settlement::Requeue);
-    store.end_batch(Some(pinned));
+    store.end_batch(Some(pinned), 0);
     let after = kept(&mut store);
     assert!(
         before
@@ -526,6 +526,18 @@ fn many_remaining_messages_are_not_copied() {
             .collect::<Vec<_>>()
     };
     let before = message(&mut store);
-    store.end_batch(Some(commands));
+    store.end_batch(Some(commands), 0);
     assert_eq!(message(&mut store), before);
+}
+
+#[test]
+fn new_message_does_not_copy_the_slots_of_a_snapshot() {
+    let mut store = PriorityStore::default();
+    push_logged(&mut store, 256);
+    let (before, snapshot) = (store.memory_bytes(), store.share());
+    push_logged(&mut store, 1);
+    let added = store.memory_bytes() - before;
+    assert!(added < 1_000, "{added} bytes");
+    assert_eq!(snapshot[0].1.logged().count(), 256);
+    assert_eq!(take(&mut store, 300, AckMode::Automatic).len(), 257);
 }

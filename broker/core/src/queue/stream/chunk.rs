@@ -50,7 +50,8 @@ impl Chunk {
             records: Arc::new(records.to_vec()),
             ..Self::new(offset)
         };
-        let (mut rest, mut base) = (records, DeltaBase::default());
+        let mut rest = records;
+        let mut base = DeltaBase::default();
         for _ in 0..count {
             let record = base.decode(&mut rest)?;
             chunk.add(&record);
@@ -89,15 +90,26 @@ impl Chunk {
 
     /// Messages with their offsets.
     pub(super) fn messages(&self) -> impl Iterator<Item = (u64, Record)> + '_ {
-        let (mut rest, mut base) = (&self.records[..], DeltaBase::default());
+        let mut rest = &self.records[..];
+        let mut base = DeltaBase::default();
         (self.offset..self.end()).map_while(move |offset| Some((offset, base.decode(&mut rest)?)))
+    }
+
+    /// Returns a chunk with the messages from `offset` on, and the base for its next record.
+    pub(super) fn starting_at(&self, offset: u64) -> (Self, DeltaBase) {
+        let mut rest = Self::new(offset);
+        let mut base = DeltaBase::default();
+        for (_, record) in self.messages().skip_while(|(found, _)| *found < offset) {
+            rest.push(&record, &mut base);
+        }
+        (rest, base)
     }
 
     /// Updates the locations of messages that compaction has moved. `moved` is ascending by offset.
     /// Returns the base for the next record.
     pub(super) fn set_location(&mut self, moved: &[(u64, Location)]) -> DeltaBase {
-        let (mut records, mut base) =
-            (Vec::with_capacity(self.records.len()), DeltaBase::default());
+        let mut records = Vec::with_capacity(self.records.len());
+        let mut base = DeltaBase::default();
         for (offset, record) in self.messages() {
             let moved = moved
                 .binary_search_by_key(&offset, |(offset, _)| *offset)

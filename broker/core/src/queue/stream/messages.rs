@@ -17,7 +17,7 @@ const CHUNKS_PER_LIMIT: u64 = 8;
 /// Retention limits of a stream.
 #[derive(Debug, Clone, Copy, Default)]
 pub(in crate::queue) struct Retention {
-    /// Maximum size in the log in bytes. The newest chunk stays even if it exceeds the limit.
+    /// Maximum size in the log in bytes. The newest message stays even if it exceeds the limit.
     pub(in crate::queue) max_bytes: Option<u64>,
     /// Maximum age of messages in milliseconds.
     pub(in crate::queue) max_age: Option<u64>,
@@ -30,14 +30,14 @@ pub(in crate::queue) struct Messages {
     chunks: VecDeque<Chunk>,
     /// Number of dropped chunks. The number of a chunk is this value plus its index in `chunks`.
     dropped_chunks: u64,
-    /// Offset of the oldest message. It may be inside the first chunk.
+    /// Offset of the oldest message.
     first_offset: u64,
     next_offset: u64,
     /// Size of all chunks in the log, in bytes.
     bytes: u64,
     /// Fields of the newest message, which the next record is encoded relative to.
     end: DeltaBase,
-    /// Number of times that compaction changed the records of a chunk. Each change invalidates the
+    /// Number of times that the records of a chunk were written again. Each change invalidates the
     /// cursors of readers.
     rewrites: u32,
 }
@@ -110,8 +110,10 @@ impl Messages {
     /// Messages with their offsets, from `offset` on.
     pub(in crate::queue) fn starting_at(&self, offset: u64) -> impl Iterator<Item = (u64, Record)> {
         let index = self.chunks.partition_point(|chunk| chunk.end() <= offset);
-        let messages = self.chunks.range(index..).flat_map(Chunk::messages);
-        messages.skip_while(move |(found, _)| *found < offset)
+        self.chunks
+            .range(index..)
+            .flat_map(Chunk::messages)
+            .skip_while(move |(found, _)| *found < offset)
     }
 
     /// Shares the messages with a snapshot.
@@ -161,12 +163,45 @@ impl Messages {
         }) {
             self.drop_first();
         }
+        if let Some(max_bytes) = retention.max_bytes {
+            self.shorten_newest_chunk(max_bytes);
+        }
         if self.first_offset > from {
             settlements.push_range(SequenceRange {
                 first: from,
                 len: self.first_offset - from,
             });
         }
+    }
+
+    /// Drops messages of the only chunk if it exceeds `max_bytes`, as it can after the limit was lowered.
+    fn shorten_newest_chunk(&mut self, max_bytes: u64) {
+        if self.bytes <= max_bytes {
+            return;
+        }
+        let mut bytes = self.bytes;
+        let mut first = self.first_offset;
+        for (offset, record) in self.starting_at(first) {
+            if bytes <= max_bytes || offset + 1 == self.next_offset {
+                break;
+            }
+            bytes -= u64::from(record.location.len);
+            first = offset + 1;
+        }
+        self.drop_before(first);
+    }
+
+    /// Drops all messages, adds them to `settlements`, and returns their number. Offsets continue.
+    pub(in crate::queue) fn purge(&mut self, settlements: &mut SettlementLog) -> u64 {
+        let range = SequenceRange {
+            first: self.first_offset,
+            len: self.len(),
+        };
+        if range.len > 0 {
+            self.drop_before(self.next_offset);
+            settlements.push_range(range);
+        }
+        range.len
     }
 
     /// Returns the time at which the oldest chunk exceeds the maximum age.
@@ -176,11 +211,26 @@ impl Messages {
 
     /// Drops all messages before the end of `range`.
     pub(in crate::queue) fn forget(&mut self, range: SequenceRange) {
-        let end = range.first.saturating_add(range.len).min(self.next_offset);
+        self.drop_before(range.first.saturating_add(range.len).min(self.next_offset));
+    }
+
+    /// Drops the messages before the offset `end`.
+    fn drop_before(&mut self, end: u64) {
         while self.chunks.front().is_some_and(|first| first.end() <= end) {
             self.drop_first();
         }
         self.first_offset = self.first_offset.max(end);
+        if let Some(first) = self.chunks.front_mut()
+            && first.offset < end
+        {
+            let (rest, base) = first.starting_at(end);
+            self.bytes -= first.bytes - rest.bytes;
+            *first = rest;
+            if self.chunks.len() == 1 {
+                self.end = base;
+            }
+            self.rewrites = self.rewrites.wrapping_add(1);
+        }
     }
 
     fn drop_first(&mut self) {

@@ -1,20 +1,25 @@
 //! Read positions of stream consumers.
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::chunk::Chunk;
 use super::filter::Filter;
 use super::messages::Messages;
 use super::record::{DeltaBase, Record};
-use crate::limits::{STREAM_CONSUMERS, STREAM_SCAN};
+use crate::limits::{READ_AHEAD_SCAN, STREAM_CONSUMERS, STREAM_SCAN};
+use crate::location::Location;
+use crate::queue::dispatch::MessageSource;
+use crate::queue::read_ahead::ReadAhead;
 use crate::queue::{PositionRange, StreamSubscription};
+use crate::spare_capacity::SpareCapacity;
 
 /// Lower bits of a position, which contain the number of the delivery. The higher bits contain the
 /// number of the consumer.
 ///
-/// If a new consumer reuses the number of a previous one, the delivery numbers continue. Late
-/// settlements of the previous consumer then do not affect the new one.
+/// The delivery numbers of a new consumer begin above those of all previous ones. Late settlements of a previous consumer with
+/// the same number then do not affect the new one.
 const DELIVERY_BITS: u32 = 48;
 const DELIVERIES: u64 = 1 << DELIVERY_BITS;
 const _: () = assert!(STREAM_CONSUMERS as u64 <= 1 << (u64::BITS - DELIVERY_BITS));
@@ -39,6 +44,7 @@ pub(super) struct Reader {
     next_delivery: u64,
     /// Set while the reader is in [`Readers::at_end`] or [`Readers::paused`].
     is_listed: bool,
+    read_ahead: ReadAhead,
 }
 
 /// Location of a message in the chunks of a stream.
@@ -59,7 +65,9 @@ struct Cursor {
 /// Readers of a stream, by the numbers of their consumers.
 #[derive(Debug, Default)]
 pub(in crate::queue) struct Readers {
-    readers: Vec<Reader>,
+    readers: BTreeMap<u32, Box<Reader>>,
+    /// Number of deliveries to all readers so far.
+    deliveries: u64,
     /// Offset of the next message at the last [`Self::wake`].
     woken_at: u64,
     /// Readers that have read all messages.
@@ -78,17 +86,58 @@ impl Readers {
         messages: &Messages,
         now_ms: u64,
     ) {
-        let index = number as usize;
-        while self.readers.len() <= index {
-            self.readers.push(Reader::default());
-        }
-        let reader = &mut self.readers[index];
+        let reader = self.readers.entry(number).or_default();
         reader.cursor = Cursor {
             offset: messages.offset_of(subscription.from, now_ms),
             ..Cursor::default()
         };
         reader.filter = Filter::of(subscription).map(Box::new);
-        reader.first_delivery = reader.next_delivery;
+        reader.first_delivery = self.deliveries;
+        reader.next_delivery = self.deliveries;
+        reader.read_ahead = ReadAhead::default();
+    }
+
+    /// Removes the readers of former consumers, if they are more than the `count` present ones, for which `exists` returns true.
+    pub(in crate::queue) fn remove_former(&mut self, count: usize, exists: impl Fn(u32) -> bool) {
+        if self.readers.len() <= 2 * count {
+            return;
+        }
+        self.readers.retain(|number, _| exists(*number));
+        for list in [&mut self.at_end, &mut self.paused] {
+            list.retain(|number| exists(*number));
+            list.release_spare();
+        }
+    }
+
+    /// Returns whether a consumer reads its messages from the disk.
+    pub(in crate::queue) fn is_cold(&self, number: u32) -> bool {
+        self.readers
+            .get(&number)
+            .is_some_and(|reader| reader.read_ahead.is_cold())
+    }
+
+    /// Requests the next messages of a consumer from the disk, if its last read calls for that.
+    pub(in crate::queue) fn read_ahead(
+        &mut self,
+        number: u32,
+        messages: &Messages,
+        source: &mut MessageSource<'_>,
+    ) {
+        let Some(reader) = self.readers.get_mut(&number) else {
+            return;
+        };
+        let filter = reader.filter.as_deref();
+        let offset = reader.cursor.offset.max(messages.first_offset());
+        let upcoming = move || {
+            messages
+                .starting_at(offset)
+                .take(READ_AHEAD_SCAN)
+                .filter(move |(_, record)| filter.is_none_or(|it| it.matches(record.value)))
+                .map(|(_, record)| record.location)
+        };
+        reader
+            .read_ahead
+            .advance(&mut source.reads, source.bodies, upcoming);
     }
 
     /// Returns the next message for a consumer if `accepts` returns true for its size in bytes. If
@@ -97,9 +146,9 @@ impl Readers {
         &mut self,
         number: u32,
         messages: &Messages,
-        accepts: impl FnOnce(u32) -> bool,
+        accepts: impl FnOnce(Location) -> bool,
     ) -> Option<StreamRead> {
-        let reader = self.readers.get_mut(number as usize)?;
+        let reader = self.readers.get_mut(&number)?;
         for _ in 0..STREAM_SCAN {
             let Some((chunk, is_last)) = reader.cursor.find(messages) else {
                 reader.wait(number, &mut self.at_end);
@@ -107,10 +156,11 @@ impl Readers {
             };
             let before = reader.cursor.clone();
             if let Some((offset, record)) = reader.next(chunk, is_last) {
-                if !accepts(record.location.len) {
+                if !accepts(record.location) {
                     reader.cursor = before;
                     return None;
                 }
+                self.deliveries += 1;
                 return Some(StreamRead {
                     position: reader.next_position(number),
                     offset,
@@ -127,7 +177,9 @@ impl Readers {
         if self.woken_at != messages.next_offset() {
             self.woken_at = messages.next_offset();
             for number in self.at_end.drain(..) {
-                self.readers[number as usize].is_listed = false;
+                self.readers
+                    .entry(number)
+                    .and_modify(|reader| reader.is_listed = false);
                 rejoin(number);
             }
         }
@@ -135,8 +187,9 @@ impl Readers {
 
     /// Returns the offset at which a consumer continues. Retention can have dropped this message.
     pub(in crate::queue) fn next_offset(&self, number: u32) -> u64 {
-        let reader = self.readers.get(number as usize);
-        reader.map_or(0, |reader| reader.cursor.offset)
+        self.readers
+            .get(&number)
+            .map_or(0, |reader| reader.cursor.offset)
     }
 
     /// Returns true if scans are paused until [`Self::resume`].
@@ -147,7 +200,9 @@ impl Readers {
     /// Calls `rejoin` for the consumers whose scans were paused.
     pub(in crate::queue) fn resume(&mut self, mut rejoin: impl FnMut(u32)) {
         for number in self.paused.drain(..) {
-            self.readers[number as usize].is_listed = false;
+            self.readers
+                .entry(number)
+                .and_modify(|reader| reader.is_listed = false);
             rejoin(number);
         }
     }
@@ -156,7 +211,7 @@ impl Readers {
     /// consumer with the same number do not count.
     pub(in crate::queue) fn settled(&self, range: PositionRange) -> Option<(u32, u32)> {
         let number = (range.first >> DELIVERY_BITS) as u32;
-        let reader = self.readers.get(number as usize)?;
+        let reader = self.readers.get(&number)?;
         let first = range.first % DELIVERIES;
         let end = first.saturating_add(range.len).min(reader.next_delivery);
         let count = end.checked_sub(first.max(reader.first_delivery))?;
@@ -215,9 +270,10 @@ impl Cursor {
 
     /// Returns the current chunk if the cursor is still valid.
     fn known<'a>(&self, messages: &'a Messages) -> Option<(&'a Chunk, bool)> {
-        let known =
-            self.rewrites == Some(messages.rewrites()) && self.offset >= messages.first_offset();
-        messages.chunk(self.chunk).filter(|_| known)
+        if self.rewrites != Some(messages.rewrites()) || self.offset < messages.first_offset() {
+            return None;
+        }
+        messages.chunk(self.chunk)
     }
 
     /// Finds the chunk and the record of the current offset.

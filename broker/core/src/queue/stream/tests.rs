@@ -274,7 +274,7 @@ fn settlement_frees_prefetch_only_for_the_reader_of_the_message() {
         assert_eq!(
             stream.readers.settled(PositionRange {
                 first: delivered[2],
-                len: 3
+                len: again[2] - delivered[2]
             }),
             Some((number, 2))
         );
@@ -291,7 +291,7 @@ fn settlement_frees_prefetch_only_for_the_reader_of_the_message() {
             first: 1 << 48,
             len: 1
         }),
-        Some((1, 0))
+        None
     );
     assert_eq!(
         stream

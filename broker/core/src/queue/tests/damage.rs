@@ -1,6 +1,7 @@
 //! Messages whose bytes have changed in the log.
 
 use super::*;
+use crate::location::Location;
 
 /// A queue with the messages "a", "b" and "c" after a restart. The second one is damaged.
 fn damaged_queue(settings: QueueSettings) -> World {
@@ -98,6 +99,65 @@ fn readers_of_a_stream_skip_a_damaged_message() {
     assert_eq!(world.damaged, 1);
 }
 
+fn delivered_bodies(world: &mut World) -> Vec<String> {
+    let deliveries = world.take_deliveries().into_iter();
+    deliveries.map(|(_, body, _)| body).collect()
+}
+
+/// Restores the message that [`damaged_queue`] has changed, and lets time pass.
+fn repair(world: &mut World) {
+    world.log.damage("cbbb");
+    world.tick(NOW + 60_000);
+    assert_eq!(world.damaged, 0);
+}
+
+#[test]
+fn queues_and_streams_wait_for_a_message_that_another_node_may_have() {
+    for (kind, no_ack) in [
+        (QueueKind::Classic, true),
+        (QueueKind::Quorum, false),
+        (QueueKind::Stream, false),
+    ] {
+        let mut world = damaged_queue(QueueSettings { kind, ..logged() });
+        world.log.awaits_repair = true;
+        let from_first = StreamSubscription {
+            from: StreamOffset::First,
+            ..StreamSubscription::default()
+        };
+        world.handle(ShardInput::Subscribe {
+            queue: QUEUE,
+            consumer: consumer(1),
+            subscription: Subscription {
+                stream: (kind == QueueKind::Stream).then_some(from_first),
+                no_ack,
+                prefetch_count: 10,
+                ..Subscription::default()
+            },
+        });
+        world.commit();
+        assert_eq!(delivered_bodies(&mut world), ["aaaa"], "{kind:?}");
+        repair(&mut world);
+        assert_eq!(delivered_bodies(&mut world), ["bbbb", "cccc"], "{kind:?}");
+    }
+}
+
+#[test]
+fn dead_letter_waits_for_its_repair() {
+    let settings = QueueSettings {
+        message_ttl: Some(1_000),
+        dead_lettering: DeadLettering::AtLeastOnce,
+        ..logged()
+    };
+    let mut world = damaged_queue(settings);
+    world.log.awaits_repair = true;
+    world.tick(NOW + 2_000);
+    assert_eq!(world.take_dead_letters().len(), 2);
+    repair(&mut world);
+    let dead_letters = world.take_dead_letters();
+    let bodies: Vec<_> = dead_letters.iter().map(|(_, body, _)| body).collect();
+    assert_eq!(bodies, ["bbbb"]);
+}
+
 #[test]
 fn damaged_messages_are_removed_before_their_delivery() {
     let mut world = damaged_queue(logged());
@@ -172,7 +232,7 @@ fn damaged_entry_costs_only_its_damaged_message() {
         if is_damaged {
             let at = entry.windows(4).position(|bytes| bytes == b"bbbb");
             // The lengths of the message are lost, too.
-            entry[at.expect("the message") - 20..][..22].fill(0xa5);
+            entry[at.expect("the message") - 15..][..17].fill(0xa5);
         }
         is_damaged
     });
@@ -195,4 +255,61 @@ fn settlements_after_a_restart_do_not_remove_other_messages() {
     after.commit();
     let mut damaged = replayed_without(&after, lost);
     assert_eq!(damaged.drain_bodies(), ["bbbb", "cccc"]);
+}
+
+/// Returns the locations of all logged messages, in log order.
+fn locations(world: &World) -> Vec<Location> {
+    let snapshot = world.shard.snapshot();
+    let records = snapshot.live_records(&snapshot.live().into_keys().collect());
+    records.iter().map(|record| record.location).collect()
+}
+
+/// A queue with the messages "a", "b" and "c" after a restart. The disk has a copy of "a" at the place of "b".
+fn misdirected_queue(settings: QueueSettings) -> World {
+    let mut world = World::with(settings);
+    world.publish_bodies(&["aaaa", "bbbb", "cccc"]);
+    let at = locations(&world);
+    world.log.misdirect(at[0], at[1]);
+    world.restored()
+}
+
+#[test]
+fn other_message_at_the_place_of_a_message_is_damage() {
+    for settings in [logged(), quorum()] {
+        let mut world = misdirected_queue(settings);
+        assert_eq!(world.drain_bodies(), ["aaaa", "cccc"]);
+        assert_eq!(world.damaged, 1);
+    }
+}
+
+#[test]
+fn compaction_does_not_make_a_misdirected_message_valid() {
+    let mut world = misdirected_queue(logged());
+    let records = world.shard.snapshot().live_records(&(0..9).collect());
+    let (at, payload) = world.log.compact(&records);
+    assert_eq!(world.shard.apply_compaction(at, &payload), Ok(()));
+    assert!(locations(&world).iter().all(|to| to.segment == at.segment));
+    assert_eq!(world.drain_bodies(), ["aaaa", "cccc"]);
+    assert_eq!(world.damaged, 1);
+}
+
+#[test]
+fn replay_of_a_damaged_entry_skips_a_misdirected_message() {
+    let world = misdirected_queue(logged());
+    let last = world.log.len() - 1;
+    let mut after = replayed(&world, |number, _| number == last);
+    assert_eq!(after.ready(), 2);
+    assert_eq!(after.drain_bodies(), ["aaaa", "cccc"]);
+}
+
+#[test]
+fn messages_of_a_damaged_entry_keep_their_expiry_times() {
+    let mut world = World::with(logged());
+    world.publish_with(&[("aaaa", with_expiration(100))]);
+    let last = world.log.len() - 1;
+    let mut after = replayed(&world, |number, _| number == last);
+    after.tick(NOW + 99);
+    assert_eq!(after.ready(), 1);
+    after.tick(NOW + 100);
+    assert_eq!(after.ready(), 0);
 }

@@ -566,3 +566,15 @@ fn rejected_publishes_do_not_count_towards_max_length() {
     world.publish_bodies(&["a", "b"]);
     assert_eq!(world.take_confirms(), [(false, 1, 1), (true, 2, 1)]);
 }
+
+#[test]
+fn expired_messages_beyond_the_share_of_their_queue_stay_in_it() {
+    let mut world = World::with(QueueSettings {
+        dead_lettering: DeadLettering::AtLeastOnce,
+        ..quorum()
+    });
+    world.shard.set_waiting_dead_letters(100);
+    world.publish_with(&vec![("x", with_expiration(10)); 1_000]);
+    world.tick(NOW + 10);
+    assert_eq!(world.ready(), 900 - DEAD_LETTERS_IN_FLIGHT as u64);
+}

@@ -43,6 +43,30 @@ fn higher_prefetch_limit_resumes_deliveries() {
 }
 
 #[test]
+fn paused_consumer_is_skipped_until_it_resumes() {
+    let mut world = World::with_queue(false, false);
+    let (queue, key) = (QUEUE, consumer(1));
+    world.subscribe(key, false, 0);
+    world.handle(ShardInput::PauseConsumer {
+        queue,
+        consumer: key,
+    });
+    world.handle(ShardInput::Publish(publish(&["a", "b"], false)));
+    world.subscribe(consumer(2), false, 1);
+    assert_eq!(world.take_deliveries(), [(2, "a".into(), false)]);
+    world.events.clear();
+    world.handle(ShardInput::ResumeConsumer {
+        queue,
+        consumer: key,
+    });
+    let events: Vec<_> = world.events.iter().map(|(_, event)| event).collect();
+    assert!(matches!(
+        events[..],
+        [Event::Deliver(..), Event::ConsumerResumed(_)]
+    ));
+}
+
+#[test]
 fn requeued_messages_return_to_their_position_flagged_redelivered() {
     let mut world = World::with_queue(false, false);
     world.subscribe(consumer(1), false, 2);
@@ -83,7 +107,7 @@ fn clients_that_do_not_read_leave_room_for_others() {
     let mut world = World::with_queue(false, false);
     let message = "x".repeat(10 << 10);
     (0..2_000).for_each(|_| world.handle(ShardInput::Publish(publish(&[&message], false))));
-    world.shard.set_delivery_room(ROOM, ROOM);
+    world.shard.set_delivery_room(ROOM);
     let bytes_of = |world: &mut World, number| -> usize {
         world.subscribe(consumer(number), true, 0);
         let deliveries = world.take_deliveries();
@@ -109,13 +133,13 @@ fn clients_that_do_not_read_leave_room_for_others() {
 
 #[test]
 fn large_messages_wait_while_others_are_on_their_way() {
-    const LIMIT: u64 = 4 << 20;
+    const LIMIT: u32 = 8 << 20;
     let message = "x".repeat(6 << 20);
     for logged in [false, true] {
         let mut world = World::with_queue(logged, false);
         world.handle(ShardInput::Publish(publish(&[&message, &message], logged)));
         world.commit();
-        world.shard.set_delivery_room(LIMIT, LIMIT);
+        world.log.free_memory = Some(LIMIT);
         world.subscribe(consumer(1), true, 0);
         world.subscribe(consumer(2), true, 0);
         world.commit();
@@ -123,12 +147,40 @@ fn large_messages_wait_while_others_are_on_their_way() {
         let retry_at = world.shard.next_deadline().expect("a message waits");
         world.tick(retry_at);
         assert_eq!(world.take_deliveries().len(), 0, "the first is not sent");
-        world.shard.set_delivery_room(LIMIT, LIMIT);
+        world.log.free_memory = Some(LIMIT);
         let retry_at = world.shard.next_deadline().expect("a message waits");
         world.tick(retry_at);
         assert_eq!(world.take_deliveries().len(), 1);
         assert_eq!(world.shard.next_deadline(), None);
     }
+}
+
+#[test]
+fn get_of_a_large_message_waits_for_memory_while_its_connection_lasts() {
+    let message = "x".repeat(1 << 20);
+    let mut world = World::with_queue(false, false);
+    world.handle(ShardInput::Publish(publish(&[&message], false)));
+    world.log.free_memory = Some(0);
+    world.events.clear();
+    for connection in [1, 2] {
+        world.handle(ShardInput::Get {
+            queue: QUEUE,
+            holder: consumer(connection),
+            no_ack: true,
+        });
+    }
+    world.tick(world.shard.next_deadline().expect("the requests wait"));
+    assert_eq!(world.events, []);
+
+    world.handle(detach(1));
+    world.events.clear();
+    world.log.free_memory = None;
+    world.tick(world.shard.next_deadline().expect("a request waits"));
+    assert!(matches!(
+        world.events[..],
+        [(ConnectionId(2), Event::Got(Some(_)))]
+    ));
+    assert_eq!(world.shard.next_deadline(), None);
 }
 
 #[test]
@@ -242,4 +294,30 @@ fn large_message_is_cached_for_its_first_delivery_only() {
         1,
         "only the second delivery reads the log"
     );
+}
+
+/// Returns a shard that has one message in its cache, and the bytes of that message.
+fn with_cached_message() -> (World, Bytes) {
+    let mut world = World::with_queue(true, false);
+    let batch = publish(&["a"], true);
+    let commands = batch.commands.clone();
+    world.handle(ShardInput::Publish(batch));
+    world.commit();
+    assert!(!commands.is_unique());
+    (world, commands)
+}
+
+#[test]
+fn cache_keeps_no_message_of_a_deleted_queue() {
+    let (mut world, commands) = with_cached_message();
+    world.handle(delete_queue(DeleteConditions::default(), 1));
+    assert!(commands.is_unique());
+}
+
+#[test]
+fn memory_alarm_empties_the_cache() {
+    let (mut world, commands) = with_cached_message();
+    world.shard.set_memory_alarm(true);
+    assert!(commands.is_unique());
+    assert_eq!(world.drain_bodies(), ["a"]);
 }

@@ -1,17 +1,74 @@
 //! Connections that are drained.
 
+use alloc::sync::Arc;
+use std::sync::LazyLock;
+
 use super::*;
 
+/// The scope of a drain with one queue.
+#[derive(Debug)]
+struct Only(QueueId);
+
+impl DrainScope for Only {
+    fn contains(&self, queue: QueueId) -> bool {
+        self.0 == queue
+    }
+}
+
+fn only(queue: QueueId) -> Arc<dyn DrainScope> {
+    Arc::new(Only(queue))
+}
+
 fn drain(world: &mut World, connection: u64, drained: bool) -> u64 {
+    static SCOPE: LazyLock<Arc<dyn DrainScope>> = LazyLock::new(|| only(QUEUE));
+    drain_in(world, connection, &SCOPE, drained)
+}
+
+fn drain_in(world: &mut World, connection: u64, scope: &Arc<dyn DrainScope>, drained: bool) -> u64 {
     let mut out = ShardOutput::default();
-    let held = world.shard.drain(
-        &[ConnectionId(connection)],
-        drained,
-        &mut world.log,
-        &mut out,
-    );
+    let connections = [ConnectionId(connection)];
+    let held = world
+        .shard
+        .drain(&connections, scope, drained, &mut world.log, &mut out);
     world.collect(out);
     held
+}
+
+#[test]
+fn drain_neither_stops_nor_counts_other_queues() {
+    let mut world = queue_with(QueueSettings::default());
+    let other = only(QueueId(2));
+    drain_in(&mut world, 1, &other, true);
+    join(&mut world, 1, 0, 5);
+    assert_eq!(publish_and_find_consumer(&mut world), 1);
+    assert_eq!(drain_in(&mut world, 1, &other, true), 0);
+    assert_eq!(publish_and_find_consumer(&mut world), 1);
+}
+
+#[test]
+fn client_is_not_idle_while_the_queue_waits_for_a_claim() {
+    let mut world = World::with(logged());
+    world.publish_bodies(&["job"]);
+    world.join_claimant(1, 1);
+    let mut world = world.restarted();
+    world.tick(NOW);
+    assert_eq!(drain(&mut world, 2, true), 1);
+    world.tick(NOW + crate::limits::CLAIM_TIMEOUT_MILLIS);
+    assert_eq!(drain(&mut world, 2, true), 0);
+}
+
+#[test]
+fn deliveries_resume_after_the_last_of_several_drains() {
+    let mut world = queue_with(QueueSettings::default());
+    join(&mut world, 1, 0, 5);
+    let scopes = [only(QUEUE), only(QUEUE)];
+    for scope in &scopes {
+        drain_in(&mut world, 1, scope, true);
+    }
+    drain_in(&mut world, 1, &scopes[0], false);
+    assert_eq!(publish_and_find_consumer(&mut world), 0);
+    drain_in(&mut world, 1, &scopes[1], false);
+    assert_eq!(world.take_deliveries()[0].0, 1);
 }
 
 #[test]

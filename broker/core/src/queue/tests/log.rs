@@ -189,7 +189,7 @@ fn waiting_bytes_counts_commands_that_wait_for_the_log() {
     world.settle(&[0], Settlement::Ack);
     world.settle(&[1], Settlement::Ack);
     world.handle(ShardInput::Publish(publish(&["d"], false)));
-    assert_eq!(world.shard.waiting_bytes(), 21 + 2 * 5 + 21);
+    assert_eq!(world.shard.waiting_bytes(), 23 + 2 * 5 + 13);
     world.commit();
     assert_eq!(world.shard.waiting_bytes(), 0);
 }
@@ -200,17 +200,7 @@ fn compaction_ignores_settled_messages_and_deleted_queues() {
     world.handle(ShardInput::Publish(publish(&["a", "b"], true)));
     world.commit();
     let live_records = world.shard.snapshot().live_records(&(0..9).collect());
-    let bytes: Vec<Bytes> = live_records
-        .iter()
-        .map(|record| world.log.bytes(record.location))
-        .collect();
-    let mut payload = vec![];
-    let moved = live_records
-        .iter()
-        .zip(&bytes)
-        .map(|(record, bytes)| (&record.references[..], &bytes[..]));
-    crate::command::encode_compaction(moved, &mut payload);
-    let at = world.log.append(&[Bytes::from(payload.clone())]);
+    let (at, payload) = world.log.compact(&live_records);
     world.handle(ShardInput::Get {
         queue: QUEUE,
         holder: consumer(1),
@@ -222,7 +212,10 @@ fn compaction_ignores_settled_messages_and_deleted_queues() {
         .apply_compaction(at, &payload)
         .expect("the encoding is valid");
     let live = world.shard.snapshot().live();
-    assert!(live.into_iter().eq([(at.segment, bytes[1].len() as u64)]));
+    assert!(
+        live.into_iter()
+            .eq([(at.segment, live_records[1].location.len.into())])
+    );
     world.handle(delete_queue(DeleteConditions::default(), 1));
     world
         .shard

@@ -145,3 +145,18 @@ fn expiration_survives_a_restart() {
         assert_eq!(world.drain_bodies(), ["long", "forever"]);
     }
 }
+
+#[test]
+fn postponed_expiry_outlasts_a_restart() {
+    let mut world = World::with(logged());
+    world.publish_with(&[("a", with_expiration(50)), ("b", no_attributes())]);
+    world.commit();
+    let mut world = world.restarted();
+    world.shard.postpone_expiry(1_000);
+    world.commit();
+    for world in world.after_restarts() {
+        let messages = world.shard.stored_messages(QUEUE);
+        let deadlines: Vec<_> = messages.map(|message| message.deadline_ms).collect();
+        assert_eq!(deadlines, [Some(NOW + 1_050), None]);
+    }
+}

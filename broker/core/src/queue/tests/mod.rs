@@ -1,6 +1,8 @@
 //! A queue in a shard without sockets, on a log in memory.
 
 mod ack_timeout;
+mod claims;
+mod compaction;
 mod consumers;
 mod damage;
 mod dead_letters;
@@ -10,14 +12,22 @@ mod delivery;
 mod delivery_limit;
 mod drain;
 mod flow_control;
+mod head_timestamp;
 mod lifecycle;
+mod links;
 mod log;
 mod max_length;
+mod memory_use;
 mod message_ttl;
 mod ordering;
+mod ordering_changes;
+mod ordering_dead_letters;
+mod ordering_keys;
+mod paging;
 mod peek;
 mod priorities;
 mod publish_once;
+mod read_ahead;
 mod statistics;
 mod streams;
 
@@ -27,11 +37,14 @@ use std::format;
 use std::string::String;
 
 use bytes::Bytes;
+use warren_amqp::BasicProperties;
+use warren_amqp::content::encode_header_payload;
 
 use super::*;
-use crate::command::{Attributes, PublishHead, add_checksum};
+use crate::body_reader::BodyReader;
+use crate::command::{Attributes, Link, PublishHead, add_checksum};
 use crate::fake_log::FakeLog;
-use crate::location::{BodyReader, Location};
+use crate::location::Location;
 use crate::{ChannelKey, ConnectionId};
 
 pub(super) const QUEUE: QueueId = QueueId(1);
@@ -65,6 +78,26 @@ pub(super) fn delayed() -> QueueSettings {
     }
 }
 
+/// A publish to `queue` of a link to the message with this `body`, which the log has `stored`.
+fn link(queue: QueueId, stored: Location, body: &str, attributes: Attributes<'_>) -> ShardInput {
+    let link = Link {
+        stored,
+        body_len: body.len() as u32,
+        attributes,
+    };
+    let mut commands = Vec::new();
+    link.encode([queue].into_iter(), &mut commands);
+    ShardInput::Publish(PublishBatch {
+        logged: true,
+        commands: Bytes::from(commands),
+        linked: Vec::new(),
+        queue_bytes: 0,
+        count: 1,
+        receipts: vec![],
+        copies: Vec::new(),
+    })
+}
+
 /// A publish of each message, with its attributes, to all of `queues`.
 fn batch(queues: &[QueueId], messages: &[(&str, Attributes<'_>)], logged: bool) -> PublishBatch {
     let mut commands = Vec::new();
@@ -95,8 +128,11 @@ fn batch(queues: &[QueueId], messages: &[(&str, Attributes<'_>)], logged: bool) 
     PublishBatch {
         logged,
         commands: Bytes::from(commands),
+        linked: Vec::new(),
+        queue_bytes: 0,
         count: len as u32,
         receipts,
+        copies: Vec::new(),
     }
 }
 
@@ -112,6 +148,7 @@ pub(super) fn consumer(connection: u64) -> ConsumerKey {
 pub(super) fn publish(bodies: &[&str], logged: bool) -> PublishBatch {
     let mut commands = Vec::new();
     for body in bodies {
+        let start = commands.len();
         PublishHead {
             exchange_len: 0,
             routing_key_len: 0,
@@ -121,6 +158,9 @@ pub(super) fn publish(bodies: &[&str], logged: bool) -> PublishBatch {
         }
         .encode([QUEUE].into_iter(), &mut commands);
         commands.extend_from_slice(body.as_bytes());
+        if logged {
+            add_checksum(&mut commands, start);
+        }
     }
     let receipts = vec![Receipt {
         connection: ConnectionId(9),
@@ -132,8 +172,11 @@ pub(super) fn publish(bodies: &[&str], logged: bool) -> PublishBatch {
     PublishBatch {
         logged,
         commands: Bytes::from(commands),
+        linked: Vec::new(),
+        queue_bytes: 0,
         count: bodies.len() as u32,
         receipts,
+        copies: Vec::new(),
     }
 }
 
@@ -209,10 +252,10 @@ impl World {
 
     /// Appends one entry to the log and commits it. Returns false if no command waits for the log.
     pub(super) fn commit_one(&mut self) -> bool {
-        let Some(slices) = self.shard.take_entry(0) else {
+        let Some(entry) = self.shard.take_entry(0) else {
             return false;
         };
-        let at = self.log.append(&slices);
+        let at = self.log.append(&entry);
         let mut out = ShardOutput::default();
         self.shard.committed(at, &mut self.log, &mut out);
         self.collect(out);
@@ -299,12 +342,13 @@ impl World {
             return stream
                 .readers
                 .settled(range)
-                .map_or(unknown, |(number, _)| queue.consumers.channel_of(number));
+                .and_then(|(number, _)| queue.consumers.channel_of(number))
+                .unwrap_or(unknown);
         }
         match queue.store.held_in(range).next().map(|held| held.holder) {
             None => unknown,
             Some(HELD_BY_ROUTER) => ChannelKey::NODE,
-            Some(token) => queue.consumers.channel_of(token),
+            Some(token) => queue.consumers.channel_of(token).unwrap_or(unknown),
         }
     }
 
@@ -361,6 +405,40 @@ impl World {
     pub(super) fn publish_with(&mut self, messages: &[(&str, Attributes<'_>)]) {
         let logged = self.shard.queues[&QUEUE].settings.logged;
         self.handle(ShardInput::Publish(batch(&[QUEUE], messages, logged)));
+        self.commit();
+    }
+
+    /// Publishes a message with a content header, and commits. Its routing key is the first byte of `body`.
+    fn publish_properties(&mut self, properties: &BasicProperties<'_>, body: &str, logged: bool) {
+        let mut header = Vec::new();
+        encode_header_payload(body.len() as u64, properties, &mut header);
+        let mut commands = Vec::new();
+        PublishHead {
+            exchange_len: 0,
+            routing_key_len: 1,
+            header_len: header.len() as u32,
+            body_len: body.len() as u32,
+            attributes: Attributes {
+                priority: properties.priority,
+                ..Attributes::default()
+            },
+        }
+        .encode([QUEUE].into_iter(), &mut commands);
+        commands.extend_from_slice(&body.as_bytes()[..1]);
+        commands.extend_from_slice(&header);
+        commands.extend_from_slice(body.as_bytes());
+        if logged {
+            add_checksum(&mut commands, 0);
+        }
+        self.handle(ShardInput::Publish(PublishBatch {
+            logged,
+            commands: Bytes::from(commands),
+            linked: Vec::new(),
+            queue_bytes: 0,
+            count: 1,
+            receipts: vec![],
+            copies: Vec::new(),
+        }));
         self.commit();
     }
 

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn ordered(settings: QueueSettings) -> QueueSettings {
+pub(super) fn ordered(settings: QueueSettings) -> QueueSettings {
     QueueSettings {
         ordering_key: Some(OrderingKey::ROUTING_KEY),
         ..settings
@@ -14,7 +14,7 @@ fn ordered(settings: QueueSettings) -> QueueSettings {
 }
 
 /// Publishes bodies like `a1`, whose first letter is the routing key.
-fn publish_keyed(world: &mut World, bodies: &[impl AsRef<str>]) {
+pub(super) fn publish_keyed(world: &mut World, bodies: &[impl AsRef<str>]) {
     let logged = world.shard.queues[&QUEUE].settings.logged;
     let mut commands = Vec::new();
     for body in bodies {
@@ -36,13 +36,16 @@ fn publish_keyed(world: &mut World, bodies: &[impl AsRef<str>]) {
     world.handle(ShardInput::Publish(PublishBatch {
         logged,
         commands: Bytes::from(commands),
+        linked: Vec::new(),
+        queue_bytes: 0,
         count: bodies.len() as u32,
         receipts: vec![],
+        copies: Vec::new(),
     }));
     world.commit();
 }
 
-fn bodies(world: &mut World) -> Vec<String> {
+pub(super) fn bodies(world: &mut World) -> Vec<String> {
     let delivered = world.take_deliveries().into_iter();
     delivered.map(|(_, body, _)| body).collect()
 }
@@ -227,12 +230,34 @@ fn few_messages_wait_behind_keys_during_a_memory_alarm() {
     world.subscribe(consumer(1), false, 2);
     (1..100).for_each(|second| world.tick(NOW + second * 1_000));
     assert_eq!(bodies(&mut world), ["a0"]);
-    assert_eq!(behind_keys(&world), crate::limits::BEHIND_KEYS_DURING_ALARM);
+    // The busy key is an entry, too.
+    assert_eq!(
+        behind_keys(&world) + 1,
+        crate::limits::KEY_ENTRIES_DURING_ALARM
+    );
     world.settle(&[0], Settlement::Ack);
     assert_eq!(bodies(&mut world), ["a1"], "the busy key continues");
     world.shard.set_memory_alarm(false);
     (100..200).for_each(|second| world.tick(NOW + second * 1_000));
     assert_eq!(bodies(&mut world), ["b"]);
+}
+
+#[test]
+fn queues_share_the_key_entries_of_a_memory_alarm() {
+    use crate::limits::KEY_ENTRIES_DURING_ALARM;
+    let mut world = with_long_backlog();
+    for other in 1..4 {
+        world.handle(ShardInput::Create {
+            queue: QueueId(QUEUE.0 + other),
+            settings: QueueSettings::default(),
+        });
+    }
+    world.shard.set_memory_alarm(true);
+    world.shard.memory_use.key_entries += KEY_ENTRIES_DURING_ALARM;
+    world.subscribe(consumer(1), false, 2);
+    (1..100).for_each(|second| world.tick(NOW + second * 1_000));
+    assert_eq!(bodies(&mut world), ["a0"]);
+    assert_eq!(behind_keys(&world) + 1, KEY_ENTRIES_DURING_ALARM / 4);
 }
 
 #[test]

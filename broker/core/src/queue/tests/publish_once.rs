@@ -153,17 +153,7 @@ fn compaction_does_not_repeat_publishes() {
     world.publish_with(&[("a", numbered(1)), ("b", numbered(2))]);
     let snapshot = world.shard.snapshot();
     let records = snapshot.live_records(&snapshot.live().into_keys().collect());
-    let publishes: Vec<Bytes> = records
-        .iter()
-        .map(|record| world.log.bytes(record.location))
-        .collect();
-    let moved = records.iter().zip(&publishes);
-    let mut payload = vec![];
-    crate::command::encode_compaction(
-        moved.map(|(record, publish)| (&record.references[..], &publish[..])),
-        &mut payload,
-    );
-    let at = world.log.append(&[Bytes::from(payload.clone())]);
+    let (at, payload) = world.log.compact(&records);
     let compacted = world.shard.apply_compaction(at, &payload);
     assert_eq!(compacted, Ok(()));
     assert_eq!(world.drain_bodies(), ["a", "b"]);

@@ -445,3 +445,65 @@ fn time_without_settlements_starts_with_the_first_delivery_and_after_each_settle
     world.settle(&[1, 2, 3], Settlement::Ack);
     assert_eq!(since(&mut world), None);
 }
+
+#[test]
+fn only_the_first_settlement_after_an_idle_time_is_timed() {
+    let mut world = World::with_queue(true, false);
+    world.subscribe(consumer(1), false, 0);
+    put(&mut world, &["a", "b"], false);
+    world.tick(NOW + 5);
+    world.settle(&[0], Settlement::Ack);
+    world.tick(NOW + 9_000);
+    world.settle(&[1], Settlement::Ack);
+    let first = statistics(&mut world).first_settlements;
+    assert_eq!((first.immediate, first.later), (1, 0));
+    put(&mut world, &["c"], false);
+    world.tick(NOW + 10_000);
+    world.settle(&[2], Settlement::Ack);
+    let first = statistics(&mut world).first_settlements;
+    assert_eq!((first.immediate, first.later), (1, 1));
+}
+
+fn oldest_age_ms(world: &mut World) -> Option<u64> {
+    statistics(world).oldest.map(|oldest| oldest.age_ms)
+}
+
+#[test]
+fn oldest_message_ages_until_it_is_acknowledged() {
+    let mut world = World::with(quorum());
+    assert_eq!(oldest_age_ms(&mut world), None);
+    world.publish_bodies(&["a"]);
+    world.tick(NOW + 4_000);
+    world.publish_bodies(&["b"]);
+    world.subscribe(consumer(1), false, 0);
+    world.tick(NOW + 9_000);
+    world.settle(&[0], Settlement::Requeue);
+    assert_eq!(oldest_age_ms(&mut world), Some(9_000));
+    world.settle(&[0], Settlement::Ack);
+    assert_eq!(oldest_age_ms(&mut world), Some(5_000));
+    world.settle(&[1], Settlement::Ack);
+    assert_eq!(oldest_age_ms(&mut world), None);
+}
+
+#[test]
+fn oldest_message_can_have_any_priority() {
+    let mut world = World::with(quorum());
+    world.publish_with(&[("low", with_priority(1))]);
+    world.tick(NOW + 100);
+    world.publish_with(&[("high", with_priority(9))]);
+    world.tick(NOW + 5_000);
+    assert_eq!(oldest_age_ms(&mut world), Some(5_000));
+}
+
+#[test]
+fn age_of_restored_messages_counts_from_the_restart() {
+    let mut world = World::with(logged());
+    world.publish_bodies(&["a"]);
+    for mut world in world.after_restarts() {
+        world.tick(NOW + 60_000);
+        world.tick(NOW + 62_000);
+        world.publish_bodies(&["b"]);
+        world.tick(NOW + 63_000);
+        assert_eq!(oldest_age_ms(&mut world), Some(3_000));
+    }
+}

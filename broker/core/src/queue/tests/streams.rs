@@ -1,7 +1,6 @@
 //! Streams in a shard: consumers, retention, the log, snapshots.
 
 use super::*;
-use crate::command::encode_compaction;
 use crate::limits::STREAM_CONSUMERS;
 use alloc::collections::BTreeSet;
 use std::string::ToString;
@@ -23,6 +22,7 @@ fn batch(messages: &[(&str, &str)]) -> PublishBatch {
             filter,
             ..Attributes::default()
         };
+        let start = commands.len();
         PublishHead {
             exchange_len: 0,
             routing_key_len: 0,
@@ -32,12 +32,16 @@ fn batch(messages: &[(&str, &str)]) -> PublishBatch {
         }
         .encode([QUEUE].into_iter(), &mut commands);
         commands.extend_from_slice(body.as_bytes());
+        add_checksum(&mut commands, start);
     }
     PublishBatch {
         logged: true,
         commands: Bytes::from(commands),
+        linked: Vec::new(),
+        queue_bytes: 0,
         count: messages.len() as u32,
         receipts: vec![],
+        copies: Vec::new(),
     }
 }
 
@@ -48,7 +52,7 @@ impl World {
         self.commit();
     }
 
-    fn read_stream(
+    pub(super) fn read_stream(
         &mut self,
         connection: u64,
         from: StreamOffset,
@@ -462,7 +466,7 @@ fn compacted_stream_messages_are_read_at_their_new_location() {
     world.append(&["c"]);
     let snapshot = world.shard.snapshot();
     let live = snapshot.live();
-    assert_eq!(live.values().sum::<u64>(), 3 * 21);
+    assert_eq!(live.values().sum::<u64>(), 3 * 23);
     let segments: BTreeSet<u32> = live.keys().copied().collect();
     let live_records = snapshot.live_records(&segments);
     assert_eq!(live_records.len(), 3);
@@ -471,25 +475,14 @@ fn compacted_stream_messages_are_read_at_their_new_location() {
         .map(|record| record.references[0].sequence)
         .collect();
     assert_eq!(sequences, [0, 1, 2]);
-    let bytes: Vec<Bytes> = live_records
-        .iter()
-        .map(|record| world.log.bytes(record.location))
-        .collect();
-    let moved = live_records
-        .iter()
-        .zip(&bytes)
-        .take(2)
-        .map(|(record, bytes)| (&record.references[..], &bytes[..]));
-    let mut payload = vec![];
-    encode_compaction(moved.collect::<Vec<_>>().into_iter(), &mut payload);
-    let at = world.log.append(&[Bytes::from(payload.clone())]);
+    let (at, payload) = world.log.compact(&live_records[..2]);
     world
         .shard
         .apply_compaction(at, &payload)
         .expect("a compaction entry");
     assert_eq!(
         world.shard.snapshot().live().get(&at.segment),
-        Some(&(2 * 21))
+        Some(&(2 * 23))
     );
     world.read_stream(1, StreamOffset::First, 10, &[]);
     assert_eq!(world.take_bodies_of(1), ["a", "b", "c"]);

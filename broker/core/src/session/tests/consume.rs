@@ -189,6 +189,34 @@ fn messages_of_a_cancelled_consumer_stay_with_its_channel() {
 }
 
 #[test]
+fn cancelled_consumers_count_as_memory_while_they_hold_messages() {
+    let mut broker = with_queue();
+    for _ in 0..100 {
+        broker.publish(ME, "q", "a");
+        broker.consume(ME, "q", "t");
+        broker.call(ME, 1, cancel("t"));
+    }
+    assert!(broker.session(ME).unacked_memory_bytes() > 100 * 800);
+    broker.send(ME, 1, ack(100, true));
+    assert!(broker.session(ME).unacked_memory_bytes() < 100 * 100);
+}
+
+#[test]
+fn each_queue_of_basic_get_counts_as_memory_once() {
+    let mut broker = with_queue();
+    let names: Vec<_> = (0..10).map(|number| format!("q{number}")).collect();
+    for name in &names {
+        broker.queue(ME, name);
+    }
+    for name in names.iter().cycle().take(100) {
+        broker.publish(ME, name, "a");
+        broker.get(ME, name);
+    }
+    let bytes = broker.session(ME).unacked_memory_bytes();
+    assert!((10 * 850..20 * 850).contains(&bytes), "{bytes}");
+}
+
+#[test]
 fn cancel_is_answered_for_its_own_consumer() {
     let mut broker = with_queue();
     broker.consume(ME, "q", "stays");

@@ -82,7 +82,7 @@ fn start_announces_capabilities_and_product() {
             .and_then(|value| value.as_str())
     };
     assert_eq!(text("product"), Some("RabbitMQ"));
-    assert!(text("version").unwrap().starts_with("4.3."));
+    assert!(text("version").unwrap().starts_with("3.13."));
     let capabilities = start
         .server_properties
         .get("capabilities")

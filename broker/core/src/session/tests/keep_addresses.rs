@@ -61,6 +61,41 @@ fn message_of_a_stream_arrives_once() {
 }
 
 #[test]
+fn message_that_may_have_been_delivered_before_its_move_is_flagged() {
+    let marked = TableBuilder::build(|table| {
+        table.put("x-redelivered", true);
+    });
+    for (out_of_band, headers, expected) in [
+        ("warren-keep-addresses", None, false),
+        ("warren-keep-addresses", Some(Table::new(&marked)), true),
+        ("warren-keep-addresses;redelivered", None, true),
+        // An application may copy the headers of a message to a new one.
+        ("", Some(Table::new(&marked)), false),
+    ] {
+        for properties in [persistent(), BasicProperties::default()] {
+            let mut broker = TestBroker::new();
+            let mover = broker.connect();
+            let scopes = "tag:impersonator configure:*/* write:*/*/* read:*/*/*";
+            broker.log_in_by_token(mover, "mover", 100_000, scopes);
+            let open = channel::Open { out_of_band };
+            broker.call(mover, 1, ToServer::ChannelOpen(open));
+            broker.queue(mover, "moved");
+            let properties = BasicProperties {
+                headers,
+                ..properties
+            };
+            broker.publish_with(mover, to_queue("moved"), &properties, "body");
+            broker.send(ME, 1, get("moved", true));
+            let received = broker.received(ME);
+            let ToClient::BasicGetOk(message) = received[0].method() else {
+                panic!("{received:?} is no message");
+            };
+            assert_eq!(message.redelivered, expected, "{out_of_band}");
+        }
+    }
+}
+
+#[test]
 fn malformed_id_is_502() {
     let mut broker = TestBroker::new();
     let open = channel::Open {

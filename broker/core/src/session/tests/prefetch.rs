@@ -3,10 +3,14 @@
 use std::vec;
 use std::vec::Vec;
 
-use warren_amqp::{Table, TableBuilder, ToClient, ToServer, basic, queue};
+use warren_amqp::{ToClient, ToServer, basic};
 
 use super::test_broker::*;
+use crate::limits::FULL_CHANNEL_MILLIS;
 use crate::queue::{Event, Settlement, ShardInput};
+
+/// Duration of a job in milliseconds after which a full channel is paused.
+const LONG_JOB: u64 = 2 * FULL_CHANNEL_MILLIS;
 
 fn qos(prefetch_count: u16, global: bool) -> ToServer<'static> {
     ToServer::BasicQos(basic::Qos {
@@ -50,6 +54,18 @@ fn global_prefetch_is_shared_by_the_channel() {
     assert_eq!(delivered(&mut broker), 2);
     broker.send(ME, 1, ack(0, true));
     assert_eq!(delivered(&mut broker), 1);
+}
+
+#[test]
+fn deferred_deliveries_return_to_their_queue_and_keep_their_order() {
+    let mut broker = with_global_prefetch(3);
+    assert_eq!(broker.consume(ME, "q", "a").len(), 3);
+    assert_eq!(broker.consume(ME, "r", "b").len(), 0);
+    assert!(broker.session(ME).deferred_bytes() > 0);
+    broker.return_deferred(ME);
+    assert_eq!(broker.settled(), [(Settlement::Return, 3)]);
+    broker.send(ME, 1, ack(0, true));
+    assert_eq!(bodies(&messages(&broker.received(ME))), ["1", "2", "3"]);
 }
 
 #[test]
@@ -117,48 +133,132 @@ fn unsent_messages_are_returned_when_the_consumer_ends() {
 }
 
 #[test]
-fn recalled_messages_are_returned_and_credit_follows_later() {
+fn busy_channel_leaves_its_other_queues_to_other_consumers() {
+    let mut broker = with_global_prefetch(1);
+    broker.consume(ME, "q", "a");
+    broker.consume(ME, "r", "b");
+    broker.pass_millis(ME, LONG_JOB);
+    let taken = broker.consume(OTHER, "r", "c");
+    assert_eq!(bodies(&taken), ["1", "2", "3"]);
+    assert!(taken.iter().all(|message| !message.redelivered));
+    broker.publish_all(OTHER, "r", &["4", "5"]);
+    assert_eq!(bodies(&messages(&broker.received(OTHER))), ["4", "5"]);
+    assert_eq!(
+        broker.next_deadline(ME),
+        None,
+        "a paused channel needs no checks"
+    );
+}
+
+#[test]
+fn channel_that_keeps_acknowledging_is_not_paused() {
     let mut broker = with_global_prefetch(1);
     broker.consume(ME, "q", "a");
     broker.consume(ME, "r", "b");
     broker.take_shard_inputs();
-    let grants = |broker: &mut TestBroker| {
-        let told = broker.take_shard_inputs().into_iter();
-        let grants = told.filter_map(|input| match input {
-            ShardInput::GrantCredit {
-                consumer, messages, ..
-            } => Some((consumer, messages)),
-            _ => None,
-        });
-        grants.collect::<Vec<_>>()
-    };
-    let key = broker.key(ME, 2);
-    broker.handle_event(ME, "r", Event::Recalled(key));
-    assert_eq!(
-        (delivered(&mut broker), broker.settled()),
-        (0, vec![(Settlement::Return, 1)])
-    );
-    broker.call(ME, 1, cancel("a"));
-    // The queue delivers the returned message again, which reaches the limit.
-    broker.send(ME, 1, ack(1, false));
-    assert_eq!((delivered(&mut broker), grants(&mut broker)), (1, vec![]));
-    broker.send(ME, 1, ack(2, false));
-    assert_eq!(grants(&mut broker), [(key, 2)]);
-    broker.handle_event(ME, "r", Event::Recalled(broker.key(ME, 77)));
-    assert_eq!(broker.settled(), [], "the consumer has ended");
+    for _ in 0..5 {
+        broker.pass_millis(ME, FULL_CHANNEL_MILLIS - 1);
+        broker.send(ME, 1, ack(0, true));
+    }
+    let is_pause = |input: &ShardInput| matches!(input, ShardInput::PauseConsumer { .. });
+    assert!(!broker.take_shard_inputs().iter().any(is_pause));
 }
 
 #[test]
-fn recall_with_free_prefetch_grants_credit_immediately() {
-    let mut broker = with_global_prefetch(2);
+fn queues_of_a_busy_channel_take_turns() {
+    for limit in [1, 2] {
+        let mut broker = TestBroker::new();
+        broker.call(ME, 1, qos(limit, true));
+        for queue in ["q", "empty", "r", "s"] {
+            broker.queue(ME, queue);
+            broker.consume(ME, queue, queue);
+        }
+        for queue in ["q", "r", "s"] {
+            broker.publish_all(OTHER, queue, &[queue; 6]);
+        }
+        assert_eq!(delivered(&mut broker), usize::from(limit));
+        let mut order = Vec::new();
+        for tag in 1..=6 {
+            broker.pass_millis(ME, LONG_JOB);
+            broker.send(ME, 1, ack(tag, false));
+            order.extend(messages(&broker.received(ME)));
+        }
+        assert_eq!(bodies(&order), ["r", "s", "q", "r", "s", "q"]);
+    }
+}
+
+/// A channel with a limit of `limit` that consumes the queues `q`, `r` and `s`, each with 40 messages.
+fn with_three_queues(limit: u16) -> TestBroker {
+    let mut broker = TestBroker::new();
+    broker.call(ME, 1, qos(limit, true));
+    for queue in ["q", "r", "s"] {
+        broker.queue(ME, queue);
+        broker.consume(ME, queue, queue);
+    }
+    for queue in ["q", "r", "s"] {
+        broker.publish_all(OTHER, queue, &[queue; 40]);
+    }
+    assert_eq!(delivered(&mut broker), usize::from(limit));
+    broker
+}
+
+#[test]
+fn short_jobs_after_a_pause_come_from_all_queues() {
+    let mut broker = with_three_queues(2);
+    broker.pass_millis(ME, LONG_JOB);
+    let mut received = Vec::new();
+    for tag in 1..=24 {
+        broker.send(ME, 1, ack(tag, false));
+        broker.pass_millis(ME, FULL_CHANNEL_MILLIS / 5);
+        received.extend(messages(&broker.received(ME)));
+    }
+    for queue in ["q", "r", "s"] {
+        assert!(bodies(&received).contains(&queue), "{queue}");
+    }
+}
+
+#[test]
+fn deferred_messages_do_not_wait_behind_many_short_jobs() {
+    let mut broker = with_three_queues(20);
+    assert_eq!(broker.consume(OTHER, "s", "idle").len(), 20);
+    for tag in 1..=4 {
+        broker.pass_millis(ME, FULL_CHANNEL_MILLIS - 1);
+        broker.send(ME, 1, ack(tag, false));
+    }
+    assert_eq!(messages(&broker.received(OTHER)).len(), 20);
+}
+
+#[test]
+fn higher_limit_resumes_paused_consumers() {
+    let mut broker = with_global_prefetch(1);
     broker.consume(ME, "q", "a");
-    broker.send(ME, 1, ack(0, true));
-    assert_eq!(delivered(&mut broker), 1);
+    broker.consume(ME, "r", "b");
+    broker.pass_millis(ME, LONG_JOB);
+    broker.send(ME, 1, qos(6, true));
+    assert_eq!(delivered(&mut broker), 5);
+}
+
+#[test]
+fn cancelled_consumer_does_not_keep_the_others_paused() {
+    let mut broker = with_global_prefetch(1);
+    broker.consume(ME, "q", "a");
+    broker.consume(ME, "r", "b");
+    broker.pass_millis(ME, LONG_JOB);
+    broker.call(ME, 1, cancel("a"));
+    broker.send(ME, 1, ack(1, false));
+    assert_eq!(bodies(&messages(&broker.received(ME))), ["1"]);
+}
+
+#[test]
+fn delivery_that_crosses_a_pause_returns_to_its_queue() {
+    let mut broker = with_global_prefetch(1);
+    broker.consume(ME, "q", "a");
+    broker.consume(ME, "r", "b");
+    broker.pass_millis(ME, LONG_JOB);
     broker.take_shard_inputs();
-    let key = broker.key(ME, 1);
-    broker.handle_event(ME, "q", Event::Recalled(key));
-    let granted = |input: &ShardInput| matches!(input, ShardInput::GrantCredit { consumer, .. } if *consumer == key);
-    assert!(broker.take_shard_inputs().iter().any(granted));
+    let late = Event::Deliver(broker.key(ME, 2), broker.delivery("r"));
+    broker.handle_event(ME, "r", late);
+    assert_eq!(broker.settled(), [(Settlement::Return, 1)]);
 }
 
 #[test]
@@ -235,44 +335,4 @@ fn basic_get_does_not_use_global_prefetch() {
     broker.get(ME, "r");
     broker.send(ME, 1, ack(2, false));
     assert_eq!(delivered(&mut broker), 1);
-}
-
-#[test]
-fn ack_timeout_of_unsent_messages_is_paused() {
-    for (kind, timed) in [("quorum", true), ("classic", false)] {
-        let mut broker = TestBroker::new();
-        let arguments = TableBuilder::build(|table| _ = table.put("x-queue-type", kind));
-        for queue in ["q", "r"] {
-            let arguments = Table::new(&arguments);
-            let declare = queue::Declare {
-                durable: true,
-                arguments,
-                ..declare(queue)
-            };
-            broker.call(ME, 1, ToServer::QueueDeclare(declare));
-            broker.publish_all(OTHER, queue, &["1", "2"]);
-        }
-        broker.call(ME, 1, qos(1, true));
-        broker.consume(ME, "q", "a");
-        broker.consume(ME, "r", "b");
-        let queue = broker.record("r").id;
-        let asides = |broker: &mut TestBroker| {
-            let told = broker.take_shard_inputs().into_iter();
-            let asides = told.filter(
-                |input| matches!(input, ShardInput::SetAckTimer { queue: of, .. } if *of == queue),
-            );
-            asides
-                .map(|input| match input {
-                    ShardInput::SetAckTimer { consumer, sent, .. } => (consumer, sent),
-                    other => panic!("{other:?}"),
-                })
-                .collect::<Vec<_>>()
-        };
-        let key = broker.key(ME, 2);
-        let expected = |sent| if timed { vec![(key, sent)] } else { vec![] };
-        assert_eq!(asides(&mut broker), expected(false), "{kind}");
-        broker.send(ME, 1, ack(1, false));
-        assert_eq!(bodies(&messages(&broker.received(ME))), ["1"]);
-        assert_eq!(asides(&mut broker), expected(true), "{kind}");
-    }
 }

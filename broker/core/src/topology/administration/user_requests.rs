@@ -53,15 +53,13 @@ impl Topology {
         if !self.has_had_users() {
             let tags = [String::from("administrator")];
             changes.push(self.put_user(name, Some(password), None, &tags)?);
-            let all =
-                || Pattern::of_permission(".*").map_err(|error| invalid_pattern(".*", &error));
             for vhost in self.vhosts() {
                 let record = PermissionsRecord {
                     user: Arc::from(name),
                     vhost: Arc::clone(vhost.name()),
-                    configure: all()?,
-                    write: all()?,
-                    read: all()?,
+                    configure: permission_pattern(".*")?,
+                    write: permission_pattern(".*")?,
+                    read: permission_pattern(".*")?,
                 };
                 changes.push(AdministrationChange::PutPermissions(Arc::new(record)));
             }
@@ -116,10 +114,9 @@ impl Topology {
             .get(&user)
             .is_some_and(|user| user.permissions.contains_key(&vhost));
         self.check_permission_limit(known)?;
-        let pattern = |text: &String| {
-            Pattern::of_permission(text).map_err(|error| invalid_pattern(text, &error))
-        };
-        let (configure, write, read) = (pattern(configure)?, pattern(write)?, pattern(read)?);
+        let configure = permission_pattern(configure)?;
+        let write = permission_pattern(write)?;
+        let read = permission_pattern(read)?;
         let record = PermissionsRecord {
             user,
             vhost,
@@ -138,7 +135,8 @@ impl Topology {
         [write, read]: [&String; 2],
     ) -> Result<AdministrationChange, Exception> {
         let user = Arc::clone(&self.require_user(user)?.name);
-        let (vhost, exchange): (_, Arc<str>) = (Arc::clone(vhost.name()), Arc::from(exchange));
+        let vhost = Arc::clone(vhost.name());
+        let exchange: Arc<str> = Arc::from(exchange);
         check_name("exchange", &exchange)?;
         let key = (Arc::clone(&vhost), Arc::clone(&exchange));
         self.check_permission_limit(
@@ -199,9 +197,14 @@ fn check_hash(user: &str, hash: &PasswordHash) -> Result<(), Exception> {
     if hash.bytes.len() == expected {
         return Ok(());
     }
-    let (found, algorithm) = (hash.bytes.len(), hash.algorithm.name());
+    let found = hash.bytes.len();
+    let algorithm = hash.algorithm.name();
     let text = format!(
         "password hash of user '{user}' has {found} bytes instead of {expected} for {algorithm}"
     );
     Err(precondition(text))
+}
+
+fn permission_pattern(text: &str) -> Result<Pattern, Exception> {
+    Pattern::of_permission(text).map_err(|error| invalid_pattern(text, &error))
 }

@@ -6,8 +6,9 @@ use alloc::string::{String, ToString};
 use warren_amqp::Value;
 
 use super::super::headers::same_value;
-use super::{lookup, precondition, shown};
+use super::{lookup, precondition};
 use crate::Exception;
+use crate::value_text::shown;
 
 /// Checks that a property is unchanged. `of` is the queue or exchange in error texts.
 pub(in super::super) fn check_property<T: PartialEq + ToString>(

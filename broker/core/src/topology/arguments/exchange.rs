@@ -14,8 +14,9 @@ use warren_amqp::Value;
 
 use super::super::hash::HashInput;
 use super::super::records::{DELAYED_TYPE, ExchangeKind};
-use super::{check_same, check_size, lookup, precondition, printable, wrong_type};
+use super::{check_same, check_size, lookup, precondition, wrong_type};
 use crate::Exception;
+use crate::value_text::printable;
 
 /// Checks the arguments of a new exchange. `exchange` is its name in error texts.
 pub(in super::super) fn check(
@@ -36,10 +37,8 @@ pub(in super::super) fn check(
 }
 
 fn check_hash(exchange: &str, arguments: &[u8]) -> Result<(), Exception> {
-    let (header, property) = (
-        lookup(arguments, "hash-header"),
-        lookup(arguments, "hash-property"),
-    );
+    let header = lookup(arguments, "hash-header");
+    let property = lookup(arguments, "hash-property");
     for (name, value) in [("hash-header", header), ("hash-property", property)] {
         if let Some(value) = value.filter(|value| value.as_str().is_none()) {
             return Err(wrong_type(value, name, exchange));

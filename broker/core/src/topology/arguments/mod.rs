@@ -2,9 +2,8 @@
 //!
 //! Unknown arguments are stored and returned by the management API, but never compared.
 
-use alloc::borrow::Cow;
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -30,7 +29,8 @@ pub(super) fn check_size(of: &str, arguments: &[u8]) -> Result<(), Exception> {
     if arguments.len() <= limits::ARGUMENTS_BYTES {
         return Ok(());
     }
-    let (size, limit) = (arguments.len(), limits::ARGUMENTS_BYTES);
+    let size = arguments.len();
+    let limit = limits::ARGUMENTS_BYTES;
     Err(precondition(format!(
         "arguments of {of} are {size} bytes, more than {limit}"
     )))
@@ -74,32 +74,4 @@ pub(super) fn wrong_type(value: Value<'_>, name: &str, of: &str) -> Exception {
         "invalid type '{}' for arg '{name}' in {of}",
         value.type_name()
     ))
-}
-
-/// Formats a value for error texts.
-pub(crate) fn shown(value: Value<'_>) -> String {
-    match value {
-        Value::LongString(bytes) | Value::Binary(bytes) => printable(bytes).into_owned(),
-        Value::Bool(value) => value.to_string(),
-        Value::F32(value) => value.to_string(),
-        Value::F64(value) => value.to_string(),
-        Value::Timestamp(seconds) => seconds.to_string(),
-        other => other
-            .as_integer()
-            .map_or_else(|| String::from("..."), |integer| integer.to_string()),
-    }
-}
-
-/// Converts bytes to a text for replies, with at most 64 characters and without control characters.
-pub(super) fn printable(bytes: &[u8]) -> Cow<'_, str> {
-    let text = String::from_utf8_lossy(bytes);
-    if text.len() <= 64 && !text.contains(char::is_control) {
-        return text;
-    }
-    Cow::Owned(
-        text.chars()
-            .take(64)
-            .map(|c| if c.is_control() { '?' } else { c })
-            .collect(),
-    )
 }

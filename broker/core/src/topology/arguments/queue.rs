@@ -1,4 +1,4 @@
-//! Validation of queue arguments, by the table in `queue_arguments.rs`.
+//! Validation of queue arguments, by the table in `queue_arguments/mod.rs`.
 //!
 //! Values are checked in the order of the table, then the declaration is searched for arguments that its queue type
 //! does not accept. RabbitMQ uses the same order, so clients see the same first error.
@@ -15,7 +15,8 @@ use super::super::queue_arguments::{
 };
 use super::super::queue_type::QueueType;
 use super::equivalence::{check_same_value, inequivalent};
-use super::{check_size, lookup, precondition, printable, shown, wrong_type};
+use super::{check_size, lookup, precondition, wrong_type};
+use crate::value_text::{printable, shown};
 use crate::{Exception, limits};
 
 /// Adds `x-queue-type` if the declaration does not contain it and the default is not classic. The
@@ -32,7 +33,9 @@ pub(in super::super) fn with_type(arguments: &Bytes, default: QueueType) -> Byte
         .filter(|(name, _)| *name != QueueType::ARGUMENT);
     let bytes = TableBuilder::build(|table| {
         table.put(QueueType::ARGUMENT, default.name());
-        entries.for_each(|(name, value)| _ = table.put(name, value));
+        for (name, value) in entries {
+            table.put(name, value);
+        }
     });
     Bytes::from(bytes)
 }
@@ -252,8 +255,9 @@ fn check_same_type(
     received: Option<Value<'_>>,
     current: QueueType,
 ) -> Result<(), Exception> {
-    let received = received.filter(|value| *value != Value::LongString(b""));
-    let received = received.map_or_else(|| QueueType::Classic.name().into(), shown);
+    let received = received
+        .filter(|value| *value != Value::LongString(b""))
+        .map_or_else(|| QueueType::Classic.name().into(), shown);
     if received == current.name() {
         return Ok(());
     }

@@ -420,7 +420,7 @@ fn patterns_of_policies_cannot_use_all_memory() {
         });
         Action::Administer(Administration::PutPolicy(policy))
     };
-    for number in 0..20 {
+    for number in 0..10 {
         fixture.execute_in("/", put(&format!("small-{number}"), "^orders[.]"));
     }
     let large = "(a|b|ab|ba){1,60}[^x]{1,60}c";

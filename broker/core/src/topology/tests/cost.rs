@@ -170,6 +170,26 @@ fn long_arguments_count_towards_the_cost_of_a_message() {
     }
 }
 
+#[test]
+fn long_headers_count_towards_the_cost_of_a_message() {
+    let mut fixture = Fixture::new();
+    for number in 0..1_000 {
+        let name = format!("x{number}");
+        fixture.exchange(&name, "headers");
+        fixture.bind_exchange("amq.fanout", &name, "");
+    }
+    let route = |length: usize| {
+        let headers = encode(&[("long", Value::LongString(&b"x".repeat(length)))]);
+        let mut message = envelope("amq.fanout", "");
+        message.headers = Some(Table::new(&headers));
+        fixture
+            .vhost()
+            .route(&message, &mut || 0, &mut Routes::new())
+    };
+    assert_eq!(route(1_000), Ok(()));
+    assert_eq!(route(100_000), Err(RouteError::TooExpensive));
+}
+
 /// Keys of `a` and `*` between two `#` match at every word of the routing key `a.a.a…`.
 #[test]
 fn topic_binding_that_makes_routing_slow_is_rejected() {

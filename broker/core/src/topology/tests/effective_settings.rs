@@ -4,7 +4,8 @@ use warren_amqp::Value;
 
 use super::*;
 use crate::queue::{
-    DeadLettering, Deduplication, Overflow, QueueKind, QueueSettings, RetryDelay, RetryType,
+    DeadLettering, Deduplication, OrderingKey, Overflow, QueueKind, QueueSettings, RetryDelay,
+    RetryType,
 };
 
 fn settings(queue_type: &str, arguments: impl FnOnce(&mut TableBuilder<'_>)) -> QueueSettings {
@@ -223,6 +224,30 @@ fn consumer_timeout_comes_from_the_declaration() {
 }
 
 #[test]
+fn consumer_timeout_of_the_node_applies_without_argument_and_policy() {
+    for of_node in [Some(1_000), Some(540_000_000), None] {
+        let mut fixture = Fixture::new();
+        fixture.topology = fixture.topology.with_consumer_timeout(of_node);
+        let timeout = |fixture: &Fixture, name: &str| {
+            let queue = fixture.topology.queue("/", name).expect("declared");
+            fixture.topology.settings(queue).consumer_timeout
+        };
+        fixture.execute(declare_typed("classic", "classic", |_| {}));
+        fixture.execute(declare_typed("plain", "quorum", |_| {}));
+        fixture.execute(declare_typed("own", "quorum", |table| {
+            table.put("x-consumer-timeout", 60_000);
+        }));
+        assert_eq!(timeout(&fixture, "classic"), None);
+        assert_eq!(timeout(&fixture, "plain"), of_node);
+        assert_eq!(timeout(&fixture, "own"), Some(60_000));
+        let definition = table(|table| _ = table.put("consumer-timeout", 90_000));
+        fixture.put_policy("p", |it| it.definition = definition);
+        assert_eq!(timeout(&fixture, "plain"), Some(90_000));
+        assert_eq!(timeout(&fixture, "own"), Some(60_000));
+    }
+}
+
+#[test]
 fn dead_letter_target_comes_from_the_declaration() {
     let mut fixture = Fixture::new();
     let arguments = table(|table| {
@@ -327,6 +352,18 @@ fn smaller_number_of_argument_and_policy_applies() {
         _ = table.put("consumer-timeout", 4_000)
     });
     assert_eq!(settings.consumer_timeout, Some(4_000));
+}
+
+#[test]
+fn policy_sets_the_ordering_key_unless_the_declaration_has_one() {
+    let policy = |table: &mut TableBuilder<'_>| _ = table.put("ordering-key", "header:customer");
+    let argument = |table: &mut TableBuilder<'_>| _ = table.put("x-ordering-key", "routing-key");
+    for queue_type in ["classic", "quorum"] {
+        let (settings, _) = settings_with_policy(queue_type, |_| {}, policy);
+        assert_eq!(settings.ordering_key, Some(OrderingKey::header("customer")));
+        let (settings, _) = settings_with_policy(queue_type, argument, policy);
+        assert_eq!(settings.ordering_key, Some(OrderingKey::ROUTING_KEY));
+    }
 }
 
 #[test]

@@ -30,6 +30,7 @@ mod replace;
 mod replay;
 mod routing;
 mod shovels;
+mod subscriptions;
 
 const ME: ConnectionId = ConnectionId(1);
 const OTHER: ConnectionId = ConnectionId(2);

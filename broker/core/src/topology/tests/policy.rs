@@ -162,6 +162,7 @@ fn policy_with_an_unsupported_key_skips_the_queue_type() {
         [true, true, true],
     );
     check(&[("consumer-timeout", number(3))], [true, true, true]);
+    check(&[("ordering-key", text("header:a"))], [true, true, false]);
     check(
         &[("max-length", number(5)), ("delivery-limit", number(3))],
         [false, true, false],
@@ -244,6 +245,11 @@ fn definitions_are_checked() {
         false,
         &[("max-length", text("x"))],
         "'x' is not a valid maximum length",
+    );
+    refused(
+        false,
+        &[("ordering-key", text("header:"))],
+        "'header:' is not a valid ordering key. Must be routing-key or header:NAME",
     );
     refused(
         false,

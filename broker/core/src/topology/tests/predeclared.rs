@@ -91,3 +91,41 @@ fn write_permission_reveals_no_bindings_and_without_any_read_permission_no_queue
         assert_eq!(code(&mut fixture, publisher, binding), 403);
     }
 }
+
+#[test]
+fn user_who_may_declare_repeats_only_managed_objects_with_other_arguments() {
+    let mut fixture = declared("predeclared");
+    let managed = table(|table| _ = table.put("x-managed-by", "operator"));
+    fixture.execute(declare_queue("managed", |it| {
+        (it.durable, it.arguments) = (true, managed.clone())
+    }));
+    fixture.execute(declare_exchange("managed", "topic", |it| {
+        it.arguments = managed.clone()
+    }));
+    for (action, expected) in [
+        (declare_queue("managed", |_| {}), 200),
+        (declare_exchange("managed", "fanout", |_| {}), 200),
+        (declare_queue("invoices", |_| {}), 406),
+        (declare_exchange("orders", "fanout", |_| {}), 406),
+    ] {
+        assert_eq!(code(&mut fixture, [".*"; 3], action.clone()), expected);
+        assert!(
+            fixture.prepare_as(ME, action).is_err(),
+            "an administrator sees the difference"
+        );
+    }
+}
+
+#[test]
+fn publisher_of_another_team_does_not_see_the_virtual_host() {
+    for (tag, read, sees) in [
+        ("predeclared", "", false),
+        ("predeclared", "^q$", true),
+        ("other", "", true),
+    ] {
+        let mut fixture = declared(tag);
+        let user = fixture.put_user("publisher", &["management"]);
+        fixture.permit("publisher", "", "^orders$", read);
+        assert_eq!(fixture.topology.may_access_vhost(&user, "/"), sees);
+    }
+}

@@ -141,6 +141,7 @@ fn topic_binding(id: u32, pattern: &str) -> Arc<Binding> {
         queue: QueueId(id),
         logging: Logging::Nothing,
         deduplicates: false,
+        is_copy: false,
         stream: false,
     });
     Arc::new(Binding::new(

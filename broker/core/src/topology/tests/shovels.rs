@@ -105,6 +105,21 @@ fn policymaker_leaves_shovels_for_others() {
 }
 
 #[test]
+fn shovels_end_with_their_user() {
+    let mut fixture = Fixture::new();
+    let maker = fixture.put_user("maker", &["policymaker"]);
+    fixture.permit("maker", ".*", ".*", ".*");
+    let prepared = fixture.prepare_in(&maker, "/", Action::Administer(put("own", "{}")));
+    for change in &prepared.expect("it is permitted").changes {
+        fixture.topology.apply(change);
+    }
+    fixture.administer("/", put("of an administrator", "{}"));
+    let name = "maker".to_string();
+    fixture.administer("/", Administration::DeleteUser { name });
+    assert_eq!(names(&fixture.topology, "/"), ["of an administrator"]);
+}
+
+#[test]
 fn only_policymakers_may_change_shovels() {
     let mut fixture = Fixture::new();
     let users = [

@@ -1,0 +1,618 @@
+//! An AMQP client with one channel, for other brokers and for this one.
+//!
+//! The management API publishes and fetches messages with it, so AMQP's rules apply. A shovel prepares its connections with it,
+//! and then moves the messages itself.
+
+mod properties;
+
+use std::collections::BTreeSet;
+
+use bytes::{Bytes, BytesMut};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
+use warren_amqp::{
+    BasicProperties, DecodeError, Frame, ReplyCode, Table, TableBuilder, ToClient, ToServer, basic,
+    channel, confirm, content, decode_frame, queue,
+};
+
+pub(crate) use properties::JsonProperties;
+
+/// The maximum frame size in bytes, as RabbitMQ and Warren propose it.
+pub(crate) const FRAME_MAX: u32 = 131_072;
+
+/// The name with which the client introduces itself to brokers.
+pub(crate) const PRODUCT: &str = "Warren";
+
+/// The channel of all requests.
+pub(crate) const CHANNEL: u16 = 1;
+
+/// A channel for requests that may close it.
+const ATTEMPT: u16 = 2;
+
+/// Bytes before a frame's payload.
+const FRAME_HEAD: usize = 7;
+
+/// A connection with one channel.
+#[derive(Debug)]
+pub(crate) struct AmqpClient<S = DuplexStream> {
+    stream: S,
+    received: BytesMut,
+    /// The negotiated frame size in bytes.
+    frame_max: u32,
+    /// Number of messages that [`Self::receive_confirms`] has waited for.
+    confirmed: u64,
+}
+
+/// The SASL mechanism of a login.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mechanism {
+    /// A user and a password.
+    Plain,
+    /// The user is the name in the client's certificate.
+    External,
+}
+
+/// The credentials and options of a new connection.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ClientLogin<'a> {
+    pub(crate) mechanism: Mechanism,
+    pub(crate) user: &'a str,
+    pub(crate) password: &'a [u8],
+    pub(crate) vhost: &'a str,
+    /// The name of the connection in the broker's lists.
+    pub(crate) name: &'a str,
+    /// Interval of heartbeats in seconds. 0: the client sends none.
+    pub(crate) heartbeat: u16,
+    /// The largest frame in bytes.
+    pub(crate) frame_max: u32,
+    /// The reserved field of `channel.open`.
+    pub(crate) channel_options: &'a str,
+}
+
+impl ClientLogin<'_> {
+    /// The login of a client whose user is authenticated already.
+    pub(crate) const INSIDE: ClientLogin<'static> = ClientLogin {
+        mechanism: Mechanism::Plain,
+        user: "",
+        password: b"",
+        vhost: "/",
+        name: "",
+        heartbeat: 0,
+        frame_max: FRAME_MAX,
+        channel_options: "",
+    };
+}
+
+/// An error of a request to a broker.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ClientError {
+    /// The broker has closed the channel or the connection.
+    #[error("{text}")]
+    Closed { code: ReplyCode, text: String },
+    /// A published message was not accepted.
+    #[error("a queue has refused the message, because it is full or has seen the message before")]
+    Refused,
+    /// The broker closes the connection without a reason if it refuses the user, and when it stops.
+    #[error(
+        "the broker has closed the connection without a reason; check the user and its password"
+    )]
+    Lost,
+    #[error("the broker's response is invalid")]
+    Malformed,
+}
+
+/// A frame from the broker, without its envelope.
+#[derive(Debug)]
+enum ReceivedFrame {
+    Method(Bytes),
+    Header(Bytes),
+    Body(Bytes),
+}
+
+/// A message from `basic.get`.
+#[derive(Debug)]
+pub(crate) struct FetchedMessage {
+    pub(crate) tag: u64,
+    pub(crate) redelivered: bool,
+    pub(crate) exchange: String,
+    pub(crate) routing_key: String,
+    /// Messages left in the queue.
+    pub(crate) message_count: u32,
+    /// The payload of the header frame.
+    pub(crate) header: Bytes,
+    pub(crate) body: Vec<u8>,
+}
+
+impl FetchedMessage {
+    /// Returns the size of the body in bytes, as the header announces it.
+    pub(crate) fn body_size(&self) -> Result<usize, ClientError> {
+        let size = warren_amqp::Header::decode(&self.header)?.body_size;
+        usize::try_from(size).map_err(|_| ClientError::Malformed)
+    }
+}
+
+/// The fate of fetched messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SettleMode {
+    /// Acknowledge them.
+    Ack,
+    /// Put them back into the queue.
+    Requeue,
+    /// Drop or dead-letter them.
+    Reject,
+}
+
+/// Connects, and opens the channel.
+impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
+    pub(crate) async fn open(stream: S, login: &ClientLogin<'_>) -> Result<Self, ClientError> {
+        let mut client = Self {
+            stream,
+            received: BytesMut::new(),
+            frame_max: login.frame_max,
+            confirmed: 0,
+        };
+        client.send(b"AMQP\x00\x00\x09\x01").await;
+        client
+            .answer(|answer| matches!(answer, ToClient::ConnectionStart(_)))
+            .await?;
+        client.log_in(login).await?;
+        let open = ToServer::ConnectionOpen(warren_amqp::connection::Open {
+            virtual_host: login.vhost,
+        });
+        client
+            .request(0, open, |answer| {
+                matches!(answer, ToClient::ConnectionOpenOk(_))
+            })
+            .await?;
+        client.open_channel(CHANNEL, login.channel_options).await?;
+        Ok(client)
+    }
+
+    /// Sends the credentials, and accepts the broker's limits.
+    async fn log_in(&mut self, login: &ClientLogin<'_>) -> Result<(), ClientError> {
+        let properties = client_properties(login.name);
+        let (mechanism, response) = match login.mechanism {
+            Mechanism::Plain => {
+                let parts = [b"\0", login.user.as_bytes(), b"\0", login.password];
+                ("PLAIN", parts.concat())
+            }
+            Mechanism::External => ("EXTERNAL", Vec::new()),
+        };
+        let start_ok = ToServer::ConnectionStartOk(warren_amqp::connection::StartOk {
+            client_properties: Table::new(&properties),
+            mechanism,
+            response: &response,
+            locale: "en_US",
+        });
+        let tune = self
+            .request(0, start_ok, |answer| {
+                matches!(answer, ToClient::ConnectionTune(_))
+            })
+            .await?;
+        if let ToClient::ConnectionTune(tune) = decode(&tune)?
+            && tune.frame_max > 0
+        {
+            self.frame_max = tune.frame_max.min(login.frame_max);
+        }
+        let tune_ok = warren_amqp::connection::TuneOk {
+            channel_max: ATTEMPT,
+            frame_max: self.frame_max,
+            heartbeat: login.heartbeat,
+        };
+        self.send_method(0, &ToServer::ConnectionTuneOk(tune_ok))
+            .await;
+        Ok(())
+    }
+
+    async fn open_channel(&mut self, number: u16, options: &str) -> Result<(), ClientError> {
+        let open = ToServer::ChannelOpen(channel::Open {
+            out_of_band: options,
+        });
+        self.request(number, open, |answer| {
+            matches!(answer, ToClient::ChannelOpenOk(_))
+        })
+        .await
+        .map(drop)
+    }
+
+    /// Closes the connection after the broker has handled all earlier requests.
+    pub(crate) async fn close(mut self) -> Result<(), ClientError> {
+        let close = ToServer::ConnectionClose(warren_amqp::connection::Close {
+            reply_code: 200,
+            reply_text: "",
+            class_id: 0,
+            method_id: 0,
+        });
+        self.request(0, close, |answer| {
+            matches!(answer, ToClient::ConnectionCloseOk(_))
+        })
+        .await
+        .map(drop)
+    }
+
+    /// Returns the negotiated frame size in bytes.
+    pub(crate) fn frame_max(&self) -> u32 {
+        self.frame_max
+    }
+
+    /// Returns the stream and the bytes that were received after the last response.
+    pub(crate) fn into_stream(self) -> (S, BytesMut) {
+        (self.stream, self.received)
+    }
+}
+
+/// Queues.
+impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
+    /// Declares a queue on the client's channel, and returns the number of ready messages.
+    pub(crate) async fn declare_queue(
+        &mut self,
+        declare: queue::Declare<'_>,
+    ) -> Result<(String, u32), ClientError> {
+        let declare = ToServer::QueueDeclare(declare);
+        let answer = self
+            .request(CHANNEL, declare, |answer| {
+                matches!(answer, ToClient::QueueDeclareOk(_))
+            })
+            .await?;
+        match decode(&answer)? {
+            ToClient::QueueDeclareOk(declared) => {
+                Ok((declared.queue.to_owned(), declared.message_count))
+            }
+            _ => Err(ClientError::Malformed),
+        }
+    }
+
+    /// Returns whether a queue exists. The question costs a channel if it does not.
+    pub(crate) async fn has_queue(&mut self, name: &str) -> Result<bool, ClientError> {
+        self.open_channel(ATTEMPT, "").await?;
+        let declare = ToServer::QueueDeclare(queue::Declare {
+            passive: true,
+            ..durable_queue(name, Table::EMPTY)
+        });
+        let answer = self
+            .request(ATTEMPT, declare, |answer| {
+                matches!(answer, ToClient::QueueDeclareOk(_))
+            })
+            .await;
+        match answer {
+            Ok(_) => {
+                let close = ToServer::ChannelClose(channel::Close {
+                    reply_code: 200,
+                    reply_text: "",
+                    class_id: 0,
+                    method_id: 0,
+                });
+                self.request(ATTEMPT, close, |answer| {
+                    matches!(answer, ToClient::ChannelCloseOk(_))
+                })
+                .await?;
+                Ok(true)
+            }
+            Err(ClientError::Closed {
+                code: ReplyCode::NotFound,
+                ..
+            }) => {
+                self.send_method(ATTEMPT, &ToServer::ChannelCloseOk(channel::CloseOk))
+                    .await;
+                Ok(false)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Drops the ready messages of a queue.
+    pub(crate) async fn purge(&mut self, queue: &str) -> Result<(), ClientError> {
+        let purge = ToServer::QueuePurge(queue::Purge {
+            queue,
+            no_wait: false,
+        });
+        self.request(CHANNEL, purge, |answer| {
+            matches!(answer, ToClient::QueuePurgeOk(_))
+        })
+        .await
+        .map(drop)
+    }
+}
+
+/// Messages.
+impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
+    /// Enables confirms for all further publishes.
+    pub(crate) async fn confirm_publishes(&mut self) -> Result<(), ClientError> {
+        let select = ToServer::ConfirmSelect(confirm::Select { no_wait: false });
+        self.request(CHANNEL, select, |answer| {
+            matches!(answer, ToClient::ConfirmSelectOk(_))
+        })
+        .await
+        .map(drop)
+    }
+
+    /// Publishes a message and waits for the confirm. Returns whether a queue accepted the message.
+    pub(crate) async fn publish(
+        &mut self,
+        exchange: &str,
+        routing_key: &str,
+        properties: &BasicProperties<'_>,
+        body: &[u8],
+    ) -> Result<bool, ClientError> {
+        let mut header = Vec::new();
+        content::encode_header(CHANNEL, body.len() as u64, properties, &mut header);
+        self.publish_with_header(exchange, routing_key, &header, body)
+            .await
+    }
+
+    /// Like [`Self::publish`], with a header frame for [`CHANNEL`].
+    pub(crate) async fn publish_with_header(
+        &mut self,
+        exchange: &str,
+        routing_key: &str,
+        header: &[u8],
+        body: &[u8],
+    ) -> Result<bool, ClientError> {
+        self.confirm_publishes().await?;
+        self.send_message(exchange, routing_key.as_bytes(), header, body)
+            .await;
+        let mut routed = true;
+        loop {
+            let ReceivedFrame::Method(payload) = self.receive().await? else {
+                continue;
+            };
+            match decode(&payload)? {
+                ToClient::BasicReturn(_) => routed = false,
+                ToClient::BasicAck(_) => return Ok(routed),
+                ToClient::BasicNack(_) => return Err(ClientError::Refused),
+                _ => {}
+            }
+        }
+    }
+
+    /// Sends a mandatory message with a header frame for [`CHANNEL`]. Does not wait for its confirm.
+    pub(crate) async fn send_message(
+        &mut self,
+        exchange: &str,
+        routing_key: &[u8],
+        header: &[u8],
+        body: &[u8],
+    ) {
+        let publish = basic::Publish {
+            exchange,
+            routing_key,
+            mandatory: true,
+            immediate: false,
+        };
+        let mut octets = Vec::new();
+        ToServer::BasicPublish(publish).encode(CHANNEL, &mut octets);
+        octets.extend_from_slice(header);
+        self.send(&octets).await;
+        // Frames for the whole body would double its memory.
+        for part in body.chunks(FRAME_MAX as usize / 2) {
+            octets.clear();
+            content::encode_body_frames(CHANNEL, part, self.frame_max, &mut octets);
+            self.send(&octets).await;
+        }
+    }
+
+    /// Waits for the confirms of the last `count` sent messages. Returns the number of those that no queue has accepted.
+    ///
+    /// All messages of the client must be confirmed with this function.
+    pub(crate) async fn receive_confirms(&mut self, count: u64) -> Result<u64, ClientError> {
+        let mut open: BTreeSet<u64> = (self.confirmed + 1..=self.confirmed + count).collect();
+        self.confirmed += count;
+        let mut refused = 0;
+        while !open.is_empty() {
+            let ReceivedFrame::Method(payload) = self.receive().await? else {
+                continue;
+            };
+            let (tag, multiple, is_refused) = match decode(&payload)? {
+                ToClient::BasicAck(ack) => (ack.delivery_tag, ack.multiple, false),
+                ToClient::BasicNack(nack) => (nack.delivery_tag, nack.multiple, true),
+                ToClient::BasicReturn(_) => {
+                    refused += 1;
+                    continue;
+                }
+                _ => continue,
+            };
+            let before = open.len();
+            if multiple {
+                open = open.split_off(&tag);
+            }
+            open.remove(&tag);
+            if is_refused {
+                refused += (before - open.len()) as u64;
+            }
+        }
+        Ok(refused)
+    }
+
+    /// Fetches the next message of a queue without its body. `None`: the queue is empty.
+    ///
+    /// The caller reserves memory, and then calls [`Self::receive_body`]. Any other request skips the body.
+    pub(crate) async fn get_header(
+        &mut self,
+        queue: &str,
+    ) -> Result<Option<FetchedMessage>, ClientError> {
+        let get = ToServer::BasicGet(basic::Get {
+            queue,
+            no_ack: false,
+        });
+        let payload = self.request(CHANNEL, get, |_| true).await?;
+        let ToClient::BasicGetOk(got) = decode(&payload)? else {
+            return Ok(None);
+        };
+        let ReceivedFrame::Header(header) = self.receive().await? else {
+            return Err(ClientError::Malformed);
+        };
+        Ok(Some(FetchedMessage {
+            tag: got.delivery_tag,
+            redelivered: got.redelivered,
+            exchange: got.exchange.to_owned(),
+            routing_key: String::from_utf8_lossy(got.routing_key).into_owned(),
+            message_count: got.message_count,
+            header,
+            body: Vec::new(),
+        }))
+    }
+
+    /// Receives the body of the message that [`Self::get_header`] has just returned.
+    pub(crate) async fn receive_body(
+        &mut self,
+        message: &mut FetchedMessage,
+    ) -> Result<(), ClientError> {
+        let length = message.body_size()?;
+        message.body.reserve_exact(length);
+        while message.body.len() < length {
+            let ReceivedFrame::Body(part) = self.receive().await? else {
+                return Err(ClientError::Malformed);
+            };
+            message.body.extend_from_slice(&part);
+        }
+        Ok(())
+    }
+
+    /// Settles all messages up to this delivery tag.
+    pub(crate) async fn settle(&mut self, delivery_tag: u64, settle: SettleMode) {
+        let nack = |requeue| {
+            ToServer::BasicNack(basic::Nack {
+                delivery_tag,
+                multiple: true,
+                requeue,
+            })
+        };
+        let method = match settle {
+            SettleMode::Ack => ToServer::BasicAck(basic::Ack {
+                delivery_tag,
+                multiple: true,
+            }),
+            SettleMode::Requeue => nack(true),
+            SettleMode::Reject => nack(false),
+        };
+        self.send_method(CHANNEL, &method).await;
+    }
+}
+
+/// Frames.
+impl<S: AsyncRead + AsyncWrite + Unpin> AmqpClient<S> {
+    /// Sends a method and returns the payload of its answer.
+    pub(crate) async fn request(
+        &mut self,
+        channel: u16,
+        method: ToServer<'_>,
+        is_answer: impl Fn(&ToClient<'_>) -> bool,
+    ) -> Result<Bytes, ClientError> {
+        self.send_method(channel, &method).await;
+        self.answer(is_answer).await
+    }
+
+    async fn send_method(&mut self, channel: u16, method: &ToServer<'_>) {
+        let mut octets = Vec::new();
+        method.encode(channel, &mut octets);
+        self.send(&octets).await;
+    }
+
+    async fn send(&mut self, octets: &[u8]) {
+        // If the broker has closed the connection, its reason can still be read.
+        let _ = self.stream.write_all(octets).await;
+        let _ = self.stream.flush().await;
+    }
+
+    async fn answer(
+        &mut self,
+        is_answer: impl Fn(&ToClient<'_>) -> bool,
+    ) -> Result<Bytes, ClientError> {
+        loop {
+            if let ReceivedFrame::Method(payload) = self.receive().await?
+                && is_answer(&decode(&payload)?)
+            {
+                return Ok(payload);
+            }
+        }
+    }
+
+    /// Receives the next frame. A frame that closes the channel or the connection is an error.
+    async fn receive(&mut self) -> Result<ReceivedFrame, ClientError> {
+        loop {
+            let found = decode_frame(&self.received, self.frame_max);
+            let Some((frame, length)) = found.map_err(|_| ClientError::Malformed)? else {
+                let read = self.stream.read_buf(&mut self.received).await;
+                if read.unwrap_or_default() == 0 {
+                    return Err(ClientError::Lost);
+                }
+                continue;
+            };
+            let kind: fn(Bytes) -> ReceivedFrame = match frame {
+                Frame::Method { .. } => ReceivedFrame::Method,
+                Frame::Header { .. } => ReceivedFrame::Header,
+                Frame::Body { .. } => ReceivedFrame::Body,
+                Frame::Heartbeat { .. } => {
+                    let _ = self.received.split_to(length);
+                    continue;
+                }
+            };
+            let frame = self.received.split_to(length).freeze();
+            let received = kind(frame.slice(FRAME_HEAD..length - 1));
+            if let ReceivedFrame::Method(payload) = &received {
+                refuse_close(&decode(payload)?)?;
+            }
+            return Ok(received);
+        }
+    }
+}
+
+impl From<DecodeError> for ClientError {
+    fn from(_: DecodeError) -> Self {
+        Self::Malformed
+    }
+}
+
+/// Returns the declaration of a durable queue.
+pub(crate) const fn durable_queue<'a>(name: &'a str, arguments: Table<'a>) -> queue::Declare<'a> {
+    queue::Declare {
+        queue: name,
+        passive: false,
+        durable: true,
+        exclusive: false,
+        auto_delete: false,
+        no_wait: false,
+        arguments,
+    }
+}
+
+/// Returns an error if the broker closes the channel or the connection.
+pub(crate) fn refuse_close(method: &ToClient<'_>) -> Result<(), ClientError> {
+    let (code, text) = match method {
+        ToClient::ChannelClose(close) => (close.reply_code, close.reply_text),
+        ToClient::ConnectionClose(close) => (close.reply_code, close.reply_text),
+        _ => return Ok(()),
+    };
+    // The text begins with the name of the code.
+    let text = text.split_once(" - ").map_or(text, |(_, text)| text);
+    Err(ClientError::Closed {
+        code: ReplyCode::from_code(code).unwrap_or(ReplyCode::InternalError),
+        text: text.to_owned(),
+    })
+}
+
+fn decode(payload: &Bytes) -> Result<ToClient<'_>, ClientError> {
+    Ok(ToClient::decode(payload)?)
+}
+
+/// Returns the properties with which a client introduces itself.
+fn client_properties(name: &str) -> Vec<u8> {
+    const CAPABILITIES: [&str; 5] = [
+        "authentication_failure_close",
+        "basic.nack",
+        "connection.blocked",
+        "consumer_cancel_notify",
+        "publisher_confirms",
+    ];
+    TableBuilder::build(|table| {
+        table.put("product", PRODUCT);
+        table.put("version", env!("CARGO_PKG_VERSION"));
+        if !name.is_empty() {
+            table.put("connection_name", name);
+        }
+        table.table("capabilities", |capabilities| {
+            for capability in CAPABILITIES {
+                capabilities.put(capability, true);
+            }
+        });
+    })
+}

@@ -1,0 +1,111 @@
+//! Properties of messages in JSON, with RabbitMQ's names.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use serde_json::Value as Json;
+use warren_amqp::{BasicProperties, Table};
+
+use crate::json::fields;
+
+/// The properties of a message by RabbitMQ's names. Other names are ignored.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct JsonProperties {
+    content_type: Option<String>,
+    content_encoding: Option<String>,
+    #[serde(deserialize_with = "fields::arguments")]
+    pub(crate) headers: BTreeMap<String, Json>,
+    delivery_mode: Option<u8>,
+    priority: Option<u8>,
+    correlation_id: Option<String>,
+    reply_to: Option<String>,
+    expiration: Option<String>,
+    message_id: Option<String>,
+    timestamp: Option<u64>,
+    #[serde(rename = "type")]
+    kind: Option<String>,
+    user_id: Option<String>,
+    app_id: Option<String>,
+    cluster_id: Option<String>,
+}
+
+impl JsonProperties {
+    /// The names of all properties.
+    pub(crate) const NAMES: [&str; 14] = [
+        "content_type",
+        "content_encoding",
+        "headers",
+        "delivery_mode",
+        "priority",
+        "correlation_id",
+        "reply_to",
+        "expiration",
+        "message_id",
+        "timestamp",
+        "type",
+        "user_id",
+        "app_id",
+        "cluster_id",
+    ];
+
+    /// Returns an error if a text is too long for AMQP.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        let texts = [
+            ("content_type", &self.content_type),
+            ("content_encoding", &self.content_encoding),
+            ("correlation_id", &self.correlation_id),
+            ("reply_to", &self.reply_to),
+            ("expiration", &self.expiration),
+            ("message_id", &self.message_id),
+            ("type", &self.kind),
+            ("user_id", &self.user_id),
+            ("app_id", &self.app_id),
+            ("cluster_id", &self.cluster_id),
+        ];
+        let is_long = |text: &Option<String>| {
+            text.as_ref()
+                .is_some_and(|text| text.len() > usize::from(u8::MAX))
+        };
+        match texts.into_iter().find(|(_, text)| is_long(text)) {
+            Some((name, _)) => Err(format!("property {name} is longer than 255 bytes")),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns whether no property but the headers is set.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.over(BasicProperties::default()) == BasicProperties::default()
+    }
+
+    /// Returns the properties with these headers, which are an encoded field table.
+    pub(crate) fn encoded<'a>(&'a self, headers: &'a [u8]) -> BasicProperties<'a> {
+        self.over(BasicProperties {
+            headers: (!headers.is_empty()).then(|| Table::new(headers)),
+            ..BasicProperties::default()
+        })
+    }
+
+    /// Returns the properties of a message with these values instead of its own. The message keeps its headers.
+    pub(crate) fn over<'a>(&'a self, message: BasicProperties<'a>) -> BasicProperties<'a> {
+        BasicProperties {
+            content_type: self.content_type.as_deref().or(message.content_type),
+            content_encoding: self
+                .content_encoding
+                .as_deref()
+                .or(message.content_encoding),
+            headers: message.headers,
+            delivery_mode: self.delivery_mode.or(message.delivery_mode),
+            priority: self.priority.or(message.priority),
+            correlation_id: self.correlation_id.as_deref().or(message.correlation_id),
+            reply_to: self.reply_to.as_deref().or(message.reply_to),
+            expiration: self.expiration.as_deref().or(message.expiration),
+            message_id: self.message_id.as_deref().or(message.message_id),
+            timestamp: self.timestamp.or(message.timestamp),
+            kind: self.kind.as_deref().or(message.kind),
+            user_id: self.user_id.as_deref().or(message.user_id),
+            app_id: self.app_id.as_deref().or(message.app_id),
+            cluster_id: self.cluster_id.as_deref().or(message.cluster_id),
+        }
+    }
+}

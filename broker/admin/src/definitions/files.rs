@@ -1,0 +1,102 @@
+//! Definitions files, and directories of them.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use warren_node::alarms::memory_limit::process_memory_limit;
+
+use super::{Definitions, DefinitionsError, read};
+use crate::limits::{DEFINITIONS_BYTES, DEFINITIONS_MEMORY};
+
+/// Why a definitions file cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot use the definitions in {path}: {problem}")]
+pub struct DefinitionsFileError {
+    path: PathBuf,
+    problem: DefinitionsError,
+}
+
+impl DefinitionsFileError {
+    fn new(path: &Path, problem: DefinitionsError) -> Self {
+        Self {
+            path: path.to_path_buf(),
+            problem,
+        }
+    }
+}
+
+/// Reads a definitions file, or all files of a directory in the order of their names.
+///
+/// # Errors
+/// A file cannot be read, is too large, or is not a JSON object.
+pub fn load(path: &Path) -> Result<Definitions, DefinitionsFileError> {
+    let read =
+        |file: &Path| read_file(file).map_err(|error| DefinitionsFileError::new(file, error));
+    if !path.is_dir() {
+        return read(path);
+    }
+    let files = files_of(path)
+        .map_err(|error| DefinitionsFileError::new(path, DefinitionsError::Read(error)))?;
+    let mut all = Definitions::default();
+    for file in files {
+        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        all.append(&name, read(&file)?);
+    }
+    Ok(all)
+}
+
+/// Returns the files of a directory. Kubernetes keeps the versions of a mounted ConfigMap in hidden subfolders.
+fn files_of(folder: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for entry in folder.read_dir()? {
+        let entry = entry?;
+        let is_hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
+        if !is_hidden && entry.path().is_file() {
+            files.push(entry.path());
+        }
+    }
+    files.sort();
+    Ok(files)
+}
+
+/// Returns the maximum size of a file for a process with this memory limit. Half of the memory is for
+/// the objects that exist already.
+fn size_limit(memory_limit: u64) -> u64 {
+    DEFINITIONS_BYTES.min(memory_limit / 2 / DEFINITIONS_MEMORY)
+}
+
+fn read_file(path: &Path) -> Result<Definitions, DefinitionsError> {
+    let metadata = std::fs::metadata(path).map_err(DefinitionsError::Read)?;
+    let limit = size_limit(process_memory_limit().map_err(DefinitionsError::Read)?);
+    if metadata.len() > limit {
+        return Err(DefinitionsError::TooLarge(limit));
+    }
+    read(&std::fs::read(path).map_err(DefinitionsError::Read)?, None)
+}
+
+impl Definitions {
+    /// Adds the definitions of a file. Reports about its entries begin with the name of the file.
+    fn append(&mut self, file: &str, mut other: Self) {
+        let entries = other
+            .list
+            .iter_mut()
+            .map(|definition| &mut definition.entry);
+        let skipped = other.skipped.iter_mut().map(|skipped| &mut skipped.entry);
+        for entry in entries.chain(skipped) {
+            *entry = format!("{file}: {entry}").into();
+        }
+        self.list.append(&mut other.list);
+        self.skipped.append(&mut other.skipped);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_nodes_accept_smaller_files() {
+        assert_eq!(size_limit(8 << 30), DEFINITIONS_BYTES);
+        assert!((8 << 20..10 << 20).contains(&size_limit(128 << 20)));
+    }
+}

@@ -1,0 +1,554 @@
+//! The requests that create the entries of a definitions document.
+
+use std::sync::Arc;
+
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value as Json};
+use warren_core::topology::{
+    Action, Administration, ApplyTo, Bind, ExchangeDeclaration, Identity, PolicyDeclaration,
+    QueueDeclaration, Request, SecretJson, UserLimits, VhostLimits, is_ignored_policy_key,
+};
+use warren_core::{ConnectionId, Secret};
+
+use super::document::Document;
+use super::entries::{
+    BindingEntry, ExchangeEntry, GlobalParameterEntry, ParameterEntry, Permissions,
+    PermissionsEntry, PolicyEntry, PolicyRule, QueueEntry, TopicPermissionsEntry, UserEntry,
+    VhostEntry, VhostMetadata,
+};
+use super::{Definition, Definitions, Skipped, password_hash};
+use crate::json::arguments::table;
+use crate::json::fields;
+use crate::shovel;
+
+/// Names with this prefix belong to the broker. RabbitMQ skips such entries too.
+pub(super) const RESERVED_PREFIX: &str = "amq.";
+
+/// Global parameters that identify the cluster of the export.
+const CLUSTER_PARAMETERS: [&str; 3] = ["cluster_name", "cluster_tags", "internal_cluster_id"];
+
+/// Returns the requests for a document.
+pub(super) fn of_document(mut document: Document) -> Definitions {
+    let mut builder = RequestBuilder {
+        definitions: Definitions::default(),
+        entry: Arc::from(""),
+    };
+    // A target keeps its own description, tags and default queue type, as in RabbitMQ.
+    if !document.has_target {
+        builder.document_vhost(&mut document);
+        builder.each(
+            &mut document,
+            "vhosts",
+            "vhost {name}",
+            RequestBuilder::vhost,
+        );
+        builder.each(&mut document, "users", "user {name}", RequestBuilder::user);
+        builder.each(
+            &mut document,
+            "permissions",
+            "permissions of user {user} in vhost {vhost}",
+            RequestBuilder::permissions,
+        );
+        builder.each(
+            &mut document,
+            "topic_permissions",
+            "topic permissions of user {user} for exchange {exchange} in vhost {vhost}",
+            RequestBuilder::topic_permissions,
+        );
+        builder.each(
+            &mut document,
+            "global_parameters",
+            "global parameter {name}",
+            RequestBuilder::global_parameter,
+        );
+    }
+    builder.each(
+        &mut document,
+        "parameters",
+        "parameter {name} of {component} in vhost {vhost}",
+        RequestBuilder::parameter,
+    );
+    builder.each(
+        &mut document,
+        "policies",
+        "policy {name} in vhost {vhost}",
+        RequestBuilder::policy,
+    );
+    builder.each(
+        &mut document,
+        "exchanges",
+        "exchange {name} in vhost {vhost}",
+        RequestBuilder::exchange,
+    );
+    builder.each(
+        &mut document,
+        "queues",
+        "queue {name} in vhost {vhost}",
+        RequestBuilder::queue,
+    );
+    builder.each(
+        &mut document,
+        "bindings",
+        "binding from {source} to {destination} in vhost {vhost}",
+        RequestBuilder::binding,
+    );
+    builder.definitions
+}
+
+/// Why an entry is skipped.
+struct Refusal {
+    reason: String,
+    is_error: bool,
+    is_reserved: bool,
+}
+
+impl From<String> for Refusal {
+    fn from(reason: String) -> Self {
+        Self {
+            reason,
+            is_error: true,
+            is_reserved: false,
+        }
+    }
+}
+
+impl Refusal {
+    /// RabbitMQ skips the entry too, or has a feature that Warren lacks.
+    fn unavailable(reason: impl Into<String>) -> Self {
+        Self {
+            reason: reason.into(),
+            is_error: false,
+            is_reserved: false,
+        }
+    }
+}
+
+struct RequestBuilder {
+    definitions: Definitions,
+    /// The current entry with its place.
+    entry: Arc<str>,
+}
+
+impl RequestBuilder {
+    /// Reads the entries of one list. `title` describes an entry; names in braces are its fields.
+    fn each<E: DeserializeOwned>(
+        &mut self,
+        document: &mut Document,
+        list: &str,
+        title: &str,
+        read: fn(&mut Self, E) -> Result<(), Refusal>,
+    ) {
+        let entries = match document.take(list) {
+            Json::Array(entries) => entries,
+            Json::Null => return,
+            Json::Object(fields) if fields.is_empty() => return,
+            _ => {
+                self.entry = list.into();
+                return self.skip(Refusal::from(String::from("this is not a list")));
+            }
+        };
+        for (index, entry) in entries.into_iter().enumerate() {
+            let Json::Object(mut fields) = entry else {
+                self.entry = format!("{list}[{index}]").into();
+                self.skip(Refusal::from(String::from("this is not an object")));
+                continue;
+            };
+            if document.has_target || fields.get("vhost").is_none_or(Json::is_null) {
+                fields.insert("vhost".to_owned(), document.vhost.as_str().into());
+            }
+            self.entry = format!("{} ({list}[{index}])", titled(title, &fields)).into();
+            let result = fields::read(fields)
+                .map_err(Refusal::from)
+                .and_then(|entry| read(self, entry));
+            if let Err(refusal) = result {
+                self.skip(refusal);
+            }
+        }
+    }
+
+    fn skip(&mut self, refusal: Refusal) {
+        self.definitions.skipped.push(Skipped {
+            entry: Arc::clone(&self.entry),
+            reason: refusal.reason,
+            is_whole: true,
+            is_error: refusal.is_error,
+            is_reserved: refusal.is_reserved,
+        });
+    }
+
+    /// Reports a part of the current entry that is ignored.
+    fn ignore(&mut self, part: &str, reason: &str) {
+        self.definitions.skipped.push(Skipped {
+            entry: Arc::clone(&self.entry),
+            reason: format!("applied without {part}: {reason}"),
+            is_whole: false,
+            is_error: false,
+            is_reserved: false,
+        });
+    }
+
+    fn push(&mut self, vhost: &str, action: Action) {
+        self.definitions.list.push(Definition {
+            request: Request {
+                connection: ConnectionId::NODE,
+                identity: Identity::Node(Arc::from("definitions")),
+                vhost: Arc::from(vhost),
+                action,
+            },
+            password: None,
+            owner: None,
+            entry: Arc::clone(&self.entry),
+        });
+    }
+
+    fn administer(&mut self, vhost: &str, asked: Administration) {
+        self.push(vhost, Action::Administer(asked));
+    }
+
+    /// Creates the virtual host that a document of one virtual host describes.
+    fn document_vhost(&mut self, document: &mut Document) {
+        let (metadata, limits) = (document.take("metadata"), document.take("limits"));
+        if metadata.is_null() {
+            return;
+        }
+        let name = document.vhost.clone();
+        self.entry = format!("vhost '{name}' (metadata and limits)").into();
+        let fields = [
+            ("name", name.into()),
+            ("metadata", metadata),
+            ("limits", limits),
+        ];
+        let fields = fields.map(|(name, value)| (name.to_owned(), value));
+        let entry = fields::read(Map::from_iter(fields)).map_err(Refusal::from);
+        if let Err(refusal) = entry.and_then(|entry| self.vhost(entry)) {
+            self.skip(refusal);
+        }
+    }
+
+    fn vhost(&mut self, entry: VhostEntry) -> Result<(), Refusal> {
+        let VhostMetadata {
+            description,
+            tags,
+            default_queue_type,
+            protected_from_deletion,
+        } = entry.metadata;
+        if entry.tracing {
+            self.ignore("tracing", "Warren has no message tracing");
+        }
+        let default_queue_type = default_queue_type.or(entry.default_queue_type);
+        let put = Administration::PutVhost {
+            description: entry.description.unwrap_or(description),
+            tags: if tags.is_empty() { entry.tags } else { tags },
+            default_queue_type: default_queue_type.filter(|name| name != UNDEFINED),
+        };
+        self.administer(&entry.name, put);
+        if let Some(protected) = protected_from_deletion {
+            self.administer(&entry.name, Administration::ProtectVhost { protected });
+        }
+        if !is_empty(&entry.limits) {
+            self.vhost_limits(&entry.name, &entry.limits);
+        }
+        Ok(())
+    }
+
+    fn vhost_limits(&mut self, vhost: &str, limits: &Json) {
+        let limits = VhostLimits::from_values(self.limits(limits, VhostLimits::NAMES));
+        self.administer(vhost, Administration::SetVhostLimits(limits));
+    }
+
+    /// Returns the limits with these names. Others are reported and ignored.
+    fn limits<const N: usize>(&mut self, limits: &Json, known: [&str; N]) -> [Option<u64>; N] {
+        let mut values = [None; N];
+        // An empty list is an export without limits. Some tools write a list with an object for each limit.
+        let objects = match limits {
+            Json::Array(list) => list.as_slice(),
+            one => std::slice::from_ref(one),
+        };
+        for (name, value) in objects.iter().filter_map(Json::as_object).flatten() {
+            let index = known.iter().position(|known| known == name);
+            match (index, fields::integer_of(value)) {
+                (Some(index), Some(value)) => values[index] = limit(value),
+                (Some(_), None) => self.ignore(&format!("limit '{name}'"), "write a whole number"),
+                (None, _) => {
+                    let reason = known_limits(&known);
+                    self.ignore(&format!("limit '{name}'"), &reason);
+                }
+            }
+        }
+        values
+    }
+
+    fn user(&mut self, entry: UserEntry) -> Result<(), Refusal> {
+        let UserEntry { name, mut tags, .. } = entry;
+        let hash = entry.password_hash.filter(|hash| !hash.is_empty());
+        if entry.password.is_some() && hash.is_some() {
+            let reason = "it has both password and password_hash; remove one of them";
+            return Err(String::from(reason).into());
+        }
+        let hash = hash
+            .map(|hash| password_hash(&hash, entry.hashing_algorithm.as_deref()))
+            .transpose()?;
+        if entry.administrator && tags.is_empty() {
+            tags.push(String::from("administrator"));
+        }
+        let put = Administration::PutUser {
+            name: name.clone(),
+            password: hash,
+            previous_until_ms: None,
+            tags,
+        };
+        self.administer("/", put);
+        if let Some(definition) = self.definitions.list.last_mut() {
+            definition.password = entry
+                .password
+                .map(|password| Secret::from(password.into_bytes()));
+        }
+        if !is_empty(&entry.limits) {
+            let [max_connections, max_channels] = self
+                .limits(&entry.limits, ["max-connections", "max-channels"])
+                .map(count_limit);
+            let limits = UserLimits {
+                max_connections,
+                max_channels,
+            };
+            let user = name.clone();
+            self.administer("/", Administration::SetUserLimits { user, limits });
+        }
+        for (vhost, permissions) in entry.permissions {
+            self.permissions(PermissionsEntry {
+                user: name.clone(),
+                vhost,
+                permissions,
+            })?;
+        }
+        Ok(())
+    }
+
+    fn permissions(&mut self, entry: PermissionsEntry) -> Result<(), Refusal> {
+        let Permissions {
+            configure,
+            write,
+            read,
+        } = entry.permissions;
+        let set = Administration::SetPermissions {
+            user: entry.user,
+            configure,
+            write,
+            read,
+        };
+        self.administer(&entry.vhost, set);
+        Ok(())
+    }
+
+    fn topic_permissions(&mut self, entry: TopicPermissionsEntry) -> Result<(), Refusal> {
+        let set = Administration::SetTopicPermissions {
+            user: entry.user,
+            exchange: entry.exchange,
+            write: entry.write,
+            read: entry.read,
+        };
+        self.administer(&entry.vhost, set);
+        Ok(())
+    }
+
+    fn parameter(&mut self, entry: ParameterEntry) -> Result<(), Refusal> {
+        let ParameterEntry {
+            vhost,
+            component,
+            user,
+            name,
+            value,
+        } = entry;
+        match (component.as_str(), value) {
+            ("vhost-limits", value) => {
+                self.vhost_limits(&vhost, &value);
+                Ok(())
+            }
+            ("operator_policy" | "policy", Json::Object(rule)) => {
+                let rule = fields::read(rule)?;
+                self.put_policy(PolicyEntry { vhost, name, rule }, component != "policy")
+            }
+            ("shovel", Json::Object(value)) => {
+                let text = Json::Object(value.clone()).to_string();
+                shovel::Definition::read(value)?;
+                let definition = SecretJson(text.into());
+                self.administer(&vhost, Administration::PutShovel { name, definition });
+                if let Some(definition) = self.definitions.list.last_mut() {
+                    definition.owner = user.map(Arc::from);
+                }
+                Ok(())
+            }
+            ("operator_policy" | "policy" | "shovel", _) => {
+                Err(String::from("value is not an object").into())
+            }
+            _ => Err(Refusal::unavailable(format!(
+                "'{component}' belongs to a plugin of RabbitMQ that Warren does not have"
+            ))),
+        }
+    }
+
+    fn global_parameter(&mut self, entry: GlobalParameterEntry) -> Result<(), Refusal> {
+        let GlobalParameterEntry { name, value } = entry;
+        if !CLUSTER_PARAMETERS.contains(&name.as_str()) {
+            let value = value.to_string();
+            self.administer("/", Administration::PutGlobalParameter { name, value });
+        }
+        Ok(())
+    }
+
+    fn policy(&mut self, entry: PolicyEntry) -> Result<(), Refusal> {
+        self.put_policy(entry, false)
+    }
+
+    fn put_policy(&mut self, entry: PolicyEntry, operator: bool) -> Result<(), Refusal> {
+        let PolicyEntry { vhost, name, rule } = entry;
+        let PolicyRule {
+            pattern,
+            definition,
+            priority,
+            apply_to,
+        } = rule;
+        let ignored: Vec<_> = definition
+            .keys()
+            .map(String::as_str)
+            .filter(|key| is_ignored_policy_key(key))
+            .collect();
+        if !ignored.is_empty() {
+            self.ignore(&ignored.join(", "), "Warren lacks this feature of RabbitMQ");
+        }
+        let declaration = PolicyDeclaration {
+            definition: table(&definition)?,
+            name,
+            operator,
+            pattern,
+            apply_to: policy_target(apply_to.as_deref())?,
+            priority,
+        };
+        self.administer(&vhost, Administration::PutPolicy(declaration));
+        Ok(())
+    }
+
+    fn exchange(&mut self, entry: ExchangeEntry) -> Result<(), Refusal> {
+        // The broker creates the default exchange and its own exchanges in each virtual host.
+        if entry.name.is_empty() || entry.name.starts_with(RESERVED_PREFIX) {
+            return Ok(());
+        }
+        let declaration = ExchangeDeclaration {
+            name: entry.name,
+            kind: entry.kind,
+            passive: false,
+            durable: entry.durable,
+            auto_delete: entry.auto_delete,
+            internal: entry.internal,
+            arguments: table(&entry.arguments)?,
+        };
+        self.push(&entry.vhost, Action::DeclareExchange(declaration));
+        Ok(())
+    }
+
+    fn queue(&mut self, mut entry: QueueEntry) -> Result<(), Refusal> {
+        if entry.name.is_empty() {
+            return Err(String::from("the queue has no name").into());
+        }
+        if entry.name.starts_with(RESERVED_PREFIX) {
+            let reason = format!("names with the prefix '{RESERVED_PREFIX}' belong to the broker");
+            return Err(Refusal {
+                is_reserved: true,
+                ..Refusal::unavailable(reason)
+            });
+        }
+        if let Some(kind) = entry.kind {
+            let argument = entry.arguments.entry(String::from("x-queue-type"));
+            argument.or_insert(Json::String(kind));
+        }
+        let declaration = QueueDeclaration {
+            arguments: table(&entry.arguments)?,
+            name: entry.name,
+            generated_name: String::new(),
+            passive: false,
+            durable: entry.durable,
+            exclusive: false,
+            auto_delete: entry.auto_delete,
+        };
+        self.push(&entry.vhost, Action::DeclareQueue(declaration));
+        Ok(())
+    }
+
+    fn binding(&mut self, entry: BindingEntry) -> Result<(), Refusal> {
+        // The broker binds each queue to the default exchange.
+        if entry.source.is_empty() && entry.destination == entry.routing_key {
+            return Ok(());
+        }
+        let bind = Bind {
+            arguments: table(&entry.arguments)?,
+            source: entry.source,
+            destination: entry.destination,
+            routing_key: entry.routing_key,
+        };
+        let action = match entry.destination_type.as_str() {
+            "queue" => Action::BindQueue(bind),
+            "exchange" => Action::BindExchange(bind),
+            other => {
+                let reason = format!("destination_type '{other}' is neither queue nor exchange");
+                return Err(reason.into());
+            }
+        };
+        self.push(&entry.vhost, action);
+        Ok(())
+    }
+}
+
+/// RabbitMQ's text for a value that is not set.
+const UNDEFINED: &str = "undefined";
+
+/// Returns the target of a policy with this `apply-to`.
+///
+/// # Errors
+/// The name is unknown.
+pub(crate) fn policy_target(name: Option<&str>) -> Result<ApplyTo, String> {
+    let name = name.filter(|name| *name != UNDEFINED).unwrap_or("all");
+    ApplyTo::from_name(name).ok_or_else(|| {
+        let known = ApplyTo::ALL.map(ApplyTo::name).join(", ");
+        format!("apply-to '{name}' is not one of {known}")
+    })
+}
+
+/// Converts a limit. A negative number removes the limit, as in RabbitMQ.
+pub(crate) fn limit(value: i64) -> Option<u64> {
+    u64::try_from(value).ok()
+}
+
+/// Converts a limit of connections or channels.
+pub(crate) fn count_limit(limit: Option<u64>) -> Option<u32> {
+    limit.map(|limit| u32::try_from(limit).unwrap_or(u32::MAX))
+}
+
+/// Returns a sentence with the names of limits.
+pub(crate) fn known_limits(names: &[&str]) -> String {
+    let (last, others) = names.split_last().unwrap_or((&"", &[]));
+    format!("the known limits are {} and {last}", others.join(", "))
+}
+
+/// Returns true if an entry has no limits. As in RabbitMQ, it then keeps those that exist.
+fn is_empty(limits: &Json) -> bool {
+    match limits {
+        Json::Null => true,
+        Json::Array(list) => list.is_empty(),
+        Json::Object(fields) => fields.is_empty(),
+        _ => false,
+    }
+}
+
+/// Replaces the names in braces with the entry's fields in quotes.
+fn titled(title: &str, fields: &Map<String, Json>) -> String {
+    let mut out = String::new();
+    for (index, part) in title.split(['{', '}']).enumerate() {
+        if index % 2 == 0 {
+            out.push_str(part);
+        } else {
+            let value = fields.get(part).and_then(Json::as_str).unwrap_or_default();
+            out.push_str(&format!("'{value}'"));
+        }
+    }
+    out
+}

@@ -1,0 +1,156 @@
+//! The caller of the management API, with its permissions to see objects.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use axum::http::header::AUTHORIZATION;
+use axum::http::{HeaderMap, StatusCode};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use warren_core::Secret;
+use warren_core::session::Login;
+use warren_core::topology::{Identity, Topology};
+use warren_node::authentication::{Authenticated, Credentials, GUEST};
+use warren_node::network::http::host;
+use warren_node::observability::metrics::LoginProtocol;
+
+use super::ApiHandles;
+use super::response::ApiError;
+use super::route_types::Access;
+
+/// An authenticated user.
+#[derive(Debug, Clone)]
+pub(super) struct Caller {
+    pub(super) identity: Identity,
+    /// RabbitMQ's tags, at the time of the request.
+    pub(super) tags: Vec<Arc<str>>,
+    /// The expiry of the credentials. `None`: they do not expire.
+    pub(super) expires: Option<SystemTime>,
+}
+
+impl Caller {
+    /// Authenticates the credentials of a request, or returns 401.
+    pub(super) async fn authenticate(
+        headers: &HeaderMap,
+        peer: IpAddr,
+        handles: &ApiHandles,
+    ) -> Result<Self, ApiError> {
+        let credentials = credentials(headers).ok_or_else(ApiError::not_authenticated)?;
+        if is_known_to_everybody(&credentials) && !host::is_local(headers) {
+            let reason = "the password of guest is known to every website, so it is accepted only at localhost, at IP \
+                          addresses and at names of the local network; set another password";
+            return Err(ApiError::new(StatusCode::FORBIDDEN, "forbidden", reason));
+        }
+        let authenticated = handles
+            .authentication
+            .authenticate(&credentials, LoginProtocol::Http, peer)
+            .await;
+        // The log has the reason. The response must not reveal it.
+        let Authenticated {
+            identity, expires, ..
+        } = authenticated.map_err(|_| ApiError::not_authenticated())?;
+        let tags = handles.topology.load().tags(&identity);
+        Ok(Self {
+            identity,
+            tags,
+            expires,
+        })
+    }
+
+    /// Refuses a user without a tag that the route requires.
+    pub(super) fn check_access(&self, access: Access) -> Result<(), ApiError> {
+        let tags = access.tags();
+        if tags.is_empty() || tags.iter().any(|tag| self.has_tag(tag)) {
+            return Ok(());
+        }
+        // RabbitMQ checks this tag first.
+        let managers = Access::Management;
+        let is_manager = managers.tags().iter().any(|tag| self.has_tag(tag));
+        Err(ApiError::not_authorised(
+            if is_manager { access } else { managers }.refusal(),
+        ))
+    }
+
+    /// Returns the key under which the caller shares limits. A team can create any number of ServiceAccounts, so those
+    /// of a namespace have one key.
+    pub(super) fn tenant(&self) -> Arc<str> {
+        tenant_of(self.identity.name())
+    }
+
+    pub(super) fn has_tag(&self, tag: &str) -> bool {
+        self.tags.iter().any(|own| **own == *tag)
+    }
+
+    /// Returns whether the caller has the tag `administrator`.
+    pub(super) fn is_administrator(&self) -> bool {
+        self.has_tag("administrator")
+    }
+
+    /// Returns whether the caller may see the node and all connections.
+    pub(super) fn is_monitor(&self) -> bool {
+        self.has_tag("monitoring") || self.is_administrator()
+    }
+
+    /// Returns whether the caller may see the objects of a virtual host. This takes a permission or the tag
+    /// `administrator`.
+    pub(super) fn sees(&self, topology: &Topology, vhost: &str) -> bool {
+        self.is_administrator() || topology.may_access_vhost(&self.identity, vhost)
+    }
+}
+
+/// Reads the header `Authorization`: `Basic` (RFC 7617) or `Bearer` (RFC 6750).
+fn credentials(headers: &HeaderMap) -> Option<Credentials> {
+    let (scheme, shown) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    match scheme.to_ascii_lowercase().as_str() {
+        "basic" => basic(shown).map(Credentials::Password),
+        "bearer" => Some(Credentials::Bearer(Secret::from(shown.trim().as_bytes()))),
+        _ => None,
+    }
+}
+
+/// Returns whether these are the credentials of a new RabbitMQ or Warren.
+fn is_known_to_everybody(credentials: &Credentials) -> bool {
+    match credentials {
+        Credentials::Password(login) => {
+            login.user == GUEST && login.password.expose() == GUEST.as_bytes()
+        }
+        _ => false,
+    }
+}
+
+fn basic(shown: &str) -> Option<Login> {
+    let octets = Secret::from(BASE64_STANDARD.decode(shown.trim()).ok()?);
+    let colon = octets.expose().iter().position(|octet| *octet == b':')?;
+    let (user, password) = (&octets.expose()[..colon], &octets.expose()[colon + 1..]);
+    Some(Login {
+        user: std::str::from_utf8(user).ok()?.to_owned(),
+        password: Secret::from(password),
+    })
+}
+
+fn tenant_of(user: &Arc<str>) -> Arc<str> {
+    match user.rsplit_once(':') {
+        Some((namespace, _)) if user.starts_with("system:serviceaccount:") => namespace.into(),
+        _ => Arc::clone(user),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn service_accounts_of_a_namespace_are_one_tenant() {
+        let tenant = |user: &str| tenant_of(&user.into());
+        assert_eq!(
+            tenant("system:serviceaccount:shop:a"),
+            tenant("system:serviceaccount:shop:b")
+        );
+        assert_ne!(
+            tenant("system:serviceaccount:shop:a"),
+            tenant("system:serviceaccount:bank:a")
+        );
+        assert_ne!(tenant("urn:a"), tenant("urn:b"));
+    }
+}

@@ -1,0 +1,485 @@
+//! Diagnosis of a queue: the condition that an operator has to know first, in one sentence.
+
+use serde::Serialize;
+use warren_core::queue::{KeyStatistics, Overflow, QueueKind, QueueSettings};
+use warren_node::statistics::{QueueReport, Rates};
+
+/// Time without settlements after which consumers are stuck while messages wait, in milliseconds.
+const STUCK_MS: u64 = 30_000;
+
+/// Time without settlements after which consumers are stuck while no message waits, in milliseconds. Some programs
+/// work for minutes on a message.
+const STUCK_ALONE_MS: u64 = 300_000;
+
+/// Time to drain a backlog that needs no attention, in seconds.
+const QUICK_DRAIN_SECS: f64 = 300.0;
+
+/// Minimum growth of a growing backlog, in messages per second.
+const GROWTH: f64 = 0.5;
+
+/// Urgency of a diagnosis. Lists show the highest first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Severity {
+    /// The queue works.
+    Fine,
+    /// The queue works, and has a backlog.
+    Notice,
+    /// Messages wait longer than they should.
+    Warning,
+    /// Messages wait until an operator or a client acts.
+    Critical,
+}
+
+/// A diagnosis in the management API.
+#[derive(Debug, Serialize)]
+pub(super) struct ExplainedDiagnosis {
+    #[serde(flatten)]
+    diagnosis: Diagnosis,
+    severity: Severity,
+    /// A sentence with the figures.
+    explanation: String,
+    /// The next step for an operator, or an empty text.
+    remedy: &'static str,
+}
+
+/// The figures of a queue that its diagnosis depends on.
+#[derive(Debug, Clone, Default)]
+pub(super) struct QueueCondition {
+    pub(super) settings: QueueSettings,
+    pub(super) ready: u64,
+    pub(super) unacked: u64,
+    /// Messages in a retry delay, and dead letters that have not reached their next queues.
+    pub(super) waiting: u64,
+    pub(super) consumers: u64,
+    /// Consumers behind sidecars for whose return the queue waits.
+    pub(super) absent_claimants: u64,
+    /// Time for which clients have held messages without settling one, in milliseconds.
+    pub(super) unsettled_ms: u64,
+    /// Messages per second.
+    pub(super) published: f64,
+    /// Messages per second that left the queue by acknowledgement, rejection or automatic
+    /// acknowledgement.
+    pub(super) settled: f64,
+    /// Messages per second that were delivered again.
+    pub(super) redelivered: f64,
+    /// The keys that hold up messages. `None`: the queue has no ordering key.
+    pub(super) keys: Option<KeyStatistics>,
+    /// True if the dead letters of other queues are routed to this queue.
+    pub(super) collects_dead_letters: bool,
+}
+
+/// The condition of a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
+#[serde(tag = "condition", rename_all = "snake_case")]
+pub(super) enum Diagnosis {
+    Stream,
+    Delayed,
+    Idle,
+    KeepsUp,
+    Paused,
+    AwaitsClaims,
+    Retries,
+    RejectsPublishes,
+    DropsOldest,
+    DeadLetters,
+    NoConsumers,
+    NoAcknowledgements,
+    Requeues,
+    BusyKeys,
+    Grows,
+    Drains { seconds: f64 },
+    PrefetchLimit,
+}
+
+impl QueueCondition {
+    /// Returns the condition of a queue. `now_ms`: the time of the report, in milliseconds since the Unix epoch.
+    pub(super) fn new(
+        report: &QueueReport,
+        settings: QueueSettings,
+        rates: &Rates,
+        now_ms: u64,
+    ) -> Self {
+        let (of, recent) = (&report.statistics, &report.sample.counters);
+        let settled =
+            recent.acknowledged + recent.rejected + recent.delivered_no_ack + recent.got_no_ack;
+        Self {
+            settings,
+            ready: of.ready,
+            unacked: of.unacked,
+            waiting: of.waiting,
+            consumers: of.consumer_count,
+            absent_claimants: of.absent_claimants,
+            unsettled_ms: of
+                .unsettled_since_ms
+                .map_or(0, |since| now_ms.saturating_sub(since)),
+            published: rates.per_second(recent.published),
+            settled: rates.per_second(settled),
+            redelivered: rates.per_second(recent.redelivered),
+            keys: of.keys.clone(),
+            collects_dead_letters: false,
+        }
+    }
+
+    /// Returns the most urgent condition.
+    pub(super) fn diagnosis(&self) -> Diagnosis {
+        let is_full = self
+            .settings
+            .max_length
+            .is_some_and(|limit| limit > 0 && self.ready >= limit);
+        if self.settings.kind == QueueKind::Stream {
+            Diagnosis::Stream
+        } else if self.settings.kind == QueueKind::Delayed {
+            Diagnosis::Delayed
+        } else if is_full && self.settings.overflow != Overflow::DropHead {
+            Diagnosis::RejectsPublishes
+        } else if self.settings.paused && self.ready > 0 {
+            Diagnosis::Paused
+        } else if self.absent_claimants > 0 && self.ready + self.unacked > 0 {
+            Diagnosis::AwaitsClaims
+        } else if self.consumers == 0 && self.ready > 0 && self.collects_dead_letters {
+            Diagnosis::DeadLetters
+        } else if self.consumers == 0 && self.ready > 0 {
+            Diagnosis::NoConsumers
+        } else if self.is_stuck() {
+            Diagnosis::NoAcknowledgements
+        } else if self.redelivered > 1.0 && self.redelivered > self.settled {
+            Diagnosis::Requeues
+        } else if is_full {
+            Diagnosis::DropsOldest
+        } else if self.ready > 0 {
+            self.backlog()
+        } else if self.waiting > 0 {
+            Diagnosis::Retries
+        } else if self.consumers > 0 {
+            Diagnosis::KeepsUp
+        } else {
+            Diagnosis::Idle
+        }
+    }
+
+    /// Returns whether clients hold messages and settle none.
+    fn is_stuck(&self) -> bool {
+        let limit = if self.ready > 0 {
+            STUCK_MS
+        } else {
+            STUCK_ALONE_MS
+        };
+        self.unacked > 0 && self.unsettled_ms >= limit
+    }
+
+    /// Returns the condition of a queue whose consumers are all at their prefetch limit.
+    fn backlog(&self) -> Diagnosis {
+        let growth = self.published - self.settled;
+        let keys = self.keys.as_ref();
+        if keys.is_some_and(|keys| keys.behind * 2 > self.ready) {
+            Diagnosis::BusyKeys
+        } else if growth > GROWTH {
+            Diagnosis::Grows
+        } else if growth < -GROWTH {
+            Diagnosis::Drains {
+                seconds: self.ready as f64 / -growth,
+            }
+        } else {
+            Diagnosis::PrefetchLimit
+        }
+    }
+
+    /// Returns the sentence for people, which names the figures.
+    pub(super) fn explanation(&self) -> String {
+        let (ready, unacked) = (messages(self.ready), messages(self.unacked));
+        let (wait, hold) = (verb(self.ready, "wait"), verb(self.consumers, "hold"));
+        let consumers = counted(self.consumers, "consumer");
+        let growth = self.published - self.settled;
+        match self.diagnosis() {
+            Diagnosis::Stream => format!("The stream keeps {ready}."),
+            Diagnosis::Delayed => {
+                format!("The delayed exchange keeps {ready} until the delay ends.")
+            }
+            Diagnosis::Idle => String::from("The queue is empty and has no consumers."),
+            Diagnosis::KeepsUp => format!(
+                "{consumers} {} up with the messages.",
+                verb(self.consumers, "keep")
+            ),
+            Diagnosis::Paused => format!("Deliveries are paused, and {ready} {wait}."),
+            Diagnosis::AwaitsClaims => format!(
+                "The queue keeps the messages of {} until their sidecars have connected again.",
+                counted(self.absent_claimants, "consumer")
+            ),
+            Diagnosis::Retries => format!(
+                "{} {} for the end of a retry delay, or as dead letters for their next queue.",
+                messages(self.waiting),
+                verb(self.waiting, "wait")
+            ),
+            Diagnosis::RejectsPublishes => {
+                format!("The queue is at its length limit of {ready} and rejects new ones.")
+            }
+            Diagnosis::DropsOldest => format!(
+                "The queue is at its length limit of {ready}: each new message removes the oldest one."
+            ),
+            Diagnosis::DeadLetters => format!("{} {wait}.", counted(self.ready, "dead letter")),
+            Diagnosis::NoConsumers if self.published > 0.0 => format!(
+                "No consumer is connected. {ready} {wait}, and {} arrive each second.",
+                rate(self.published)
+            ),
+            Diagnosis::NoConsumers => format!("No consumer is connected, and {ready} {wait}."),
+            Diagnosis::NoAcknowledgements => format!(
+                "{consumers} {hold} {unacked} and acknowledged none for {}.",
+                duration(self.unsettled_ms as f64 / 1_000.0)
+            ),
+            Diagnosis::Requeues => format!(
+                "Consumers return messages instead of acknowledging them: {} a second are delivered again.",
+                rate(self.redelivered)
+            ),
+            Diagnosis::BusyKeys => {
+                let behind = self.keys.as_ref().map_or(0, |keys| keys.behind);
+                let keys = self.keys.iter().flat_map(|keys| &keys.busiest);
+                let named = keys.map(|(key, count)| format!("{key} ({})", number(*count)));
+                format!(
+                    "{} {} for earlier ones with the same key: {}.",
+                    messages(behind),
+                    verb(behind, "wait"),
+                    named.collect::<Vec<_>>().join(", ")
+                )
+            }
+            Diagnosis::Grows => format!(
+                "{ready} {wait} and {} more each second: {consumers} at the prefetch limit cannot keep up.",
+                rate(growth)
+            ),
+            Diagnosis::Drains { seconds } => {
+                format!(
+                    "{ready} {wait}. At this rate the queue is empty in {}.",
+                    duration(seconds)
+                )
+            }
+            Diagnosis::PrefetchLimit => format!(
+                "{ready} {wait}, because {consumers} {} at the prefetch limit with {unacked}.",
+                if self.consumers == 1 { "is" } else { "are" }
+            ),
+        }
+    }
+
+    /// Returns the diagnosis for the management API.
+    pub(super) fn explained(&self) -> ExplainedDiagnosis {
+        let diagnosis = self.diagnosis();
+        ExplainedDiagnosis {
+            diagnosis,
+            severity: diagnosis.severity(),
+            explanation: self.explanation(),
+            remedy: diagnosis.remedy(),
+        }
+    }
+}
+
+impl Diagnosis {
+    pub(super) fn severity(self) -> Severity {
+        match self {
+            Self::Stream | Self::Delayed | Self::Idle | Self::KeepsUp => Severity::Fine,
+            Self::Drains { seconds } if seconds <= QUICK_DRAIN_SECS => Severity::Notice,
+            Self::PrefetchLimit | Self::AwaitsClaims | Self::Retries => Severity::Notice,
+            Self::Drains { .. }
+            | Self::Grows
+            | Self::BusyKeys
+            | Self::DropsOldest
+            | Self::DeadLetters
+            | Self::Paused => Severity::Warning,
+            Self::NoConsumers
+            | Self::NoAcknowledgements
+            | Self::Requeues
+            | Self::RejectsPublishes => Severity::Critical,
+        }
+    }
+
+    /// Returns the next step for an operator, or an empty text.
+    const fn remedy(self) -> &'static str {
+        match self {
+            Self::Stream | Self::Delayed | Self::Idle | Self::KeepsUp | Self::Drains { .. } => "",
+            Self::AwaitsClaims => "Other consumers get the messages after the claim timeout.",
+            Self::Retries => {
+                "If the number grows, check why consumers return messages, and that the dead-letter queues accept them."
+            }
+            Self::Paused => "Resume the queue.",
+            Self::RejectsPublishes | Self::DropsOldest => {
+                "Add consumers, or raise the limit in the queue's arguments or policy."
+            }
+            Self::DeadLetters => "Read why they failed, then replay or delete them.",
+            Self::BusyKeys => {
+                "Make the work on these keys faster, or use a finer key. More consumers do not help."
+            }
+            Self::NoConsumers => "Start a consumer, or check why its application has disconnected.",
+            Self::NoAcknowledgements => {
+                "The application may hang: check its log. If you close its connection, the messages return to the queue."
+            }
+            Self::Requeues => {
+                "Read the first message and check why its consumers return it. A delivery limit would make it a dead letter."
+            }
+            Self::Grows => "Add consumers.",
+            Self::PrefetchLimit => "Add consumers, or raise their prefetch limit if they are idle.",
+        }
+    }
+}
+
+/// Formats a number with commas between the thousands.
+fn number(count: u64) -> String {
+    let digits = count.to_string();
+    let mut text = String::with_capacity(digits.len() + digits.len() / 3);
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
+            text.push(',');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+fn counted(count: u64, noun: &str) -> String {
+    let plural = if count == 1 { "" } else { "s" };
+    format!("{} {noun}{plural}", number(count))
+}
+
+fn messages(count: u64) -> String {
+    counted(count, "message")
+}
+
+fn verb(count: u64, verb: &str) -> String {
+    let ending = if count == 1 { "s" } else { "" };
+    format!("{verb}{ending}")
+}
+
+fn rate(per_second: f64) -> String {
+    if per_second < 10.0 {
+        format!("{per_second:.1}")
+    } else {
+        number(per_second.round() as u64)
+    }
+}
+
+fn duration(seconds: f64) -> String {
+    match seconds {
+        ..90.0 => format!("{seconds:.0} s"),
+        ..5_400.0 => format!("{:.0} min", seconds / 60.0),
+        ..172_800.0 => format!("{:.0} h", seconds / 3_600.0),
+        _ => format!("{:.0} days", seconds / 86_400.0),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn condition(ready: u64, unacked: u64, consumers: u64) -> QueueCondition {
+        QueueCondition {
+            ready,
+            unacked,
+            consumers,
+            ..QueueCondition::default()
+        }
+    }
+
+    #[test]
+    fn backlog_without_consumers_is_critical() {
+        let mut queue = condition(12_340, 0, 0);
+        assert_eq!(queue.diagnosis().severity(), Severity::Critical);
+        assert_eq!(
+            queue.explanation(),
+            "No consumer is connected, and 12,340 messages wait."
+        );
+        queue.published = 2.4;
+        assert_eq!(
+            queue.explanation(),
+            "No consumer is connected. 12,340 messages wait, and 2.4 arrive each second."
+        );
+        queue.collects_dead_letters = true;
+        assert_eq!(queue.diagnosis(), Diagnosis::DeadLetters);
+        assert_eq!(condition(0, 0, 0).diagnosis(), Diagnosis::Idle);
+    }
+
+    #[test]
+    fn messages_that_wait_for_a_retry_or_a_claim_are_named() {
+        let mut queue = condition(0, 0, 1);
+        queue.waiting = 6_380;
+        assert_eq!(queue.diagnosis(), Diagnosis::Retries);
+        queue.ready = 3;
+        queue.absent_claimants = 2;
+        assert_eq!(
+            queue.explanation(),
+            "The queue keeps the messages of 2 consumers until their sidecars have connected again."
+        );
+    }
+
+    #[test]
+    fn consumers_that_acknowledge_nothing_are_stuck_after_half_a_minute() {
+        let mut queue = condition(5, 1, 1);
+        queue.unsettled_ms = STUCK_MS - 1;
+        assert_eq!(queue.diagnosis(), Diagnosis::PrefetchLimit);
+        queue.unsettled_ms = 240_000;
+        assert_eq!(
+            queue.explanation(),
+            "1 consumer holds 1 message and acknowledged none for 4 min."
+        );
+        queue.ready = 0;
+        assert_eq!(
+            queue.diagnosis(),
+            Diagnosis::KeepsUp,
+            "a message may need minutes"
+        );
+        queue.unsettled_ms = STUCK_ALONE_MS;
+        assert_eq!(queue.diagnosis(), Diagnosis::NoAcknowledgements);
+    }
+
+    #[test]
+    fn busy_keys_are_named() {
+        let queue = QueueCondition {
+            keys: Some(KeyStatistics {
+                busy: 2,
+                behind: 1_200,
+                busiest: vec![("c42".into(), 1_100), ("c7".into(), 100)],
+            }),
+            ..condition(1_201, 2, 5)
+        };
+        assert_eq!(queue.diagnosis(), Diagnosis::BusyKeys);
+        assert_eq!(
+            queue.explanation(),
+            "1,200 messages wait for earlier ones with the same key: c42 (1,100), c7 (100)."
+        );
+    }
+
+    #[test]
+    fn backlog_is_compared_with_its_rates() {
+        let mut queue = condition(6_000, 30, 3);
+        assert_eq!(
+            queue.explanation(),
+            "6,000 messages wait, because 3 consumers are at the prefetch limit with 30 messages."
+        );
+        (queue.published, queue.settled) = (120.0, 80.0);
+        assert_eq!(queue.diagnosis(), Diagnosis::Grows);
+        (queue.published, queue.settled) = (80.0, 120.0);
+        assert_eq!(queue.diagnosis().severity(), Severity::Notice);
+        assert_eq!(
+            queue.explanation(),
+            "6,000 messages wait. At this rate the queue is empty in 2 min."
+        );
+        queue.ready = 600_000;
+        assert_eq!(queue.diagnosis().severity(), Severity::Warning);
+    }
+
+    #[test]
+    fn returned_messages_are_not_progress() {
+        let mut queue = condition(0, 10, 1);
+        queue.redelivered = 40.0;
+        assert_eq!(queue.diagnosis(), Diagnosis::Requeues);
+        queue.settled = 50.0;
+        assert_eq!(queue.diagnosis(), Diagnosis::KeepsUp);
+    }
+
+    #[test]
+    fn full_queue_rejects_publishes_or_drops_the_oldest_message() {
+        let mut queue = condition(10, 0, 1);
+        queue.settings.max_length = Some(10);
+        assert_eq!(queue.diagnosis(), Diagnosis::DropsOldest);
+        queue.settings.overflow = Overflow::RejectPublish;
+        assert_eq!(queue.diagnosis().severity(), Severity::Critical);
+        queue.ready = 9;
+        assert_eq!(queue.diagnosis(), Diagnosis::PrefetchLimit);
+    }
+}

@@ -1,0 +1,358 @@
+//! The way of a request from the router to its handler.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::body::{Body, HttpBody};
+use axum::extract::{ConnectInfo, FromRequestParts, RawPathParams};
+use axum::http::header::ORIGIN;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, Request, StatusCode};
+use axum::response::{IntoResponse, Response};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout};
+use warren_node::observability::audit_log;
+use warren_node::throttling::permits::KeyedPermits;
+use warren_node::throttling::rate_limiter::{KeyedRateLimiter, Rate};
+use warren_platform::blocking;
+use warren_platform::sync::Mutex;
+
+use super::ApiHandles;
+use super::caller::Caller;
+use super::listing::Columns;
+use super::memory::RequestMemory;
+use super::request::{ApiRequest, Query};
+use super::request_body::RequestBodies;
+use super::response::{
+    ApiError, ApiResponse, ApiResult, NOT_AUTHORISED, acquire_permit, hold_permit,
+};
+use super::route_types::{Access, Handler, Method, ResponseSize, Route};
+use crate::json::size::parsed_bytes;
+use crate::limits::{
+    ANSWERS_AT_ONCE, BODY_BYTES, FIGURES_AT_ONCE, INTERNAL_CLIENTS, OBJECTS_AT_ONCE, REQUEST_RATES,
+    RESPONSE_OWN_BYTES,
+};
+
+/// Serves requests within the limits that all of them share.
+pub(super) struct Dispatcher {
+    handles: Arc<ApiHandles>,
+    request_rates: Option<RequestRates>,
+    /// Limits requests that use an AMQP client inside the broker.
+    amqp_clients: Arc<KeyedPermits<Arc<str>>>,
+    /// Limits readers of queue figures.
+    figure_readers: Arc<Semaphore>,
+    /// Limit large responses: see [`ResponseSize`].
+    lists: KeyedPermits<Arc<str>>,
+    objects: KeyedPermits<Arc<str>>,
+    bodies: RequestBodies,
+}
+
+/// Limits the requests a second of each user.
+struct RequestRates {
+    per_second: u32,
+    limiter: Mutex<KeyedRateLimiter<Arc<str>>>,
+}
+
+/// The parameters of the path with their values.
+type PathParameters = Vec<(String, String)>;
+
+/// A request of an authenticated user, before its body has been read.
+struct ReceivedRequest {
+    headers: HeaderMap,
+    query: Query,
+    path: PathParameters,
+    body: Body,
+    caller: Caller,
+    peer: SocketAddr,
+}
+
+impl Dispatcher {
+    /// `requests_per_second`: the limit of each user; 0 is no limit.
+    pub(super) fn new(handles: Arc<ApiHandles>, requests_per_second: u32) -> Self {
+        Self {
+            handles,
+            request_rates: RequestRates::new(requests_per_second),
+            figure_readers: Arc::new(Semaphore::new(FIGURES_AT_ONCE)),
+            // One tenant gets at most half of the permits, so that others do not wait for it.
+            amqp_clients: Arc::new(KeyedPermits::new(INTERNAL_CLIENTS, INTERNAL_CLIENTS / 2)),
+            lists: KeyedPermits::new(ANSWERS_AT_ONCE, ANSWERS_AT_ONCE / 2),
+            objects: KeyedPermits::new(OBJECTS_AT_ONCE, OBJECTS_AT_ONCE / 2),
+            bodies: RequestBodies::new(),
+        }
+    }
+
+    /// Responds to a request.
+    pub(super) async fn serve(&self, route: &'static Route, request: Request<Body>) -> Response {
+        match self.authenticate(request).await {
+            Ok(request) => self.authorize(route, request).await,
+            Err(error) => error.into_response(),
+        }
+    }
+
+    async fn authenticate(&self, request: Request<Body>) -> Result<ReceivedRequest, ApiError> {
+        let (mut parts, body) = request.into_parts();
+        refuse_cross_site(&parts.headers)?;
+        let peer = parts
+            .extensions
+            .get::<ConnectInfo<warren_node::network::http::server::ClientAddress>>()
+            .map(|ConnectInfo(peer)| peer.address)
+            .ok_or_else(ApiError::not_authenticated)?;
+        let caller = Caller::authenticate(&parts.headers, peer.ip(), &self.handles).await?;
+        if let Some(rates) = &self.request_rates {
+            rates.count(caller.identity.name(), Instant::now())?;
+        }
+        Ok(ReceivedRequest {
+            path: path_parameters(&mut parts).await?,
+            query: Query::parse(parts.uri.query().unwrap_or_default()),
+            headers: parts.headers,
+            body,
+            caller,
+            peer,
+        })
+    }
+
+    /// Handles the request of an authenticated user, and writes to the audit log if that user lacks a right.
+    async fn authorize(&self, route: &'static Route, request: ReceivedRequest) -> Response {
+        let user = Arc::clone(request.caller.identity.name());
+        let path = request.path.clone();
+        match self.handle(route, request).await {
+            Ok(response) => response,
+            Err(error) => {
+                if error.error == NOT_AUTHORISED
+                    && self.handles.authentication.should_log_denial(&user)
+                {
+                    log_denial(&user, route, &path, &error);
+                }
+                error.into_response()
+            }
+        }
+    }
+
+    async fn handle(
+        &self,
+        route: &'static Route,
+        request: ReceivedRequest,
+    ) -> Result<Response, ApiError> {
+        request.caller.check_access(route.access)?;
+        super::backup::check_demotion(route, &self.handles)?;
+        let columns = request
+            .query
+            .get("columns")
+            .map(Columns::parse)
+            .transpose()?;
+        let tenant = request.caller.tenant();
+        let (body, _body_permit) = self
+            .bodies
+            .read(route, &tenant, request.body, &self.handles.alarms)
+            .await?;
+        let memory = Arc::new(RequestMemory::new(&self.handles.alarms));
+        let mut request = ApiRequest {
+            handles: Arc::clone(&self.handles),
+            columns: columns.map(Arc::new),
+            reason: header(&request.headers, "x-reason"),
+            content_type: header(&request.headers, "content-type").unwrap_or_default(),
+            body,
+            // The snapshot is taken when the whole request has arrived.
+            topology: self.handles.topology.load_full(),
+            caller: request.caller,
+            path: request.path,
+            query: request.query,
+            peer: request.peer,
+            amqp_clients: Arc::clone(&self.amqp_clients),
+            figure_readers: Arc::clone(&self.figure_readers),
+            permit: None,
+            memory: Arc::clone(&memory),
+        };
+        check_vhost(route, &request)?;
+        let permits = match route.response_size {
+            ResponseSize::Fixed => None,
+            ResponseSize::Object => Some(&self.objects),
+            _ => Some(&self.lists),
+        };
+        if let Some(permits) = permits {
+            let permit = acquire_permit(permits, &tenant, "responses").await?;
+            request.permit = Some(Arc::new(permit));
+            memory.allow(RESPONSE_OWN_BYTES);
+        }
+        let permit = request.permit.clone();
+        charge_body(route, &request).await?;
+        self.reserve_list(route.response_size, &memory).await?;
+        let response = timeout(route.timeout, run_handler(route, request))
+            .await
+            .map_err(|_| {
+                ApiError::timeout(
+                    "the request timed out; check whether a resource alarm is in effect",
+                )
+            })?;
+        let response = response?.into_response();
+        if response.body().size_hint().lower() > RESPONSE_OWN_BYTES {
+            memory.release_after_measurement();
+        }
+        Ok(hold_permit(response, permit))
+    }
+
+    /// Waits for the memory that a list usually needs. Its handler charges the actual objects, and cannot wait.
+    async fn reserve_list(
+        &self,
+        size: ResponseSize,
+        memory: &RequestMemory,
+    ) -> Result<(), ApiError> {
+        let alarms = &self.handles.alarms;
+        let topology = self.handles.topology.load().memory_bytes();
+        // The JSON of an object is larger than the object.
+        let bytes = match size {
+            ResponseSize::Fixed | ResponseSize::Object | ResponseSize::List => return Ok(()),
+            ResponseSize::Queues => topology,
+            ResponseSize::Topology => 2 * topology,
+            ResponseSize::Clients => 4 * alarms.client_bytes(),
+        };
+        let before = memory.charged();
+        memory.charge(bytes).await?;
+        memory.refund_to(before);
+        Ok(())
+    }
+}
+
+/// Charges the tree of the request's body, before a handler parses it.
+async fn charge_body(route: &Route, request: &ApiRequest) -> Result<(), ApiError> {
+    let mut bytes = parsed_bytes(&request.body);
+    // Only definitions have a higher limit. They come from administrators, one document at a time.
+    if route.body_limit <= BODY_BYTES {
+        // Handlers decode the values, and encode them again for AMQP.
+        bytes += 2 * request.body.len() as u64;
+        request.memory.check_share(bytes)?;
+    }
+    request.memory.charge(bytes).await
+}
+
+impl RequestRates {
+    fn new(per_second: u32) -> Option<Self> {
+        let rate = Rate::new(per_second, per_second);
+        (per_second > 0).then(|| Self {
+            per_second,
+            limiter: Mutex::new(KeyedRateLimiter::new(rate, REQUEST_RATES)),
+        })
+    }
+
+    /// Counts a request of a user, or refuses it with 429.
+    fn count(&self, user: &Arc<str>, now: Instant) -> Result<(), ApiError> {
+        if self.limiter.lock().admit(Arc::clone(user), now) {
+            return Ok(());
+        }
+        let reason = format!(
+            "user '{user}' has made more than {} requests a second; wait, or raise management.requests_per_second",
+            self.per_second
+        );
+        Err(ApiError::new(
+            StatusCode::TOO_MANY_REQUESTS,
+            "too_many_requests",
+            reason,
+        ))
+    }
+}
+
+/// Returns a header, if it is there and is text.
+fn header(headers: &HeaderMap, name: &str) -> Option<String> {
+    headers.get(name)?.to_str().ok().map(str::to_owned)
+}
+
+async fn path_parameters(parts: &mut Parts) -> Result<PathParameters, ApiError> {
+    let path = RawPathParams::from_request_parts(parts, &()).await;
+    let path = path.map_err(|_| ApiError::bad_request("the path is not UTF-8"))?;
+    Ok(path
+        .iter()
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect())
+}
+
+fn log_denial(user: &str, route: &Route, path: &PathParameters, error: &ApiError) {
+    let mut vhost = "";
+    let mut others = Vec::new();
+    for (parameter, value) in path {
+        if parameter == "vhost" {
+            vhost = value;
+        } else {
+            others.push(value.as_str());
+        }
+    }
+    let words: Vec<_> = route
+        .path
+        .split('/')
+        .filter(|word| !word.starts_with('{'))
+        .collect();
+    let action = format!("{} {}", route.method.name(), words.join("/"));
+    let object = audit_log::Object {
+        vhost,
+        name: &others.join(" "),
+    };
+    audit_log::refused(user, &action, object, &error.reason);
+}
+
+/// Refuses a request for a virtual host that the caller may not see, as if it did not exist.
+fn check_vhost(route: &Route, request: &ApiRequest) -> Result<(), ApiError> {
+    let is_read = route.method == Method::Get;
+    let is_checked = is_read || matches!(route.access, Access::Management | Access::Policymaker);
+    if !is_checked || !route.path.contains("{vhost}") {
+        return Ok(());
+    }
+    request.vhost().map(drop).map_err(|_| {
+        if is_read {
+            ApiError::not_found()
+        } else {
+            request.vhost_not_found()
+        }
+    })
+}
+
+/// Runs the handler, and reduces its response to the columns that the request names.
+pub(super) async fn run_handler(route: &'static Route, request: ApiRequest) -> ApiResult {
+    let columns = request.columns.clone();
+    let response = match route.handler {
+        Handler::Async(handle) => handle(request).await,
+        // A large response takes a while to make, and this thread serves other requests too.
+        Handler::Sync(handle) => match request.permit.clone() {
+            Some(permit) => blocking::run_with_permit(permit, move || handle(&request))
+                .await
+                .map_err(|_| ApiError::defect())?,
+            None => handle(&request),
+        },
+    };
+    Ok(match (response?, columns) {
+        (ApiResponse::Json(body), Some(columns)) => ApiResponse::Json(columns.of_answer(body)),
+        (response, _) => response,
+    })
+}
+
+/// Refuses requests of another site's page, except links to this API.
+///
+/// A browser adds the passwords that it remembers to such requests. It names the site in `Origin`, or describes the
+/// request in `Sec-Fetch-Site`, for example if the page loads an image.
+fn refuse_cross_site(headers: &HeaderMap) -> Result<(), ApiError> {
+    let value = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+    let is_own_origin = !headers.contains_key(ORIGIN) || {
+        let site = value("origin").and_then(|origin| origin.split_once("://"));
+        site.is_some_and(|(_, site)| Some(site) == value("host"))
+    };
+    let is_own_fetch = matches!(value("sec-fetch-site"), None | Some("same-origin" | "none"));
+    if is_own_origin && (is_own_fetch || value("sec-fetch-mode") == Some("navigate")) {
+        return Ok(());
+    }
+    let reason = "the request comes from a page of another site, which may not use this API";
+    Err(ApiError::new(StatusCode::FORBIDDEN, "forbidden", reason))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn user_makes_as_many_requests_a_second_as_the_limit() {
+        let rates = RequestRates::new(100).expect("a limit");
+        let (user, now) = (Arc::from("bob"), Instant::now());
+        assert!((0..100).all(|_| rates.count(&user, now).is_ok()));
+        let refused = rates.count(&user, now).expect_err("one more");
+        assert_eq!(refused.status, StatusCode::TOO_MANY_REQUESTS);
+        assert!(rates.count(&Arc::from("eve"), now).is_ok());
+        assert!(RequestRates::new(0).is_none(), "0 is no limit");
+    }
+}

@@ -1,0 +1,59 @@
+//! The parts of the broker that handlers reach.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use warren_backup::Backup;
+use warren_backup::parameters::Parameters;
+use warren_core::topology::Topology;
+use warren_node::alarms::Alarms;
+use warren_node::amqp_server::AmqpServer;
+use warren_node::authentication::Authenticator;
+use warren_node::clock::Clock;
+use warren_node::cluster::ClusterHandle;
+use warren_node::connections::Connections;
+use warren_node::mailbox::metadata::MetadataHandle;
+use warren_node::mailbox::stopping::Stopping;
+use warren_node::monitoring::VhostMetrics;
+use warren_node::network::port::ListeningPort;
+use warren_node::observability::metrics::Metrics;
+use warren_node::overload::vhost_quotas::VhostQuotas;
+use warren_node::shard::drains::Drains;
+use warren_node::statistics::Statistics;
+use warren_platform::sync::Mutex;
+
+use super::queue_restore_report::Report;
+use super::scaling_report::ScalingReport;
+use crate::definitions::Importer;
+use crate::migration::Migration;
+use crate::shovel::Shovels;
+
+/// The parts of the broker that the API shows or changes. No feature imports the API, so none reaches another one through it.
+pub(crate) struct ApiHandles {
+    pub(crate) topology: Arc<ArcSwap<Topology>>,
+    pub(crate) metadata: MetadataHandle,
+    pub(crate) authentication: Arc<Authenticator>,
+    pub(crate) amqp: Arc<AmqpServer>,
+    pub(crate) connections: Arc<Connections>,
+    pub(crate) drains: Arc<Drains>,
+    pub(crate) alarms: Arc<Alarms>,
+    pub(crate) quotas: Arc<VhostQuotas>,
+    pub(crate) metrics: Metrics,
+    pub(crate) vhost_metrics: VhostMetrics,
+    pub(crate) statistics: Arc<Statistics>,
+    pub(crate) clock: Clock,
+    pub(crate) listening: Vec<ListeningPort>,
+    pub(crate) cluster: ClusterHandle,
+    pub(crate) stopping: Stopping,
+    pub(crate) importer: Importer,
+    pub(crate) shovels: Arc<Shovels>,
+    pub(crate) migration: Arc<Migration>,
+    /// The state of a restore or a demotion.
+    pub(crate) parameters: Arc<Parameters>,
+    /// `None`: the node writes no backup.
+    pub(crate) backup: Option<Arc<Backup>>,
+    /// The last restore of queues from that backup.
+    pub(crate) queue_restore: Mutex<Option<Report>>,
+    /// The consumers that the operator of Kubernetes scales.
+    pub(crate) scaling: ScalingReport,
+}

@@ -1,0 +1,77 @@
+//! The progress of a restore of queues.
+
+use serde::Serialize;
+
+/// The progress, as the API returns it.
+#[derive(Debug, Serialize)]
+pub(crate) struct Report {
+    /// Differs between any two restores.
+    id: String,
+    pub(super) state: State,
+    /// The reason of a failure.
+    pub(super) reason: Option<String>,
+    /// The restored moment, in RFC 3339.
+    pub(super) time: Option<String>,
+    /// Number of messages that a repeated restore can skip.
+    pub(super) handled: u64,
+    /// The queues that had messages.
+    pub(super) queues: Vec<RestoredQueue>,
+    /// Damaged objects, and messages that cannot be restored.
+    pub(super) lost: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum State {
+    Running,
+    Done,
+    Failed,
+}
+
+/// The numbers of messages of one queue.
+#[derive(Debug, Serialize)]
+pub(super) struct RestoredQueue {
+    name: String,
+    /// The queue has confirmed them.
+    restored: u64,
+    /// The queue has found them to be duplicates.
+    refused: u64,
+    /// They were in damaged objects.
+    damaged: u64,
+}
+
+impl Report {
+    /// `skipped`: the number of messages that an earlier restore has handled.
+    pub(super) fn new(id: String, skipped: u64) -> Self {
+        Self {
+            id,
+            state: State::Running,
+            reason: None,
+            time: None,
+            handled: skipped,
+            queues: Vec::new(),
+            lost: Vec::new(),
+        }
+    }
+
+    /// Adds messages of the last queue.
+    pub(super) fn count(&mut self, restored: u64, refused: u64, damaged: u64) {
+        self.handled += restored + refused + damaged;
+        if let Some(queue) = self.queues.last_mut() {
+            queue.restored += restored;
+            queue.refused += refused;
+            queue.damaged += damaged;
+        }
+    }
+}
+
+impl RestoredQueue {
+    pub(super) fn new(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            restored: 0,
+            refused: 0,
+            damaged: 0,
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Reads the messages in records that a node has [set aside](warren_storage::set_aside).
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use serde_json::Value;
+use warren_core::command::{Command, EntryError, EntryHeader, decode_command, decode_compaction};
+use warren_core::{Message, Place, ShardId};
+use warren_node::node_log::log::location;
+use warren_storage::{Files, Kind, OpenError, Recovered, Tag, read_set_aside};
+
+use super::messages::to_json as message_json;
+use crate::amqp_client::FetchedMessage;
+
+/// Calls `visit` with each message in the records of this `name`, in the JSON of the management API. Returns the number of
+/// records whose messages are unreadable.
+///
+/// # Errors
+/// The files cannot be read, or another version wrote them.
+pub fn export_set_aside(
+    files: &impl Files,
+    name: &str,
+    mut visit: impl FnMut(Value),
+) -> Result<u64, OpenError> {
+    let mut unreadable = 0;
+    read_set_aside(files, name, |found| {
+        let Recovered::Record {
+            tag,
+            position,
+            stamp,
+            payload,
+            ..
+        } = found
+        else {
+            unreadable += 1;
+            return;
+        };
+        match messages(tag, location(position).stamped(stamp), &payload) {
+            Ok(messages) => messages.iter().map(to_json).for_each(&mut visit),
+            Err(_) => unreadable += 1,
+        }
+    })?;
+    Ok(unreadable)
+}
+
+/// Returns the messages in the payload of the record at `place`.
+fn messages(tag: Tag, place: Place, payload: &Bytes) -> Result<Vec<Message>, EntryError> {
+    let mut messages = Vec::new();
+    for range in publish_commands(tag, payload)? {
+        let command_at = place
+            .at
+            .part(range.start as u32, range.len() as u32)
+            .ok_or(EntryError::Truncated)?;
+        messages.push(Message::from_log(
+            &payload.slice(range),
+            command_at.stamped(place.stamp),
+        )?);
+    }
+    Ok(messages)
+}
+
+/// Returns the ranges of the publish commands in the payload of a record.
+fn publish_commands(tag: Tag, payload: &[u8]) -> Result<Vec<Range<usize>>, EntryError> {
+    let mut ranges = Vec::new();
+    if tag.kind == Kind::Compaction {
+        decode_compaction(payload, |_, range| ranges.push(range))?;
+        // A message has one reference for each of its queues.
+        ranges.dedup();
+    } else if tag.kind == Kind::Entry && tag.shard != ShardId::METADATA.0 {
+        let mut rest = payload;
+        for _ in 0..EntryHeader::decode(&mut rest)?.commands {
+            let start = payload.len() - rest.len();
+            if let Command::Publish(publish) = decode_command(&mut rest)?
+                && publish.link().is_none()
+            {
+                ranges.push(start..start + publish.len());
+            }
+        }
+    }
+    Ok(ranges)
+}
+
+fn to_json(message: &Message) -> Value {
+    let fetched = FetchedMessage {
+        tag: 0,
+        redelivered: false,
+        exchange: message.exchange().to_owned(),
+        routing_key: String::from_utf8_lossy(message.routing_key()).into_owned(),
+        message_count: 0,
+        header: Bytes::copy_from_slice(message.header()),
+        body: message.body().to_vec(),
+    };
+    let mut json = message_json(&fetched, false, usize::MAX);
+    if let Some(fields) = json.as_object_mut() {
+        // These describe a delivery from a queue.
+        fields.remove("redelivered");
+        fields.remove("message_count");
+    }
+    json
+}

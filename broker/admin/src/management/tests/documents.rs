@@ -1,0 +1,63 @@
+//! The OpenAPI document and docs/management.md list exactly the existing routes.
+
+use super::*;
+use crate::management::route_types::{Access, Route};
+
+/// The line of a route in docs/management.md.
+fn line(route: &Route) -> String {
+    let needs = match route.access {
+        Access::Login => "login",
+        Access::Management => "management",
+        Access::Policymaker => "policymaker",
+        Access::Monitoring => "monitoring",
+        Access::Administrator => "administrator",
+    };
+    let path = route.path.strip_prefix("/api").expect("all are under it");
+    format!(
+        "| {} | `{path}` | {needs} | {} |\n",
+        route.method.name(),
+        route.summary
+    )
+}
+
+/// Writes the table if `WARREN_UPDATE` is set.
+#[test]
+fn manual_has_the_table_of_routes() {
+    const MANUAL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/management.md");
+    const HEADER: &str = "| --- | --- | --- | --- |\n";
+    let mut all: Vec<_> = routes().collect();
+    all.sort_by_key(|route| (route.path, route.method));
+    let table: String = all.into_iter().map(line).collect();
+    let text = std::fs::read_to_string(MANUAL).expect("the manual");
+    let begin = text.find(HEADER).expect("a table") + HEADER.len();
+    let end = begin + text[begin..].find("\n\n").expect("its end") + 1;
+    if std::env::var_os("WARREN_UPDATE").is_some() {
+        let text = format!("{}{table}{}", &text[..begin], &text[end..]);
+        return std::fs::write(MANUAL, text).expect("written");
+    }
+    assert!(
+        text[begin..end] == table,
+        "docs/management.md is out of date: run WARREN_UPDATE=1 cargo test -p warren-admin"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn openapi_document_has_exactly_the_routes() {
+    let world = World::start().await;
+    let document = world.get("/openapi.json").await;
+    let mut named = Vec::new();
+    for (path, methods) in document["paths"].as_object().expect("paths") {
+        for (method, operation) in methods.as_object().expect("methods") {
+            let parameters = operation["parameters"].as_array().expect("a list").len();
+            assert_eq!(parameters, path.matches('{').count(), "{path}");
+            named.push((path.clone(), method.to_uppercase()));
+        }
+    }
+    let mut expected: Vec<_> = routes()
+        .map(|route| (route.path.to_owned(), route.method.name().to_owned()))
+        .collect();
+    named.sort_unstable();
+    expected.sort_unstable();
+    assert_eq!(named, expected);
+    world.stop().await;
+}

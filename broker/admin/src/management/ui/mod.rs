@@ -1,0 +1,258 @@
+//! The management UI: files in the program, served at the root of the management port.
+//!
+//! The first file names all others below `page/VERSION/`. A browser asks for them once for each version of the broker.
+
+mod login;
+
+use std::future::ready;
+use std::io::Write;
+use std::sync::{Arc, LazyLock};
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::Path;
+use axum::http::header::{
+    ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG,
+    IF_NONE_MATCH, REFERRER_POLICY, VARY, X_CONTENT_TYPE_OPTIONS,
+};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use sha2::{Digest, Sha256};
+
+use super::ApiHandles;
+use login::{issuers_json, origins};
+
+/// Allows only files of this port, and requests to it. The servers of token issuers follow at the end. The page therefore
+/// runs no script in a name of a queue, and no other page can frame it.
+const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; base-uri 'none'; \
+     form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'; \
+     connect-src 'self'";
+
+/// Lets the browser keep a file for a year without asking again.
+const IMMUTABLE: &str = "max-age=31536000, immutable";
+
+/// Declares the files of the page with their content types.
+macro_rules! files {
+    ($($name:literal $content_type:literal),* $(,)?) => {
+        [$(($name, $content_type, include_bytes!(concat!("files/", $name)).as_slice())),*]
+    };
+}
+
+/// The name of the first file.
+const INDEX: &str = "index.html";
+
+const FILES: &[(&str, &str, &[u8])] = &files![
+    "index.html" "text/html; charset=utf-8",
+    "style.css" "text/css; charset=utf-8",
+    "icon.svg" "image/svg+xml",
+    "layout.js" "text/javascript; charset=utf-8",
+    "main.js" "text/javascript; charset=utf-8",
+    "alarms.js" "text/javascript; charset=utf-8",
+    "api.js" "text/javascript; charset=utf-8",
+    "chart.js" "text/javascript; charset=utf-8",
+    "connections.js" "text/javascript; charset=utf-8",
+    "dead_letters.js" "text/javascript; charset=utf-8",
+    "dialog.js" "text/javascript; charset=utf-8",
+    "elements.js" "text/javascript; charset=utf-8",
+    "exchanges.js" "text/javascript; charset=utf-8",
+    "format.js" "text/javascript; charset=utf-8",
+    "messages.js" "text/javascript; charset=utf-8",
+    "oauth.js" "text/javascript; charset=utf-8",
+    "overview.js" "text/javascript; charset=utf-8",
+    "queue.js" "text/javascript; charset=utf-8",
+    "queue_actions.js" "text/javascript; charset=utf-8",
+    "queues.js" "text/javascript; charset=utf-8",
+        "scaling.js" "text/javascript; charset=utf-8",
+    "shovels.js" "text/javascript; charset=utf-8",
+];
+
+/// The page as it is sent.
+struct Page {
+    /// A digest of all files.
+    version: String,
+    files: Vec<PageFile>,
+}
+
+/// A file as it is sent.
+struct PageFile {
+    name: &'static str,
+    content_type: &'static str,
+    plain: Bytes,
+    /// The file in gzip format.
+    compressed: Bytes,
+}
+
+static PAGE: LazyLock<Page> = LazyLock::new(Page::new);
+
+/// Returns the router of the page. Its files contain no secrets, so they need no login.
+pub(super) fn router(handles: &Arc<ApiHandles>) -> Router {
+    let node = Arc::clone(handles);
+    let issuers = move || {
+        let issuers = issuers_json(&node.authentication.issuers()).to_string();
+        ready(([(CONTENT_TYPE, "application/json")], issuers))
+    };
+    let node = Arc::clone(handles);
+    let index = move |headers: HeaderMap| {
+        let issuers = origins(&node.authentication.issuers());
+        ready(PAGE.respond(&PAGE.version, INDEX, &headers, &issuers))
+    };
+    let file = |Path((version, name)): Path<(String, String)>, headers: HeaderMap| {
+        ready(PAGE.respond(&version, &name, &headers, &[]))
+    };
+    Router::new()
+        .route("/page/issuers", get(issuers))
+        .route("/", get(index))
+        .route("/page/{version}/{name}", get(file))
+}
+
+impl Page {
+    fn new() -> Self {
+        let mut digest = Sha256::new();
+        FILES.iter().for_each(|(.., plain)| digest.update(plain));
+        let digest = digest.finalize();
+        let version = digest[..8]
+            .iter()
+            .fold(String::new(), |text, octet| format!("{text}{octet:02x}"));
+        let files = FILES.iter().map(|file| PageFile::new(*file, &version));
+        Self {
+            files: files.collect(),
+            version,
+        }
+    }
+
+    /// Returns a file of the page. `issuers`: the servers to which the page may send requests.
+    fn respond(
+        &self,
+        version: &str,
+        name: &str,
+        headers: &HeaderMap,
+        issuers: &[String],
+    ) -> Response {
+        let Some(file) = self.files.iter().find(|file| file.name == name) else {
+            return StatusCode::NOT_FOUND.into_response();
+        };
+        let common = self.headers(file, version, issuers);
+        if has_value(headers, &IF_NONE_MATCH, &self.version) {
+            (StatusCode::NOT_MODIFIED, common).into_response()
+        } else if has_value(headers, &ACCEPT_ENCODING, "gzip") {
+            let encoding = [(CONTENT_ENCODING, "gzip")];
+            (common, encoding, Body::from(file.compressed.clone())).into_response()
+        } else {
+            (common, Body::from(file.plain.clone())).into_response()
+        }
+    }
+
+    fn headers(
+        &self,
+        file: &PageFile,
+        version: &str,
+        issuers: &[String],
+    ) -> [(HeaderName, HeaderValue); 7] {
+        // During an upgrade, a browser can ask this broker for a file of another version.
+        let is_final = version == self.version && file.name != INDEX;
+        let caching = if is_final { IMMUTABLE } else { "no-cache" };
+        let etag = format!("\"{}\"", self.version);
+        let policy = HeaderValue::try_from(format!("{CONTENT_POLICY} {}", issuers.join(" ")));
+        // With an unusable address of an issuer, the page works without the login there.
+        let policy = policy.unwrap_or(HeaderValue::from_static(CONTENT_POLICY));
+        [
+            (
+                ETAG,
+                HeaderValue::try_from(etag).expect("hexadecimal digits are valid"),
+            ),
+            (CACHE_CONTROL, HeaderValue::from_static(caching)),
+            (VARY, HeaderValue::from_static("accept-encoding")),
+            (CONTENT_SECURITY_POLICY, policy),
+            (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
+            (REFERRER_POLICY, HeaderValue::from_static("no-referrer")),
+            (CONTENT_TYPE, HeaderValue::from_static(file.content_type)),
+        ]
+    }
+}
+
+impl PageFile {
+    fn new(
+        (name, content_type, plain): (&'static str, &'static str, &'static [u8]),
+        version: &str,
+    ) -> Self {
+        let mut plain = Bytes::from_static(plain);
+        if name == INDEX {
+            let text = String::from_utf8_lossy(&plain);
+            plain = text
+                .replace("=\"page/", &format!("=\"page/{version}/"))
+                .into();
+        }
+        Self {
+            name,
+            content_type,
+            compressed: compress(&plain).into(),
+            plain,
+        }
+    }
+}
+
+/// Returns whether a header contains this text.
+fn has_value(headers: &HeaderMap, header: &HeaderName, value: &str) -> bool {
+    let Some(found) = headers.get(header) else {
+        return false;
+    };
+    found.to_str().is_ok_and(|text| text.contains(value))
+}
+
+fn compress(plain: &[u8]) -> Vec<u8> {
+    const MEMORY: &str = "a write to memory cannot fail";
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
+    encoder.write_all(plain).expect(MEMORY);
+    encoder.finish().expect(MEMORY)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compressed_page_is_smaller_than_150_kb() {
+        let bytes: usize = PAGE.files.iter().map(|file| file.compressed.len()).sum();
+        assert!(bytes < 150_000, "{bytes} bytes");
+    }
+
+    /// Without these links, a browser finds a module only after it has read another one.
+    #[test]
+    fn first_file_names_all_others() {
+        let index = std::str::from_utf8(&PAGE.files[0].plain).expect("a text");
+        for file in &PAGE.files[1..] {
+            let link = format!("=\"page/{}/{}\"", PAGE.version, file.name);
+            assert!(index.contains(&link), "{link}");
+        }
+    }
+
+    #[test]
+    fn browser_with_the_current_file_gets_no_body() {
+        let mut headers = HeaderMap::new();
+        let first = PAGE.respond(&PAGE.version, INDEX, &headers, &[]);
+        assert_eq!(first.status(), StatusCode::OK);
+        headers.insert(IF_NONE_MATCH, first.headers()[ETAG].clone());
+        let second = PAGE.respond(&PAGE.version, INDEX, &headers, &[]);
+        assert_eq!(second.status(), StatusCode::NOT_MODIFIED);
+    }
+
+    #[test]
+    fn only_files_of_this_version_are_kept() {
+        for (version, name, expected) in [
+            (&*PAGE.version, "main.js", IMMUTABLE),
+            ("other", "main.js", "no-cache"),
+            (&PAGE.version, INDEX, "no-cache"),
+        ] {
+            let response = PAGE.respond(version, name, &HeaderMap::new(), &[]);
+            assert_eq!(
+                response.headers()[CACHE_CONTROL],
+                expected,
+                "{version}/{name}"
+            );
+        }
+    }
+}

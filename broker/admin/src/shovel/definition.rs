@@ -1,0 +1,461 @@
+//! The definition of a shovel: the value of RabbitMQ's runtime parameter `shovel`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::de::Error;
+use serde::{Deserialize, Deserializer};
+use serde_json::{Map, Value as Json};
+use warren_amqp::TableBuilder;
+use warren_platform::https_client::Authorities;
+
+use super::MovedQueue;
+use super::uri::BrokerUri;
+use crate::amqp_client::JsonProperties;
+use crate::json::arguments::table;
+use crate::json::fields;
+use crate::json::size::rendered_bytes;
+use crate::limits::SHOVEL_SETTINGS_BYTES;
+
+/// Unacknowledged messages of a shovel, as in RabbitMQ.
+const PREFETCH: u16 = 1_000;
+
+/// Pause before a shovel connects again, as in RabbitMQ.
+const RECONNECT_DELAY: f64 = 5.0;
+
+/// Shorter pauses would use much CPU time and space in the log.
+const RECONNECT_DELAY_MIN: Duration = Duration::from_secs(1);
+
+/// The settings of a shovel.
+#[derive(Debug, Clone)]
+pub(crate) struct Definition {
+    pub(super) source: Source,
+    pub(super) destination: Destination,
+    pub(super) ack_mode: AckMode,
+    /// Pause before the shovel connects again. `None`: it does not.
+    pub(super) reconnect_delay: Option<Duration>,
+}
+
+/// The broker and the queue or exchange whose messages move.
+#[derive(Debug, Clone)]
+pub(super) struct Source {
+    /// Addresses of the same broker. The shovel uses one of them.
+    pub(super) uris: Vec<BrokerUri>,
+    pub(super) place: Place,
+    /// Encoded arguments of the consumer.
+    pub(super) consumer_arguments: Bytes,
+    pub(super) prefetch: u16,
+    pub(super) delete_after: DeleteAfter,
+}
+
+/// The broker and the queue or exchange that receive the messages.
+#[derive(Debug, Clone)]
+pub(super) struct Destination {
+    /// Addresses of the same broker. The shovel uses one of them.
+    pub(super) uris: Vec<BrokerUri>,
+    pub(super) place: Place,
+    /// Properties that replace those of the messages.
+    pub(super) properties: JsonProperties,
+    pub(super) adds_forward_headers: bool,
+    pub(super) adds_timestamp: bool,
+    pub(super) keeps_addresses: Option<KeepAddresses>,
+}
+
+/// Consumers see the exchange and the routing key with which a message was first published.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct KeepAddresses {
+    /// Identifies the move, so that a message of a stream arrives once. `None`: it may arrive again after a lost connection.
+    pub(super) id: Option<u128>,
+}
+
+/// A queue or an exchange of a broker.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Place {
+    Queue {
+        name: String,
+        /// Encoded arguments for the declaration.
+        arguments: Bytes,
+        /// The shovel must not declare the queue.
+        is_predeclared: bool,
+    },
+    /// `None`: the exchange or the routing key of each message.
+    Exchange {
+        name: Option<String>,
+        key: Option<String>,
+    },
+}
+
+/// When the source may forget a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum AckMode {
+    /// After the destination has confirmed it.
+    #[default]
+    OnConfirm,
+    /// After it was sent to the destination.
+    OnPublish,
+    /// When it leaves the source.
+    NoAck,
+}
+
+/// When a shovel deletes itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum DeleteAfter {
+    Never,
+    /// After the messages that the queue has at the start.
+    QueueLength,
+    /// After this number of messages.
+    Messages(u64),
+}
+
+/// The parameter with RabbitMQ's names. Those without `src-` and `dest-` are from before RabbitMQ 3.7.
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+struct Parameter {
+    #[serde(default)]
+    ack_mode: AckMode,
+    reconnect_delay: Option<f64>,
+    src_protocol: Option<String>,
+    src_uri: Uris,
+    src_queue: Option<String>,
+    #[serde(default, deserialize_with = "fields::arguments")]
+    src_queue_args: BTreeMap<String, Json>,
+    src_exchange: Option<String>,
+    src_exchange_key: Option<String>,
+    #[serde(default, deserialize_with = "fields::arguments")]
+    src_consumer_args: BTreeMap<String, Json>,
+    #[serde(alias = "prefetch-count")]
+    src_prefetch_count: Option<u16>,
+    #[serde(alias = "delete-after")]
+    src_delete_after: Option<Json>,
+    #[serde(default)]
+    src_predeclared: bool,
+    dest_protocol: Option<String>,
+    dest_uri: Uris,
+    dest_queue: Option<String>,
+    #[serde(default, deserialize_with = "fields::arguments")]
+    dest_queue_args: BTreeMap<String, Json>,
+    dest_exchange: Option<String>,
+    dest_exchange_key: Option<String>,
+    #[serde(default, alias = "add-forward-headers")]
+    dest_add_forward_headers: bool,
+    #[serde(default, alias = "add-timestamp-header")]
+    dest_add_timestamp_header: bool,
+    #[serde(
+        default,
+        alias = "publish-properties",
+        deserialize_with = "known_properties"
+    )]
+    dest_publish_properties: JsonProperties,
+    #[serde(default)]
+    dest_predeclared: bool,
+    // The following settings are Warren's.
+    #[serde(default)]
+    dest_keep_addresses: bool,
+    /// The CAs for `src-uri` in PEM, instead of a file in `cacertfile`.
+    src_ca_certificates: Option<String>,
+    /// The CAs for `dest-uri` in PEM.
+    dest_ca_certificates: Option<String>,
+}
+
+/// Refuses unknown names, as RabbitMQ does here. An empty list stands for an empty object.
+fn known_properties<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<JsonProperties, D::Error> {
+    let properties = Json::deserialize(deserializer)?;
+    let mut names = properties.as_object().into_iter().flat_map(Map::keys);
+    match names.find(|name| !JsonProperties::NAMES.contains(&name.as_str())) {
+        Some(name) => Err(D::Error::custom(format!("unknown property '{name}'"))),
+        None => JsonProperties::deserialize(properties).map_err(D::Error::custom),
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Uris {
+    One(String),
+    Several(Vec<String>),
+}
+
+impl Definition {
+    /// Reads the value of the parameter.
+    ///
+    /// # Errors
+    /// A field is unknown, missing or invalid, or two fields exclude each other.
+    pub(crate) fn read(value: Map<String, Json>) -> Result<Self, String> {
+        // A running shovel keeps some settings as trees.
+        let bytes: u64 = value.values().map(rendered_bytes).sum();
+        if bytes > SHOVEL_SETTINGS_BYTES {
+            return Err(format!(
+                "the settings need {bytes} bytes of memory, and the limit is {SHOVEL_SETTINGS_BYTES}; \
+                 use fewer or less nested arguments and headers"
+            ));
+        }
+        let parameter: Parameter = fields::read(value)?;
+        check_protocol("src-protocol", parameter.src_protocol.as_deref())?;
+        check_protocol("dest-protocol", parameter.dest_protocol.as_deref())?;
+        let delay = parameter.reconnect_delay.unwrap_or(RECONNECT_DELAY);
+        let reconnect_delay = Duration::try_from_secs_f64(delay)
+            .map_err(|_| format!("reconnect-delay: {delay} is not a number of seconds"))?;
+        Ok(Self {
+            ack_mode: parameter.ack_mode,
+            reconnect_delay: Some(reconnect_delay)
+                .filter(|delay| !delay.is_zero())
+                .map(|delay| delay.max(RECONNECT_DELAY_MIN)),
+            source: parameter.source()?,
+            destination: parameter.destination()?,
+        })
+    }
+
+    /// Moves a queue of another broker to the queue with the same name in this one. See [`super::QueueMove`].
+    pub(super) fn of_move(source: BrokerUri, moved: &MovedQueue<'_>) -> Self {
+        let place = Place::Queue {
+            name: moved.name.to_owned(),
+            arguments: Bytes::new(),
+            is_predeclared: true,
+        };
+        let consumer_arguments = TableBuilder::build(|table| {
+            if moved.is_stream {
+                table.put("x-stream-offset", "first");
+            } else {
+                // Other consumers come first.
+                table.put("x-priority", -10);
+            }
+        });
+        let destination = BrokerUri::here(&source.vhost);
+        Self {
+            source: Source {
+                uris: vec![source],
+                place: place.clone(),
+                consumer_arguments: consumer_arguments.into(),
+                prefetch: PREFETCH,
+                delete_after: DeleteAfter::Never,
+            },
+            destination: Destination {
+                uris: vec![destination],
+                place,
+                properties: JsonProperties::default(),
+                adds_forward_headers: false,
+                adds_timestamp: false,
+                keeps_addresses: Some(KeepAddresses {
+                    // Only the messages of a stream have a number there.
+                    id: moved.is_stream.then_some(moved.id),
+                }),
+            },
+            ack_mode: AckMode::OnConfirm,
+            reconnect_delay: Some(Duration::from_secs_f64(RECONNECT_DELAY)),
+        }
+    }
+
+    /// Returns whether the shovel connects to another broker.
+    pub(crate) fn leaves_broker(&self) -> bool {
+        let mut uris = self.source.uris.iter().chain(&self.destination.uris);
+        uris.any(|uri| uri.server.is_some())
+    }
+}
+
+impl Parameter {
+    fn source(&self) -> Result<Source, String> {
+        let place = match (&self.src_queue, &self.src_exchange) {
+            (Some(name), None) => Place::Queue {
+                name: name.clone(),
+                arguments: table(&self.src_queue_args)?,
+                is_predeclared: self.src_predeclared,
+            },
+            (None, Some(name)) => Place::Exchange {
+                name: Some(name.clone()),
+                key: Some(self.src_exchange_key.clone().unwrap_or_default()),
+            },
+            (Some(_), Some(_)) => {
+                return Err("Cannot specify 'src-exchange' and 'src-queue'".to_owned());
+            }
+            (None, None) => return Err("Must specify 'src-exchange' or 'src-queue'".to_owned()),
+        };
+        let delete_after = delete_after(self.src_delete_after.as_ref())?;
+        if self.ack_mode == AckMode::NoAck && matches!(delete_after, DeleteAfter::Messages(_)) {
+            return Err("Cannot specify 'no-ack' and numerical 'delete-after'".to_owned());
+        }
+        Ok(Source {
+            uris: self
+                .src_uri
+                .parse("src-uri", self.src_ca_certificates.as_deref())?,
+            place,
+            consumer_arguments: table(&self.src_consumer_args)?,
+            prefetch: self.src_prefetch_count.unwrap_or(PREFETCH),
+            delete_after,
+        })
+    }
+
+    fn destination(self) -> Result<Destination, String> {
+        self.dest_publish_properties.check()?;
+        let place = match (self.dest_queue, self.dest_exchange) {
+            (Some(name), None) => Place::Queue {
+                name,
+                arguments: table(&self.dest_queue_args)?,
+                is_predeclared: self.dest_predeclared,
+            },
+            (None, name) => Place::Exchange {
+                name,
+                key: self.dest_exchange_key,
+            },
+            (Some(_), Some(_)) => {
+                return Err("Cannot specify 'dest-exchange' and 'dest-queue'".to_owned());
+            }
+        };
+        if self.dest_keep_addresses && !matches!(place, Place::Queue { .. }) {
+            return Err("dest-keep-addresses needs a dest-queue".to_owned());
+        }
+        Ok(Destination {
+            uris: self
+                .dest_uri
+                .parse("dest-uri", self.dest_ca_certificates.as_deref())?,
+            place,
+            properties: self.dest_publish_properties,
+            adds_forward_headers: self.dest_add_forward_headers,
+            adds_timestamp: self.dest_add_timestamp_header,
+            keeps_addresses: self
+                .dest_keep_addresses
+                .then_some(KeepAddresses { id: None }),
+        })
+    }
+}
+
+impl Uris {
+    fn parse(&self, field: &str, ca: Option<&str>) -> Result<Vec<BrokerUri>, String> {
+        let uris = match self {
+            Self::One(uri) => std::slice::from_ref(uri),
+            Self::Several(uris) => uris,
+        };
+        if uris.is_empty() {
+            return Err(format!("{field}: the list is empty"));
+        }
+        let ca = ca.map(|text| Authorities::Text(text.into()));
+        let parsed = uris.iter().map(|uri| {
+            let mut uri = BrokerUri::parse(uri)?;
+            let tls = uri.server.as_mut().and_then(|server| server.tls.as_mut());
+            if let (Some(tls), Some(ca)) = (tls, &ca) {
+                tls.authorities = ca.clone();
+            }
+            Ok(uri)
+        });
+        parsed
+            .collect::<Result<_, _>>()
+            .map_err(|error: String| format!("{field}: {error}"))
+    }
+}
+
+fn check_protocol(field: &str, protocol: Option<&str>) -> Result<(), String> {
+    match protocol {
+        // `local` is how RabbitMQ 4.2 names its own queues.
+        None | Some("amqp091" | "local") => Ok(()),
+        Some(other) => Err(format!(
+            "{field}: '{other:.16}' is not supported; write amqp091, which all RabbitMQ brokers have"
+        )),
+    }
+}
+
+fn delete_after(value: Option<&Json>) -> Result<DeleteAfter, String> {
+    match value {
+        None => Ok(DeleteAfter::Never),
+        Some(Json::String(text)) if text == "never" => Ok(DeleteAfter::Never),
+        Some(Json::String(text)) if text == "queue-length" => Ok(DeleteAfter::QueueLength),
+        Some(other) => other.as_u64().map(DeleteAfter::Messages).ok_or_else(|| {
+            format!("src-delete-after should be a number greater than or equal to 0, \"never\" or \"queue-length\", actually was {other}")
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn read(changes: Json) -> Result<Definition, String> {
+        let mut value = json!({
+            "src-uri": "amqp://", "src-queue": "one", "dest-uri": "amqp://", "dest-queue": "two"
+        });
+        let fields = value.as_object_mut().expect("an object");
+        fields.extend(changes.as_object().expect("an object").clone());
+        Definition::read(std::mem::take(fields))
+    }
+
+    #[test]
+    fn defaults_are_those_of_rabbitmq() {
+        let definition = read(json!({})).expect("it is valid");
+        assert_eq!(definition.ack_mode, AckMode::OnConfirm);
+        assert_eq!(definition.reconnect_delay, Some(Duration::from_secs(5)));
+        assert_eq!(definition.source.prefetch, 1_000);
+        assert_eq!(definition.source.delete_after, DeleteAfter::Never);
+        assert!(!definition.leaves_broker());
+    }
+
+    #[test]
+    fn settings_with_a_large_tree_are_refused() {
+        let headers = json!({"nested": vec![json!({"": 0}); 1_000]});
+        let error = read(json!({"dest-publish-properties": {"headers": headers}})).err();
+        assert!(error.expect("it is refused").contains("bytes of memory"));
+    }
+
+    #[test]
+    fn names_of_older_versions_have_an_effect() {
+        let definition = read(json!({
+            "prefetch-count": 7, "delete-after": 3, "add-forward-headers": true, "reconnect-delay": 0,
+            "dest-uri": ["amqp://a", "amqp://b"]
+        }));
+        let definition = definition.expect("it is valid");
+        assert_eq!(definition.source.prefetch, 7);
+        assert_eq!(definition.source.delete_after, DeleteAfter::Messages(3));
+        assert!(definition.destination.adds_forward_headers);
+        assert_eq!(definition.reconnect_delay, None);
+        assert!(definition.leaves_broker());
+    }
+
+    #[test]
+    fn each_error_names_its_field() {
+        for (changes, expected) in [
+            (
+                json!({"src-queue": null}),
+                "Must specify 'src-exchange' or 'src-queue'",
+            ),
+            (
+                json!({"src-exchange": "x"}),
+                "Cannot specify 'src-exchange' and 'src-queue'",
+            ),
+            (
+                json!({"dest-exchange": "x"}),
+                "Cannot specify 'dest-exchange' and 'dest-queue'",
+            ),
+            (json!({"src-uri": null}), "missing field `src-uri`"),
+            (json!({"dest-uri": "x"}), "dest-uri: write amqp://"),
+            (json!({"dest-uri": []}), "dest-uri: the list is empty"),
+            (json!({"badger": true}), "unknown field `badger`"),
+            (
+                json!({"ack-mode": "whenever"}),
+                "ack-mode: unknown variant `whenever`",
+            ),
+            (
+                json!({"src-delete-after": "x"}),
+                "\"never\" or \"queue-length\"",
+            ),
+            (
+                json!({"src-delete-after": 1, "ack-mode": "no-ack"}),
+                "'no-ack'",
+            ),
+            (json!({"src-protocol": "amqp10"}), "write amqp091"),
+            (json!({"reconnect-delay": -1}), "reconnect-delay: -1"),
+            (
+                json!({"dest-publish-properties": {"app_id": "x".repeat(256)}}),
+                "app_id is longer",
+            ),
+            (
+                json!({"dest-queue": null, "dest-keep-addresses": true}),
+                "needs a dest-queue",
+            ),
+        ] {
+            let error = read(changes.clone()).expect_err("it is invalid");
+            assert!(error.contains(expected), "{changes}: {error}");
+        }
+    }
+}

@@ -1,0 +1,332 @@
+//! The two connections of a running shovel. They move bytes between the sockets and the [`Transfer`].
+
+use std::future::poll_fn;
+use std::task::Poll;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use warren_amqp::Frame;
+use warren_node::alarms::MemoryLevel;
+use warren_node::limits::INPUT_MEMORY_PAUSE;
+use warren_platform::socket::SocketEvent;
+use warren_platform::socket::peer::Peer;
+use warren_platform::timer::Timer;
+
+use super::connect::{CloseGuard, Connected, Stream};
+use super::status::Blockage;
+use super::transfer::Transfer;
+use crate::amqp_client::ClientError;
+use crate::limits::{SHOVEL_BLOCKED_TIME, SHOVEL_READ_BYTES};
+
+/// Pause after the destination has refused a message.
+const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+
+/// Interval in which a blocked shovel checks for memory. A thousand of them may wait.
+const BLOCKED_PAUSE: Duration = Duration::from_millis(100);
+
+/// The connections of a running shovel.
+pub(super) struct Link {
+    pub(super) transfer: Transfer,
+    source: Side,
+    /// `None` while the shovel connects to it again.
+    destination: Option<Side>,
+    /// The current wait for memory or for the destination.
+    wait: Option<Wait>,
+    /// The time at which a refused message is published again.
+    resume_at: Option<Instant>,
+    /// True if the link has once left deliveries unread, because it had no memory for them.
+    pub(super) has_stalled: bool,
+    timer: Timer,
+}
+
+/// A time in which a link has messages and moves none.
+#[derive(Debug, Clone, Copy)]
+struct Wait {
+    /// Number of messages that had been moved before.
+    moved: u64,
+    /// The time from which the shovel counts as blocked.
+    blocked_at: Instant,
+}
+
+/// A connection has ended. Contains the reason.
+#[derive(Debug)]
+pub(super) enum LinkError {
+    Source(String),
+    /// The link still has the source and its messages.
+    Destination(String),
+}
+
+/// One of both connections.
+struct Side {
+    peer: Peer<Box<dyn Stream>>,
+    /// Half of the interval of heartbeats. `None`: there are no heartbeats.
+    heartbeat: Option<Duration>,
+    next_beat: Instant,
+    heard_at: Instant,
+    name: &'static str,
+    _guard: Option<CloseGuard>,
+}
+
+enum Event {
+    Source(SocketEvent),
+    Destination(SocketEvent),
+    Timer,
+}
+
+impl Link {
+    /// Returns a link that needs [`Self::set_destination`].
+    ///
+    /// # Errors
+    /// The first bytes of the source are invalid.
+    pub(super) fn new(mut transfer: Transfer, source: Connected<'_>) -> Result<Self, ClientError> {
+        Ok(Self {
+            source: Side::new(source, "source", |bytes| transfer.read_source(bytes))?,
+            transfer,
+            destination: None,
+            wait: None,
+            resume_at: None,
+            has_stalled: false,
+            timer: Timer::new(),
+        })
+    }
+
+    /// Continues with a new connection to the destination.
+    ///
+    /// # Errors
+    /// Its first bytes are invalid.
+    pub(super) fn set_destination(&mut self, to: Connected<'_>) -> Result<(), ClientError> {
+        let transfer = &mut self.transfer;
+        transfer.connect_destination(to.client.frame_max());
+        let side = Side::new(to, "destination", |bytes| transfer.read_destination(bytes))?;
+        self.destination = Some(side);
+        Ok(())
+    }
+
+    /// Returns the reason why the shovel waits. Short waits for memory or for the destination are usual, and do not count.
+    pub(super) fn blockage(&self) -> Option<Blockage> {
+        if self.transfer.is_blocked() {
+            return Some(Blockage::Alarm);
+        }
+        if self.transfer.is_paused() {
+            return Some(Blockage::Refused);
+        }
+        let wait = self.wait?;
+        if wait.moved != self.transfer.moved() || Instant::now() < wait.blocked_at {
+            return None;
+        }
+        if self.transfer.pending() > 0 {
+            return Some(Blockage::SlowDestination);
+        }
+        self.transfer.shortage().map(Blockage::Memory)
+    }
+
+    /// Begins or ends the wait that [`Self::blockage`] reports.
+    fn update_wait(&mut self, now: Instant) {
+        let moved = self.transfer.moved();
+        if self.transfer.pending() == 0 && self.transfer.shortage().is_none() {
+            self.wait = None;
+        } else if self.wait.is_none_or(|wait| wait.moved != moved) {
+            let blocked_at = now + SHOVEL_BLOCKED_TIME;
+            self.wait = Some(Wait { moved, blocked_at });
+        }
+    }
+
+    /// Returns the time at which a waiting link asks for memory again, or becomes blocked.
+    fn check_at(&self, now: Instant) -> Option<Instant> {
+        let blocked_at = self.wait?.blocked_at;
+        match (self.transfer.shortage(), now < blocked_at) {
+            (Some(_), true) => Some(now + INPUT_MEMORY_PAUSE),
+            (Some(_), false) => Some(now + BLOCKED_PAUSE),
+            (None, true) => Some(blocked_at),
+            (None, false) => None,
+        }
+    }
+
+    /// Passes the frames to the transfer again that it had no memory for. Returns whether it has consumed some.
+    fn read_held_frames(&mut self) -> Result<bool, ClientError> {
+        if self.transfer.shortage().is_none() {
+            return Ok(false);
+        }
+        let held = &mut self.source.peer.partial;
+        let consumed = self.transfer.read_source(held)?;
+        held.drain(..consumed);
+        Ok(consumed > 0)
+    }
+
+    /// Handles the next event. The caller may cancel the wait. `level`: the last measurement of the node's memory.
+    ///
+    /// # Errors
+    /// A connection has ended.
+    pub(super) async fn step(&mut self, level: MemoryLevel) -> Result<(), LinkError> {
+        let invalid = |error: ClientError| LinkError::Source(format!("source: {error}"));
+        self.handle_timers()?;
+        if self.destination.is_some() {
+            self.transfer.publish().map_err(invalid)?;
+        }
+        self.transfer.write_acks();
+        self.transfer.release_memory(level);
+        if self.read_held_frames().map_err(invalid)? {
+            return Ok(());
+        }
+        let event = self.next_event().await;
+        let transfer = &mut self.transfer;
+        match (event, &mut self.destination) {
+            (Event::Source(SocketEvent::Wrote(length)), _) => {
+                let socket = &mut self.source.peer.socket;
+                socket.remove_written(length, &mut transfer.to_source);
+            }
+            (Event::Source(event), _) => {
+                let read = self.source.read(event, |bytes| transfer.read_source(bytes));
+                read.map_err(LinkError::Source)?;
+            }
+            (Event::Destination(SocketEvent::Wrote(length)), Some(destination)) => {
+                let socket = &mut destination.peer.socket;
+                socket.remove_written(length, &mut transfer.to_destination);
+            }
+            (Event::Destination(event), Some(destination)) => {
+                let read = destination.read(event, |bytes| transfer.read_destination(bytes));
+                read.map_err(|reason| self.lose_destination(reason))?;
+            }
+            (Event::Destination(_) | Event::Timer, _) => {}
+        }
+        Ok(())
+    }
+
+    fn lose_destination(&mut self, reason: String) -> LinkError {
+        self.destination = None;
+        LinkError::Destination(reason)
+    }
+
+    /// Sends heartbeats, and ends the pause after a refused message.
+    fn handle_timers(&mut self) -> Result<(), LinkError> {
+        let (now, transfer) = (Instant::now(), &mut self.transfer);
+        if self.resume_at.take_if(|at| *at <= now).is_some() {
+            transfer.resume();
+        } else if transfer.is_paused() {
+            self.resume_at.get_or_insert(now + REFUSED_PAUSE);
+        }
+        if !transfer.source_is_closed {
+            let beat = self.source.beat(now, &mut transfer.to_source);
+            beat.map_err(LinkError::Source)?;
+        }
+        match &mut self.destination {
+            Some(destination) if !transfer.destination_is_closed => {
+                let beat = destination.beat(now, &mut transfer.to_destination);
+                beat.map_err(|reason| self.lose_destination(reason))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn next_event(&mut self) -> Event {
+        let now = Instant::now();
+        self.update_wait(now);
+        let check_at = self.check_at(now);
+        let transfer = &self.transfer;
+        let reads_source = transfer.shortage().is_none() && transfer.has_space();
+        if !reads_source {
+            // Its heartbeats wait, too.
+            self.source.heard_at = now;
+            self.has_stalled = true;
+        }
+        let source = Some(&mut self.source).filter(|_| !transfer.source_is_closed);
+        let destination = self.destination.as_mut();
+        let destination = destination.filter(|_| !transfer.destination_is_closed);
+        let beats = [&source, &destination].map(|side| side.as_ref()?.beat_at());
+        let wake_at = beats
+            .into_iter()
+            .chain([self.resume_at, check_at])
+            .flatten()
+            .min();
+        let (mut source, mut destination) = (source, destination);
+        let sockets = poll_fn(|context| {
+            if let Some(Side { peer, .. }) = &mut destination {
+                let reads = Some((&*peer.partial, SHOVEL_READ_BYTES));
+                if let Poll::Ready(event) =
+                    peer.socket.poll(&transfer.to_destination, reads, context)
+                {
+                    return Poll::Ready(Event::Destination(event));
+                }
+            }
+            let Some(Side { peer, .. }) = &mut source else {
+                return Poll::Pending;
+            };
+            let reads = reads_source.then_some((&*peer.partial, SHOVEL_READ_BYTES));
+            peer.socket
+                .poll(&transfer.to_source, reads, context)
+                .map(Event::Source)
+        });
+        tokio::select! {
+            biased;
+            event = sockets => event,
+            () = self.timer.wait_until(wake_at) => Event::Timer,
+        }
+    }
+}
+
+impl Side {
+    fn new(
+        connected: Connected<'_>,
+        name: &'static str,
+        read: impl FnOnce(&[u8]) -> Result<usize, ClientError>,
+    ) -> Result<Self, ClientError> {
+        let heartbeat = connected.heartbeat();
+        let (stream, received) = connected.client.into_stream();
+        let mut peer = Peer::new(stream);
+        let consumed = read(&received)?;
+        peer.partial = received[consumed..].to_vec();
+        Ok(Self {
+            peer,
+            heartbeat: (heartbeat > 0).then(|| Duration::from_secs(heartbeat.into()) / 2),
+            next_beat: Instant::now(),
+            heard_at: Instant::now(),
+            name,
+            _guard: connected.guard,
+        })
+    }
+
+    /// Passes received bytes to `read`.
+    fn read(
+        &mut self,
+        event: SocketEvent,
+        read: impl FnOnce(&[u8]) -> Result<usize, ClientError>,
+    ) -> Result<(), String> {
+        let name = self.name;
+        let length = match event {
+            SocketEvent::Read(length) => length,
+            SocketEvent::Wrote(_) => return Ok(()),
+            SocketEvent::Lost(error) => {
+                return Err(format!("the connection to the {name} has ended: {error}"));
+            }
+        };
+        self.heard_at = Instant::now();
+        let mut result = Ok(());
+        self.peer.consume(length, |bytes| {
+            read(bytes).unwrap_or_else(|error| {
+                result = Err(format!("{name}: {error}"));
+                0
+            })
+        });
+        result
+    }
+
+    fn beat_at(&self) -> Option<Instant> {
+        self.heartbeat.map(|_| self.next_beat)
+    }
+
+    /// Sends a heartbeat if one is due and nothing else waits, and checks that the other end is alive.
+    fn beat(&mut self, now: Instant, output: &mut Vec<u8>) -> Result<(), String> {
+        let Some(half) = self.heartbeat.filter(|_| self.next_beat <= now) else {
+            return Ok(());
+        };
+        self.next_beat = now + half;
+        let (name, limit) = (self.name, half * 4);
+        if now.saturating_duration_since(self.heard_at) > limit {
+            return Err(format!("the {name} has sent no heartbeat for {limit:?}"));
+        }
+        if output.is_empty() {
+            Frame::Heartbeat { channel: 0 }.encode(output);
+        }
+        Ok(())
+    }
+}

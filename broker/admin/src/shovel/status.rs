@@ -1,0 +1,124 @@
+//! The state of a shovel, for the management API.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use tokio::time::Instant;
+use warren_platform::sync::Mutex;
+
+use super::memory::Shortage;
+use super::transfer::Transfer;
+use super::uri::BrokerUri;
+
+/// The state of a shovel, which its task updates.
+#[derive(Debug)]
+pub(crate) struct Status {
+    state: Mutex<(State, SystemTime)>,
+    /// The first of the failures since the shovel has last run, with its time.
+    failure: Mutex<Option<(String, Instant)>>,
+}
+
+/// The phase of a shovel.
+#[derive(Debug, Clone)]
+pub(crate) enum State {
+    /// It connects.
+    Starting,
+    Running(Running),
+    /// It has stopped, or waits before it connects again. Contains the reason.
+    Terminated(String),
+}
+
+/// The addresses and numbers of a running shovel.
+#[derive(Debug, Clone)]
+pub(crate) struct Running {
+    /// Without user and password.
+    pub(crate) source_uri: Arc<str>,
+    /// Without user and password.
+    pub(crate) destination_uri: Arc<str>,
+    /// Messages that were taken from the source since the shovel connected.
+    pub(crate) forwarded: u64,
+    /// Those of them that the destination has not confirmed.
+    pub(crate) pending: usize,
+    /// Messages that are still to be published. `None`: the shovel does not end.
+    pub(crate) remaining: Option<u64>,
+    /// The reason why the shovel waits.
+    pub(crate) blockage: Option<Blockage>,
+}
+
+/// The reason for the state `blocked`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Blockage {
+    #[error("the destination blocks publishers because of an alarm or of max-stored-bytes")]
+    Alarm,
+    #[error("the destination refuses the next message, for example because its queue is full")]
+    Refused,
+    #[error(
+        "the destination is slow to read or confirm messages; check its load and its rate limits"
+    )]
+    SlowDestination,
+    #[error(transparent)]
+    Memory(Shortage),
+}
+
+impl Status {
+    pub(super) fn new() -> Self {
+        Self {
+            state: Mutex::new((State::Starting, SystemTime::now())),
+            failure: Mutex::default(),
+        }
+    }
+
+    /// Returns the reason if the shovel has failed, and has not run since then for at least `duration`.
+    pub(super) fn lasting_failure(&self, duration: Duration) -> Option<String> {
+        let (reason, since) = self.failure.lock().clone()?;
+        (since.elapsed() >= duration).then_some(reason)
+    }
+
+    /// Returns the state, and the time since which the shovel is in it.
+    pub(crate) fn get(&self) -> (State, SystemTime) {
+        self.state.lock().clone()
+    }
+
+    pub(super) fn set(&self, state: State) {
+        match &state {
+            State::Starting => {}
+            State::Running(_) => *self.failure.lock() = None,
+            State::Terminated(reason) => {
+                self.failure
+                    .lock()
+                    .get_or_insert_with(|| (reason.clone(), Instant::now()));
+            }
+        }
+        let mut status = self.state.lock();
+        let is_same = matches!((&status.0, &state), (State::Running(_), State::Running(_)));
+        if !is_same {
+            status.1 = SystemTime::now();
+        }
+        status.0 = state;
+    }
+}
+
+impl Running {
+    pub(super) fn new(source: &BrokerUri, destination: &BrokerUri) -> Self {
+        Self {
+            source_uri: Arc::from(source.shown.as_str()),
+            destination_uri: Arc::from(destination.shown.as_str()),
+            forwarded: 0,
+            pending: 0,
+            remaining: None,
+            blockage: None,
+        }
+    }
+
+    /// Returns the current numbers.
+    pub(super) fn progress(&self, transfer: &Transfer, blockage: Option<Blockage>) -> Self {
+        Self {
+            source_uri: Arc::clone(&self.source_uri),
+            destination_uri: Arc::clone(&self.destination_uri),
+            forwarded: transfer.forwarded(),
+            pending: transfer.pending(),
+            remaining: transfer.remaining(),
+            blockage,
+        }
+    }
+}

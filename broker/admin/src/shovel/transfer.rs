@@ -1,0 +1,551 @@
+//! Moves messages from the channel of one broker to that of another. Without IO.
+//!
+//! The caller passes received bytes to [`Transfer::read_source`] and [`Transfer::read_destination`], calls
+//! [`Transfer::publish`] and [`Transfer::write_acks`], and sends the bytes in [`Transfer::to_source`] and [`Transfer::to_destination`].
+//!
+//! ```text
+//! source ─▶ incoming ─▶ waiting ─▶ outgoing ─▶ in flight ── confirmed ─▶ basic.ack to the source
+//!                          ▲                       │
+//!                          └───────────────────────┘ refused, or the destination's connection has ended
+//! ```
+//!
+//! The transfer publishes a message again itself, and does not return it to the source. A quorum queue counts each return,
+//! and drops the message at its delivery limit. A stream would not deliver it again.
+
+use std::collections::VecDeque;
+
+use warren_amqp::{Frame, Header, ReplyCode, ToClient, ToServer, basic, connection, decode_frame};
+use warren_node::alarms::MemoryLevel;
+
+use super::definition::AckMode;
+use super::memory::{Reservation, Shortage};
+use super::message::{Message, Publishing};
+use crate::amqp_client::{CHANNEL, ClientError, refuse_close};
+use crate::limits::{SHOVEL_PENDING_BYTES, SHOVEL_WRITE_BYTES};
+
+/// Entries for which a list keeps its memory when it becomes empty.
+const KEPT_ENTRIES: usize = 32;
+
+/// The limits of a transfer.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct TransferLimits {
+    /// Number of messages to move. `None`: all.
+    pub(super) messages: Option<u64>,
+    /// Maximum size of a body in bytes.
+    pub(super) body_bytes: u64,
+    /// Negotiated frame size of the source in bytes.
+    pub(super) source_frame_max: u32,
+    /// The place in the source, if that is a stream with the consumer argument `x-stream-offset`.
+    pub(super) stream: Option<StreamPlace>,
+}
+
+/// The place of a shovel in a stream, which outlasts its connections.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct StreamPlace {
+    /// Offset of the first message that the destination has not confirmed. `None`: no message has arrived.
+    pub(super) next: Option<i64>,
+    /// Offset of the newest message that has arrived. The destination may have all messages up to it.
+    newest: Option<i64>,
+}
+
+/// The state of a shovel between two channels.
+#[derive(Debug)]
+pub(super) struct Transfer {
+    publishing: Publishing,
+    /// `messages` decreases with each delivery.
+    limits: TransferLimits,
+    destination_frame_max: u32,
+    /// Bytes for the source.
+    pub(super) to_source: Vec<u8>,
+    /// Bytes for the destination.
+    pub(super) to_destination: Vec<u8>,
+    /// The message whose frames have not all arrived.
+    incoming: Option<Message>,
+    /// Messages to publish, by delivery tag.
+    waiting: VecDeque<Message>,
+    /// The message that is partly in `to_destination`, with the offset of the rest of its body.
+    outgoing: Option<(Message, usize)>,
+    /// Acknowledgements that wait until the source has read `to_source`.
+    acks: VecDeque<basic::Ack>,
+    memory: Reservation,
+    /// The reason why the transfer has not consumed the header of `incoming`.
+    shortage: Option<Shortage>,
+    /// Published messages in order, with the answer of the destination.
+    in_flight: VecDeque<(Message, Option<Answer>)>,
+    /// Number of publishes on the destination's channel that have left `in_flight`.
+    answered: u64,
+    /// Memory of the messages in `waiting`, `outgoing` and `in_flight`, in bytes.
+    complete_bytes: usize,
+    /// Messages up to this delivery tag are published one at a time, so that none overtakes a refused one.
+    one_at_a_time_until: u64,
+    /// Delivery tag of the last complete message.
+    newest: u64,
+    /// Size of the largest message so far, in bytes.
+    largest_bytes: usize,
+    forwarded: u64,
+    is_blocked: bool,
+    /// The destination has refused a message, and [`Self::resume`] has not been called since.
+    is_paused: bool,
+    /// Size of the next message in bytes, if it exceeds the limit.
+    oversized: Option<u64>,
+    /// The connections that have ended after [`Self::close`].
+    pub(super) source_is_closed: bool,
+    pub(super) destination_is_closed: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Answer {
+    Confirmed,
+    Refused,
+}
+
+/// The state.
+impl Transfer {
+    /// Returns a transfer that needs [`Self::connect_destination`] before it publishes.
+    pub(super) fn new(publishing: Publishing, limits: TransferLimits, memory: Reservation) -> Self {
+        Self {
+            publishing,
+            limits,
+            destination_frame_max: 0,
+            to_source: Vec::new(),
+            to_destination: Vec::new(),
+            incoming: None,
+            waiting: VecDeque::new(),
+            outgoing: None,
+            acks: VecDeque::new(),
+            memory,
+            shortage: None,
+            in_flight: VecDeque::new(),
+            answered: 0,
+            complete_bytes: 0,
+            one_at_a_time_until: 0,
+            newest: 0,
+            largest_bytes: 0,
+            forwarded: 0,
+            is_blocked: false,
+            is_paused: false,
+            oversized: None,
+            source_is_closed: false,
+            destination_is_closed: false,
+        }
+    }
+
+    /// Returns the number of messages that were taken from the source.
+    pub(super) fn forwarded(&self) -> u64 {
+        self.forwarded
+    }
+
+    /// Returns the number of messages that the destination has not confirmed.
+    pub(super) fn pending(&self) -> usize {
+        self.waiting.len() + usize::from(self.outgoing.is_some()) + self.in_flight.len()
+    }
+
+    /// Returns whether the source has delivered one of the unconfirmed messages before.
+    pub(super) fn has_redelivered(&self) -> bool {
+        let outgoing = self.outgoing.iter().map(|(message, _)| message);
+        let in_flight = self.in_flight.iter().map(|(message, _)| message);
+        let mut pending = self.waiting.iter().chain(outgoing).chain(in_flight);
+        pending.any(|message| message.is_redelivered)
+    }
+
+    /// Returns the number of messages that have left the transfer.
+    pub(super) fn moved(&self) -> u64 {
+        self.forwarded - self.pending() as u64
+    }
+
+    /// Returns the number of messages that are still to be taken from the source. `None`: the shovel does not end.
+    pub(super) fn remaining(&self) -> Option<u64> {
+        self.limits.messages
+    }
+
+    /// Returns the memory of all messages and of the output in bytes.
+    pub(super) fn memory_bytes(&self) -> usize {
+        let incoming = self.incoming.as_ref().map_or(0, Message::memory_bytes);
+        let output = self.to_destination.capacity() + self.to_source.capacity();
+        self.complete_bytes + incoming + output
+    }
+
+    /// Frees unused buffers, and releases their reservation. `level`: the last measurement of the node's memory.
+    pub(super) fn release_memory(&mut self, level: MemoryLevel) {
+        // Most queues of a migration are idle.
+        if self.pending() == 0 && self.to_destination.is_empty() {
+            self.to_destination = Vec::new();
+        }
+        if self.to_source.is_empty() {
+            self.to_source = Vec::new();
+        }
+        shrink(&mut self.waiting);
+        shrink(&mut self.in_flight);
+        shrink(&mut self.acks);
+        self.memory.level = level;
+        self.memory.shrink_to(self.memory_bytes());
+    }
+
+    /// Returns the reason why [`Self::read_source`] has stopped before a message. The caller has to pass its bytes again.
+    pub(super) fn shortage(&self) -> Option<Shortage> {
+        self.shortage
+    }
+
+    /// Returns the size of the largest message so far, in bytes.
+    pub(super) fn largest_bytes(&self) -> usize {
+        self.largest_bytes
+    }
+
+    /// Returns the place at which another transfer continues a stream.
+    pub(super) fn stream_place(&self) -> Option<StreamPlace> {
+        let place = self.limits.stream?;
+        let in_flight = self.in_flight.front().map(|(message, _)| message);
+        let outgoing = self.outgoing.as_ref().map(|(message, _)| message);
+        let pending = [self.waiting.front(), outgoing, in_flight];
+        let first_pending = pending
+            .into_iter()
+            .filter_map(|message| message?.offset)
+            .min();
+        Some(StreamPlace {
+            next: first_pending.or(place.next),
+            ..place
+        })
+    }
+
+    /// Returns whether to read more messages. A slow destination slows down the source.
+    pub(super) fn has_space(&self) -> bool {
+        self.complete_bytes < SHOVEL_PENDING_BYTES
+    }
+
+    /// Returns whether the destination has no memory or disk space for messages.
+    pub(super) fn is_blocked(&self) -> bool {
+        self.is_blocked
+    }
+
+    /// Returns whether the transfer waits for [`Self::resume`], because the destination has refused a message.
+    pub(super) fn is_paused(&self) -> bool {
+        self.is_paused && self.outgoing.is_none() && self.in_flight.is_empty()
+    }
+
+    /// Returns the size of the next message in bytes, if it exceeds the limit and all earlier ones are confirmed.
+    pub(super) fn oversized(&self) -> Option<u64> {
+        self.oversized.filter(|_| self.pending() == 0)
+    }
+
+    /// Returns whether all messages have arrived that the shovel had to move.
+    pub(super) fn is_finished(&self) -> bool {
+        self.remaining() == Some(0) && self.pending() == 0
+    }
+
+    /// Goes on without the source, until the destination has confirmed the messages that have arrived.
+    pub(super) fn lose_source(&mut self) {
+        (self.incoming, self.oversized, self.shortage) = (None, None, None);
+        self.limits.messages = Some(0);
+        self.source_is_closed = true;
+    }
+
+    /// Closes both connections. The source keeps the messages that are not confirmed.
+    pub(super) fn close(&mut self) {
+        let close = ToServer::ConnectionClose(connection::Close {
+            reply_code: 200,
+            reply_text: "",
+            class_id: 0,
+            method_id: 0,
+        });
+        close.encode(0, &mut self.to_destination);
+        self.encode_acks();
+        close.encode(0, &mut self.to_source);
+        self.waiting.clear();
+        (self.incoming, self.oversized, self.complete_bytes) = (None, None, 0);
+        self.limits.messages = Some(0);
+    }
+}
+
+/// The source.
+impl Transfer {
+    /// Handles the whole frames at the start of `bytes`, and returns their length. Stops before a message for which there is
+    /// no memory: see [`Self::shortage`].
+    ///
+    /// # Errors
+    /// The source has closed the channel, or its bytes are invalid.
+    pub(super) fn read_source(&mut self, bytes: &[u8]) -> Result<usize, ClientError> {
+        let mut consumed = 0;
+        self.shortage = None;
+        while let Some((frame, length)) =
+            next_frame(&bytes[consumed..], self.limits.source_frame_max)?
+        {
+            match frame {
+                Frame::Method { payload, .. } => self.source_method(&ToClient::decode(payload)?)?,
+                Frame::Heartbeat { .. } => {}
+                _ if self.ignores_deliveries() => {}
+                Frame::Header { payload, .. } => self.header(payload)?,
+                Frame::Body { payload, .. } => self.incoming()?.add_body(payload)?,
+            }
+            if self.shortage.is_some() {
+                break;
+            }
+            consumed += length;
+            self.take_complete_message();
+        }
+        Ok(consumed)
+    }
+
+    /// Returns whether the source keeps all further messages. The transfer still reads them, because a source disconnects
+    /// consumers that do not read.
+    fn ignores_deliveries(&self) -> bool {
+        self.remaining() == Some(0) || self.oversized.is_some()
+    }
+
+    fn source_method(&mut self, method: &ToClient<'_>) -> Result<(), ClientError> {
+        refuse_close(method)?;
+        match method {
+            // A later acknowledgement would include the incomplete message.
+            ToClient::BasicDeliver(_) if self.incoming.is_some() => {
+                return Err(ClientError::Malformed);
+            }
+            // An acknowledgement could not replace earlier ones.
+            ToClient::BasicDeliver(deliver) if deliver.delivery_tag <= self.newest => {
+                return Err(ClientError::Malformed);
+            }
+            ToClient::BasicDeliver(deliver) if !self.ignores_deliveries() => {
+                self.incoming = Some(Message::new(deliver, &self.publishing));
+            }
+            ToClient::ConnectionCloseOk(_) => self.source_is_closed = true,
+            ToClient::BasicCancel(_) => return Err(deleted("source")),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn incoming(&mut self) -> Result<&mut Message, ClientError> {
+        self.incoming.as_mut().ok_or(ClientError::Malformed)
+    }
+
+    fn header(&mut self, payload: &[u8]) -> Result<(), ClientError> {
+        let header = Header::decode(payload)?;
+        if header.body_size > self.limits.body_bytes {
+            (self.incoming, self.oversized) = (None, Some(header.body_size));
+            return Ok(());
+        }
+        let body = usize::try_from(header.body_size).map_err(|_| ClientError::Malformed)?;
+        let bytes = payload.len() + body;
+        let message_bytes = self.incoming()?.memory_bytes() + bytes;
+        self.largest_bytes = self.largest_bytes.max(message_bytes);
+        self.shortage = self.memory.grow_to(self.memory_bytes() + bytes).err();
+        if self.shortage.is_some() {
+            return Ok(());
+        }
+        if self.limits.stream.is_some() {
+            let headers = header.properties.headers()?.unwrap_or_default();
+            let offset = headers.get("x-stream-offset").ok().flatten();
+            self.incoming()?.offset = offset.and_then(|offset| offset.as_integer());
+        }
+        self.incoming()?.add_header(payload)
+    }
+
+    fn take_complete_message(&mut self) {
+        let is_complete = |message: &mut Message| message.missing_bytes() == Some(0);
+        let Some(mut message) = self.incoming.take_if(is_complete) else {
+            return;
+        };
+        if let (Some(place), Some(offset)) = (&mut self.limits.stream, message.offset) {
+            message.is_redelivered |= place.newest >= Some(offset);
+            place.newest = place.newest.max(Some(offset));
+            place.next = offset.checked_add(1);
+        }
+        self.forwarded += 1;
+        self.limits.messages = self.remaining().map(|remaining| remaining - 1);
+        self.complete_bytes += message.memory_bytes();
+        self.newest = message.delivery_tag;
+        self.waiting.push_back(message);
+    }
+
+    /// Acknowledges a message. `multiple` includes all earlier ones.
+    fn acknowledge(&mut self, delivery_tag: u64, multiple: bool) {
+        if multiple {
+            // The list therefore stays short while the source does not read.
+            self.acks.retain(|ack| ack.delivery_tag > delivery_tag);
+        }
+        self.acks.push_back(basic::Ack {
+            delivery_tag,
+            multiple,
+        });
+    }
+
+    /// Encodes the acknowledgements, if the source has read the earlier ones.
+    pub(super) fn write_acks(&mut self) {
+        if self.to_source.is_empty() {
+            self.encode_acks();
+        }
+    }
+
+    fn encode_acks(&mut self) {
+        for ack in self.acks.drain(..) {
+            ToServer::BasicAck(ack).encode(CHANNEL, &mut self.to_source);
+        }
+    }
+}
+
+/// The destination.
+impl Transfer {
+    /// Begins with a new channel. Unconfirmed messages are published again, flagged as redelivered.
+    pub(super) fn connect_destination(&mut self, frame_max: u32) {
+        while let Some((mut message, _)) = self.in_flight.pop_front() {
+            message.is_redelivered = true;
+            self.publish_again(message);
+        }
+        if let Some((message, _)) = self.outgoing.take() {
+            self.publish_again(message);
+        }
+        self.to_destination.clear();
+        (self.destination_frame_max, self.answered) = (frame_max, 0);
+        (self.is_blocked, self.is_paused) = (false, false);
+    }
+
+    /// Continues after the destination has refused a message.
+    pub(super) fn resume(&mut self) {
+        self.is_paused = false;
+    }
+
+    /// Encodes waiting messages, as far as the destination reads and confirms.
+    ///
+    /// # Errors
+    /// The source has sent invalid properties.
+    pub(super) fn publish(&mut self) -> Result<(), ClientError> {
+        while self.to_destination.len() < SHOVEL_WRITE_BYTES {
+            if let Some((message, offset)) = self.outgoing.take() {
+                self.publish_body(message, offset);
+            } else if self.may_publish()
+                && let Some(message) = self.waiting.pop_front()
+            {
+                message.encode_head(&self.publishing.changes, &mut self.to_destination)?;
+                self.publish_body(message, 0);
+            } else {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Encodes the next part of a body. A whole copy would double the memory of a large message.
+    fn publish_body(&mut self, message: Message, offset: usize) {
+        let frame_max = self.destination_frame_max;
+        if let Some(next) = message.encode_body(offset, frame_max, &mut self.to_destination) {
+            self.outgoing = Some((message, next));
+            return;
+        }
+        if self.publishing.ack_mode == AckMode::OnConfirm {
+            self.in_flight.push_back((message, None));
+            return;
+        }
+        self.complete_bytes -= message.memory_bytes();
+        if self.publishing.ack_mode == AckMode::OnPublish {
+            self.acknowledge(message.delivery_tag, true);
+        }
+    }
+
+    fn may_publish(&self) -> bool {
+        let last = self.in_flight.back();
+        let waits = last.is_some_and(|(last, _)| last.delivery_tag <= self.one_at_a_time_until);
+        !self.is_paused && !waits
+    }
+
+    fn publish_again(&mut self, message: Message) {
+        let is_earlier = |other: &Message| other.delivery_tag < message.delivery_tag;
+        self.waiting
+            .insert(self.waiting.partition_point(is_earlier), message);
+        self.one_at_a_time_until = self.newest;
+    }
+
+    /// Like [`Self::read_source`], for the destination.
+    ///
+    /// # Errors
+    /// The destination has closed the channel or has lost its queue, or its bytes are invalid.
+    pub(super) fn read_destination(&mut self, bytes: &[u8]) -> Result<usize, ClientError> {
+        let consumed = self.destination_frames(bytes);
+        // Confirms before an error count, too.
+        self.settle();
+        consumed
+    }
+
+    fn destination_frames(&mut self, bytes: &[u8]) -> Result<usize, ClientError> {
+        let mut consumed = 0;
+        let frame_max = self.destination_frame_max;
+        while let Some((frame, length)) = next_frame(&bytes[consumed..], frame_max)? {
+            consumed += length;
+            // Headers and bodies belong to returned messages.
+            if let Frame::Method { payload, .. } = frame {
+                self.destination_method(&ToClient::decode(payload)?)?;
+            }
+        }
+        Ok(consumed)
+    }
+
+    fn destination_method(&mut self, method: &ToClient<'_>) -> Result<(), ClientError> {
+        refuse_close(method)?;
+        match method {
+            ToClient::BasicAck(ack) => {
+                self.answer(ack.delivery_tag, ack.multiple, Answer::Confirmed)?
+            }
+            ToClient::BasicNack(nack) => {
+                self.answer(nack.delivery_tag, nack.multiple, Answer::Refused)?
+            }
+            ToClient::BasicReturn(_) => return Err(deleted("destination")),
+            ToClient::ConnectionCloseOk(_) => self.destination_is_closed = true,
+            ToClient::ConnectionBlocked(_) => self.is_blocked = true,
+            ToClient::ConnectionUnblocked(_) => self.is_blocked = false,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Records the answer to a publish, or to all up to it.
+    fn answer(&mut self, number: u64, multiple: bool, answer: Answer) -> Result<(), ClientError> {
+        let last = number.checked_sub(self.answered + 1);
+        let last = last.and_then(|last| usize::try_from(last).ok());
+        let last = last.filter(|last| *last < self.in_flight.len());
+        let last = last.ok_or(ClientError::Malformed)?;
+        let first = if multiple { 0 } else { last };
+        for (_, known) in self.in_flight.range_mut(first..=last) {
+            known.get_or_insert(answer);
+        }
+        self.is_paused |= answer == Answer::Refused;
+        Ok(())
+    }
+
+    /// Acknowledges confirmed messages at the source, and keeps refused ones.
+    fn settle(&mut self) {
+        let mut all_confirmed_until = None;
+        while let Some((message, answer)) = self.in_flight.pop_front_if(|(_, it)| it.is_some()) {
+            self.answered += 1;
+            if answer == Some(Answer::Refused) {
+                self.publish_again(message);
+                continue;
+            }
+            self.complete_bytes -= message.memory_bytes();
+            let (tag, refused) = (message.delivery_tag, self.waiting.front());
+            if refused.is_some_and(|refused| refused.delivery_tag < tag) {
+                self.acknowledge(tag, false);
+            } else {
+                all_confirmed_until = Some(tag);
+            }
+        }
+        if let Some(tag) = all_confirmed_until {
+            self.acknowledge(tag, true);
+        }
+    }
+}
+
+/// Frees the memory of a list that has become much shorter.
+fn shrink<T>(list: &mut VecDeque<T>) {
+    let needed = list.len().max(KEPT_ENTRIES);
+    if list.capacity() > 4 * needed {
+        list.shrink_to(2 * needed);
+    }
+}
+
+fn deleted(side: &str) -> ClientError {
+    ClientError::Closed {
+        code: ReplyCode::NotFound,
+        text: format!("the {side} queue was deleted"),
+    }
+}
+
+fn next_frame(bytes: &[u8], frame_max: u32) -> Result<Option<(Frame<'_>, usize)>, ClientError> {
+    decode_frame(bytes, frame_max).map_err(|_| ClientError::Malformed)
+}

@@ -1,0 +1,405 @@
+//! The task of a shovel: connects to both brokers and moves messages until the source's connection ends.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+use warren_amqp::{Table, ToClient, ToServer, basic, queue};
+use warren_core::session::KEEP_ADDRESSES;
+use warren_core::topology::Shovel;
+
+use super::connect::{Connected, connect};
+use super::definition::{AckMode, Definition, DeleteAfter, KeepAddresses, Place};
+use super::link::{Link, LinkError};
+use super::memory::{Reservation, SharedMemory};
+use super::message::Publishing;
+use super::message_changes::{MessageChanges, ShovelNames};
+use super::progress::Progress;
+use super::status::{Blockage, Running, State, Status};
+use super::transfer::{Transfer, TransferLimits};
+use super::uri::BrokerUri;
+use super::{CONSUMER_TAG, ShovelHandles};
+use crate::amqp_client::{CHANNEL, ClientError, durable_queue};
+use crate::cluster_name::cluster_name;
+
+/// Time in which a broker has to answer before messages move.
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// One shovel.
+pub(super) struct Worker {
+    pub(super) handles: Arc<ShovelHandles>,
+    pub(super) memory: Arc<SharedMemory>,
+    pub(super) shovel: Arc<Shovel>,
+    pub(super) definition: Definition,
+    pub(super) status: Arc<Status>,
+}
+
+impl Worker {
+    /// Moves messages, and connects again after an error. Returns true when the shovel has moved all messages that it had to,
+    /// and false if it has stopped before.
+    pub(super) async fn run(self) -> bool {
+        let (vhost, shovel) = (&*self.shovel.vhost, &*self.shovel.name);
+        let mut progress = Progress::new(&self.definition.source);
+        loop {
+            self.status.set(State::Starting);
+            let Err(reason) = self.move_messages(&mut progress).await else {
+                return true;
+            };
+            let Some(delay) = self.definition.reconnect_delay else {
+                warn!(
+                    vhost,
+                    shovel, reason, "the shovel has stopped, because its reconnect-delay is 0"
+                );
+                self.status.set(State::Terminated(reason));
+                return false;
+            };
+            info!(
+                vhost,
+                shovel, reason, "the shovel connects again after a pause"
+            );
+            self.status.set(State::Terminated(reason));
+            sleep(delay).await;
+        }
+    }
+
+    /// Returns when all messages have been moved.
+    async fn move_messages(&self, progress: &mut Progress) -> Result<(), String> {
+        let from = self.connect(&self.definition.source.uris, "").await?;
+        // Each delivery that a shovel returns counts towards the delivery limit of the source. The destination therefore
+        // comes first.
+        let to = self.open_destination().await?;
+        let running = Running::new(from.uri, to.uri);
+        let mut link = in_time(from.uri, self.prepare_source(from, to, progress)).await?;
+        let result = self.run_link(&mut link, &running, progress).await;
+        progress.record(&link);
+        if result.is_err() && link.transfer.has_redelivered() {
+            self.empty_link(&mut link, &running, progress).await?;
+        }
+        let refusal = result?;
+        self.close(&mut link).await?;
+        refusal.map_or(Ok(()), Err)
+    }
+
+    /// Moves messages until all have arrived, and connects to the destination again if its connection ends. Returns the reason
+    /// if a message cannot be moved, and the shovel does not try again.
+    async fn run_link(
+        &self,
+        link: &mut Link,
+        running: &Running,
+        progress: &mut Progress,
+    ) -> Result<Option<String>, String> {
+        let reconnect_delay = self.definition.reconnect_delay;
+        let mut last_blockage = None;
+        while !self.is_finished(&link.transfer) {
+            let oversized = self.oversized(&link.transfer);
+            if reconnect_delay.is_none() && (oversized.is_some() || link.transfer.is_paused()) {
+                return Ok(oversized.or_else(|| Some(ClientError::Refused.to_string())));
+            }
+            let blockage = link.blockage();
+            if blockage != last_blockage {
+                self.log_blockage(blockage, progress);
+                last_blockage = blockage;
+            }
+            self.status.set(match oversized {
+                Some(reason) => State::Terminated(reason),
+                None => State::Running(running.progress(&link.transfer, blockage)),
+            });
+            match (
+                link.step(self.handles.alarms.memory()).await,
+                reconnect_delay,
+            ) {
+                (Ok(()), _) => {}
+                (Err(LinkError::Destination(reason)), Some(delay)) => {
+                    self.reconnect_destination(link, reason, delay).await?;
+                }
+                (Err(LinkError::Source(reason) | LinkError::Destination(reason)), _) => {
+                    return Err(reason);
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Passes the messages of a link without a source to the destination. The source delivers them once more.
+    ///
+    /// Each connection that ends counts towards the source's delivery limit. Messages that have come back before therefore
+    /// reach the destination before the shovel takes them again.
+    async fn empty_link(
+        &self,
+        link: &mut Link,
+        running: &Running,
+        progress: &mut Progress,
+    ) -> Result<(), String> {
+        if self.definition.reconnect_delay.is_some() {
+            link.transfer.lose_source();
+            self.run_link(link, running, progress).await?;
+        }
+        Ok(())
+    }
+
+    fn log_blockage(&self, blockage: Option<Blockage>, progress: &mut Progress) {
+        if let Some(reason) = blockage
+            && progress.should_log(reason, Instant::now())
+        {
+            let (vhost, shovel) = (&*self.shovel.vhost, &*self.shovel.name);
+            warn!(vhost, shovel, %reason, "the shovel is blocked");
+        }
+    }
+
+    fn is_finished(&self, transfer: &Transfer) -> bool {
+        // As in RabbitMQ, a number in `src-delete-after` includes refused messages.
+        let has_number = matches!(
+            self.definition.source.delete_after,
+            DeleteAfter::Messages(_)
+        );
+        transfer.is_finished()
+            || has_number && transfer.is_paused() && transfer.remaining() == Some(0)
+    }
+
+    /// Explains why the shovel does not take the next message.
+    fn oversized(&self, transfer: &Transfer) -> Option<String> {
+        let (size, limit) = (
+            transfer.oversized()?,
+            self.handles.amqp.message_limits.body_bytes,
+        );
+        Some(format!(
+            "the next message has {size} bytes, and this broker accepts {limit}; raise its max_message_bytes"
+        ))
+    }
+
+    /// Replaces the destination's connection, and keeps that of the source with its unconfirmed messages.
+    async fn reconnect_destination(
+        &self,
+        link: &mut Link,
+        reason: String,
+        delay: Duration,
+    ) -> Result<(), String> {
+        let (vhost, shovel) = (&*self.shovel.vhost, &*self.shovel.name);
+        info!(
+            vhost,
+            shovel, reason, "the shovel connects to its destination again after a pause"
+        );
+        self.status.set(State::Terminated(reason));
+        let connect = async {
+            loop {
+                sleep(delay).await;
+                match self.open_destination().await {
+                    Ok(to) => return to,
+                    Err(reason) => self.status.set(State::Terminated(reason)),
+                }
+            }
+        };
+        let serve_source = async {
+            loop {
+                if let Err(LinkError::Source(reason)) =
+                    link.step(self.handles.alarms.memory()).await
+                {
+                    return reason;
+                }
+            }
+        };
+        let to = tokio::select! {
+            to = connect => to,
+            reason = serve_source => return Err(reason),
+        };
+        link.set_destination(to).map_err(|error| error.to_string())
+    }
+
+    /// Closes both connections, so that the source has handled all acknowledgements.
+    async fn close(&self, link: &mut Link) -> Result<(), String> {
+        link.transfer.close();
+        while !(link.transfer.source_is_closed && link.transfer.destination_is_closed) {
+            if let Err(LinkError::Source(reason) | LinkError::Destination(reason)) =
+                link.step(self.handles.alarms.memory()).await
+            {
+                return Err(reason);
+            }
+        }
+        Ok(())
+    }
+
+    async fn open_destination(&self) -> Result<Connected<'_>, String> {
+        let destination = &self.definition.destination;
+        let options = match destination.keeps_addresses {
+            Some(KeepAddresses { id: Some(id) }) => format!("{KEEP_ADDRESSES}={id:032x}"),
+            Some(KeepAddresses { id: None }) => String::from(KEEP_ADDRESSES),
+            None => String::new(),
+        };
+        let mut to = self.connect(&destination.uris, &options).await?;
+        in_time(to.uri, self.prepare_destination(&mut to)).await?;
+        Ok(to)
+    }
+
+    async fn connect<'a>(
+        &self,
+        uris: &'a [BrokerUri],
+        options: &str,
+    ) -> Result<Connected<'a>, String> {
+        connect(&self.handles, &self.shovel, uris, options).await
+    }
+
+    async fn prepare_destination(&self, to: &mut Connected<'_>) -> Result<(), ClientError> {
+        if let Place::Queue { .. } = &self.definition.destination.place {
+            open_queue(to, &self.definition.destination.place).await?;
+        }
+        if self.definition.ack_mode == AckMode::OnConfirm {
+            to.client.confirm_publishes().await?;
+            to.close_when_dropped(&self.handles);
+        }
+        Ok(())
+    }
+
+    /// Begins to consume from the source.
+    async fn prepare_source<'a>(
+        &self,
+        mut from: Connected<'a>,
+        to: Connected<'a>,
+        progress: &Progress,
+    ) -> Result<Link, ClientError> {
+        let source = &self.definition.source;
+        let (queue, ready) = open_queue(&mut from, &source.place).await?;
+        let remaining = match source.delete_after {
+            DeleteAfter::QueueLength => Some(ready.into()),
+            DeleteAfter::Never | DeleteAfter::Messages(_) => progress.remaining,
+        };
+        // Without acknowledgements, the messages beyond the last one would be lost.
+        let ack_mode = match self.definition.ack_mode {
+            AckMode::NoAck if remaining.is_some() => AckMode::OnPublish,
+            mode => mode,
+        };
+        if remaining != Some(0) {
+            let prefetch = prefetch(progress.prefetch, remaining);
+            let arguments = progress.consumer_arguments(source);
+            consume(&mut from, &queue, ack_mode, prefetch, &arguments).await?;
+        }
+        let limits = TransferLimits {
+            messages: remaining,
+            body_bytes: self.handles.amqp.message_limits.body_bytes,
+            source_frame_max: from.client.frame_max(),
+            stream: progress.stream,
+        };
+        let level = self.handles.alarms.memory();
+        let memory = Reservation::new(&self.memory, &self.shovel.vhost, level);
+        let transfer = Transfer::new(self.publishing(&from, &to, ack_mode), limits, memory);
+        let mut link = Link::new(transfer, from)?;
+        link.set_destination(to)?;
+        Ok(link)
+    }
+
+    fn publishing(
+        &self,
+        from: &Connected<'_>,
+        to: &Connected<'_>,
+        ack_mode: AckMode,
+    ) -> Publishing {
+        let destination = &self.definition.destination;
+        let names = ShovelNames {
+            cluster: &cluster_name(&self.handles.topology.load()),
+            vhost: &self.shovel.vhost,
+            name: &self.shovel.name,
+            uris: [&from.uri.shown, &to.uri.shown],
+        };
+        // This broker lets an administrator's shovel publish messages of all users.
+        let removes_user = to.uri.server.is_some() || self.shovel.user.is_some();
+        Publishing {
+            place: destination.place.clone(),
+            keeps_addresses: destination.keeps_addresses.is_some(),
+            changes: MessageChanges::new(&self.definition, names, removes_user),
+            ack_mode,
+        }
+    }
+}
+
+/// Returns the prefetch of a consumer that moves `remaining` messages. 0 stands for no limit.
+///
+/// The source gets the surplus back, which counts towards its delivery limit. The next run of the same shovel moves all of it.
+fn prefetch(configured: u16, remaining: Option<u64>) -> u16 {
+    match remaining.and_then(|remaining| u16::try_from(remaining).ok()) {
+        Some(remaining) if configured == 0 || remaining < configured => remaining,
+        _ => configured,
+    }
+}
+
+async fn consume(
+    from: &mut Connected<'_>,
+    queue: &str,
+    ack_mode: AckMode,
+    prefetch_count: u16,
+    arguments: &[u8],
+) -> Result<(), ClientError> {
+    let qos = ToServer::BasicQos(basic::Qos {
+        prefetch_size: 0,
+        prefetch_count,
+        global: false,
+    });
+    let is_ok = |answer: &ToClient<'_>| matches!(answer, ToClient::BasicQosOk(_));
+    from.client.request(CHANNEL, qos, is_ok).await?;
+    let consume = ToServer::BasicConsume(basic::Consume {
+        queue,
+        consumer_tag: CONSUMER_TAG,
+        no_local: false,
+        no_ack: ack_mode == AckMode::NoAck,
+        exclusive: false,
+        no_wait: false,
+        arguments: Table::new(arguments),
+    });
+    let is_ok = |answer: &ToClient<'_>| matches!(answer, ToClient::BasicConsumeOk(_));
+    from.client.request(CHANNEL, consume, is_ok).await.map(drop)
+}
+
+/// Gives up if a broker does not answer.
+async fn in_time<T>(
+    uri: &BrokerUri,
+    step: impl Future<Output = Result<T, ClientError>>,
+) -> Result<T, String> {
+    let shown = &uri.shown;
+    match timeout(PREPARE_TIMEOUT, step).await {
+        Ok(result) => result.map_err(|error| format!("{shown}: {error}")),
+        Err(_) => Err(format!(
+            "{shown}: no answer within {} s",
+            PREPARE_TIMEOUT.as_secs()
+        )),
+    }
+}
+
+/// Declares the queue of a place if it is missing, and returns its name and its number of ready messages. The messages of a
+/// source exchange go through a queue of the connection.
+async fn open_queue(
+    broker: &mut Connected<'_>,
+    place: &Place,
+) -> Result<(String, u32), ClientError> {
+    let client = &mut broker.client;
+    match place {
+        Place::Queue {
+            name,
+            arguments,
+            is_predeclared,
+        } => {
+            let declare = durable_queue(name, Table::new(arguments));
+            let passive = *is_predeclared || client.has_queue(name).await?;
+            client
+                .declare_queue(queue::Declare { passive, ..declare })
+                .await
+        }
+        Place::Exchange { name, key } => {
+            let declared = client
+                .declare_queue(queue::Declare {
+                    durable: false,
+                    exclusive: true,
+                    ..durable_queue("", Table::EMPTY)
+                })
+                .await?;
+            let bind = ToServer::QueueBind(queue::Bind {
+                queue: &declared.0,
+                exchange: name.as_deref().unwrap_or_default(),
+                routing_key: key.as_deref().unwrap_or_default(),
+                no_wait: false,
+                arguments: Table::EMPTY,
+            });
+            let is_ok = |answer: &ToClient<'_>| matches!(answer, ToClient::QueueBindOk(_));
+            client.request(CHANNEL, bind, is_ok).await?;
+            Ok(declared)
+        }
+    }
+}

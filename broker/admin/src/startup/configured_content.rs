@@ -1,0 +1,96 @@
+//! Creates the virtual host and the definitions that the configuration names.
+
+use std::sync::Arc;
+
+use tracing::{error, info, warn};
+use warren_config::Config;
+use warren_core::ConnectionId;
+use warren_core::session::MetadataRequest;
+use warren_core::topology::{Action, Administration, Identity, Request};
+use warren_node::authentication::check_default_user_files;
+
+use crate::definitions::{self, Definitions, Importer};
+
+/// Reads the definitions files of the configuration.
+///
+/// # Errors
+/// A file cannot be read, or is no document with definitions.
+pub fn read_definitions(config: &Config) -> anyhow::Result<Definitions> {
+    match &config.definitions {
+        Some(path) => Ok(definitions::load(path)?),
+        None => Ok(Definitions::default()),
+    }
+}
+
+/// Returns the definitions to apply. If they were not readable, a node that has a log continues with the definitions
+/// in it, because an outage would help nobody.
+///
+/// # Errors
+/// The definitions were not readable, and the log has no records.
+pub fn usable_definitions(
+    definitions: anyhow::Result<Definitions>,
+    has_records: bool,
+) -> anyhow::Result<Definitions> {
+    match definitions {
+        Err(error) if has_records => {
+            error!(%error, "the node starts without reading the definitions again");
+            Ok(Definitions::default())
+        }
+        definitions => definitions,
+    }
+}
+
+/// Creates the virtual host and the definitions, and warns about users that cannot log in or that anybody can use.
+pub(super) async fn create(definitions: Definitions, config: &Config, importer: &Importer) {
+    if let Some(vhost) = &config.default_variables.vhost {
+        create_vhost(Arc::from(&**vhost), importer).await;
+    }
+    apply_definitions(definitions, importer).await;
+    let default_user = config.default_user.as_ref();
+    if let Some(Err(error)) = default_user.map(check_default_user_files) {
+        warn!(%error, "cannot read the files of the default user; it cannot log in until they are readable");
+    }
+    if importer.authentication.accepts_guest_from_other_hosts() {
+        warn!(
+            "any host can log in as guest with the password guest; set WARREN_DEFAULT_USER and WARREN_DEFAULT_PASS"
+        );
+    }
+}
+
+/// Creates the virtual host of `WARREN_DEFAULT_VHOST`. An existing one keeps its metadata.
+async fn create_vhost(name: Arc<str>, importer: &Importer) {
+    if importer.topology.load().vhost(&name).is_some() {
+        return;
+    }
+    let request = Request {
+        connection: ConnectionId::NODE,
+        identity: Identity::Node(Arc::from("node")),
+        vhost: Arc::clone(&name),
+        action: Action::Administer(Administration::PutVhost {
+            description: String::new(),
+            tags: Vec::new(),
+            default_queue_type: None,
+        }),
+    };
+    let answer = importer
+        .metadata
+        .request(MetadataRequest::Topology(request));
+    if let Ok(Err(refusal)) = answer.await {
+        warn!(vhost = %name, ?refusal, "the virtual host of WARREN_DEFAULT_VHOST cannot be created");
+    }
+}
+
+/// Applies a definitions file. Entries that cannot be applied are logged and skipped.
+async fn apply_definitions(definitions: Definitions, importer: &Importer) {
+    let count = definitions.list.len();
+    let Ok(skipped) = definitions::apply(definitions, &Arc::from("definitions"), importer).await
+    else {
+        return;
+    };
+    for line in definitions::report(&skipped) {
+        warn!("definitions: {line}");
+    }
+    if count > 0 {
+        info!(count, skipped = skipped.len(), "definitions are loaded");
+    }
+}

@@ -1,0 +1,100 @@
+//! Gives each feature its handles, and starts it.
+
+mod configured_content;
+
+use std::sync::Arc;
+
+use axum::Router;
+use warren_backup::Backup;
+use warren_backup::parameters::Parameters;
+use warren_config::{Config, ManagementConfig};
+use warren_node::lifecycle::{Handles, Node};
+use warren_platform::sync::Mutex;
+
+use crate::definitions::{Definitions, Importer};
+use crate::management::scaling_report::ScalingReport;
+use crate::management::{self, ApiHandles};
+use crate::migration::{Migration, MigrationHandles, run_migration};
+use crate::shovel::{ShovelHandles, Shovels};
+
+pub use configured_content::{read_definitions, usable_definitions};
+
+/// The management API, the shovels and the migration of a node.
+pub struct Admin {
+    pub(crate) api: Arc<ApiHandles>,
+}
+
+impl Admin {
+    /// Connects the features with a node. None of them runs yet. `backup`: `None` if the node writes none.
+    pub fn new(node: &Handles, parameters: Arc<Parameters>, backup: Option<Arc<Backup>>) -> Self {
+        let importer = Importer {
+            topology: Arc::clone(&node.topology),
+            metadata: node.metadata.clone(),
+            authentication: Arc::clone(&node.authentication),
+        };
+        let shovels = Arc::new(Shovels::new(ShovelHandles {
+            topology: Arc::clone(&node.topology),
+            changes: node.shovel_changes.clone(),
+            metadata: node.metadata.clone(),
+            amqp: Arc::clone(&node.amqp),
+            connections: Arc::clone(&node.connections),
+            alarms: Arc::clone(&node.alarms),
+            problems: node.metrics.problems.clone(),
+            parameters: Arc::clone(&parameters),
+        }));
+        let migration = Arc::new(Migration::new(MigrationHandles {
+            topology: Arc::clone(&node.topology),
+            changes: node.shovel_changes.clone(),
+            importer: importer.clone(),
+            shovels: Arc::clone(&shovels),
+            statistics: Arc::clone(&node.statistics),
+            alarms: Arc::clone(&node.alarms),
+            parameters: Arc::clone(&parameters),
+        }));
+        let api = Arc::new(ApiHandles {
+            topology: Arc::clone(&node.topology),
+            metadata: node.metadata.clone(),
+            authentication: Arc::clone(&node.authentication),
+            amqp: Arc::clone(&node.amqp),
+            connections: Arc::clone(&node.connections),
+            drains: Arc::clone(&node.drains),
+            alarms: Arc::clone(&node.alarms),
+            quotas: Arc::clone(&node.quotas),
+            metrics: node.metrics.clone(),
+            vhost_metrics: node.vhost_metrics(),
+            statistics: Arc::clone(&node.statistics),
+            clock: node.clock.clone(),
+            listening: node.listening.clone(),
+            cluster: node.cluster.clone(),
+            stopping: node.stopping.clone(),
+            importer,
+            shovels,
+            migration,
+            parameters,
+            backup,
+            queue_restore: Mutex::new(None),
+            scaling: ScalingReport::default(),
+        });
+        Self { api }
+    }
+
+    /// Creates the virtual host of `config`, and applies `definitions`. Entries that cannot be applied are logged and skipped.
+    pub async fn create_configured(&self, definitions: Definitions, config: &Config) {
+        configured_content::create(definitions, config, &self.api.importer).await;
+    }
+
+    /// Runs the shovels and the migration until `node` stops.
+    pub fn start_moves(&self, node: &Node) {
+        let stopping = &self.api.stopping;
+        node.spawn(Arc::clone(&self.api.shovels).run(stopping.clone()));
+        node.spawn(run_migration(
+            Arc::clone(&self.api.migration),
+            stopping.clone(),
+        ));
+    }
+
+    /// Returns the routes of the management API and UI.
+    pub fn router(&self, config: &ManagementConfig) -> Router {
+        management::router(Arc::clone(&self.api), config)
+    }
+}

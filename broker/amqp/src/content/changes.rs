@@ -1,0 +1,126 @@
+//! Changes of message properties. All other properties keep their encoded bytes.
+
+use alloc::vec::Vec;
+
+use super::{EXPIRATION, HEADERS, Properties, REPLY_TO, skip, take_first};
+use crate::error::Result;
+use crate::table::Table;
+use crate::wire::{self, between};
+
+/// Changes of the properties of a message. The default has none.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct PropertyChanges<'a> {
+    /// Names of entries to remove from the headers table.
+    pub without: &'a [&'a str],
+    /// Entries to append to the headers table. They replace existing entries with the same names.
+    pub with: Table<'a>,
+    /// Removes the property `expiration`.
+    pub without_expiration: bool,
+    /// Replaces the property `reply-to` if it is present.
+    pub reply_to: Option<&'a str>,
+}
+
+impl PropertyChanges<'_> {
+    /// Returns whether the headers table keeps the entry with this name.
+    fn keep(&self, name: &str) -> Result<bool> {
+        if self.without.contains(&name) {
+            return Ok(false);
+        }
+        let replacement = self.with.get(name)?;
+        Ok(replacement.is_none())
+    }
+}
+
+impl Properties<'_> {
+    /// Appends the flags and properties with these changes. A missing headers table is added if
+    /// there are entries for it. An empty one is kept.
+    ///
+    /// # Errors
+    /// Returns an error if the properties or the headers table are malformed. `out` may then
+    /// contain a part of the result.
+    pub fn change(self, changes: &PropertyChanges<'_>, out: &mut Vec<u8>) -> Result<()> {
+        let (flags, mut reader) = self.split()?;
+        let mut rest = flags;
+        if !changes.with.is_empty() {
+            rest |= HEADERS;
+        }
+        let mut new_flags = rest;
+        if changes.without_expiration {
+            new_flags &= !EXPIRATION;
+        }
+        out.extend_from_slice(&new_flags.to_be_bytes());
+        while let Some(property) = take_first(&mut rest) {
+            if property == HEADERS {
+                let headers = if flags & HEADERS == 0 {
+                    Table::EMPTY
+                } else {
+                    reader.table("headers")?
+                };
+                change_headers(headers, changes, out)?;
+                continue;
+            }
+            let bytes = read(&mut reader, property)?;
+            match (property, changes.reply_to) {
+                (REPLY_TO, Some(reply_to)) => wire::put_shortstr(out, reply_to),
+                (EXPIRATION, _) if changes.without_expiration => {}
+                _ => out.extend_from_slice(bytes),
+            }
+        }
+        reader.finish()
+    }
+
+    /// Appends the properties of `changed`, and own ones that it lacks, except those with the flags `dropped`.
+    pub(super) fn merge(self, changed: Self, dropped: u16, out: &mut Vec<u8>) -> Result<()> {
+        let (own_flags, mut own) = self.split()?;
+        let (changed_flags, mut changed) = changed.split()?;
+        let flags = changed_flags | own_flags & !dropped;
+        out.extend_from_slice(&flags.to_be_bytes());
+        let mut rest = own_flags | changed_flags;
+        while let Some(property) = take_first(&mut rest) {
+            let own = read(&mut own, property & own_flags)?;
+            if property & changed_flags != 0 {
+                out.extend_from_slice(read(&mut changed, property)?);
+            } else if property & flags != 0 {
+                out.extend_from_slice(own);
+            }
+        }
+        own.finish()
+    }
+}
+
+/// Returns the encoded properties with these flags.
+pub(super) fn read<'a>(reader: &mut wire::Reader<'a>, flags: u16) -> Result<&'a [u8]> {
+    let before = reader.rest();
+    skip(reader, flags)?;
+    Ok(between(before, reader.rest()))
+}
+
+fn change_headers(
+    headers: Table<'_>,
+    changes: &PropertyChanges<'_>,
+    out: &mut Vec<u8>,
+) -> Result<()> {
+    let mut result = Ok(());
+    wire::put_with_length(out, |out| {
+        result = keep_entries(headers, changes, out);
+        out.extend_from_slice(changes.with.as_bytes());
+    });
+    result
+}
+
+fn keep_entries(
+    headers: Table<'_>,
+    changes: &PropertyChanges<'_>,
+    out: &mut Vec<u8>,
+) -> Result<()> {
+    let mut entries = headers.iter();
+    let mut before = entries.as_bytes();
+    while let Some(entry) = entries.next() {
+        let (name, _) = entry?;
+        if changes.keep(name)? {
+            out.extend_from_slice(between(before, entries.as_bytes()));
+        }
+        before = entries.as_bytes();
+    }
+    Ok(())
+}

@@ -1,0 +1,528 @@
+//! Copies the committed records of the leader to the bucket.
+//!
+//! The archiver has a thread and a runtime of its own, so that reads of the log, checksums and TLS do not delay any
+//! client. It holds no segment open. Checkpoints keep segments for it up to a limit. If they delete one that it needs, it
+//! continues with a new base, and the backup has a gap. It does the same if the bucket has lost or damaged an object.
+//!
+//! A *full copy* uploads the segments again one by one, between the manifests. So new records do not wait for it, and it
+//! causes no gap. Later moments need none of the earlier objects.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use tokio::time::{Instant, sleep, timeout_at};
+use tracing::{info, warn};
+use warren_config::BackupConfig;
+use warren_node::alarms::memory_limit::process_memory_limit;
+use warren_node::lifecycle::Handles;
+use warren_node::node_log::backup_needs::Kept;
+use warren_platform::wall_clock::{rfc3339, wall_clock_ms};
+use warren_replication::{Member, SharedMember};
+use warren_storage::{FileDisk, ReadError, RecoveryFiles, Retention};
+
+use crate::bucket::Bucket;
+use crate::catalog::{RestorePoint, last_intact, last_number};
+use crate::heartbeat::Heartbeat;
+use crate::location::Location;
+use crate::maintenance::{find_missing_objects, maintain};
+use crate::manifest::{Contents, Damaged, FORMAT, MANIFESTS_PER_BASE, Manifest, Moment, Segments};
+use crate::parameters::Parameters;
+use crate::status::{Backup, catch_panic, reason};
+use crate::upload::{Upload, checkpoint_id};
+
+/// Memory limit of the process for each part that is uploaded at once, in bytes. An upload needs up to 8 MiB.
+const MEMORY_PER_UPLOAD: u64 = 256 << 20;
+
+const UPLOADS_MAX: u64 = 4;
+
+/// Time after a failure until the next attempt.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Time after a [`Refusal`] until the next attempt.
+const REFUSAL_DELAY: Duration = Duration::from_secs(30);
+
+/// The destination has the backup of another log, which the archiver must not continue.
+#[derive(Debug, thiserror::Error)]
+enum Refusal {
+    #[error(
+        "the destination has the backup of another cluster ({0}). If that cluster has replaced this one, stop this one. \
+         Otherwise choose an empty destination"
+    )]
+    OtherCluster(String),
+    #[error(
+        "the destination has records that this broker's log lacks. A copy of this broker's volume writes there, or this \
+         volume is an old copy. Choose an empty destination"
+    )]
+    Diverged,
+}
+
+/// Starts the thread that writes the backup.
+///
+/// # Errors
+/// The thread cannot be started.
+pub fn start_archiver(
+    config: BackupConfig,
+    node: &Handles,
+    parameters: Arc<Parameters>,
+) -> anyhow::Result<Arc<Backup>> {
+    let backup = Arc::new(Backup::new(config, node));
+    let archiver = Archiver {
+        backup: Arc::clone(&backup),
+        log: node.log.clone(),
+        demotion: parameters.demotion.clone(),
+        parameters,
+        concurrency: (process_memory_limit()? / MEMORY_PER_UPLOAD).clamp(1, UPLOADS_MAX) as usize,
+        bucket: None,
+        progress: None,
+    };
+    tokio::spawn(Arc::clone(&backup).watch_log());
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let maintained = Arc::clone(&backup);
+    let run =
+        move || runtime.block_on(async { tokio::join!(archiver.run(), maintain(&maintained)) });
+    let thread = std::thread::Builder::new().name("backup".to_owned());
+    thread.spawn(run).context("cannot start a thread")?;
+    Ok(backup)
+}
+
+struct Archiver {
+    backup: Arc<Backup>,
+    log: Retention<FileDisk>,
+    parameters: Arc<Parameters>,
+    /// The id of the cluster's demotion, after which the backup ends.
+    demotion: Option<String>,
+    concurrency: usize,
+    /// `None`: the next attempt reads the credentials again.
+    bucket: Option<Bucket>,
+    /// `None`: the next attempt reads the last manifest.
+    progress: Option<Progress>,
+}
+
+/// The end of the backup.
+#[derive(Default)]
+struct Progress {
+    /// `None`: the destination is empty.
+    last: Option<Manifest>,
+    /// The files at the end of `last`, and the parts that are uploaded for the next manifest.
+    staged: Contents,
+    /// True if the log has deleted records that follow `last`, or if `last` cannot be restored.
+    has_gap: bool,
+    /// False if `staged` began without the files of `last`.
+    shares_parts: bool,
+    /// True if `staged` has a checkpoint that no manifest names.
+    needs_base: bool,
+    /// The full copy that is running.
+    copy: Option<FullCopy>,
+}
+
+#[derive(Clone, Copy)]
+struct FullCopy {
+    /// Its start in milliseconds since 1970.
+    began: u64,
+    /// It replaces the parts for manifests before this one.
+    number: u64,
+    /// True if only the checkpoint and the base are missing.
+    has_segments: bool,
+}
+
+impl Archiver {
+    /// Writes a manifest twice in each interval, so that an upload may take half of it. Ends after a demotion.
+    async fn run(mut self) {
+        let period = Duration::from_secs(self.backup.config.interval_seconds) / 2;
+        let mut heartbeat = Heartbeat::new(self.backup.config.interval_seconds);
+        loop {
+            let next = Instant::now() + period;
+            match catch_panic(self.round(&mut heartbeat, next)).await {
+                Ok(()) if self.demotion.is_some() => {
+                    self.backup.succeeded();
+                    return info!("the backup has all messages of this demoted broker");
+                }
+                Ok(()) => {
+                    self.backup.succeeded();
+                    if self
+                        .progress
+                        .as_ref()
+                        .is_none_or(|progress| progress.copy.is_none())
+                    {
+                        let _ = timeout_at(next, self.backup.urgent.notified()).await;
+                    }
+                }
+                Err(error) => {
+                    let is_refused = error.is::<Refusal>();
+                    self.backup.failed(&error, is_refused);
+                    self.bucket = None;
+                    sleep(if is_refused {
+                        REFUSAL_DELAY
+                    } else {
+                        RETRY_DELAY
+                    })
+                    .await;
+                }
+            }
+        }
+    }
+
+    /// Uploads the new records, and continues a full copy until `next`.
+    async fn round(&mut self, heartbeat: &mut Heartbeat, next: Instant) -> anyhow::Result<()> {
+        let bucket = self.open_bucket()?;
+        let backup = Arc::clone(&self.backup);
+        let uploads = async {
+            self.archive(&bucket).await?;
+            self.continue_full_copy(&bucket, next).await
+        };
+        // A long upload must not look like the end of this broker.
+        let beats = async {
+            loop {
+                sleep(RETRY_DELAY).await;
+                if backup.is_accepted() {
+                    // The call below reports a failure.
+                    let _ = heartbeat.write_if_due(&bucket).await;
+                }
+            }
+        };
+        tokio::select! {
+            uploaded = uploads => uploaded?,
+            () = beats => {}
+        }
+        heartbeat.write_if_due(&bucket).await
+    }
+
+    /// Begins a full copy if one is due. Uploads at least one of its segments, and further ones until `end`.
+    async fn continue_full_copy(&mut self, bucket: &Bucket, end: Instant) -> anyhow::Result<()> {
+        let Some(Progress {
+            last: Some(last),
+            staged,
+            copy,
+            needs_base,
+            ..
+        }) = &mut self.progress
+        else {
+            return Ok(());
+        };
+        if self.demotion.is_some() || (copy.is_none() && !self.backup.needs_full_copy(last.copied))
+        {
+            return Ok(());
+        }
+        let copy = copy.get_or_insert(FullCopy {
+            began: wall_clock_ms(),
+            number: last.number + 1,
+            has_segments: false,
+        });
+        let upload = Upload {
+            bucket,
+            log: &self.log,
+            metrics: &self.backup.metrics.backup,
+            number: last.number + 1,
+            end: last.end,
+            concurrency: self.concurrency,
+        };
+        loop {
+            match upload.renew_segment(staged, copy.number).await {
+                Ok(true) => {}
+                Ok(false) => break,
+                Err(error) if is_deleted(&error) => {}
+                Err(error) => return Err(error),
+            }
+            if Instant::now() >= end || self.backup.is_stopping() {
+                return Ok(());
+            }
+        }
+        copy.has_segments = true;
+        staged.checkpoint = None;
+        *needs_base = true;
+        Ok(())
+    }
+
+    /// Returns when the bucket has all records that were committed before the call.
+    async fn archive(&mut self, bucket: &Bucket) -> anyhow::Result<()> {
+        loop {
+            let mut progress = match self.progress.take() {
+                Some(progress) => progress,
+                None => self.read_progress(bucket).await?,
+            };
+            if let Some(last) = progress
+                .last
+                .take_if(|last| progress.shares_parts && self.backup.check_damage(last))
+            {
+                progress = Progress::after_gap(last);
+            }
+            let written = self.write_manifest(bucket, &mut progress).await;
+            // Otherwise another archiver was faster, or the response to this one was lost.
+            if !matches!(written, Ok(false)) {
+                self.progress = Some(progress);
+            }
+            match written {
+                Ok(true) => return Ok(()),
+                Err(error) if !is_deleted(&error) => return Err(error),
+                Ok(false) | Err(_) => sleep(Duration::from_millis(100)).await,
+            }
+        }
+    }
+
+    fn open_bucket(&mut self) -> anyhow::Result<Bucket> {
+        if let Some(bucket) = &self.bucket {
+            return Ok(bucket.clone());
+        }
+        let location = Location::of_backup(&self.backup.config);
+        location.create()?;
+        Ok(self.bucket.insert(Bucket::open(&location)?).clone())
+    }
+
+    /// Reads the end of the backup, and checks that this log continues it.
+    async fn read_progress(&self, bucket: &Bucket) -> anyhow::Result<Progress> {
+        let Some(number) = last_number(bucket).await? else {
+            self.backup.set_empty();
+            bucket.check_conditional_writes().await?;
+            self.parameters.set_diverged_from(None).await?;
+            return Ok(Progress::default());
+        };
+        let mut last = last_intact(bucket, number).await?;
+        if self.backup.is_stopping()
+            && last.cluster == self.backup.cluster
+            && last.end.last() > self.backup.note_moment().last()
+        {
+            // The next leader was faster.
+            self.backup.continues(&last, None);
+            return std::future::pending().await;
+        }
+        let has_lost_end = last.number < number || self.backup.had_records_after(&last.end);
+        let continues = self.continues(&last).await?;
+        self.backup.set_accepted();
+        if !continues || has_lost_end {
+            last.number = number;
+            return Ok(Progress::after_gap(last));
+        }
+        let end = async {
+            // A token promises that a standby can take over, and no upload follows it.
+            if self.demotion.is_some() && self.token(&last).is_none() {
+                find_missing_objects(bucket, number).await?;
+            }
+            RestorePoint::at_end(bucket, number).await
+        };
+        let staged = match end.await {
+            Err(error) if error.is::<Damaged>() => {
+                self.backup.set_damaged(number, &error);
+                return Ok(Progress::after_gap(last));
+            }
+            point => point?.contents,
+        };
+        self.backup.continues(&last, self.token(&last));
+        Ok(Progress {
+            last: Some(last),
+            staged,
+            shares_parts: true,
+            ..Progress::default()
+        })
+    }
+
+    /// Returns whether the log contains the end of a manifest. False: it has deleted that segment.
+    async fn continues(&self, last: &Manifest) -> anyhow::Result<bool> {
+        if last.cluster != self.backup.cluster {
+            if self.parameters.is_successor_of(last) {
+                return Ok(false);
+            }
+            bail!(Refusal::OtherCluster(last.cluster.clone()));
+        }
+        let committed = self.backup.note_moment();
+        let is_behind = committed.point() < last.end.point() || committed.last() < last.end.last();
+        let digests = self.log.digest(last.end.point())?.zip(last.digest);
+        let destination = &self.backup.config.destination;
+        if is_behind || digests.is_some_and(|(own, stored)| own != stored) {
+            // A leader that was replaced also lacks records, and ends soon.
+            if self.backup.consensus.lease().is_valid()
+                && let Err(error) = self.parameters.set_diverged_from(Some(destination)).await
+            {
+                warn!(
+                    reason = reason(&error),
+                    "cannot record that the log differs from the backup"
+                );
+            }
+            bail!(Refusal::Diverged);
+        }
+        if digests.is_none() && self.parameters.diverged_from().as_ref() == Some(destination) {
+            bail!(Refusal::Diverged);
+        }
+        self.parameters.set_diverged_from(None).await?;
+        Ok(digests.is_some())
+    }
+
+    /// Returns the token of a manifest that ends the current demotion.
+    fn token(&self, manifest: &Manifest) -> Option<String> {
+        manifest
+            .token()
+            .filter(|_| manifest.demotion == self.demotion)
+    }
+
+    /// Writes the next manifest if there are new records. Returns false if the bucket ends with another manifest than expected.
+    async fn write_manifest(
+        &self,
+        bucket: &Bucket,
+        progress: &mut Progress,
+    ) -> anyhow::Result<bool> {
+        if let Some(last) = progress.last.as_ref().filter(|_| !progress.has_gap) {
+            let is_idle = self.backup.note_moment().index <= last.end.index;
+            if self.token(last).is_some()
+                || (is_idle && self.demotion.is_none() && !progress.needs_base)
+            {
+                // Only requests prove that the store still has the backup, and that no other broker continues it.
+                return Ok(bucket.has_manifest(last.number).await?
+                    && !bucket.has_manifest(last.number + 1).await?);
+            }
+        }
+        let files = self.log.recovery_files()?;
+        let end = self.moment_after_checkpoint().await;
+        let manifest = self.upload(bucket, progress, files, end).await?;
+        // Without this check, an archiver that was idle for long could write a number that the maintenance has deleted.
+        if manifest.number > 1 && !bucket.has_manifest(manifest.number - 1).await? {
+            return Ok(false);
+        }
+        let Some(len) = bucket.create_manifest(&manifest).await? else {
+            return Ok(false);
+        };
+        self.backup.metrics.backup.uploaded(len);
+        self.report(&manifest, progress);
+        progress.finish(manifest);
+        Ok(true)
+    }
+
+    /// Returns a moment with all records that the snapshots of the current checkpoint contain.
+    async fn moment_after_checkpoint(&self) -> Moment {
+        let released = self.backup.consensus.read(Member::last_released);
+        loop {
+            let moment = self.backup.note_moment();
+            if moment.index >= released.index {
+                return moment;
+            }
+            sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    /// Uploads the parts up to `end`, and returns their manifest.
+    async fn upload(
+        &self,
+        bucket: &Bucket,
+        progress: &mut Progress,
+        files: RecoveryFiles<FileDisk>,
+        end: Moment,
+    ) -> anyhow::Result<Manifest> {
+        let mut manifest = self.next_manifest(progress, end)?;
+        let upload = Upload {
+            bucket,
+            log: &self.log,
+            metrics: &self.backup.metrics.backup,
+            number: manifest.number,
+            end,
+            concurrency: self.concurrency,
+        };
+        if let Some(last) = progress.last.as_ref().filter(|_| !progress.has_gap) {
+            let segments = last.end.segment..=end.segment;
+            let uploaded = upload.segments(&mut progress.staged, segments).await;
+            progress.has_gap = uploaded.as_ref().is_err_and(is_deleted);
+            uploaded?;
+            manifest.appended = progress.staged.after(last.end.point());
+            let stored = progress.staged.checkpoint.as_ref().map(|stored| stored.id);
+            progress.needs_base |= stored != checkpoint_id(&files);
+            if !progress.needs_base && manifest.number - last.base < MANIFESTS_PER_BASE {
+                manifest.base = last.base;
+                return Ok(manifest);
+            }
+        } else {
+            self.backup
+                .needs
+                .keep(Kept::After(files.replay_from.last.index));
+        }
+        manifest.contents = Some(upload.base(&mut progress.staged, files).await?);
+        Ok(manifest)
+    }
+
+    /// Returns the next manifest as a base without parts.
+    fn next_manifest(&self, progress: &Progress, mut end: Moment) -> anyhow::Result<Manifest> {
+        let last = progress.last.as_ref();
+        let number = last.map_or(1, |last| last.number + 1);
+        let mut earlier = self.backup.moments_before(&end);
+        earlier.retain(|moment| {
+            !progress.has_gap && last.is_some_and(|last| last.end.index < moment.index)
+        });
+        // The search for a time needs their order, also if the clock of the last leader was ahead.
+        let mut time = last.map_or(0, |last| last.end.time);
+        for moment in earlier.iter_mut().chain([&mut end]) {
+            time = time.max(moment.time);
+            moment.time = time;
+        }
+        let shared = last.filter(|_| progress.shares_parts);
+        let copied = match (progress.copy, shared) {
+            (Some(copy), _) if copy.has_segments => copy.began,
+            (_, Some(last)) => last.copied,
+            (_, None) => wall_clock_ms(),
+        };
+        Ok(Manifest {
+            format: FORMAT,
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            cluster: self.backup.cluster.clone(),
+            number,
+            base: number,
+            origin: shared.map_or(number, |last| last.origin),
+            follows_gap: progress.has_gap,
+            follows_restart: last.is_some_and(|last| !self.backup.has_moments_after(&last.end)),
+            demotion: self.demotion.clone(),
+            copied,
+            earlier,
+            end,
+            digest: self.log.digest(end.point())?,
+            appended: Segments::new(),
+            contents: None,
+        })
+    }
+
+    fn report(&self, manifest: &Manifest, progress: &Progress) {
+        match &progress.last {
+            None => self.backup.set_earliest(manifest.end.time),
+            Some(last) if manifest.follows_gap => {
+                self.backup.metrics.backup.gaps.inc();
+                warn!(
+                    after = rfc3339(last.end.time),
+                    before = rfc3339(manifest.end.time),
+                    "the backup has a gap, because the log deleted records before their upload, the bucket was damaged or this \
+                     broker was restored; later moments can be restored"
+                );
+            }
+            Some(_) => {}
+        }
+        if !progress.shares_parts {
+            self.backup.set_repaired();
+        }
+        if !progress.shares_parts || manifest.follows_gap || manifest.follows_restart {
+            self.backup.has_new_gaps.notify_one();
+        }
+        self.backup.continues(manifest, manifest.token());
+    }
+}
+
+impl Progress {
+    /// Continues with a base that shares no parts with earlier manifests.
+    fn after_gap(last: Manifest) -> Self {
+        Self {
+            last: Some(last),
+            has_gap: true,
+            ..Self::default()
+        }
+    }
+
+    /// Continues after a manifest that this archiver has written.
+    fn finish(&mut self, mut manifest: Manifest) {
+        if let Some(contents) = manifest.contents.take() {
+            self.staged = contents;
+        }
+        self.copy.take_if(|copy| copy.has_segments);
+        self.last = Some(manifest);
+        (self.has_gap, self.shares_parts, self.needs_base) = (false, true, false);
+    }
+}
+
+/// Returns whether a checkpoint has deleted a segment during an upload.
+fn is_deleted(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(ReadError::Deleted { .. }))
+}

@@ -1,0 +1,401 @@
+//! Reads and writes the objects of a backup. [`manifest`](crate::manifest) describes them.
+
+use std::sync::Arc;
+
+use anyhow::{Context, bail, ensure};
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
+use object_store::path::Path;
+use object_store::{Error, GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
+use tokio::sync::Notify;
+use warren_node::alarms::memory_limit::process_memory_limit;
+use warren_platform::random::random;
+
+use crate::http::ObjectLimit;
+use crate::location::Location;
+use crate::manifest::{Damaged, Manifest, PART_BYTES, Part};
+
+/// Directory of the manifests.
+pub(crate) const MANIFESTS: &str = "manifests";
+
+/// Directory of the parts.
+pub(crate) const PARTS: &str = "parts";
+
+/// Directory with the names of the parts that the last scheduled verification has found damaged.
+pub(crate) const DAMAGED: &str = "damaged";
+
+/// Directory with the time of the last scheduled verification.
+pub(crate) const VERIFIED: &str = "verified";
+
+/// Directory and name of the heartbeat.
+const HEARTBEAT: (&str, &str) = ("heartbeat", "writer");
+
+/// Maximum length of the heartbeat in bytes.
+const HEARTBEAT_BYTES: u64 = 4 << 10;
+
+/// Bytes at the start of a part that show whether compression is worth its time.
+const SAMPLE_BYTES: usize = 64 << 10;
+
+/// Maximum length of a manifest in bytes. A manifest of this length lists about 600,000 parts.
+const MANIFEST_BYTES: u64 = 64 << 20;
+
+/// A manifest may also have at most the memory limit divided by this number. Decoding needs several times its length.
+const MANIFEST_SHARE: u64 = 32;
+
+/// Number of manifests that are downloaded at once.
+const MANIFEST_DOWNLOADS: usize = 16;
+
+/// A manifest that is too long for the memory of this process.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the object {object} has {bytes} bytes, and the limit is {limit}. If Warren has written it, increase the memory limit to 32 times its size"
+)]
+struct TooLarge {
+    object: String,
+    bytes: u64,
+    limit: u64,
+}
+
+/// The objects of one backup. Clones share their connections.
+#[derive(Debug, Clone)]
+pub(crate) struct Bucket {
+    store: Arc<dyn ObjectStore>,
+    /// Notified after each successful read.
+    reads: Arc<Notify>,
+    /// Maximum length of a manifest for the memory of this process, in bytes.
+    pub(crate) manifest_bytes: u64,
+}
+
+/// An object whose name begins with a number.
+#[derive(Debug)]
+pub(crate) struct Listed {
+    pub(crate) name: String,
+    pub(crate) number: u64,
+    pub(crate) bytes: u64,
+}
+
+impl Bucket {
+    /// Reads the credentials. Sends no request.
+    pub(crate) fn open(location: &Location) -> anyhow::Result<Self> {
+        Ok(Self {
+            store: location.open()?,
+            reads: Arc::default(),
+            manifest_bytes: MANIFEST_BYTES.min(process_memory_limit()? / MANIFEST_SHARE),
+        })
+    }
+
+    /// Notifies `reads` after each successful read.
+    pub(crate) fn notifying(self, reads: Arc<Notify>) -> Self {
+        Self { reads, ..self }
+    }
+
+    /// Lists the objects of a directory in any order. Skips those that Warren has not written.
+    pub(crate) fn list(&self, folder: &str) -> BoxStream<'static, anyhow::Result<Listed>> {
+        self.listed(self.store.list(Some(&Path::from(folder))))
+    }
+
+    /// Lists the manifests after a number. A store may ignore the number, and list all of them.
+    pub(crate) fn list_manifests_after(
+        &self,
+        number: u64,
+    ) -> BoxStream<'static, anyhow::Result<Listed>> {
+        let (folder, offset) = (Path::from(MANIFESTS), path(MANIFESTS, &numbered(number)));
+        self.listed(self.store.list_with_offset(Some(&folder), &offset))
+    }
+
+    fn listed(
+        &self,
+        objects: BoxStream<'static, object_store::Result<ObjectMeta>>,
+    ) -> BoxStream<'static, anyhow::Result<Listed>> {
+        let reads = Arc::clone(&self.reads);
+        let objects = objects.inspect_ok(move |_| reads.notify_one());
+        let listed = objects.try_filter_map(|object| async move {
+            let is_direct = object.location.parts_count() == 2;
+            let name = object.location.filename().filter(|_| is_direct);
+            Ok(name.and_then(|name| Listed::new(name, object.size)))
+        });
+        listed.map_err(Into::into).boxed()
+    }
+
+    /// Returns a manifest, or `None` if it does not exist.
+    pub(crate) async fn find_manifest(&self, number: u64) -> anyhow::Result<Option<Manifest>> {
+        let bytes = self
+            .get(MANIFESTS, &numbered(number), self.manifest_bytes)
+            .await?;
+        bytes
+            .map(|bytes| Manifest::decode(number, &bytes))
+            .transpose()
+    }
+
+    /// Returns a manifest that has to exist.
+    pub(crate) async fn manifest(&self, number: u64) -> anyhow::Result<Manifest> {
+        let found = self.find_manifest(number).await?;
+        found.with_context(|| Damaged(format!("manifest {number} is missing")))
+    }
+
+    /// Returns a manifest, or `None` if it is missing or damaged.
+    pub(crate) async fn intact_manifest(&self, number: u64) -> anyhow::Result<Option<Manifest>> {
+        match self.find_manifest(number).await {
+            Err(error) if error.is::<Damaged>() => Ok(None),
+            found => found,
+        }
+    }
+
+    /// Downloads these manifests in their order. A missing or damaged one is `None`.
+    pub(crate) fn intact_manifests(
+        &self,
+        numbers: impl Iterator<Item = u64> + Send + 'static,
+    ) -> BoxStream<'static, anyhow::Result<(u64, Option<Manifest>)>> {
+        // Concurrent downloads share the memory for one manifest. Larger ones are downloaded one at a time.
+        let (mut concurrent, single) = (self.clone(), self.clone());
+        concurrent.manifest_bytes /= MANIFEST_DOWNLOADS as u64;
+        let downloads = futures::stream::iter(numbers).map(move |number| {
+            let bucket = concurrent.clone();
+            async move { (number, bucket.intact_manifest(number).await) }
+        });
+        let downloads = downloads
+            .buffered(MANIFEST_DOWNLOADS)
+            .then(move |(number, download)| {
+                let bucket = single.clone();
+                async move {
+                    match download {
+                        Err(error) if error.is::<TooLarge>() => {
+                            Ok((number, bucket.intact_manifest(number).await?))
+                        }
+                        download => Ok((number, download?)),
+                    }
+                }
+            });
+        downloads.boxed()
+    }
+
+    pub(crate) async fn has_manifest(&self, number: u64) -> anyhow::Result<bool> {
+        Ok(self.manifest_time(number).await?.is_some())
+    }
+
+    /// Returns the time at which the store received a manifest, by the store's clock and in milliseconds since 1970.
+    pub(crate) async fn manifest_time(&self, number: u64) -> anyhow::Result<Option<u64>> {
+        let time = match self.store.head(&path(MANIFESTS, &numbered(number))).await {
+            Ok(object) => Some(object.last_modified.timestamp_millis().max(0) as u64),
+            Err(Error::NotFound { .. }) => None,
+            Err(error) => return Err(error.into()),
+        };
+        self.reads.notify_one();
+        Ok(time)
+    }
+
+    /// Writes a manifest unless its number exists. Returns its length in bytes if this call has created it. Fails if
+    /// this broker could not read it again.
+    pub(crate) async fn create_manifest(&self, manifest: &Manifest) -> anyhow::Result<Option<u64>> {
+        let bytes = manifest.encode();
+        let len = bytes.len() as u64;
+        anyhow::ensure!(
+            len <= self.manifest_bytes,
+            "the next manifest would have {len} bytes, and this broker could restore only one of {} bytes. The limit is \
+             a 32nd of the memory limit, up to 64 MiB. Increase the memory limit, or give the broker an empty destination",
+            self.manifest_bytes
+        );
+        let path = path(MANIFESTS, &numbered(manifest.number));
+        Ok(self.create(&path, bytes).await?.then_some(len))
+    }
+
+    /// Checks that the store refuses to create an object twice.
+    pub(crate) async fn check_conditional_writes(&self) -> anyhow::Result<()> {
+        // The maintenance deletes this object like any other part that no manifest names.
+        let probe = path(PARTS, &part_name(0));
+        self.create(&probe, vec![0]).await?;
+        if self.create(&probe, vec![0]).await? {
+            bail!(
+                "the store ignores conditional writes (If-None-Match), so two brokers could overwrite each other's \
+                 backups. Upgrade the store, or use another one"
+            );
+        }
+        Ok(())
+    }
+
+    /// Uploads bytes at `offset` of a file for the manifest `number`. Returns the part and the length of its object.
+    pub(crate) async fn put_part(
+        &self,
+        number: u64,
+        offset: u64,
+        bytes: Vec<u8>,
+    ) -> anyhow::Result<(Part, u64)> {
+        let compressed = compress(&bytes);
+        let part = Part {
+            object: part_name(number),
+            offset,
+            len: bytes.len() as u32,
+            crc32c: crc32c::crc32c(&bytes),
+            lz4: compressed.is_some(),
+        };
+        let object = compressed.unwrap_or(bytes);
+        let len = object.len() as u64;
+        self.put(PARTS, &part.object, object).await?;
+        Ok((part, len))
+    }
+
+    /// Downloads the bytes of a part, and verifies their checksum.
+    pub(crate) async fn part(&self, part: &Part) -> anyhow::Result<Bytes> {
+        let name = &part.object;
+        let object = self.get(PARTS, name, PART_BYTES).await?;
+        let mut bytes =
+            object.with_context(|| Damaged(format!("the object {PARTS}/{name} is missing")))?;
+        if part.lz4 {
+            let len = u64::from(part.len).min(PART_BYTES) as usize;
+            let decompressed = lz4_flex::block::decompress(&bytes, len);
+            bytes = decompressed.unwrap_or_default().into();
+        }
+        ensure!(
+            bytes.len() == part.len as usize && crc32c::crc32c(&bytes) == part.crc32c,
+            Damaged(format!(
+                "the object {PARTS}/{name} does not match its checksum"
+            ))
+        );
+        Ok(bytes)
+    }
+
+    pub(crate) async fn put(&self, folder: &str, name: &str, bytes: Vec<u8>) -> anyhow::Result<()> {
+        self.store.put(&path(folder, name), bytes.into()).await?;
+        Ok(())
+    }
+
+    pub(crate) async fn put_heartbeat(&self, bytes: Vec<u8>) -> anyhow::Result<()> {
+        self.put(HEARTBEAT.0, HEARTBEAT.1, bytes).await
+    }
+
+    pub(crate) async fn heartbeat(&self) -> anyhow::Result<Option<Bytes>> {
+        match self.get(HEARTBEAT.0, HEARTBEAT.1, HEARTBEAT_BYTES).await {
+            Err(error) if error.is::<Damaged>() => Ok(None),
+            found => found,
+        }
+    }
+
+    /// Returns whether a part exists and matches its checksum.
+    pub(crate) async fn has_intact_part(&self, part: &Part) -> anyhow::Result<bool> {
+        match self.part(part).await {
+            Ok(_) => Ok(true),
+            Err(error) if error.is::<Damaged>() => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Deletes objects of a directory in any order.
+    pub(crate) async fn delete(&self, folder: &str, names: &[String]) -> anyhow::Result<()> {
+        let paths: Vec<_> = names.iter().map(|name| Ok(path(folder, name))).collect();
+        let mut results = self
+            .store
+            .delete_stream(futures::stream::iter(paths).boxed());
+        while let Some(result) = results.next().await {
+            match result {
+                Ok(_) | Err(Error::NotFound { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Downloads an object of up to `limit` bytes. The error for a longer one is [`TooLarge`] or [`Damaged`].
+    async fn get(&self, folder: &str, name: &str, limit: u64) -> anyhow::Result<Option<Bytes>> {
+        let mut options = GetOptions::default();
+        options.extensions.insert(ObjectLimit(limit));
+        let bytes = match self.store.get_opts(&path(folder, name), options).await {
+            Ok(object) if object.meta.size > limit => {
+                let (object, bytes) = (format!("{folder}/{name}"), object.meta.size);
+                if folder == MANIFESTS && bytes <= MANIFEST_BYTES {
+                    bail!(TooLarge {
+                        object,
+                        bytes,
+                        limit
+                    });
+                }
+                bail!(Damaged(format!(
+                    "the object {object} has {bytes} bytes, so Warren has not written it. Check who can write to the bucket"
+                )));
+            }
+            Ok(object) => Some(object.bytes().await?),
+            Err(Error::NotFound { .. }) => None,
+            Err(error) => return Err(error.into()),
+        };
+        self.reads.notify_one();
+        Ok(bytes)
+    }
+
+    /// Returns false if the object exists.
+    async fn create(&self, path: &Path, bytes: Vec<u8>) -> anyhow::Result<bool> {
+        let options = PutMode::Create.into();
+        match self.store.put_opts(path, bytes.into(), options).await {
+            Ok(_) => Ok(true),
+            Err(Error::AlreadyExists { .. }) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+impl Listed {
+    fn new(name: &str, bytes: u64) -> Option<Self> {
+        let digits = name.split('-').next()?;
+        // Later numbers must not overflow.
+        let number = u64::try_from(digits.parse::<i64>().ok()?).ok()?;
+        (numbered(number) == digits).then(|| Self {
+            name: name.to_owned(),
+            number,
+            bytes,
+        })
+    }
+}
+
+/// Returns the name of an object with this number. Stores list such names in the order of the numbers.
+pub(crate) fn numbered(number: u64) -> String {
+    format!("{number:020}")
+}
+
+fn part_name(number: u64) -> String {
+    format!("{}-{:016x}", numbered(number), random() as u64)
+}
+
+fn path(folder: &str, name: &str) -> Path {
+    Path::from_iter([folder, name])
+}
+
+/// Returns the compressed bytes if that saves a tenth.
+fn compress(bytes: &[u8]) -> Option<Vec<u8>> {
+    let smaller = |bytes: &[u8]| {
+        let compressed = lz4_flex::block::compress(bytes);
+        (compressed.len() < bytes.len() / 10 * 9).then_some(compressed)
+    };
+    if bytes.len() > SAMPLE_BYTES {
+        smaller(&bytes[..SAMPLE_BYTES])?;
+    }
+    smaller(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::File;
+
+    use super::*;
+    use crate::catalog::tests::backup;
+
+    #[tokio::test]
+    async fn object_that_is_too_large_for_its_kind_is_not_read() {
+        let (folder, bucket) = backup().await;
+        let (part, _) = bucket.put_part(1, 0, vec![1]).await.unwrap();
+        let objects = [
+            format!("{MANIFESTS}/{}", numbered(5)),
+            format!("{PARTS}/{}", part.object),
+        ];
+        for object in &objects {
+            let file = File::create(folder.path().join(object)).unwrap();
+            file.set_len(MANIFEST_BYTES + 1).unwrap();
+        }
+        let errors = [
+            bucket.manifest(5).await.unwrap_err(),
+            bucket.part(&part).await.unwrap_err(),
+        ];
+        for (error, object) in errors.iter().zip(&objects) {
+            assert!(error.is::<Damaged>(), "{error}");
+            assert!(error.to_string().contains(object), "{error}");
+        }
+    }
+}

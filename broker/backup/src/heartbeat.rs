@@ -1,0 +1,140 @@
+//! Shows readers of a backup that its writer is alive. An idle broker writes no other objects.
+//!
+//! A reader compares no clocks. It measures the time for which the heartbeat stays the same.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use warren_platform::random::random;
+
+use crate::bucket::Bucket;
+
+/// Number of the backup's intervals between two heartbeats.
+const INTERVALS_PER_BEAT: u64 = 3;
+
+/// Number of periods without a heartbeat after which the writer is silent.
+const MISSED_BEATS: u32 = 4;
+
+/// Period in seconds if the backup has no valid heartbeat. It is that of the default interval.
+const DEFAULT_SECONDS: u64 = 30;
+
+/// Period in seconds for the longest interval.
+const SECONDS_MAX: u64 = 3_600 * INTERVALS_PER_BEAT;
+
+/// The content of the object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct Beat {
+    /// Differs between any two heartbeats.
+    id: u64,
+    /// Seconds until the next one.
+    period_seconds: u64,
+}
+
+/// Writes the heartbeats of a leader.
+pub(crate) struct Heartbeat {
+    period: Duration,
+    /// The time of the next one.
+    pub(crate) due: Instant,
+}
+
+impl Heartbeat {
+    /// `interval_seconds`: the interval of the backup.
+    pub(crate) fn new(interval_seconds: u64) -> Self {
+        Self {
+            period: Duration::from_secs(interval_seconds * INTERVALS_PER_BEAT),
+            due: Instant::now(),
+        }
+    }
+
+    pub(crate) async fn write_if_due(&mut self, bucket: &Bucket) -> anyhow::Result<()> {
+        if Instant::now() < self.due {
+            return Ok(());
+        }
+        let beat = Beat {
+            id: random() as u64,
+            period_seconds: self.period.as_secs(),
+        };
+        bucket.put_heartbeat(serde_json::to_vec(&beat)?).await?;
+        self.due = Instant::now() + self.period;
+        Ok(())
+    }
+}
+
+/// Watches the heartbeat of another broker.
+#[derive(Clone, Default)]
+pub(crate) struct WriterWatch(Option<Observation>);
+
+#[derive(Clone)]
+struct Observation {
+    /// `None`: the backup has no valid heartbeat.
+    beat: Option<Beat>,
+    /// The first and the last time at which the bucket had this heartbeat.
+    first: Instant,
+    last: Instant,
+}
+
+impl WriterWatch {
+    /// Returns whether the writer has missed several heartbeats. Sends at most two requests in each of its periods.
+    ///
+    /// # Errors
+    /// The store fails. The time begins again then, because the writer could not write either.
+    pub(crate) async fn is_silent(&mut self, bucket: &Bucket) -> anyhow::Result<bool> {
+        let observation = match self.0.take() {
+            Some(known) if known.last.elapsed() < known.period() / 2 => known,
+            known => {
+                let last = Instant::now();
+                let bytes = bucket.heartbeat().await?.unwrap_or_default();
+                let beat = serde_json::from_slice(&bytes).ok();
+                let first = match known {
+                    Some(known) if known.beat == beat => known.first,
+                    _ => Instant::now(),
+                };
+                Observation { beat, first, last }
+            }
+        };
+        let unchanged = observation
+            .last
+            .saturating_duration_since(observation.first);
+        self.0 = Some(observation);
+        Ok(unchanged >= self.silence())
+    }
+
+    /// Returns the time without a heartbeat after which the writer is silent.
+    pub(crate) fn silence(&self) -> Duration {
+        let period = self.0.as_ref().map(Observation::period);
+        period.unwrap_or(Duration::from_secs(DEFAULT_SECONDS)) * MISSED_BEATS
+    }
+}
+
+impl Observation {
+    fn period(&self) -> Duration {
+        let seconds = self
+            .beat
+            .map_or(DEFAULT_SECONDS, |beat| beat.period_seconds);
+        Duration::from_secs(seconds.clamp(1, SECONDS_MAX))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+    use crate::catalog::tests::empty_bucket;
+
+    #[tokio::test(start_paused = true)]
+    async fn writer_is_silent_after_four_periods_without_a_heartbeat() {
+        let (_folder, bucket) = empty_bucket();
+        let mut heartbeat = Heartbeat::new(20);
+        let mut watch = WriterWatch::default();
+        for minute in 0..20 {
+            if minute <= 10 || minute == 19 {
+                heartbeat.write_if_due(&bucket).await.unwrap();
+            }
+            let is_silent = watch.is_silent(&bucket).await.unwrap();
+            assert_eq!(is_silent, (14..19).contains(&minute), "{minute}");
+            advance(Duration::from_secs(60)).await;
+        }
+    }
+}

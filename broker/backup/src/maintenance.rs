@@ -1,0 +1,321 @@
+//! Deletes the objects that no moment of the window needs, looks for damage, and verifies the backup on a schedule.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use futures::{StreamExt, TryStreamExt};
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{info, warn};
+use warren_node::observability::problems::ProblemKind;
+use warren_platform::wall_clock::wall_clock_ms;
+
+use crate::bucket::{Bucket, DAMAGED, MANIFESTS, PARTS, VERIFIED, numbered};
+use crate::catalog::{Catalog, RestorePoint};
+use crate::location::Location;
+use crate::manifest::{Contents, Damaged, Manifest};
+use crate::status::{Backup, catch_panic, reason};
+use crate::survey::{Depth, Survey};
+use crate::verify::inspect_latest;
+
+/// Maximum time between two deletions of old objects. Each of them lists all objects.
+const DELETION_PERIOD: Duration = Duration::from_secs(3_600);
+
+/// Number of deletions between two surveys. Each survey reads all manifests.
+const DELETIONS_PER_SURVEY: u32 = 24;
+
+/// Maximum time after a failed deletion until the next attempt.
+const DELETION_RETRY: Duration = Duration::from_secs(60);
+
+/// Maximum time after a failed verification until the next attempt. Each of them downloads all objects.
+const VERIFICATION_RETRY: Duration = Duration::from_secs(600);
+
+/// Number of parts that one request deletes.
+const DELETED_AT_ONCE: usize = 1_000;
+
+/// Time by which the last moment may be ahead of the store's clock, in milliseconds.
+const CLOCK_SKEW_MS: u64 = 3_600_000;
+
+/// The part of a backup that the maintenance keeps.
+struct Window {
+    /// The cluster that has written the last manifest.
+    cluster: String,
+    /// The oldest base that is needed. `None`: all objects stay.
+    base: Option<Manifest>,
+    /// The reason why the backup cannot restore each moment of the period, and the remedy.
+    problem: Option<String>,
+}
+
+/// Maintains the backup while it belongs to this log. Never returns.
+pub(crate) async fn maintain(backup: &Backup) {
+    tokio::join!(keep_window(backup), verify_on_schedule(backup));
+}
+
+async fn keep_window(backup: &Backup) {
+    let keep = Duration::from_secs(backup.config.keep_seconds);
+    let period = (keep / 10).clamp(Duration::from_secs(1), DELETION_PERIOD);
+    let (problems, destination) = (&backup.metrics.problems, &backup.config.destination);
+    let mut next_survey = Instant::now();
+    loop {
+        backup.owns_backup().await;
+        let round = async {
+            let bucket = Bucket::open(&Location::of_backup(&backup.config))?;
+            // A store that refuses deletions can still be surveyed.
+            let problem = delete_old_objects(backup, &bucket).await;
+            if Instant::now() >= next_survey {
+                survey(backup, &bucket, Depth::Listing).await?;
+                next_survey = Instant::now() + period * DELETIONS_PER_SURVEY;
+            }
+            Ok(problem?.or_else(|| Some(format!("is damaged: {}", backup.damage()?))))
+        };
+        let (problem, pause) = match catch_panic(round).await {
+            Ok(problem) => (problem, period),
+            Err(error) => {
+                let problem = format!(
+                    "has objects that cannot be checked or deleted: {}",
+                    reason(&error)
+                );
+                (Some(problem), period.min(DELETION_RETRY))
+            }
+        };
+        match problem {
+            Some(problem) => problems.set(
+                ProblemKind::BackupWindowBroken,
+                format!("the backup at {destination} {problem}"),
+            ),
+            None => problems.clear(ProblemKind::BackupWindowBroken),
+        }
+        if timeout(pause, backup.has_new_gaps.notified()).await.is_ok() {
+            next_survey = Instant::now();
+        }
+    }
+}
+
+/// Reports the gaps of the backup, and has the log uploaded again if the latest moment is damaged.
+async fn survey(backup: &Backup, bucket: &Bucket, depth: Depth) -> anyhow::Result<Survey> {
+    let survey = Survey::of(bucket, depth).await?;
+    if let Some(gap) = survey.damaged_end() {
+        backup.set_damaged(survey.last_number, &anyhow!("{}", gap.reason));
+    }
+    backup.set_surveyed(&survey);
+    Ok(survey)
+}
+
+/// Deletes all manifests before the base of the window, and the parts that only they name. Returns the problem of the window.
+async fn delete_old_objects(backup: &Backup, bucket: &Bucket) -> anyhow::Result<Option<String>> {
+    let catalog = Catalog::read(bucket).await?;
+    match find_missing_objects(bucket, catalog.last()).await {
+        Err(error) if error.is::<Damaged>() => backup.set_damaged(catalog.last(), &error),
+        found => found?,
+    }
+    let keep = backup.config.keep_seconds * 1_000;
+    let window = Window::find(bucket, &catalog, wall_clock_ms(), keep).await?;
+    // The destination may have been emptied and used by another cluster since the last manifest of this one.
+    let Some(base) = window.base.filter(|_| window.cluster == backup.cluster) else {
+        return Ok(window.problem);
+    };
+    backup.set_oldest_kept(base.end.time);
+    // In this order, an interruption leaves no hole and no manifest without its parts.
+    for number in catalog
+        .listed
+        .iter()
+        .take_while(|number| **number < base.number)
+    {
+        bucket.delete(MANIFESTS, &[numbered(*number)]).await?;
+    }
+    let bytes = delete_parts(bucket, &base).await?;
+    let size = &backup.metrics.backup.bytes;
+    size.set(bytes.saturating_add(catalog.bytes) as i64);
+    Ok(window.problem)
+}
+
+/// Fails with [`Damaged`] if the end of a manifest lacks an object. Downloads no parts.
+pub(crate) async fn find_missing_objects(bucket: &Bucket, number: u64) -> anyhow::Result<()> {
+    let contents = RestorePoint::at_end(bucket, number).await?.contents;
+    let mut missing: BTreeSet<&str> = contents.parts().map(|part| part.object.as_str()).collect();
+    let mut listed = bucket.list(PARTS);
+    while let Some(part) = listed.try_next().await? {
+        missing.remove(part.name.as_str());
+    }
+    match missing.first() {
+        Some(name) => Err(Damaged(format!("the object {PARTS}/{name} is missing")).into()),
+        None => Ok(()),
+    }
+}
+
+impl Window {
+    /// `now` and `keep` are in milliseconds.
+    async fn find(bucket: &Bucket, catalog: &Catalog, now: u64, keep: u64) -> anyhow::Result<Self> {
+        let last = bucket.manifest(catalog.last()).await?;
+        let stored = bucket.manifest_time(last.number).await?;
+        let stored = stored.context("the last manifest was deleted")?;
+        // A leader whose clock is ahead would otherwise delete the whole window.
+        let start = now.min(stored).saturating_sub(keep);
+        let base = catalog.base_for(start).await;
+        if let Some(number) = catalog.missing()
+            && !base.as_ref().is_ok_and(|base| base.end.time <= start)
+        {
+            let problem = format!(
+                "lacks manifest {number}, so some earlier moments cannot be restored. Recover this object from a copy or \
+                 an older version. The broker deletes no objects until then, or until these moments have expired"
+            );
+            return Ok(Self {
+                cluster: last.cluster,
+                base: None,
+                problem: Some(problem),
+            });
+        }
+        let problem = (last.end.time > stored + CLOCK_SKEW_MS).then(|| {
+            "has moments in the future, so a restore to a time cannot find recent ones. Correct the clocks of the \
+             nodes and the store. If the problem remains, choose an empty destination"
+                .to_owned()
+        });
+        Ok(Self {
+            cluster: last.cluster,
+            base: Some(base?),
+            problem,
+        })
+    }
+}
+
+/// Deletes the parts up to a base that it does not name. Later manifests name only those and later parts. Returns the
+/// bytes of the remaining ones.
+async fn delete_parts(bucket: &Bucket, base: &Manifest) -> anyhow::Result<u64> {
+    let parts = base.contents.iter().flat_map(Contents::parts);
+    let needed: BTreeSet<&str> = parts.map(|part| part.object.as_str()).collect();
+    let (mut obsolete, mut bytes) = (Vec::new(), 0);
+    let mut listed = bucket.list(PARTS);
+    while let Some(part) = listed.try_next().await? {
+        if part.number > base.number || needed.contains(part.name.as_str()) {
+            bytes = part.bytes.saturating_add(bytes);
+        } else {
+            obsolete.push(part.name);
+        }
+        if obsolete.len() == DELETED_AT_ONCE {
+            bucket.delete(PARTS, &std::mem::take(&mut obsolete)).await?;
+        }
+    }
+    bucket.delete(PARTS, &obsolete).await?;
+    Ok(bytes)
+}
+
+async fn verify_on_schedule(backup: &Backup) {
+    let Some(period) = backup.config.verify_seconds.map(Duration::from_secs) else {
+        return;
+    };
+    let problems = &backup.metrics.problems;
+    loop {
+        backup.owns_backup().await;
+        match catch_panic(verify_if_due(backup, period)).await {
+            Ok(rest) => {
+                problems.clear(ProblemKind::BackupUnverified);
+                sleep(rest).await;
+            }
+            Err(error) => {
+                let (destination, reason) = (&backup.config.destination, reason(&error));
+                let message = format!(
+                    "the verification of the backup at {destination} failed: {reason}. The broker replaces damaged objects. \
+                     If the problem remains, choose an empty destination for a new backup"
+                );
+                problems.set(ProblemKind::BackupUnverified, message);
+                sleep(period.min(VERIFICATION_RETRY)).await;
+            }
+        }
+    }
+}
+
+/// Returns the time until the next verification. The bucket has the time of the last one, because leaders change.
+async fn verify_if_due(backup: &Backup, period: Duration) -> anyhow::Result<Duration> {
+    let bucket = Bucket::open(&Location::of_backup(&backup.config))?;
+    // There is usually one such object. Each verification deletes those that it has listed.
+    let listed = bucket.list(VERIFIED).take(DELETED_AT_ONCE);
+    let earlier: Vec<_> = listed.try_collect().await?;
+    if let Some(last) = earlier.iter().map(|object| object.number).max() {
+        backup.set_verified(last);
+        let age = Duration::from_millis(wall_clock_ms().saturating_sub(last));
+        if let Some(rest) = period.checked_sub(age) {
+            return Ok(rest);
+        }
+    }
+    let survey = survey(backup, &bucket, Depth::Download).await?;
+    mark_damaged_parts(&bucket, &survey.damaged_parts).await?;
+    backup.has_new_gaps.notify_one();
+    // Intact objects can contain records that were damaged on the leader's disk.
+    let bytes = inspect_latest(&bucket).await?;
+    match survey.damage() {
+        Some(damage) => warn!(
+            bytes,
+            damage, "the latest moment of the backup is intact, but earlier ones are damaged"
+        ),
+        None => info!(bytes, "the backup is verified"),
+    }
+    let now = wall_clock_ms();
+    bucket.put(VERIFIED, &numbered(now), Vec::new()).await?;
+    backup.set_verified(now);
+    let names: Vec<_> = earlier.into_iter().map(|object| object.name).collect();
+    bucket.delete(VERIFIED, &names).await?;
+    Ok(period)
+}
+
+/// Replaces the marks of damaged parts, so that later leaders and `backup list` know them without a download.
+async fn mark_damaged_parts(bucket: &Bucket, parts: &BTreeSet<String>) -> anyhow::Result<()> {
+    for name in parts {
+        bucket.put(DAMAGED, name, Vec::new()).await?;
+    }
+    let marks = bucket.list(DAMAGED).map_ok(|mark| mark.name);
+    let outdated = marks.try_filter(|name| std::future::ready(!parts.contains(name)));
+    let outdated: Vec<String> = outdated.take(DELETED_AT_ONCE).try_collect().await?;
+    bucket.delete(DAMAGED, &outdated).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::tests::{backup, empty_bucket};
+    use crate::manifest::tests::manifest;
+
+    const DAY: u64 = 86_400_000;
+
+    /// Returns the number of the window's base, and its problem.
+    async fn window(bucket: &Bucket, now: u64, keep: u64) -> (Option<u64>, String) {
+        let catalog = Catalog::read(bucket).await.unwrap();
+        let window = Window::find(bucket, &catalog, now, keep).await.unwrap();
+        let base = window.base.map(|base| base.number);
+        (base, window.problem.unwrap_or_default())
+    }
+
+    async fn add_base(bucket: &Bucket, number: u64, time: u64) {
+        let mut base = manifest(number, number, &[number]);
+        base.end.time = time;
+        bucket.create_manifest(&base).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn missing_manifest_stops_deletions_until_earlier_moments_expire() {
+        let (_folder, bucket) = backup().await;
+        assert_eq!(window(&bucket, 100, 80).await, (Some(1), String::new()));
+        bucket.delete(MANIFESTS, &[numbered(3)]).await.unwrap();
+        let (base, problem) = window(&bucket, 100, 80).await;
+        assert_eq!(base, None);
+        assert!(problem.contains("lacks manifest 3"), "{problem}");
+        assert_eq!(window(&bucket, 170, 80).await, (Some(5), String::new()));
+    }
+
+    #[tokio::test]
+    async fn clock_that_is_ahead_does_not_move_the_window() {
+        let (_folder, bucket) = empty_bucket();
+        let now = wall_clock_ms();
+        for (number, days) in [(1, 30), (2, 20), (3, 10), (4, 1)] {
+            add_base(&bucket, number, now - days * DAY).await;
+        }
+        let ahead = now + 365 * DAY;
+        assert_eq!(
+            window(&bucket, ahead, 14 * DAY).await,
+            (Some(2), String::new())
+        );
+        add_base(&bucket, 5, ahead).await;
+        let (base, problem) = window(&bucket, ahead, 14 * DAY).await;
+        assert_eq!(base, Some(2));
+        assert!(problem.contains("in the future"), "{problem}");
+    }
+}

@@ -1,0 +1,272 @@
+//! The state of a restore, a demotion or a refused backup that all nodes of a cluster need. It is stored in global parameters.
+//!
+//! Each value contains the id of its cluster. So it has no effect in a cluster that has restored or imported it.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context, anyhow};
+use arc_swap::ArcSwap;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value as Json, json};
+use tokio::sync::watch;
+use tracing::warn;
+use warren_config::parse_time;
+use warren_contract::names::SHOVELS_STOPPED;
+use warren_core::ConnectionId;
+use warren_core::session::MetadataRequest;
+use warren_core::topology::{Action, Administration, Identity, Request, Topology, Vhost};
+use warren_node::lifecycle::Handles;
+use warren_node::mailbox::metadata::MetadataHandle;
+use warren_platform::random::random;
+use warren_platform::wall_clock::wall_clock_ms;
+
+use crate::files::{remove_if_present, replace_file};
+use crate::manifest::{Manifest, cluster_name};
+
+/// The parameter with [`Restored`].
+const RESTORED: &str = "warren_restored";
+
+/// The parameter of a cluster that serves no clients, because a standby takes over.
+const DEMOTED: &str = "warren_demoted";
+
+/// The parameter of a cluster whose log differs from its backup. Its nodes may delete the segment that proves it.
+const DIVERGED: &str = "warren_backup_diverged";
+
+/// The file in the data directory with [`Restored`], until the log has it.
+const RESTORED_FILE: &str = "restored.json";
+
+/// Reason why the shovels of a restored cluster do not run.
+pub const SHOVELS_STOPPED_REASON: &str = "shovels are stopped after a restore, because those of the original broker may \
+     still run. To start them, run `warren-broker backup start-shovels`";
+
+/// The origin of a restored cluster.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Restored {
+    /// Id of the new cluster.
+    pub(crate) cluster: String,
+    pub(crate) source: String,
+    /// The restored moment, in RFC 3339.
+    pub(crate) time: String,
+    pub(crate) takeover: Takeover,
+    /// The end of the backup that this cluster continues. `None`: it needs an empty destination.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) predecessor: Option<Predecessor>,
+}
+
+/// The last record in the backup of a lost cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Predecessor {
+    pub(crate) cluster: String,
+    pub(crate) index: u64,
+}
+
+/// The reason why a cluster began with the messages of another one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Takeover {
+    /// A restore. The other cluster may still run.
+    Restore,
+    /// A standby has accepted the token of the other cluster, and has all its messages.
+    Planned,
+    /// A standby has taken over without a token.
+    Forced,
+    /// A new broker has restored the backup at its own destination, whose writer was silent.
+    Automatic,
+}
+
+impl Restored {
+    pub(crate) fn save(&self, data_dir: &Path) -> anyhow::Result<()> {
+        replace_file(data_dir, RESTORED_FILE, &serde_json::to_vec(self)?)
+    }
+
+    /// Returns `None` unless this is the first start after a restore.
+    fn read(data_dir: &Path) -> anyhow::Result<Option<Self>> {
+        let path = data_dir.join(RESTORED_FILE);
+        let Ok(bytes) = fs::read(&path) else {
+            return Ok(None);
+        };
+        serde_json::from_slice(&bytes).with_context(|| format!("cannot read {}", path.display()))
+    }
+}
+
+/// Returns the milliseconds since the restored moment at the first start after a restore, and otherwise 0. Messages must not
+/// expire for this time, in which no consumer could take them.
+///
+/// # Errors
+/// The file with the origin of the data directory is damaged.
+pub fn age_of_restore(data_dir: &Path) -> anyhow::Result<u64> {
+    match Restored::read(data_dir)? {
+        // A planned swap is like a restart. Its last moment can be old, because an idle broker has no new ones.
+        Some(restored) if restored.takeover != Takeover::Planned => {
+            let time = parse_time(&restored.time)
+                .map_err(|reason| anyhow!("the restored time {reason}"))?;
+            Ok(wall_clock_ms().saturating_sub(time))
+        }
+        _ => Ok(0),
+    }
+}
+
+/// Reads and changes the parameters of this node's cluster.
+pub struct Parameters {
+    topology: Arc<ArcSwap<Topology>>,
+    metadata: MetadataHandle,
+    /// Changes whenever the topology may have other global parameters.
+    changes: watch::Sender<()>,
+    cluster_id: u128,
+    /// Id of the demotion with which this process has started.
+    pub(crate) demotion: Option<String>,
+}
+
+impl Parameters {
+    /// Reads the demotion with which a node has started.
+    pub fn new(node: &Handles) -> Self {
+        let cluster_id = node.log.cluster_id();
+        Self {
+            topology: Arc::clone(&node.topology),
+            metadata: node.metadata.clone(),
+            changes: node.shovel_changes.clone(),
+            cluster_id,
+            demotion: demotion(&node.topology.load(), cluster_id),
+        }
+    }
+
+    /// Returns whether this process has started with a demotion. It then serves no clients.
+    pub fn has_started_demoted(&self) -> bool {
+        self.demotion.is_some()
+    }
+
+    /// Returns whether `topology` contains a demotion of this cluster.
+    pub fn is_demoted(&self, topology: &Topology) -> bool {
+        demotion(topology, self.cluster_id).is_some()
+    }
+
+    /// Writes the origin of a restored data directory to the log, at its first start.
+    ///
+    /// # Errors
+    /// The parameters cannot be stored, so that the shovels would start.
+    pub async fn record_restore(&self, data_dir: &Path) -> anyhow::Result<()> {
+        let Some(restored) = Restored::read(data_dir)? else {
+            return Ok(());
+        };
+        let topology = self.topology.load_full();
+        let mut shovels = topology.vhosts().flat_map(Vhost::shovels);
+        let moves_messages = shovels.next().is_some() || topology.migration().is_some();
+        if moves_messages && restored.takeover != Takeover::Planned {
+            let value = json!({"cluster": restored.cluster});
+            self.change(put(SHOVELS_STOPPED, &value)).await?;
+            warn!("{SHOVELS_STOPPED_REASON}");
+        }
+        self.change(put(RESTORED, &json!(restored))).await?;
+        Ok(remove_if_present(&data_dir.join(RESTORED_FILE))?)
+    }
+
+    /// Returns whether this cluster began with the end of this manifest, and may write the next one.
+    pub(crate) fn is_successor_of(&self, manifest: &Manifest) -> bool {
+        let restored = find(&self.topology.load(), RESTORED, self.cluster_id);
+        let restored = restored.and_then(|value| serde_json::from_value::<Restored>(value).ok());
+        let predecessor = restored.and_then(|restored| restored.predecessor);
+        predecessor
+            .is_some_and(|it| it.cluster == manifest.cluster && it.index == manifest.end.index)
+    }
+
+    /// Returns the origin of a restored cluster: `source`, `time` and `takeover`.
+    pub fn restored(&self, topology: &Topology) -> Option<Json> {
+        let mut value = find(topology, RESTORED, self.cluster_id)?;
+        let fields = value.as_object_mut()?;
+        fields.remove("cluster");
+        fields.remove("predecessor");
+        Some(value)
+    }
+
+    /// Returns whether shovels and the migration must not run.
+    pub fn are_shovels_stopped(&self) -> bool {
+        let topology = self.topology.load();
+        self.demotion.is_some() || find(&topology, SHOVELS_STOPPED, self.cluster_id).is_some()
+    }
+
+    /// Returns the change that begins a demotion.
+    pub fn demote(&self) -> Administration {
+        let id = format!("{:016x}", random() as u64);
+        put(
+            DEMOTED,
+            &json!({"cluster": cluster_name(self.cluster_id), "id": id}),
+        )
+    }
+
+    /// Waits until a demotion begins or ends. The node then has to start again.
+    pub async fn demotion_changed(&self) {
+        let mut changes = self.changes.subscribe();
+        while demotion(&self.topology.load(), self.cluster_id) == self.demotion {
+            // The sender is a field of `self`.
+            let _ = changes.changed().await;
+        }
+    }
+
+    /// Returns the destination whose backup differs from the cluster's log.
+    pub(crate) fn diverged_from(&self) -> Option<String> {
+        let value = find(&self.topology.load(), DIVERGED, self.cluster_id)?;
+        Some(value["destination"].as_str()?.to_owned())
+    }
+
+    /// Changes the result of [`Self::diverged_from`] on all nodes.
+    pub(crate) async fn set_diverged_from(&self, destination: Option<&str>) -> anyhow::Result<()> {
+        if self.diverged_from().as_deref() == destination {
+            return Ok(());
+        }
+        let cluster = cluster_name(self.cluster_id);
+        let administration = match destination {
+            Some(destination) => put(
+                DIVERGED,
+                &json!({"cluster": cluster, "destination": destination}),
+            ),
+            None => Administration::DeleteGlobalParameter {
+                name: DIVERGED.to_owned(),
+            },
+        };
+        self.change(administration).await
+    }
+
+    async fn change(&self, change: Administration) -> anyhow::Result<()> {
+        let request = Request {
+            connection: ConnectionId::NODE,
+            identity: Identity::Node(Arc::from("backup")),
+            vhost: Arc::from("/"),
+            action: Action::Administer(change),
+        };
+        let answer = self.metadata.request(MetadataRequest::Topology(request));
+        let answer = answer.await.context("the node stops")?;
+        answer.map_err(|refusal| {
+            anyhow!("cannot store a global parameter of the backup: {refusal:?}")
+        })?;
+        Ok(())
+    }
+}
+
+/// Returns the id of the cluster's demotion.
+fn demotion(topology: &Topology, cluster_id: u128) -> Option<String> {
+    let value = find(topology, DEMOTED, cluster_id)?;
+    Some(value["id"].as_str()?.to_owned())
+}
+
+/// Returns the change that ends a demotion.
+pub fn end_demotion() -> Administration {
+    Administration::DeleteGlobalParameter {
+        name: DEMOTED.to_owned(),
+    }
+}
+
+fn find(topology: &Topology, name: &str, cluster_id: u128) -> Option<Json> {
+    let mut parameters = topology.global_parameters();
+    let (_, value) = parameters.find(|(other, _)| &***other == name)?;
+    let value: Json = serde_json::from_str(value).ok()?;
+    (value["cluster"] == cluster_name(cluster_id)).then_some(value)
+}
+
+fn put(name: &str, value: &Json) -> Administration {
+    Administration::PutGlobalParameter {
+        name: name.to_owned(),
+        value: value.to_string(),
+    }
+}

@@ -1,0 +1,499 @@
+//! Fills an empty data directory from a backup, and makes it the directory of a new cluster.
+//!
+//! ```text
+//! restoring/     the files of the log; the name of a checkpoint contains its id
+//! restoring.json the moment for which `restoring/` has all bytes
+//! restoring.url  the backup from which a broker downloads them
+//! replacement/   both of these for a moment that shares no files with them, until a standby has downloaded it
+//! ```
+//!
+//! The directory `restoring` gets the name `log` last. So no broker opens half a log, and a restore can continue after a crash.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context, ensure};
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use serde::{Deserialize, Serialize};
+use tokio::task::block_in_place;
+use tokio_util::task::AbortOnDropHandle;
+use warren_node::alarms::memory_limit::process_memory_limit;
+use warren_node::cluster::found_with_log;
+use warren_node::node_log::data_folder;
+use warren_platform::random::random;
+use warren_platform::wall_clock::rfc3339;
+use warren_storage::segment::file_name;
+use warren_storage::{Disk, FileDisk, Files, change_owner, checkpoint, inspect};
+
+use crate::bucket::Bucket;
+use crate::catalog::RestorePoint;
+use crate::files::{remove_if_present, replace_file};
+use crate::location::Location;
+use crate::manifest::{Moment, Part, StoredFile, cluster_name};
+use crate::parameters::{Predecessor, Restored, Takeover};
+use crate::salvage;
+use crate::verify::{Verified, replay};
+
+const STAGING_FOLDER: &str = "restoring";
+const STATE_FILE: &str = "restoring.json";
+const SOURCE_FILE: &str = "restoring.url";
+const REPLACEMENT_FOLDER: &str = "replacement";
+
+/// Memory limit of the process for each part that is downloaded at once, in bytes. A download needs up to 12 MiB.
+const MEMORY_PER_DOWNLOAD: u64 = 64 << 20;
+
+const DOWNLOADS_MAX: u64 = 8;
+
+/// Restores the last moment up to `time`, or the latest one, to a data directory without a log. Needs a runtime with several
+/// threads.
+///
+/// `accepts_loss`: continues without damaged objects, and lists them in the result.
+///
+/// # Errors
+/// The directory has a log, or the backup has no such moment, cannot be read, or is damaged.
+pub async fn restore(
+    location: &Location,
+    time: Option<u64>,
+    accepts_loss: bool,
+    data_dir: &Path,
+) -> anyhow::Result<Verified> {
+    ensure!(
+        !has_data(data_dir),
+        "{} is the data directory of a broker, and a restore never replaces messages. Choose an empty directory",
+        data_dir.display()
+    );
+    let bucket = Bucket::open(location)?;
+    let salvaged = salvage::find(&bucket, time, accepts_loss).await?;
+    let mut folder = RestoredFolder::open(data_dir)?;
+    folder.download(&bucket, &salvaged.point).await?;
+    block_in_place(|| {
+        let cluster_id = folder.finish(location, Takeover::Restore)?;
+        let log = FileDisk::open(data_dir.join("log"))?;
+        let has_faults = !salvaged.losses.is_empty() || !inspect(&log)?.faults.is_empty();
+        replay(log, cluster_id, &salvaged, has_faults)
+    })
+}
+
+/// Returns whether a data directory belongs to a cluster.
+pub(crate) fn has_data(data_dir: &Path) -> bool {
+    let is_member = data_dir.join("members").exists() && !is_unfinished(data_dir);
+    is_member || data_dir.join("log").exists()
+}
+
+/// Returns whether a restore has begun in a data directory.
+pub(crate) fn is_unfinished(data_dir: &Path) -> bool {
+    data_dir.join(STAGING_FOLDER).exists() && !data_dir.join("log").exists()
+}
+
+/// Returns whether a broker has begun to download this backup to a data directory.
+pub(crate) fn is_download_from(data_dir: &Path, source: &str) -> bool {
+    is_unfinished(data_dir)
+        && fs::read(data_dir.join(SOURCE_FILE)).is_ok_and(|url| url == source.as_bytes())
+}
+
+/// A data directory during a restore. No other process can open it meanwhile.
+pub(crate) struct RestoredFolder {
+    data_dir: PathBuf,
+    disk: FileDisk,
+    /// `None`: the directory has no complete moment.
+    state: Option<State>,
+    /// Objects that were written to the files since the last complete moment.
+    written: BTreeSet<String>,
+    /// The unfinished download in [`REPLACEMENT_FOLDER`].
+    replacement: Option<Box<Self>>,
+}
+
+/// A moment for which the files have all bytes. They may have later ones, too.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct State {
+    cluster: String,
+    /// See [`Manifest::origin`](crate::manifest::Manifest::origin).
+    origin: u64,
+    moment: Moment,
+    /// Name of the file with the checkpoint.
+    checkpoint: Option<String>,
+    /// Number of needed bytes in each file.
+    used: BTreeMap<String, u64>,
+}
+
+impl RestoredFolder {
+    /// Begins a restore, or continues one.
+    pub(crate) fn open(data_dir: &Path) -> anyhow::Result<Self> {
+        data_folder::create(data_dir)?;
+        let is_continued = is_unfinished(data_dir);
+        let disk = FileDisk::open(data_dir.join(STAGING_FOLDER))?;
+        let mut folder = Self {
+            data_dir: data_dir.to_owned(),
+            disk,
+            state: State::read(data_dir)?,
+            written: BTreeSet::new(),
+            replacement: None,
+        };
+        if is_continued {
+            folder.adopt_replacement()?;
+        }
+        folder.remove_replacement()?;
+        if !is_continued || folder.state.is_none() {
+            folder.save(None)?;
+        }
+        Ok(folder)
+    }
+
+    /// See [`is_download_from`].
+    pub(crate) fn record_source(&self, source: &str) -> anyhow::Result<()> {
+        replace_file(&self.data_dir, SOURCE_FILE, source.as_bytes())
+    }
+
+    /// Returns the moment for which the directory has all files.
+    pub(crate) fn moment(&self) -> Option<Moment> {
+        self.state.as_ref().map(|state| state.moment)
+    }
+
+    /// Returns the cluster whose files the directory has.
+    pub(crate) fn cluster(&self) -> Option<&str> {
+        self.state.as_ref().map(|state| state.cluster.as_str())
+    }
+
+    /// Returns the number of parts that were downloaded for the next moment.
+    pub(crate) fn pending_parts(&self) -> usize {
+        let replacement = self.replacement.as_ref();
+        self.written.len() + replacement.map_or(0, |folder| folder.written.len())
+    }
+
+    /// Like [`download`](Self::download), but always keeps the last moment until `point` is complete.
+    pub(crate) async fn follow(
+        &mut self,
+        bucket: &Bucket,
+        point: &RestorePoint,
+    ) -> anyhow::Result<()> {
+        self.adopt_replacement()?;
+        let (next, _) = State::of(point);
+        if self
+            .state
+            .as_ref()
+            .is_none_or(|state| next.continues(state))
+        {
+            self.remove_replacement()?;
+            return self.download(bucket, point).await;
+        }
+        let replacement = match self.replacement.take() {
+            Some(replacement) => replacement,
+            None => Box::new(Self::open(&self.data_dir.join(REPLACEMENT_FOLDER))?),
+        };
+        self.replacement
+            .insert(replacement)
+            .download(bucket, point)
+            .await?;
+        self.adopt_replacement()
+    }
+
+    /// Moves the files of a complete replacement to this directory. Can be repeated after a crash or an error.
+    fn adopt_replacement(&mut self) -> anyhow::Result<()> {
+        let folder = self.data_dir.join(REPLACEMENT_FOLDER);
+        let Some(state) = State::read(&folder)? else {
+            return Ok(());
+        };
+        // Until all files are moved, they belong to two moments.
+        self.state = None;
+        for name in state.used.keys() {
+            let source = folder.join(STAGING_FOLDER).join(name);
+            if source.try_exists()? {
+                fs::rename(source, self.disk.path().join(name))?;
+            }
+        }
+        self.disk.sync_dir()?;
+        self.save(Some(state))?;
+        self.remove_replacement()
+    }
+
+    fn remove_replacement(&mut self) -> anyhow::Result<()> {
+        self.replacement = None;
+        let folder = self.data_dir.join(REPLACEMENT_FOLDER);
+        if folder.try_exists()? {
+            fs::remove_dir_all(folder)?;
+            File::open(&self.data_dir)?.sync_all()?;
+        }
+        Ok(())
+    }
+
+    /// Downloads the bytes of `point` that the directory lacks. After an error, the directory still has its last moment, unless
+    /// `point` does not continue that one.
+    pub(crate) async fn download(
+        &mut self,
+        bucket: &Bucket,
+        point: &RestorePoint,
+    ) -> anyhow::Result<()> {
+        let (next, files) = State::of(point);
+        match &self.state {
+            Some(state) if *state == next => return Ok(()),
+            Some(state) if !next.continues(state) => self.save(None)?,
+            _ => {}
+        }
+        let mut missing = Vec::new();
+        for (name, stored) in files {
+            let known = self.state.as_ref().and_then(|state| state.used.get(&name));
+            let known = known.copied().unwrap_or_default();
+            let parts = stored.parts.iter().filter(|part| part.end() > known);
+            let mut parts = parts.peekable();
+            if parts.peek().is_some() {
+                let file = self.open_file(&name, stored.len)?;
+                missing.extend(parts.map(|part| Download::new(&file, part, known)));
+            }
+        }
+        self.write_parts(bucket, missing).await?;
+        self.save(Some(next))
+    }
+
+    fn open_file(&self, name: &str, len: u64) -> anyhow::Result<Arc<File>> {
+        let file = match self.disk.open(name) {
+            Ok(file) if self.disk.len(&file)? == len => Ok(file),
+            _ => self.disk.create(name, len),
+        };
+        let folder = self.disk.path().display();
+        let file = file.with_context(|| format!("cannot create {name} in {folder}"))?;
+        Ok(Arc::new(file))
+    }
+
+    /// Writes and syncs the parts.
+    async fn write_parts(&mut self, bucket: &Bucket, parts: Vec<Download>) -> anyhow::Result<()> {
+        let mut files: Vec<_> = parts.iter().map(|part| Arc::clone(&part.file)).collect();
+        files.dedup_by(|one, other| Arc::ptr_eq(one, other));
+        let mut parts = parts;
+        parts.retain(|download| !self.written.contains(&download.part.object));
+        let concurrency = (process_memory_limit()? / MEMORY_PER_DOWNLOAD).clamp(1, DOWNLOADS_MAX);
+        let mut downloads = stream::iter(parts)
+            .map(|download| AbortOnDropHandle::new(tokio::spawn(download.run(bucket.clone()))))
+            .buffer_unordered(concurrency as usize);
+        while let Some(downloaded) = downloads.try_next().await? {
+            let (download, bytes) = downloaded?;
+            block_in_place(|| download.write(&bytes))
+                .context("cannot write to the data directory")?;
+            self.written.insert(download.part.object);
+        }
+        block_in_place(|| files.iter().try_for_each(|file| file.sync_data()))?;
+        Ok(self.disk.sync_dir()?)
+    }
+
+    /// Stores the state, and then deletes the files that it does not need.
+    fn save(&mut self, state: Option<State>) -> anyhow::Result<()> {
+        replace_file(&self.data_dir, STATE_FILE, &serde_json::to_vec(&state)?)?;
+        self.state = state;
+        self.written.clear();
+        self.remove_other_files()
+    }
+
+    fn remove_other_files(&self) -> anyhow::Result<()> {
+        for name in self.disk.list()? {
+            let state = self.state.as_ref();
+            if name != "lock" && state.is_none_or(|state| !state.used.contains_key(&name)) {
+                self.disk.remove(&name)?;
+            }
+        }
+        Ok(self.disk.sync_dir()?)
+    }
+
+    /// Makes the last complete moment the log of a new cluster, whose only member this node is. Returns the cluster's id.
+    pub(crate) fn finish(mut self, source: &Location, takeover: Takeover) -> anyhow::Result<u128> {
+        self.adopt_replacement()?;
+        self.remove_replacement()?;
+        let state = self.state.as_ref();
+        let state = state.context("no moment of the backup is downloaded yet")?;
+        self.remove_other_files()?;
+        self.erase_after(&state.moment)?;
+        let staging = self.disk.path();
+        if let Some(name) = &state.checkpoint {
+            fs::copy(staging.join(name), staging.join(checkpoint::FILE_NAME))?;
+        }
+        let cluster_id = random().max(1);
+        change_owner(&self.disk, cluster_id)?;
+        let restored = Restored {
+            cluster: cluster_name(cluster_id),
+            source: source.url.clone(),
+            time: rfc3339(state.moment.time),
+            takeover,
+            predecessor: (takeover == Takeover::Automatic).then(|| Predecessor {
+                cluster: state.cluster.clone(),
+                index: state.moment.index,
+            }),
+        };
+        restored.save(&self.data_dir)?;
+        found_with_log(&self.data_dir, cluster_id, state.moment.last())?;
+        let log = self.data_dir.join("log");
+        fs::rename(staging, &log)?;
+        File::open(&self.data_dir)?.sync_all()?;
+        remove_if_present(&self.data_dir.join(STATE_FILE))?;
+        remove_if_present(&self.data_dir.join(SOURCE_FILE))?;
+        if let Some(name) = &state.checkpoint {
+            remove_if_present(&log.join(name))?;
+        }
+        Ok(cluster_id)
+    }
+
+    /// Replaces the records after a moment by zeros.
+    fn erase_after(&self, moment: &Moment) -> io::Result<()> {
+        static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
+        let file = self.disk.open(&file_name(moment.segment))?;
+        let len = self.disk.len(&file)?;
+        for offset in (u64::from(moment.offset)..len).step_by(ZEROS.len()) {
+            let count = (len - offset).min(ZEROS.len() as u64);
+            file.write_all_at(&ZEROS[..count as usize], offset)?;
+        }
+        file.sync_data()
+    }
+}
+
+impl State {
+    /// Returns the state in a data directory, or `None` if it has no complete moment.
+    fn read(data_dir: &Path) -> anyhow::Result<Option<Self>> {
+        let path = data_dir.join(STATE_FILE);
+        match fs::read(&path) {
+            Ok(bytes) => Ok(serde_json::from_slice(&bytes).ok()),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
+        }
+    }
+
+    /// Returns the state with all bytes of `point`, and its files by name.
+    fn of(point: &RestorePoint) -> (Self, Vec<(String, &StoredFile)>) {
+        let (mut files, mut used) = (Vec::new(), BTreeMap::new());
+        for (seq, file) in &point.contents.segments {
+            used.insert(file_name(*seq), point.moment.used_len(*seq, file.len));
+            files.push((file_name(*seq), file));
+        }
+        let checkpoint = point.contents.checkpoint.as_ref().map(|stored| {
+            let name = format!("checkpoint-{}-{}", stored.id.0, stored.id.1);
+            used.insert(name.clone(), stored.file.len);
+            files.push((name.clone(), &stored.file));
+            name
+        });
+        let state = Self {
+            cluster: point.manifest.cluster.clone(),
+            origin: point.manifest.origin,
+            moment: point.moment,
+            checkpoint,
+            used,
+        };
+        (state, files)
+    }
+
+    fn continues(&self, earlier: &Self) -> bool {
+        let is_same_log = self.cluster == earlier.cluster && self.origin == earlier.origin;
+        is_same_log && self.moment.index >= earlier.moment.index
+    }
+}
+
+/// A part that a file lacks.
+struct Download {
+    file: Arc<File>,
+    part: Part,
+    /// Bytes at the start of the part that the file has. They stay, because they may come from another node.
+    skipped: usize,
+}
+
+impl Download {
+    /// `known`: the number of bytes that the file has.
+    fn new(file: &Arc<File>, part: &Part, known: u64) -> Self {
+        Self {
+            file: Arc::clone(file),
+            part: part.clone(),
+            skipped: known.saturating_sub(part.offset) as usize,
+        }
+    }
+
+    async fn run(self, bucket: Bucket) -> anyhow::Result<(Self, Bytes)> {
+        let bytes = bucket.part(&self.part).await?;
+        Ok((self, bytes))
+    }
+
+    fn write(&self, bytes: &[u8]) -> io::Result<()> {
+        let offset = self.part.offset + self.skipped as u64;
+        self.file.write_all_at(&bytes[self.skipped..], offset)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bucket::PARTS;
+    use crate::catalog::tests::empty_bucket;
+    use crate::manifest::tests::manifest;
+    use crate::manifest::{Contents, Manifest};
+
+    /// Returns a moment with a new origin. Its time is `origin`, like each byte of its two segments.
+    async fn point(bucket: &Bucket, origin: u8) -> RestorePoint {
+        let number = origin.into();
+        let mut contents = Contents::default();
+        for seq in 0..2 {
+            let (part, _) = bucket
+                .put_part(number, 0, vec![origin; 4096])
+                .await
+                .unwrap();
+            let file = StoredFile {
+                len: 4096,
+                parts: vec![part],
+            };
+            contents.segments.insert(seq, file);
+        }
+        let manifest = Manifest {
+            origin: number,
+            ..manifest(number, number, &[number])
+        };
+        RestorePoint {
+            moment: manifest.end,
+            manifest,
+            contents,
+            contents_bytes: 0,
+        }
+    }
+
+    #[track_caller]
+    fn assert_has(folder: &RestoredFolder, origin: u8) {
+        assert_eq!(folder.moment().unwrap().time, u64::from(origin));
+        for seq in 0..2 {
+            let bytes = fs::read(folder.disk.path().join(file_name(seq))).unwrap();
+            assert!(bytes == [origin; 4096], "segment {seq}");
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn standby_keeps_its_moment_until_a_new_origin_is_complete() {
+        let ((_store, bucket), data) = (empty_bucket(), tempfile::tempdir().unwrap());
+        let mut folder = RestoredFolder::open(data.path()).unwrap();
+        folder
+            .follow(&bucket, &point(&bucket, 1).await)
+            .await
+            .unwrap();
+        let broken = point(&bucket, 2).await;
+        let lost = broken.contents.parts().last().unwrap().object.clone();
+        bucket.delete(PARTS, &[lost]).await.unwrap();
+        folder.follow(&bucket, &broken).await.unwrap_err();
+        assert_has(&folder, 1);
+        folder
+            .follow(&bucket, &point(&bucket, 3).await)
+            .await
+            .unwrap();
+        assert_has(&folder, 3);
+        assert!(!data.path().join(REPLACEMENT_FOLDER).exists());
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn replacement_is_completed_after_a_crash() {
+        let ((_store, bucket), data) = (empty_bucket(), tempfile::tempdir().unwrap());
+        let replacement = data.path().join(REPLACEMENT_FOLDER);
+        for (path, origin) in [(data.path(), 1), (replacement.as_path(), 2)] {
+            let mut folder = RestoredFolder::open(path).unwrap();
+            folder
+                .download(&bucket, &point(&bucket, origin).await)
+                .await
+                .unwrap();
+        }
+        let moved = Path::new(STAGING_FOLDER).join(file_name(0));
+        fs::rename(replacement.join(&moved), data.path().join(&moved)).unwrap();
+        assert_has(&RestoredFolder::open(data.path()).unwrap(), 2);
+    }
+}

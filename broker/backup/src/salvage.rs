@@ -1,0 +1,191 @@
+//! Finds a moment without its damaged objects, for a user who accepts their loss.
+//!
+//! The restored files have zeros in the place of these objects. The log skips them like damage on its own disk.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, ensure};
+use futures::TryStreamExt;
+use warren_platform::wall_clock::rfc3339;
+
+use crate::bucket::{Bucket, PARTS};
+use crate::catalog::{Catalog, RestorePoint, apply};
+use crate::manifest::{Contents, Damaged, Manifest, Part};
+
+/// Maximum number of manifests by which a restore goes back to find an intact end.
+const STEPS_MAX: usize = 256;
+
+/// A moment, and a description of each object that it lacks.
+pub(crate) struct Salvaged {
+    pub(crate) point: RestorePoint,
+    pub(crate) losses: Vec<String>,
+}
+
+/// Returns the last moment up to `time`, or the latest one. With `accepts_loss`, downloads its parts and omits the damaged ones.
+pub(crate) async fn find(
+    bucket: &Bucket,
+    time: Option<u64>,
+    accepts_loss: bool,
+) -> anyhow::Result<Salvaged> {
+    let mut salvage = Salvage {
+        bucket,
+        intact: BTreeSet::new(),
+        losses: Vec::new(),
+    };
+    // The time of the wanted moment, if its manifests are intact.
+    let mut wanted = None;
+    let mut point = match RestorePoint::find(bucket, time).await {
+        Ok(point) if !accepts_loss => {
+            return Ok(Salvaged {
+                point,
+                losses: Vec::new(),
+            });
+        }
+        Ok(point) => {
+            wanted = Some(point.moment.time);
+            point
+        }
+        Err(error) if accepts_loss && error.is::<Damaged>() => {
+            salvage.until(time.unwrap_or(u64::MAX)).await?
+        }
+        Err(error) => return Err(error),
+    };
+    for _ in 0..STEPS_MAX {
+        let Some(part) = salvage.damaged_essential_part(&point).await? else {
+            salvage.omit_damaged_parts(&mut point.contents).await?;
+            if wanted != Some(point.moment.time) {
+                salvage
+                    .losses
+                    .push(format!("any changes after {}", rfc3339(point.moment.time)));
+            }
+            return Ok(Salvaged {
+                point,
+                losses: salvage.losses,
+            });
+        };
+        salvage.losses.clear();
+        point = salvage
+            .until(point.moment.time.saturating_sub(1))
+            .await
+            .with_context(|| format!("no restore is possible without {part}"))?;
+    }
+    anyhow::bail!(
+        "the last {STEPS_MAX} manifests lack their checkpoint or their last records. Choose an earlier time"
+    )
+}
+
+struct Salvage<'a> {
+    bucket: &'a Bucket,
+    /// The objects that were downloaded without an error.
+    intact: BTreeSet<String>,
+    losses: Vec<String>,
+}
+
+impl Salvage<'_> {
+    /// Returns the end of the last manifest up to `time` that is intact and has an intact base.
+    async fn until(&mut self, mut time: u64) -> anyhow::Result<RestorePoint> {
+        let catalog = Catalog::read(self.bucket).await?;
+        loop {
+            let manifest = catalog.last_intact_until(time).await?;
+            let manifest =
+                manifest.context("the backup has no earlier moment with an intact base")?;
+            if self.bucket.intact_manifest(manifest.base).await?.is_some() {
+                return self.at_end(manifest).await;
+            }
+            ensure!(
+                manifest.end.time > 0,
+                "the base of manifest {} is missing",
+                manifest.number
+            );
+            time = manifest.end.time - 1;
+        }
+    }
+
+    async fn at_end(&mut self, manifest: Manifest) -> anyhow::Result<RestorePoint> {
+        let (mut contents, mut contents_bytes) = (Contents::default(), 0);
+        let mut chain = self
+            .bucket
+            .intact_manifests(manifest.base..=manifest.number);
+        while let Some((number, next)) = chain.try_next().await? {
+            match next {
+                Some(next) => apply(self.bucket, &next, &mut contents, &mut contents_bytes)?,
+                None => self
+                    .losses
+                    .push(format!("manifest {number}{}", self.period(number).await?)),
+            }
+        }
+        Ok(RestorePoint {
+            moment: manifest.end,
+            manifest,
+            contents,
+            contents_bytes,
+        })
+    }
+
+    /// Names a damaged object without which the log would not open, or not end at the moment.
+    async fn damaged_essential_part(
+        &mut self,
+        point: &RestorePoint,
+    ) -> anyhow::Result<Option<String>> {
+        let contents = &point.contents;
+        let mut essential: Vec<&Part> = contents
+            .checkpoint
+            .iter()
+            .flat_map(|it| &it.file.parts)
+            .collect();
+        let last = contents.segments.get(&point.moment.segment);
+        let parts = last.map_or(&[][..], |file| &file.parts);
+        // The first part has the header of the segment.
+        let Some(first) = parts.first().filter(|part| part.offset == 0) else {
+            return Ok(Some(format!(
+                "the start of segment {}",
+                point.moment.segment
+            )));
+        };
+        essential.extend([first].into_iter().chain(parts.last()));
+        for part in essential {
+            if !self.is_intact(part).await? {
+                return Ok(Some(format!("the object {PARTS}/{}", part.object)));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn omit_damaged_parts(&mut self, contents: &mut Contents) -> anyhow::Result<()> {
+        for (segment, mut file) in std::mem::take(&mut contents.segments) {
+            for part in std::mem::take(&mut file.parts) {
+                if self.is_intact(&part).await? {
+                    file.parts.push(part);
+                } else {
+                    let (object, len) = (&part.object, part.len);
+                    self.losses.push(format!(
+                        "{PARTS}/{object} with {len} bytes of segment {segment}"
+                    ));
+                }
+            }
+            if file.parts.first().is_some_and(|part| part.offset == 0) {
+                contents.segments.insert(segment, file);
+            } else {
+                self.losses.push(format!(
+                    "the rest of segment {segment}, which cannot be read without its start"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    async fn is_intact(&mut self, part: &Part) -> anyhow::Result<bool> {
+        if !self.intact.contains(&part.object) && self.bucket.has_intact_part(part).await? {
+            self.intact.insert(part.object.clone());
+        }
+        Ok(self.intact.contains(&part.object))
+    }
+
+    /// Describes the period of a lost manifest, as far as its predecessor shows it.
+    async fn period(&self, number: u64) -> anyhow::Result<String> {
+        let previous = self.bucket.intact_manifest(number - 1).await?;
+        let period =
+            previous.map(|previous| format!(" with changes after {}", rfc3339(previous.end.time)));
+        Ok(period.unwrap_or_default())
+    }
+}

@@ -1,0 +1,505 @@
+//! A broker that fills its empty data directory from a backup before it serves clients. A standby does so until its promotion.
+//! A new broker also waits here while its own destination has a backup.
+//!
+//! Only the metrics port is open meanwhile:
+//!
+//! | path | response |
+//! |---|---|
+//! | `/startupz`, `/livez` | 200 |
+//! | `/readyz` | 503 with the progress |
+//! | `/restore` | JSON with the `source`, the `time` of the last downloaded moment, a `problem`, and whether the broker is `waiting` at its destination |
+//! | `/metrics` | the metrics with the prefix `warren_` |
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{anyhow, bail, ensure};
+use axum::Router;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use axum::routing::get;
+use serde_json::json;
+use tokio::sync::Notify;
+use tokio::task::block_in_place;
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+use warren_config::{Config, RestoreConfig};
+use warren_node::monitoring::{TEXT, page_response};
+use warren_node::network::http::server;
+use warren_node::observability::metrics::Metrics;
+use warren_node::observability::problems::ProblemKind;
+use warren_platform::sync::Mutex;
+use warren_platform::wall_clock::rfc3339;
+
+use crate::bucket::Bucket;
+use crate::catalog::{RestorePoint, last_number};
+use crate::destination::{Destination, Finding};
+use crate::heartbeat::WriterWatch;
+use crate::location::Location;
+use crate::parameters::Takeover;
+use crate::restore::{RestoredFolder, has_data, is_download_from, is_unfinished};
+use crate::salvage::{self, Salvaged};
+use crate::status::{catch_panic, reason};
+
+/// Time between two searches for the last manifest. A listing costs more than a read.
+const SEARCH_PERIOD: Duration = Duration::from_secs(60);
+
+/// Maximum time between two failing attempts. Each of them reads all manifests after the last base.
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(16);
+
+/// Time between two looks for the next manifest.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Minimum time between two changes of a problem's text.
+const PROBLEM_PERIOD: Duration = Duration::from_secs(10);
+
+/// Time without a successful request after which a forced promotion continues with the moment that it has.
+const FORCED_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Number of failures in a row after which a forced promotion continues with the moment that it has.
+const FORCED_ATTEMPTS: u32 = 3;
+
+/// The progress of a restore.
+pub struct Standby {
+    config: RestoreConfig,
+    /// The broker's own backup, if that is the source.
+    destination: Option<Destination>,
+    /// True until the broker knows whether it restores its own backup.
+    is_waiting: AtomicBool,
+    metrics: Metrics,
+    /// Time of the last downloaded moment, in milliseconds since 1970.
+    time: Mutex<Option<u64>>,
+    /// The time at which the problem was set.
+    problem_since: Mutex<Instant>,
+    /// Notified after each successful request to the source.
+    reads: Arc<Notify>,
+}
+
+/// The last moment of the source that a standby knows.
+struct Source {
+    bucket: Bucket,
+    point: RestorePoint,
+    /// Earliest time of the next search for manifests behind a missing one.
+    next_search: Instant,
+}
+
+impl Standby {
+    /// Returns `None` unless this node has to fill its data directory, or to wait, before it serves clients.
+    ///
+    /// # Errors
+    /// The configuration and the data directory contradict each other.
+    pub async fn if_needed(
+        config: &Config,
+        metrics: &Metrics,
+    ) -> anyhow::Result<Option<Arc<Self>>> {
+        let (data_dir, shown) = (&config.data_dir, config.data_dir.display());
+        let restore = config.restore.as_ref();
+        // The other nodes copy the log from the one that creates the cluster. They have a member file before that.
+        let founds = config
+            .cluster
+            .as_ref()
+            .is_none_or(|cluster| cluster.bootstrap);
+        if has_data(data_dir) && (founds || data_dir.join("log").exists()) {
+            ensure!(
+                !restore.is_some_and(RestoreConfig::is_waiting),
+                "restore.standby is true, but {shown} is the data directory of a broker. A standby needs an empty directory"
+            );
+            return Ok(None);
+        }
+        // The promotion of a standby must not depend on another store.
+        let is_standby = restore.is_some_and(|it| {
+            it.is_waiting() || (it.standby && is_download_from(data_dir, &it.source))
+        });
+        if let Some(backup) = config.backup.as_ref().filter(|_| founds && !is_standby)
+            && let mut destination = Destination::new(backup, restore)
+            && destination.examine().await != Finding::Empty
+        {
+            let own = RestoreConfig {
+                source: backup.destination.clone(),
+                credentials: backup.credentials.clone(),
+                ..RestoreConfig::default()
+            };
+            return Ok(Some(Self::new(own, Some(destination), metrics)));
+        }
+        let Some(restore) = restore else {
+            ensure!(
+                !is_unfinished(data_dir),
+                "{shown} contains an unfinished restore or the data of a standby. Configure the section [restore] again, or \
+                 delete the directory"
+            );
+            return Ok(None);
+        };
+        Ok(founds.then(|| Self::new(restore.clone(), None, metrics)))
+    }
+
+    fn new(
+        config: RestoreConfig,
+        destination: Option<Destination>,
+        metrics: &Metrics,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            config,
+            is_waiting: AtomicBool::new(destination.is_some()),
+            destination,
+            metrics: metrics.clone(),
+            time: Mutex::new(None),
+            problem_since: Mutex::new(Instant::now()),
+            reads: Arc::default(),
+        })
+    }
+
+    /// Returns the router of the metrics port.
+    pub fn router(self: &Arc<Self>) -> Router {
+        let router = Router::new()
+            .route("/startupz", get(async || "ok\n"))
+            .route("/livez", get(async || "ok\n"))
+            .route("/readyz", get(readyz))
+            .route("/restore", get(progress))
+            .route("/metrics", get(metrics))
+            .route("/metrics/per-object", get(metrics))
+            .route("/metrics/detailed", get(async || TEXT))
+            .with_state(Arc::clone(self));
+        server::limit_bodies(router, 0)
+    }
+
+    /// Returns when the data directory has the log of a new cluster, or when the broker's destination is empty. Tries again
+    /// while the backup cannot be read. The process then has to start again.
+    ///
+    /// The result is true for a standby, which may lead before the other listed nodes exist. After a restore, these nodes
+    /// could still form the original cluster.
+    ///
+    /// # Errors
+    /// The data directory cannot be changed.
+    pub async fn run(&self, data_dir: &std::path::Path) -> anyhow::Result<bool> {
+        let mut destination = self.destination.clone();
+        let (folder, takeover) = loop {
+            if let Some(destination) = &mut destination {
+                self.is_waiting.store(true, Ordering::Relaxed);
+                if destination.wait(|reason| self.set_problem(reason)).await == Finding::Empty {
+                    return Ok(false);
+                }
+                self.is_waiting.store(false, Ordering::Relaxed);
+                self.metrics.problems.clear(ProblemKind::RestoreFailed);
+            }
+            let mut folder = RestoredFolder::open(data_dir)?;
+            folder.record_source(&self.config.source)?;
+            self.report(&folder);
+            if self.config.standby && self.config.accept_loss {
+                self.follow_while_possible(&mut folder).await;
+                break (folder, Takeover::Forced);
+            }
+            let takeover = self.follow(&mut folder).await;
+            // The writer may have returned during the download.
+            if let Some(destination) = &mut destination
+                && destination.examine().await != Finding::Abandoned
+            {
+                continue;
+            }
+            break (folder, takeover);
+        };
+        block_in_place(|| folder.finish(&Location::of_restore(&self.config), takeover))?;
+        let (source, time) = (&self.config.source, self.time.lock().map(rfc3339));
+        match takeover {
+            Takeover::Restore | Takeover::Automatic => {
+                info!(source, time, "the backup is restored")
+            }
+            Takeover::Planned => info!(source, time, "this standby takes over with all messages"),
+            Takeover::Forced => warn!(
+                source,
+                time,
+                "this standby takes over without a token; messages that were published after this time are missing, and \
+                 those that were acknowledged after it arrive again"
+            ),
+        }
+        Ok(self.config.standby)
+    }
+
+    /// Downloads moments until this broker may serve clients.
+    async fn follow(&self, folder: &mut RestoredFolder) -> Takeover {
+        let (mut source, mut delay) = (None, POLL_INTERVAL);
+        let mut watch = WriterWatch::default();
+        loop {
+            let downloaded = self.download(folder, &mut source).await;
+            match downloaded.and_then(|token| self.takeover(token.as_deref())) {
+                Ok(Some(takeover)) => return takeover,
+                Ok(None) => match catch_panic(check_writer(source.as_ref(), &mut watch)).await {
+                    Ok(()) => self.metrics.problems.clear(ProblemKind::RestoreFailed),
+                    Err(error) => self.failed(&error),
+                },
+                Err(error) => self.failed(&error),
+            }
+            delay = match source {
+                Some(_) => POLL_INTERVAL,
+                None => RETRY_DELAY_MAX.min(2 * delay),
+            };
+            sleep(delay).await;
+        }
+    }
+
+    /// Downloads the latest moment. If the source fails, the last downloaded one is sufficient.
+    async fn follow_while_possible(&self, folder: &mut RestoredFolder) {
+        let (mut source, mut failures) = (None, 0);
+        while failures < FORCED_ATTEMPTS || folder.moment().is_none() {
+            let limit = folder.moment().map_or(Duration::MAX, |_| FORCED_TIMEOUT);
+            let parts = folder.pending_parts();
+            match while_reading(&self.reads, limit, self.download(folder, &mut source)).await {
+                Some(Ok(_)) => return,
+                Some(Err(error)) => {
+                    self.failed(&error);
+                    let has_advanced = folder.pending_parts() > parts;
+                    failures = if has_advanced {
+                        1
+                    } else {
+                        failures.saturating_add(1)
+                    };
+                }
+                None => {
+                    self.failed(&anyhow!(
+                        "no request has succeeded for {} s",
+                        limit.as_secs()
+                    ));
+                    failures = FORCED_ATTEMPTS;
+                }
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Downloads the configured moment, or the latest one. Returns the token of its manifest.
+    async fn download(
+        &self,
+        folder: &mut RestoredFolder,
+        known: &mut Option<Source>,
+    ) -> anyhow::Result<Option<String>> {
+        let token = catch_panic(self.download_next(folder, known)).await;
+        self.report(folder);
+        token
+    }
+
+    async fn download_next(
+        &self,
+        folder: &mut RestoredFolder,
+        known: &mut Option<Source>,
+    ) -> anyhow::Result<Option<String>> {
+        let source = match known.take() {
+            Some(source) => source.advance().await?,
+            None => Source::open(&self.config, &self.reads).await?,
+        };
+        let manifest = &source.point.manifest;
+        if self.config.standby && folder.cluster().is_some_and(|own| own != manifest.cluster) {
+            bail!(
+                "the source now has the backup of another cluster. This standby keeps its messages. To follow the other \
+                 cluster, start it with an empty volume"
+            );
+        }
+        if self.config.standby {
+            folder.follow(&source.bucket, &source.point).await?;
+        } else {
+            folder.download(&source.bucket, &source.point).await?;
+        }
+        let token = manifest.token();
+        *known = Some(source);
+        Ok(token)
+    }
+
+    /// Returns whether this broker may serve clients. `token`: that of the last manifest, which is downloaded.
+    fn takeover(&self, token: Option<&str>) -> anyhow::Result<Option<Takeover>> {
+        if self.destination.is_some() {
+            return Ok(Some(Takeover::Automatic));
+        }
+        if !self.config.standby {
+            return Ok(Some(Takeover::Restore));
+        }
+        match (self.config.token(), token) {
+            (None, _) => Ok(None),
+            (Some(given), Some(token)) if given == token => Ok(Some(Takeover::Planned)),
+            (Some(given), _) => bail!(
+                "the backup does not end with the promotion token {given}. Demote the other broker, and use its current \
+                 token. If the bucket is a copy of another one, wait for its last objects"
+            ),
+        }
+    }
+
+    fn report(&self, folder: &RestoredFolder) {
+        let time = folder.moment().map(|moment| moment.time);
+        *self.time.lock() = time;
+        let seconds = time.unwrap_or_default() / 1_000;
+        self.metrics.backup.restored.set(seconds as i64);
+    }
+
+    fn failed(&self, error: &anyhow::Error) {
+        let source = &self.config.source;
+        self.set_problem(format!(
+            "cannot restore the backup at {source}: {}",
+            reason(error)
+        ));
+    }
+
+    /// Each change of the problem is logged, and reasons contain durations and ids of requests. So it changes only now and then.
+    fn set_problem(&self, message: String) {
+        let is_recent = self.problem_since.lock().elapsed() < PROBLEM_PERIOD;
+        if !is_recent || self.problem().is_none() {
+            *self.problem_since.lock() = Instant::now();
+            self.metrics
+                .problems
+                .set(ProblemKind::RestoreFailed, message);
+        }
+    }
+
+    fn problem(&self) -> Option<String> {
+        self.metrics.problems.message(&[ProblemKind::RestoreFailed])
+    }
+}
+
+impl Source {
+    async fn open(config: &RestoreConfig, reads: &Arc<Notify>) -> anyhow::Result<Self> {
+        let bucket = Bucket::open(&Location::of_restore(config))?.notifying(Arc::clone(reads));
+        let accepts_loss = config.accept_loss && !config.standby;
+        let Salvaged { point, losses } =
+            salvage::find(&bucket, config.time_ms(), accepts_loss).await?;
+        for lost in losses {
+            warn!(
+                lost,
+                "the restore continues without a damaged part of the backup"
+            );
+        }
+        Ok(Self {
+            bucket,
+            point,
+            next_search: Instant::now() + SEARCH_PERIOD,
+        })
+    }
+
+    /// Returns whether the bucket still has the current manifest. If the bucket loses its last one, the broker uses the
+    /// number again.
+    async fn is_unchanged(&self) -> anyhow::Result<bool> {
+        let current = &self.point.manifest;
+        let stored = self.bucket.intact_manifest(current.number).await?;
+        Ok(stored.is_some_and(|stored| stored == *current))
+    }
+
+    /// Looks for manifests behind a missing one, at most once in [`SEARCH_PERIOD`].
+    async fn has_later_manifest(&mut self) -> anyhow::Result<bool> {
+        if Instant::now() < self.next_search {
+            return Ok(false);
+        }
+        self.next_search = Instant::now() + SEARCH_PERIOD;
+        Ok(last_number(&self.bucket).await? > Some(self.point.manifest.number))
+    }
+
+    /// Continues with the last manifest.
+    async fn advance(mut self) -> anyhow::Result<Self> {
+        loop {
+            let number = self.point.manifest.number;
+            match self.bucket.find_manifest(number + 1).await? {
+                Some(next)
+                    if next.cluster == self.point.manifest.cluster
+                        && self.is_unchanged().await? =>
+                {
+                    self.point.advance(&self.bucket, next)?;
+                }
+                None if self.bucket.has_manifest(number).await?
+                    && !self.has_later_manifest().await? =>
+                {
+                    return Ok(self);
+                }
+                // One of both manifests is lost or replaced, or the maintenance has deleted them.
+                _ => {
+                    self.point = RestorePoint::find(&self.bucket, None).await?;
+                    return Ok(self);
+                }
+            }
+        }
+    }
+}
+
+/// Fails if the writer of the source has stopped, or if its objects do not arrive in this copy of the bucket.
+async fn check_writer(source: Option<&Source>, watch: &mut WriterWatch) -> anyhow::Result<()> {
+    // A demoted broker writes no heartbeats.
+    let Some(source) = source.filter(|source| source.point.manifest.demotion.is_none()) else {
+        return Ok(());
+    };
+    ensure!(
+        !watch.is_silent(&source.bucket).await?,
+        "its writer has been silent for more than {} s, so this standby may lack recent messages. Check the other broker, \
+         and the replication of the bucket",
+        watch.silence().as_secs()
+    );
+    Ok(())
+}
+
+/// Returns the result of `work`, or `None` if `reads` is not notified for `limit`.
+async fn while_reading<T>(
+    reads: &Notify,
+    limit: Duration,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    let stalled = async { while timeout(limit, reads.notified()).await.is_ok() {} };
+    tokio::select! {
+        biased;
+        result = work => Some(result),
+        () = stalled => None,
+    }
+}
+
+async fn readyz(State(standby): State<Arc<Standby>>) -> (StatusCode, String) {
+    let source = &standby.config.source;
+    let state = match standby.time.lock().map(rfc3339) {
+        Some(time) => format!("this standby has the backup at {source} up to {time}"),
+        None => format!("this broker downloads the backup at {source}"),
+    };
+    let reason = standby.problem().unwrap_or(state);
+    (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"))
+}
+
+async fn progress(State(standby): State<Arc<Standby>>) -> String {
+    let time = standby.time.lock().map(rfc3339);
+    let is_waiting = standby.is_waiting.load(Ordering::Relaxed);
+    json!({"source": standby.config.source, "time": time, "problem": standby.problem(), "waiting": is_waiting}).to_string()
+}
+
+async fn metrics(State(standby): State<Arc<Standby>>) -> Response {
+    page_response(standby.metrics.render(0, 0).map(Into::into))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bucket::{MANIFESTS, numbered};
+    use crate::catalog::tests::backup;
+
+    #[tokio::test(start_paused = true)]
+    async fn forced_promotion_waits_while_requests_succeed() {
+        let (reads, (_folder, bucket)) = (Arc::<Notify>::default(), backup().await);
+        let bucket = bucket.notifying(Arc::clone(&reads));
+        for (pause, expected) in [(29, Some(())), (31, None)] {
+            let download = async {
+                for number in 1..=5 {
+                    bucket.manifest(number).await.unwrap();
+                    sleep(Duration::from_secs(pause)).await;
+                }
+            };
+            assert_eq!(
+                while_reading(&reads, FORCED_TIMEOUT, download).await,
+                expected
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn standby_continues_behind_a_missing_manifest_or_fails() {
+        let (_folder, bucket) = backup().await;
+        let at = async |number| Source {
+            bucket: bucket.clone(),
+            point: RestorePoint::at_end(&bucket, number).await.unwrap(),
+            next_search: Instant::now(),
+        };
+        bucket.delete(MANIFESTS, &[numbered(3)]).await.unwrap();
+        assert_eq!(at(2).await.advance().await.unwrap().point.moment.time, 90);
+        bucket.delete(MANIFESTS, &[numbered(5)]).await.unwrap();
+        let error = at(2).await.advance().await.err().unwrap();
+        assert_eq!(error.to_string(), "manifest 3 is missing or damaged");
+    }
+}

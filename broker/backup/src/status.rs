@@ -1,0 +1,472 @@
+//! The state that the archiver shares with the node: committed moments, progress and failures.
+
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use futures::FutureExt;
+use serde_json::{Value as Json, json};
+use tokio::sync::{Notify, watch};
+use tokio::time::{MissedTickBehavior, interval};
+use tracing::{info, warn};
+use warren_config::BackupConfig;
+use warren_node::consensus::Consensus;
+use warren_node::lifecycle::Handles;
+use warren_node::node_log::backup_needs::{BackupNeeds, Kept};
+use warren_node::observability::metrics::Metrics;
+use warren_node::observability::problems::ProblemKind;
+use warren_platform::wall_clock::{rfc3339, wall_clock_ms};
+use warren_replication::{Member, SharedMember};
+
+use crate::manifest::{Manifest, Moment, cluster_name};
+use crate::survey::{Gap, Survey};
+
+/// Time between two moments that can be restored.
+const MOMENT_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Maximum number of moments that wait for a manifest. Beyond it, every second one is dropped.
+const MOMENTS_MAX: usize = 8_192;
+
+/// Number of intervals after which missing records are a problem.
+const LATE_INTERVALS: u64 = 10;
+
+/// Maximum number of gaps in the status. It has the newest ones.
+const SHOWN_GAPS: usize = 20;
+
+/// Maximum length of the reason for a failure, in bytes. It can contain the response of a server.
+const REASON_BYTES: usize = 1 << 10;
+
+/// The backup of the cluster that this node leads.
+pub struct Backup {
+    pub(crate) config: BackupConfig,
+    /// Id of the cluster, as manifests contain it.
+    pub(crate) cluster: String,
+    pub(crate) consensus: Consensus,
+    pub(crate) metrics: Metrics,
+    /// The records that checkpoints keep for the archiver.
+    pub(crate) needs: BackupNeeds,
+    /// Notified when the log has begun a segment, or when the node stops.
+    pub(crate) urgent: Notify,
+    /// Notified when the last survey is outdated.
+    pub(crate) has_new_gaps: Notify,
+    state: watch::Sender<State>,
+}
+
+/// Times are milliseconds since 1970.
+#[derive(Debug, Default)]
+struct State {
+    /// Moments that are in no manifest yet, oldest first.
+    pending: Vec<Moment>,
+    /// The last moment that was noted.
+    newest: Option<Moment>,
+    /// Index of the first moment that was noted.
+    first_index: Option<u64>,
+    /// Number of the last manifest whose moment was found damaged.
+    damaged: Option<u64>,
+    /// The last moment in the bucket, if this log continues it.
+    archived: Option<Moment>,
+    last_success: Option<u64>,
+    last_failure: Option<(u64, String)>,
+    /// The first failure since the last success.
+    failing: Option<(u64, String)>,
+    /// True if the failure lasts until an administrator acts.
+    is_refused: bool,
+    /// True if the destination has a backup that this broker may continue, even if only with a gap.
+    is_accepted: bool,
+    earliest: Option<u64>,
+    /// The time of the last survey, its newest gaps, and the damage that it has found.
+    surveyed: Option<u64>,
+    gaps: Vec<Gap>,
+    damage: Option<String>,
+    verified: Option<u64>,
+    /// The time at which the last complete full copy began.
+    copied: Option<u64>,
+    /// The time of the last request for a full copy.
+    copy_requested: u64,
+    /// True if the node has stopped serving. Another leader may continue the backup.
+    is_stopping: bool,
+    token: Option<String>,
+}
+
+impl Backup {
+    pub(crate) fn new(config: BackupConfig, node: &Handles) -> Self {
+        Self {
+            config,
+            cluster: cluster_name(node.log.cluster_id()),
+            consensus: node.cluster.consensus.clone(),
+            metrics: node.metrics.clone(),
+            needs: node.backup_needs.clone(),
+            urgent: Notify::new(),
+            has_new_gaps: Notify::new(),
+            state: watch::Sender::default(),
+        }
+    }
+
+    /// Waits until the bucket has all committed records, or until an upload fails. Returns whether it has them. Call this
+    /// only when the node stops or has resigned.
+    pub async fn flush(&self) -> bool {
+        let end = self.note_moment();
+        self.state.send_modify(|state| state.is_stopping = true);
+        self.urgent.notify_one();
+        let is_archived = |state: &State| {
+            state.archived.is_some_and(|last| last.index >= end.index) || state.token.is_some()
+        };
+        let mut state = self.state.subscribe();
+        let state = state
+            .wait_for(|state| is_archived(state) || state.failing.is_some())
+            .await;
+        state.is_ok_and(|state| is_archived(&state))
+    }
+
+    /// Returns whether [`Self::flush`] was called.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.state.borrow().is_stopping
+    }
+
+    /// Requests a full copy. Returns the time in RFC 3339 that `last_full_copy` in the status reaches when it is complete.
+    pub fn request_full_copy(&self) -> String {
+        let now = wall_clock_ms();
+        self.state.send_modify(|state| state.copy_requested = now);
+        self.urgent.notify_one();
+        rfc3339(now)
+    }
+
+    /// Returns whether a full copy should follow the one that began at `copied`.
+    pub(crate) fn needs_full_copy(&self, copied: u64) -> bool {
+        let due = copied.saturating_add(self.config.full_copy_seconds * 1_000);
+        wall_clock_ms() >= due || self.state.borrow().copy_requested > copied
+    }
+
+    /// Returns the damage that the last survey has found.
+    pub(crate) fn damage(&self) -> Option<String> {
+        self.state.borrow().damage.clone()
+    }
+
+    /// Returns the status for the management API.
+    pub fn to_json(&self) -> Json {
+        let state = self.state.borrow();
+        let failure = state.last_failure.as_ref();
+        let committed = self.consensus.read(Member::committed_end).last.index;
+        json!({
+            "destination": self.config.destination,
+            "state": state.name(),
+            "earliest": state.earliest.map(rfc3339),
+            "latest": state.archived.map(|moment| rfc3339(moment.time)),
+            "complete": state.damaged.is_none() && state.archived.is_some_and(|last| last.index >= committed),
+            "lag_seconds": state.lag_seconds(),
+            "bytes": self.metrics.backup.bytes.get(),
+            "last_success": state.last_success.map(rfc3339),
+            "last_failure": failure.map(|(time, _)| rfc3339(*time)),
+            "last_failure_reason": failure.map(|(_, reason)| reason),
+            "last_verified": state.verified.map(rfc3339),
+            "last_full_copy": state.copied.map(rfc3339),
+            "full_copy_requested": (state.copy_requested > 0).then(|| rfc3339(state.copy_requested)),
+            "last_checked": state.surveyed.map(rfc3339),
+            "gaps": state.gaps,
+            "damage": state.damage,
+            "demotion_token": state.token,
+        })
+    }
+
+    /// Notes the committed end of the log ten times a second, and reports a backup that is late. Never returns.
+    pub(crate) async fn watch_log(self: Arc<Self>) {
+        let mut ticks = interval(MOMENT_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut segment = self.note_moment().segment;
+        loop {
+            ticks.tick().await;
+            let next = self.note_moment().segment;
+            if std::mem::replace(&mut segment, next) != next {
+                self.urgent.notify_one();
+            }
+            self.report_lag();
+        }
+    }
+
+    /// Returns the last moment, after adding one if the log has new committed records.
+    pub(crate) fn note_moment(&self) -> Moment {
+        // No record is committed between the two readings.
+        let mut moment = self
+            .consensus
+            .read(|member| Moment::new(wall_clock_ms(), member.committed_end()));
+        self.state.send_if_modified(|state| {
+            moment = state.add(moment);
+            false
+        });
+        moment
+    }
+
+    /// Returns the moments that wait for a manifest and are before `end`.
+    pub(crate) fn moments_before(&self, end: &Moment) -> Vec<Moment> {
+        let mut moments = self.state.borrow().pending.clone();
+        moments.retain(|moment| moment.index < end.index);
+        moments
+    }
+
+    /// Returns whether this leader knows the times of all records after `moment`.
+    pub(crate) fn has_moments_after(&self, moment: &Moment) -> bool {
+        let first = self.state.borrow().first_index;
+        first.is_some_and(|first| first <= moment.index)
+    }
+
+    /// Reports that the end of a manifest cannot be restored. The archiver then uploads the whole log again.
+    pub(crate) fn set_damaged(&self, number: u64, error: &anyhow::Error) {
+        warn!(
+            reason = reason(error),
+            "the backup is damaged; uploading the whole log again"
+        );
+        self.state.send_modify(|state| state.damaged = Some(number));
+        self.urgent.notify_one();
+    }
+
+    /// Returns whether the last manifest may share objects with a damaged one. Otherwise the damage is past.
+    pub(crate) fn check_damage(&self, last: &Manifest) -> bool {
+        self.state.send_if_modified(|state| {
+            state
+                .damaged
+                .take_if(|number| *number < last.origin)
+                .is_some()
+        });
+        self.state.borrow().damaged.is_some()
+    }
+
+    /// Reports a base that shares no objects with earlier manifests.
+    pub(crate) fn set_repaired(&self) {
+        self.state.send_modify(|state| state.damaged = None);
+    }
+
+    /// Returns whether the bucket had records after `moment`.
+    pub(crate) fn had_records_after(&self, moment: &Moment) -> bool {
+        let archived = self.state.borrow().archived;
+        archived.is_some_and(|archived| archived.index > moment.index)
+    }
+
+    /// Reports that the destination has no manifest.
+    pub(crate) fn set_empty(&self) {
+        self.state.send_modify(|state| {
+            if state.archived.take().is_some() {
+                self.metrics.backup.gaps.inc();
+                warn!("the destination of the backup was emptied, so earlier moments are lost; beginning a new backup");
+            }
+            (state.earliest, state.damaged) = (None, None);
+        });
+    }
+
+    fn report_lag(&self) {
+        let state = self.state.borrow();
+        let lag = state.lag_seconds();
+        self.metrics.backup.lag_seconds.set(lag as i64);
+        let limit = LATE_INTERVALS * self.config.interval_seconds;
+        let failing = state.failing.as_ref();
+        let failing_ms = failing.map_or(0, |(since, _)| wall_clock_ms().saturating_sub(*since));
+        let effect = if lag > limit || state.is_refused {
+            "lacks recent messages"
+        } else if failing_ms / 1_000 > limit {
+            "cannot be reached"
+        } else if state.damaged.is_some() {
+            "is damaged"
+        } else {
+            return self.metrics.problems.clear(ProblemKind::BackupFailed);
+        };
+        let destination = &self.config.destination;
+        let reason = match (failing, state.damaged) {
+            (Some((_, reason)), _) => reason,
+            (None, Some(_)) => "the broker uploads its log again, unless it is demoted",
+            (None, None) => "the store or the network is slower than the publishers",
+        };
+        let message = format!("the backup at {destination} {effect}: {reason}");
+        let problems = &self.metrics.problems;
+        problems.set(ProblemKind::BackupFailed, message);
+    }
+
+    /// Reports the last manifest of the bucket, which this log continues. `token`: the backup ends here.
+    pub(crate) fn continues(&self, manifest: &Manifest, token: Option<String>) {
+        let end = manifest.end;
+        let latest = &self.metrics.backup.latest;
+        latest.set((end.time / 1_000) as i64);
+        self.state.send_modify(|state| {
+            let has_ended = token.is_some();
+            state
+                .pending
+                .retain(|moment| moment.index > end.index && !has_ended);
+            self.needs.keep(if has_ended {
+                Kept::None
+            } else {
+                Kept::After(end.index)
+            });
+            state.archived = Some(end);
+            state.is_accepted = true;
+            state.copied = Some(manifest.copied);
+            state.token = token;
+        });
+    }
+
+    /// Returns whether the last manifest belongs to this log, as far as the archiver knows.
+    fn is_owner(&self) -> bool {
+        let state = self.state.borrow();
+        state.archived.is_some() && !state.is_refused
+    }
+
+    pub(crate) fn set_accepted(&self) {
+        self.state.send_modify(|state| state.is_accepted = true);
+    }
+
+    /// Returns whether this broker is the writer of the backup. Its first upload may still be running.
+    pub(crate) fn is_accepted(&self) -> bool {
+        self.state.borrow().is_accepted
+    }
+
+    /// Waits until [`is_owner`](Self::is_owner) is true.
+    pub(crate) async fn owns_backup(&self) {
+        let mut changes = self.state.subscribe();
+        while !self.is_owner() && changes.changed().await.is_ok() {}
+    }
+
+    pub(crate) fn succeeded(&self) {
+        self.state.send_modify(|state| {
+            if state.failing.take().is_some() {
+                info!("the backup continues");
+            }
+            (state.last_success, state.is_refused) = (Some(wall_clock_ms()), false);
+        });
+    }
+
+    /// `is_refused`: the destination has the backup of another log.
+    pub(crate) fn failed(&self, error: &anyhow::Error, is_refused: bool) {
+        let reason = reason(error);
+        self.metrics.backup.failures.inc();
+        self.state.send_modify(|state| {
+            if state.failing.is_none() || (is_refused && !state.is_refused) {
+                warn!(reason, "cannot write the backup; trying again");
+                state.failing = Some((wall_clock_ms(), reason.clone()));
+            }
+            state.last_failure = Some((wall_clock_ms(), reason));
+            if is_refused {
+                state.is_refused = true;
+                state.is_accepted = false;
+                state.archived = None;
+                self.needs.keep(Kept::None);
+            }
+        });
+    }
+
+    /// Reports that the maintenance deletes the moments before `time`. Later ones may be damaged.
+    pub(crate) fn set_oldest_kept(&self, time: u64) {
+        let earliest = self.state.borrow().earliest;
+        self.set_earliest(time.max(earliest.unwrap_or_default()));
+    }
+
+    pub(crate) fn set_surveyed(&self, survey: &Survey) {
+        if let Some((earliest, _)) = survey.period {
+            self.set_earliest(earliest);
+        }
+        let hidden = survey.gaps.len().saturating_sub(SHOWN_GAPS);
+        self.state.send_modify(|state| {
+            state.surveyed = Some(wall_clock_ms());
+            state.gaps = survey.gaps[hidden..].to_vec();
+            state.damage = survey.damage();
+        });
+    }
+
+    pub(crate) fn set_earliest(&self, time: u64) {
+        self.metrics.backup.earliest.set((time / 1_000) as i64);
+        self.state.send_modify(|state| state.earliest = Some(time));
+    }
+
+    pub(crate) fn set_verified(&self, time: u64) {
+        self.metrics.backup.verified.set((time / 1_000) as i64);
+        self.state.send_modify(|state| state.verified = Some(time));
+    }
+}
+
+impl State {
+    /// Adds a moment with new records, and returns the last moment.
+    fn add(&mut self, moment: Moment) -> Moment {
+        if let Some(newest) = self.newest.filter(|newest| newest.index >= moment.index) {
+            return newest;
+        }
+        self.newest = Some(moment);
+        self.first_index.get_or_insert(moment.index);
+        if self.pending.len() >= MOMENTS_MAX {
+            self.pending = self.pending.iter().copied().step_by(2).collect();
+        }
+        if self.token.is_none() {
+            self.pending.push(moment);
+        }
+        moment
+    }
+
+    /// Returns the age of the oldest committed record that the bucket lacks.
+    fn lag_seconds(&self) -> u64 {
+        let oldest = self.pending.first();
+        oldest.map_or(0, |oldest| {
+            wall_clock_ms().saturating_sub(oldest.time) / 1_000
+        })
+    }
+
+    fn name(&self) -> &'static str {
+        if self.is_refused {
+            "refused"
+        } else if self.failing.is_some() {
+            "failing"
+        } else if self.damaged.is_some() {
+            "damaged"
+        } else if self.last_success.is_some() {
+            "archiving"
+        } else {
+            "starting"
+        }
+    }
+}
+
+/// Turns a panic into an error. `object_store` panics if a setting, also one of the environment, gives an invalid request.
+pub(crate) async fn catch_panic<T>(
+    work: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
+    let result = AssertUnwindSafe(work).catch_unwind().await;
+    result.unwrap_or_else(|panic| {
+        let text = panic.downcast_ref::<String>().map(String::as_str);
+        let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
+        Err(anyhow!(
+            "a request to the store has panicked ({}). Check the endpoint, the region and the keys",
+            text.unwrap_or("no message")
+        ))
+    })
+}
+
+/// Returns the text of an error with those causes that it does not contain, in one line.
+pub(crate) fn reason(error: &anyhow::Error) -> String {
+    let mut text = error.to_string();
+    for cause in error.chain().skip(1).map(ToString::to_string) {
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    text.truncate(text.floor_char_boundary(REASON_BYTES));
+    text.replace(char::is_control, " ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::manifest::tests::moment;
+
+    #[test]
+    fn long_outage_keeps_the_oldest_and_the_newest_moment_in_bounded_memory() {
+        let mut state = State::default();
+        for time in 1..=100_000 {
+            state.add(moment(time));
+            assert!(state.pending.len() <= MOMENTS_MAX);
+        }
+        assert_eq!(state.pending.first(), Some(&moment(1)));
+        assert_eq!(state.pending.last(), Some(&moment(100_000)));
+    }
+
+    #[tokio::test]
+    async fn panic_becomes_an_error_with_its_message() {
+        let result = catch_panic::<()>(async { panic!("request valid") }).await;
+        let reason = reason(&result.unwrap_err());
+        assert!(reason.contains("panicked (request valid)"), "{reason}");
+    }
+}

@@ -1,0 +1,174 @@
+//! Reads a backup as the directory of a log, without any space on a disk.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io::{self, ErrorKind, IoSlice};
+use std::sync::Arc;
+
+use anyhow::{bail, ensure};
+use bytes::Bytes;
+use tokio::runtime::Handle;
+use warren_platform::sync::Mutex;
+use warren_storage::segment::file_name;
+use warren_storage::{Disk, Files, Space, checkpoint, inspect};
+
+use crate::bucket::Bucket;
+use crate::catalog::RestorePoint;
+use crate::manifest::{Part, StoredFile};
+use crate::status::reason;
+
+/// Number of parts in memory. A record can begin in one and end in the next.
+const CACHED_PARTS: usize = 2;
+
+/// The files of a moment in the bucket. Reads block, so they need a thread outside the runtime.
+#[derive(Clone)]
+pub(crate) struct StoredLog(Arc<Reader>);
+
+struct Reader {
+    bucket: Bucket,
+    runtime: Handle,
+    point: RestorePoint,
+    files: BTreeMap<String, Arc<OpenFile>>,
+    /// The last parts that were read, by object.
+    cache: Mutex<VecDeque<(String, Bytes)>>,
+    /// The objects that were read.
+    read: Mutex<BTreeSet<String>>,
+}
+
+pub(crate) struct OpenFile {
+    stored: StoredFile,
+    /// Later bytes are not part of the moment, and read as zeros.
+    used: u64,
+}
+
+impl StoredLog {
+    /// Call this on a thread of the runtime that will drive the downloads.
+    pub(crate) fn new(bucket: &Bucket, point: RestorePoint) -> Self {
+        let mut files = BTreeMap::new();
+        for (seq, stored) in point.contents.segments.clone() {
+            let used = point.moment.used_len(seq, stored.len);
+            files.insert(file_name(seq), Arc::new(OpenFile { stored, used }));
+        }
+        if let Some(checkpoint) = point.contents.checkpoint.clone() {
+            let (used, stored) = (checkpoint.file.len, checkpoint.file);
+            let name = checkpoint::FILE_NAME.to_owned();
+            files.insert(name, Arc::new(OpenFile { stored, used }));
+        }
+        Self(Arc::new(Reader {
+            bucket: bucket.clone(),
+            runtime: Handle::current(),
+            point,
+            files,
+            cache: Mutex::default(),
+            read: Mutex::default(),
+        }))
+    }
+
+    pub(crate) fn cluster(&self) -> anyhow::Result<u128> {
+        Ok(u128::from_str_radix(&self.0.point.manifest.cluster, 16)?)
+    }
+
+    /// Verifies the checksums of all parts and records.
+    pub(crate) fn inspect(&self) -> anyhow::Result<()> {
+        let found = inspect(self)?;
+        // A restore also needs the parts that have no records, and an unreadable part is the cause of other faults.
+        for part in self.0.point.contents.parts() {
+            if !self.0.read.lock().contains(&part.object) {
+                self.0.part(part)?;
+            }
+        }
+        if let Some(fault) = found.faults.first() {
+            let (file, offset) = (&fault.file, fault.offset);
+            bail!("{file} is damaged at byte {offset}: {}", fault.reason);
+        }
+        let expected = self.0.point.moment.last();
+        ensure!(
+            found.tail.and_then(|tail| tail.last) == Some(expected),
+            "the log does not end with record {expected}"
+        );
+        Ok(())
+    }
+}
+
+impl Reader {
+    fn part(&self, part: &Part) -> io::Result<Bytes> {
+        let mut cache = self.cache.lock();
+        if let Some((_, bytes)) = cache.iter().find(|(object, _)| *object == part.object) {
+            return Ok(bytes.clone());
+        }
+        // The log reads on a thread for blocking work. The thread of the runtime drives the sockets meanwhile.
+        let bytes = self
+            .runtime
+            .block_on(self.bucket.part(part))
+            .map_err(|error| io::Error::other(reason(&error)))?;
+        cache.truncate(CACHED_PARTS - 1);
+        cache.push_front((part.object.clone(), bytes.clone()));
+        self.read.lock().insert(part.object.clone());
+        Ok(bytes)
+    }
+}
+
+impl Files for StoredLog {
+    type File = Arc<OpenFile>;
+
+    fn list(&self) -> io::Result<Vec<String>> {
+        Ok(self.0.files.keys().cloned().collect())
+    }
+
+    fn open(&self, name: &str) -> io::Result<Self::File> {
+        let file = self.0.files.get(name).ok_or(ErrorKind::NotFound)?;
+        Ok(Arc::clone(file))
+    }
+
+    fn len(&self, file: &Self::File) -> io::Result<u64> {
+        Ok(file.stored.len)
+    }
+
+    fn read_at(&self, file: &Self::File, buf: &mut [u8], offset: u64) -> io::Result<()> {
+        buf.fill(0);
+        let end = file.used.min(offset + buf.len() as u64);
+        for part in &file.stored.parts {
+            let (from, to) = (offset.max(part.offset), end.min(part.end()));
+            if from < to {
+                let bytes = self.0.part(part)?;
+                let source = &bytes[(from - part.offset) as usize..(to - part.offset) as usize];
+                buf[(from - offset) as usize..][..source.len()].copy_from_slice(source);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Opening an undamaged log only reads and syncs.
+impl Disk for StoredLog {
+    fn read_cached_at(&self, _: &Self::File, _: &mut [u8], _: u64) -> io::Result<bool> {
+        Ok(false)
+    }
+
+    fn sync_data(&self, _: &Self::File) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn sync_dir(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn create(&self, _: &str, _: u64) -> io::Result<Self::File> {
+        Err(ErrorKind::ReadOnlyFilesystem.into())
+    }
+
+    fn write_at(&self, _: &Self::File, _: &mut [IoSlice<'_>], _: u64) -> io::Result<()> {
+        Err(ErrorKind::ReadOnlyFilesystem.into())
+    }
+
+    fn rename(&self, _: &str, _: &str) -> io::Result<()> {
+        Err(ErrorKind::ReadOnlyFilesystem.into())
+    }
+
+    fn remove(&self, _: &str) -> io::Result<()> {
+        Err(ErrorKind::ReadOnlyFilesystem.into())
+    }
+
+    fn space(&self) -> io::Result<Space> {
+        Err(ErrorKind::Unsupported.into())
+    }
+}

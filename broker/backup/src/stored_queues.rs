@@ -1,0 +1,179 @@
+//! Reads the messages of some queues from a backup, so that a running broker can publish them again.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, ensure};
+use warren_config::LimitsConfig;
+use warren_core::command::Message;
+use warren_core::queue::StoredMessage;
+use warren_core::topology::{QueueRecord, Topology};
+use warren_core::{Location as LogLocation, Place, ShardId};
+use warren_node::alarms::Alarms;
+use warren_node::node_log::log::{LogReplay, replay_files};
+use warren_node::node_log::recovery::RecoveredState;
+use warren_storage::LogReader;
+
+use crate::bucket::Bucket;
+use crate::location::Location;
+use crate::salvage::{self, Salvaged};
+use crate::status::Backup;
+use crate::stored_log::StoredLog;
+use crate::verify::{is_stored, read_message};
+
+/// Maximum ratio between the memory of a shard or a topology and the length of its snapshot.
+const SNAPSHOT_GROWTH: u64 = 16;
+
+/// Memory in bytes for the parts that are downloaded and cached.
+const DOWNLOAD_BYTES: u64 = 20 << 20;
+
+/// A moment in the bucket of a running broker.
+pub struct StoredMoment {
+    files: StoredLog,
+    salvaged: Salvaged,
+}
+
+/// The messages of some queues at that moment. All functions block, so they need a thread outside the runtime.
+pub struct StoredQueues<'a> {
+    moment: &'a StoredMoment,
+    state: RecoveredState,
+    reader: LogReader<StoredLog>,
+}
+
+impl StoredMoment {
+    /// Finds the last moment up to `time`. `accepts_loss`: omits damaged objects instead of failing.
+    ///
+    /// # Errors
+    /// The backup has no such moment, or cannot be read.
+    pub async fn find(backup: &Backup, time: u64, accepts_loss: bool) -> anyhow::Result<Self> {
+        let bucket = Bucket::open(&Location::of_backup(&backup.config))?;
+        let salvaged = salvage::find(&bucket, Some(time), accepts_loss).await?;
+        Ok(Self {
+            files: StoredLog::new(&bucket, salvaged.point.clone()),
+            salvaged,
+        })
+    }
+
+    /// Returns the time of the moment in milliseconds since 1970.
+    pub fn time(&self) -> u64 {
+        self.salvaged.point.moment.time
+    }
+
+    /// Describes the damaged objects that are omitted.
+    pub fn losses(&self) -> &[String] {
+        &self.salvaged.losses
+    }
+
+    /// Replays the topology and these shards. The others would only need memory. Blocks the thread.
+    ///
+    /// # Errors
+    /// The backup cannot be read, or the node has too little free memory.
+    pub fn replay(
+        &self,
+        shards: BTreeSet<ShardId>,
+        alarms: &Alarms,
+    ) -> anyhow::Result<StoredQueues<'_>> {
+        let checkpoint = self.salvaged.point.contents.checkpoint.as_ref();
+        check_memory(alarms, checkpoint.map_or(0, |stored| stored.file.len))?;
+        let mut replay = PartialReplay {
+            state: RecoveredState::empty(&LimitsConfig::default(), u64::MAX, false),
+            shards,
+            alarms,
+        };
+        let accepts_loss = !self.losses().is_empty();
+        let log = replay_files(
+            self.files.clone(),
+            self.files.cluster()?,
+            accepts_loss,
+            &mut replay,
+        )?;
+        let expected = self.salvaged.point.moment.last();
+        ensure!(
+            log.last() == expected,
+            "the log does not end with record {expected}"
+        );
+        Ok(StoredQueues {
+            moment: self,
+            state: replay.state,
+            reader: log.reader(),
+        })
+    }
+}
+
+impl StoredQueues<'_> {
+    /// Returns the topology at the moment.
+    pub fn topology(&self) -> &Topology {
+        &self.state.topology
+    }
+
+    /// Returns the messages of a queue in a replayed shard, in the order of delivery. They include unacknowledged ones.
+    pub fn messages(&self, queue: &QueueRecord) -> impl Iterator<Item = StoredMessage> {
+        let shard = self.state.shards.get(&queue.shard);
+        let id = queue.id;
+        shard
+            .into_iter()
+            .flat_map(move |shard| shard.stored_messages(id))
+    }
+
+    /// Downloads a message. `None`: it is damaged, or in an omitted object.
+    ///
+    /// # Errors
+    /// The backup cannot be read or is damaged.
+    pub fn read(&self, at: LogLocation) -> anyhow::Result<Option<Message>> {
+        if !self.moment.losses().is_empty() && !is_stored(&self.moment.salvaged.point.contents, at)
+        {
+            return Ok(None);
+        }
+        read_message(&self.reader, at).with_context(|| {
+            let (offset, segment) = (at.offset, at.segment);
+            format!("cannot read the message at byte {offset} of segment {segment}")
+        })
+    }
+}
+
+/// Replays the topology and some shards.
+struct PartialReplay<'a> {
+    state: RecoveredState,
+    shards: BTreeSet<ShardId>,
+    alarms: &'a Alarms,
+}
+
+impl PartialReplay<'_> {
+    fn is_wanted(&self, shard: ShardId) -> bool {
+        shard == ShardId::METADATA || self.shards.contains(&shard)
+    }
+}
+
+impl LogReplay for PartialReplay<'_> {
+    fn snapshot(&mut self, shard: ShardId, bytes: &[u8]) -> anyhow::Result<()> {
+        if !self.is_wanted(shard) {
+            return Ok(());
+        }
+        check_memory(self.alarms, bytes.len() as u64 * SNAPSHOT_GROWTH)?;
+        self.state.snapshot(shard, bytes)
+    }
+
+    fn entry(&mut self, shard: ShardId, at: Place, bytes: &[u8]) -> anyhow::Result<()> {
+        if !self.is_wanted(shard) {
+            return Ok(());
+        }
+        self.state.entry(shard, at, bytes)
+    }
+
+    fn compaction(&mut self, at: LogLocation, bytes: &[u8]) -> anyhow::Result<()> {
+        self.state.compaction(at, bytes)
+    }
+
+    fn damaged(&mut self, shard: Option<ShardId>, at: Place, bytes: &[u8]) {
+        self.state.damaged(shard, at, bytes);
+    }
+}
+
+/// Checks that the node can allocate these bytes beside the downloads.
+fn check_memory(alarms: &Alarms, bytes: u64) -> anyhow::Result<()> {
+    let (needed, room) = (bytes.saturating_add(DOWNLOAD_BYTES), alarms.memory().room());
+    ensure!(
+        needed <= room,
+        "the restore needs {needed} bytes of memory, and the broker has {room} left. Increase its memory limit"
+    );
+    Ok(())
+}

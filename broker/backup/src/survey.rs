@@ -1,0 +1,477 @@
+//! Finds the periods that a backup can restore. A survey reads all manifests.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use anyhow::{Context, ensure};
+use futures::TryStreamExt;
+use serde::Serialize;
+use warren_platform::wall_clock::rfc3339;
+
+use crate::bucket::{Bucket, DAMAGED, PARTS};
+use crate::catalog::{Catalog, FOLLOWS_GAP, FOLLOWS_RESTART};
+use crate::location::Location;
+use crate::manifest::{Manifest, Moment, Part};
+
+/// Maximum number of gaps in a survey. Beyond it, the last gap also covers the moments up to the next one.
+const GAPS_MAX: usize = 10_000;
+
+/// The moments that a backup can restore.
+#[derive(Debug, Serialize)]
+pub struct Summary {
+    /// Id of the cluster that writes the backup.
+    pub cluster: String,
+    /// The release of Warren that wrote the last manifest.
+    pub release: String,
+    /// The earliest moment that can be restored, in RFC 3339.
+    pub earliest: Option<String>,
+    /// The latest moment that can be restored, in RFC 3339.
+    pub latest: Option<String>,
+    /// Length of all objects in bytes.
+    pub bytes: u64,
+    /// The token for a standby, if the cluster is demoted.
+    pub demotion_token: Option<String>,
+    /// The periods that cannot be restored, oldest first.
+    pub gaps: Vec<Gap>,
+}
+
+/// A period that cannot be restored. The times at its ends can.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Gap {
+    /// The last time before it, in RFC 3339. `None`: it includes the oldest moment.
+    pub after: Option<String>,
+    /// The first time after it, in RFC 3339. `None`: it includes the newest moment.
+    pub before: Option<String>,
+    /// The cause, such as the name of a damaged object.
+    pub reason: String,
+    /// True if the store has lost or changed an object.
+    pub damaged: bool,
+}
+
+/// The check of the parts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Depth {
+    /// Finds missing parts in a listing, and those that a scheduled verification has marked as damaged.
+    Listing,
+    /// Also downloads each part once, and finds damaged ones.
+    Download,
+}
+
+/// The result of a survey.
+#[derive(Debug)]
+pub(crate) struct Survey {
+    /// The first and the last time that can be restored, in milliseconds since 1970.
+    pub(crate) period: Option<(u64, u64)>,
+    pub(crate) gaps: Vec<Gap>,
+    /// The last intact manifest.
+    pub(crate) last: Manifest,
+    /// Number of the last listed manifest.
+    pub(crate) last_number: u64,
+    /// Names of the parts that do not match their checksums, and cause the gaps.
+    pub(crate) damaged_parts: BTreeSet<String>,
+    /// Length of all objects in bytes.
+    pub(crate) bytes: u64,
+}
+
+/// Returns the moments that a backup can restore. It downloads no parts, so only a verification finds changed ones.
+///
+/// # Errors
+/// There is no backup, or it cannot be read.
+pub async fn list(location: &Location) -> anyhow::Result<Summary> {
+    let survey = Survey::of(&Bucket::open(location)?, Depth::Listing).await?;
+    Ok(Summary {
+        earliest: survey.period.map(|(first, _)| rfc3339(first)),
+        latest: survey.period.map(|(_, last)| rfc3339(last)),
+        bytes: survey.bytes,
+        demotion_token: survey.last.token(),
+        cluster: survey.last.cluster,
+        release: survey.last.release,
+        gaps: survey.gaps,
+    })
+}
+
+impl Survey {
+    pub(crate) async fn of(bucket: &Bucket, depth: Depth) -> anyhow::Result<Self> {
+        let mut parts = Parts {
+            bucket,
+            depth,
+            known: BTreeMap::new(),
+            damaged: BTreeSet::new(),
+            bytes: 0,
+        };
+        loop {
+            let catalog = Catalog::read(bucket).await?;
+            // Parts are written before their manifest, so this listing has those of all listed manifests.
+            parts.list().await?;
+            let mut walk = Walk::default();
+            let mut manifests = bucket.intact_manifests(catalog.listed.clone().into_iter());
+            while let Some((number, manifest)) = manifests.try_next().await? {
+                walk.add(number, manifest, &mut parts).await?;
+            }
+            let Timeline { period, gaps, .. } = walk.timeline.finish();
+            // Objects that the maintenance has deleted meanwhile look like damage.
+            if gaps.iter().any(|gap| gap.damaged) && catalog.is_outdated().await? {
+                continue;
+            }
+            return Ok(Self {
+                period,
+                gaps,
+                last: walk.previous.context("all manifests are damaged")?,
+                last_number: catalog.last(),
+                damaged_parts: parts.damaged,
+                bytes: catalog.bytes.saturating_add(parts.bytes),
+            });
+        }
+    }
+
+    /// Returns the gap that includes the latest moment.
+    pub(crate) fn damaged_end(&self) -> Option<&Gap> {
+        self.gaps.last().filter(|gap| gap.before.is_none())
+    }
+
+    /// Describes the first damage, and counts the others.
+    pub(crate) fn damage(&self) -> Option<String> {
+        let mut damaged = self.gaps.iter().filter(|gap| gap.damaged);
+        let first = damaged.next()?;
+        Some(match damaged.count() {
+            0 => first.to_string(),
+            more => format!("{first}; {more} later periods are damaged, too"),
+        })
+    }
+}
+
+impl std::fmt::Display for Gap {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let period = match (&self.after, &self.before) {
+            (Some(after), Some(before)) => format!("between {after} and {before}"),
+            (Some(after), None) => format!("after {after}"),
+            (None, Some(before)) => format!("before {before}"),
+            (None, None) => "at all".to_owned(),
+        };
+        write!(
+            formatter,
+            "no moment {period} can be restored, because {}",
+            self.reason
+        )
+    }
+}
+
+/// The parts in a bucket. Hashes of their names save memory, because a large window has millions.
+struct Parts<'a> {
+    bucket: &'a Bucket,
+    depth: Depth,
+    /// `None`: the part is not downloaded yet. Otherwise whether it is intact.
+    known: BTreeMap<u64, Option<bool>>,
+    /// Names of the damaged ones that were needed.
+    damaged: BTreeSet<String>,
+    /// The length of all parts in bytes.
+    bytes: u64,
+}
+
+impl Parts<'_> {
+    /// Lists the parts again, and remembers the results of earlier downloads.
+    async fn list(&mut self) -> anyhow::Result<()> {
+        let earlier = std::mem::take(&mut self.known);
+        self.bytes = 0;
+        let mut listed = self.bucket.list(PARTS);
+        while let Some(part) = listed.try_next().await? {
+            // The map then needs about four times the memory of one manifest.
+            let limit = self.bucket.manifest_bytes / 4;
+            ensure!(
+                (self.known.len() as u64) < limit,
+                "the directory {PARTS} has more than {limit} objects. Increase the memory limit, or shorten the period `keep`"
+            );
+            let key = hash(&part.name);
+            self.known.insert(key, earlier.get(&key).copied().flatten());
+            self.bytes = self.bytes.saturating_add(part.bytes);
+        }
+        if self.depth == Depth::Listing {
+            let mut marks = self.bucket.list(DAMAGED);
+            while let Some(mark) = marks.try_next().await? {
+                if let Some(state) = self.known.get_mut(&hash(&mark.name)) {
+                    *state = Some(false);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the reason why a restore cannot use a part.
+    async fn fault(&mut self, part: &Part) -> anyhow::Result<Option<String>> {
+        let name = &part.object;
+        let Some(state) = self.known.get_mut(&hash(name)) else {
+            return Ok(Some(format!("the object {PARTS}/{name} is missing")));
+        };
+        if state.is_none() && self.depth == Depth::Download {
+            *state = Some(self.bucket.has_intact_part(part).await?);
+        }
+        if *state != Some(false) {
+            return Ok(None);
+        }
+        if self.damaged.len() < GAPS_MAX {
+            self.damaged.insert(name.clone());
+        }
+        Ok(Some(format!(
+            "the object {PARTS}/{name} does not match its checksum"
+        )))
+    }
+}
+
+fn hash(name: &str) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    name.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// The state of a survey after some manifests. Its rules are those of [`RestorePoint::find`](crate::catalog::RestorePoint::find).
+#[derive(Default)]
+struct Walk {
+    timeline: Timeline,
+    /// The last intact manifest, without its parts.
+    previous: Option<Manifest>,
+    /// The reason why the end of the last manifest cannot be restored.
+    fault: Option<String>,
+    /// True if the walk has seen a base.
+    has_base: bool,
+}
+
+impl Walk {
+    /// `manifest`: `None` if it is damaged.
+    async fn add(
+        &mut self,
+        number: u64,
+        manifest: Option<Manifest>,
+        parts: &mut Parts<'_>,
+    ) -> anyhow::Result<()> {
+        let Some(mut manifest) = manifest else {
+            self.lose_manifest(number);
+            return Ok(());
+        };
+        match &self.previous {
+            Some(previous) if previous.number + 1 < number => {
+                self.lose_manifest(previous.number + 1)
+            }
+            Some(_) if manifest.follows_gap => self.timeline.interrupt(FOLLOWS_GAP, false),
+            Some(_) if manifest.follows_restart => self.timeline.interrupt(FOLLOWS_RESTART, false),
+            _ => {}
+        }
+        // The maintenance may have deleted the base of the oldest manifests.
+        if self.has_base {
+            self.add_earlier_moments(&manifest, parts).await?;
+        }
+        if let Some(contents) = manifest.contents.take() {
+            self.has_base = true;
+            self.fault = None;
+            for part in contents.parts() {
+                self.check(part, parts).await?;
+            }
+        }
+        if self.has_base {
+            self.timeline.add(manifest.end.time, self.fault.as_deref());
+        }
+        manifest.appended.clear();
+        self.previous = Some(manifest);
+        Ok(())
+    }
+
+    /// Adds the moments before the end of a manifest, and checks the parts that continue the log.
+    async fn add_earlier_moments(
+        &mut self,
+        manifest: &Manifest,
+        parts: &mut Parts<'_>,
+    ) -> anyhow::Result<()> {
+        let mut moments = manifest.earlier.iter().peekable();
+        for (segment, file) in &manifest.appended {
+            for part in &file.parts {
+                let precedes_part = |moment: &&Moment| {
+                    (moment.segment, u64::from(moment.offset)) <= (*segment, part.offset)
+                };
+                while let Some(moment) = moments.next_if(precedes_part) {
+                    self.timeline.add(moment.time, self.fault.as_deref());
+                }
+                self.check(part, parts).await?;
+            }
+        }
+        for moment in moments {
+            self.timeline.add(moment.time, self.fault.as_deref());
+        }
+        Ok(())
+    }
+
+    async fn check(&mut self, part: &Part, parts: &mut Parts<'_>) -> anyhow::Result<()> {
+        if self.fault.is_none() {
+            self.fault = parts.fault(part).await?;
+        }
+        Ok(())
+    }
+
+    fn lose_manifest(&mut self, number: u64) {
+        let reason = format!("manifest {number} is missing or damaged");
+        self.timeline.interrupt(&reason, true);
+        self.fault.get_or_insert(reason);
+    }
+}
+
+/// Turns moments, in the order of their times, into gaps.
+#[derive(Default)]
+struct Timeline {
+    /// The first and the last time that can be restored.
+    period: Option<(u64, u64)>,
+    gaps: Vec<Gap>,
+    /// The gap after `period`.
+    open: Option<Gap>,
+}
+
+impl Timeline {
+    /// Adds a moment. `fault`: the reason why it cannot be restored.
+    fn add(&mut self, time: u64, fault: Option<&str>) {
+        if let Some(reason) = fault {
+            // The previous moment lasts until this one.
+            if let (None, Some((_, last))) = (&self.open, &mut self.period) {
+                *last = time.saturating_sub(1);
+            }
+            return self.interrupt(reason, true);
+        }
+        if let Some(mut gap) = self.open.take() {
+            gap.before = Some(rfc3339(time));
+            self.push(gap);
+        }
+        self.period.get_or_insert((time, time)).1 = time;
+    }
+
+    /// Notes that the times after the last moment cannot be restored.
+    fn interrupt(&mut self, reason: &str, damaged: bool) {
+        if self
+            .open
+            .as_ref()
+            .is_some_and(|gap| gap.damaged || !damaged)
+        {
+            return;
+        }
+        self.open = Some(Gap {
+            after: self.period.map(|(_, last)| rfc3339(last)),
+            before: None,
+            reason: reason.to_owned(),
+            damaged,
+        });
+    }
+
+    fn finish(mut self) -> Self {
+        if let Some(gap) = self.open.take() {
+            self.push(gap);
+        }
+        self
+    }
+
+    fn push(&mut self, gap: Gap) {
+        if self.gaps.len() < GAPS_MAX {
+            self.gaps.push(gap);
+        } else if let Some(last) = self.gaps.last_mut() {
+            last.before = gap.before;
+            last.damaged |= gap.damaged;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use warren_storage::Random;
+
+    use super::*;
+    use crate::bucket::{MANIFESTS, numbered};
+    use crate::catalog::RestorePoint;
+    use crate::catalog::tests::empty_bucket;
+    use crate::manifest::tests::manifest;
+    use crate::manifest::{Contents, StoredFile};
+
+    /// Writes eight manifests with two moments each, and a part for each moment.
+    async fn write_backup(bucket: &Bucket, random: &mut Random) {
+        let (mut contents, mut base) = (Contents::default(), 1);
+        for number in 1..=8 {
+            let mut file = StoredFile::default();
+            for offset in [number * 8 - 8, number * 8 - 4] {
+                let (part, _) = bucket
+                    .put_part(number, offset * 4096, vec![1])
+                    .await
+                    .unwrap();
+                file.parts.push(part);
+            }
+            let is_fresh = number == 1 || random.once_in(5);
+            if is_fresh || random.once_in(3) {
+                base = number;
+            }
+            let times = [number * 8 - 4, number * 8];
+            let mut next = manifest(number, base, &times[usize::from(is_fresh)..]);
+            next.follows_gap = is_fresh && number > 1;
+            next.follows_restart = random.once_in(4);
+            if is_fresh {
+                contents = Contents::default();
+                contents.segments.insert(0, file);
+            } else {
+                next.appended.insert(0, file);
+                contents.append(&next.appended);
+            }
+            next.contents = next.contents.map(|_| contents.clone());
+            bucket.create_manifest(&next).await.unwrap();
+        }
+    }
+
+    async fn can_restore(bucket: &Bucket, time: u64) -> bool {
+        let Ok(point) = RestorePoint::find(bucket, Some(time)).await else {
+            return false;
+        };
+        for part in point.contents.parts() {
+            if !bucket.has_intact_part(part).await.unwrap() {
+                return false;
+            }
+        }
+        true
+    }
+
+    #[tokio::test]
+    async fn survey_names_exactly_the_times_that_a_restore_accepts() {
+        for seed in 0..60 {
+            let (folder, bucket) = empty_bucket();
+            let mut random = Random(seed);
+            write_backup(&bucket, &mut random).await;
+            for directory in [MANIFESTS, PARTS] {
+                let entries = fs::read_dir(folder.path().join(directory)).unwrap();
+                let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
+                paths.sort();
+                for path in paths {
+                    match random.below(24) {
+                        0 => fs::remove_file(path).unwrap(),
+                        1 => fs::write(path, "damaged").unwrap(),
+                        _ => {}
+                    }
+                }
+            }
+            let survey = Survey::of(&bucket, Depth::Download).await.unwrap();
+            for time in 0..70 {
+                let text = Some(rfc3339(time));
+                let is_in_gap =
+                    |gap: &Gap| gap.after < text && (gap.before.is_none() || text < gap.before);
+                let is_listed = survey
+                    .period
+                    .is_some_and(|(first, last)| (first..=last).contains(&time))
+                    && !survey.gaps.iter().any(is_in_gap);
+                assert_eq!(
+                    is_listed,
+                    can_restore(&bucket, time).await,
+                    "seed {seed}, time {time}: {survey:?}"
+                );
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn manifests_that_the_maintenance_has_deleted_are_no_damage() {
+        let (_folder, bucket) = crate::catalog::tests::backup().await;
+        bucket.delete(MANIFESTS, &[numbered(1)]).await.unwrap();
+        let survey = Survey::of(&bucket, Depth::Listing).await.unwrap();
+        assert_eq!(survey.period, Some((30, 90)));
+        assert_eq!(survey.damage(), None);
+    }
+}

@@ -1,0 +1,206 @@
+//! Uploads the bytes of the log that the bucket lacks.
+
+use std::io::Read;
+
+use anyhow::Context;
+use futures::{Stream, StreamExt, TryStreamExt, stream};
+use warren_node::observability::metrics::BackupMetrics;
+use warren_storage::{FileDisk, Position, RecoveryFiles, Retention};
+
+use crate::bucket::Bucket;
+use crate::manifest::{Contents, Moment, PART_BYTES, Part, StoredCheckpoint, StoredFile};
+
+/// Parts below this length in bytes are small.
+const SMALL_BYTES: u32 = 128 << 10;
+
+/// Number of small parts in a segment above which a base uploads their bytes again as large parts. A restore of a quiet
+/// broker would otherwise need a request for each interval of its life.
+const SMALL_PARTS_MAX: usize = 64;
+
+/// The uploads for one manifest. They block the thread while they read the log.
+pub(crate) struct Upload<'a> {
+    pub(crate) bucket: &'a Bucket,
+    pub(crate) log: &'a Retention<FileDisk>,
+    pub(crate) metrics: &'a BackupMetrics,
+    /// Number of the manifest.
+    pub(crate) number: u64,
+    /// Its last moment.
+    pub(crate) end: Moment,
+    /// Number of parts that are uploaded at once.
+    pub(crate) concurrency: usize,
+}
+
+impl Upload<'_> {
+    /// Adds the missing bytes of these segments to `staged`. Parts that were uploaded before an error stay there.
+    ///
+    /// # Errors
+    /// [`ReadError::Deleted`](warren_storage::ReadError::Deleted) if a checkpoint has deleted a segment meanwhile.
+    pub(crate) async fn segments(
+        &self,
+        staged: &mut Contents,
+        segments: impl Iterator<Item = u32>,
+    ) -> anyhow::Result<()> {
+        for seq in segments {
+            let file = staged.segments.entry(seq).or_default();
+            self.segment(seq, file).await?;
+        }
+        Ok(())
+    }
+
+    /// Uploads all files that the log needs for a start, and returns them.
+    pub(crate) async fn base(
+        &self,
+        staged: &mut Contents,
+        mut files: RecoveryFiles<FileDisk>,
+    ) -> anyhow::Result<Contents> {
+        let mut needed = std::mem::take(&mut files.retained);
+        needed.extend(files.replay_from.point.segment..=self.end.segment);
+        self.segments(staged, needed.iter().copied()).await?;
+        self.checkpoint(staged, files).await?;
+        let mut base = staged.clone();
+        base.segments.retain(|seq, _| needed.contains(seq));
+        for (seq, file) in &mut base.segments {
+            if self.log.segment_len(*seq).is_ok() && remove_small_parts(file) {
+                self.segment(*seq, file).await?;
+            }
+        }
+        Ok(base)
+    }
+
+    /// Uploads one segment of `staged` again that has parts for manifests before `number`. Returns false if there is none.
+    pub(crate) async fn renew_segment(
+        &self,
+        staged: &mut Contents,
+        number: u64,
+    ) -> anyhow::Result<bool> {
+        // The next base does not name the segments that the log has deleted.
+        let is_old = |seq: u32, file: &StoredFile| {
+            file.parts.iter().any(|part| part.number() < number)
+                && self.log.segment_len(seq).is_ok()
+        };
+        let mut segments = staged.segments.iter_mut();
+        let Some((seq, file)) = segments.find(|(seq, file)| is_old(**seq, file)) else {
+            return Ok(false);
+        };
+        let mut renewed = StoredFile::default();
+        self.segment(*seq, &mut renewed).await?;
+        *file = renewed;
+        Ok(true)
+    }
+
+    async fn segment(&self, segment: u32, file: &mut StoredFile) -> anyhow::Result<()> {
+        if file.len == 0 {
+            file.len = self.log.segment_len(segment)?.into();
+        }
+        let ranges = ranges(file.end(), self.end.used_len(segment, file.len));
+        let chunks = stream::iter(ranges).map(|(offset, len)| {
+            let position = Position {
+                segment,
+                offset: offset as u32,
+                len: len as u32,
+            };
+            Ok((offset, self.log.read_bytes(position)?))
+        });
+        self.parts(file, chunks).await
+    }
+
+    async fn checkpoint(
+        &self,
+        staged: &mut Contents,
+        files: RecoveryFiles<FileDisk>,
+    ) -> anyhow::Result<()> {
+        let id = checkpoint_id(&files);
+        if staged.checkpoint.as_ref().map(|stored| stored.id) == id {
+            return Ok(());
+        }
+        let (Some(id), Some(mut source)) = (id, files.checkpoint) else {
+            staged.checkpoint = None;
+            return Ok(());
+        };
+        let mut file = StoredFile {
+            len: source.file_len(),
+            parts: Vec::new(),
+        };
+        let chunks = stream::iter(ranges(0, file.len)).map(|(offset, len)| {
+            let mut bytes = vec![0; len as usize];
+            let read = source.read_exact(&mut bytes);
+            read.context("cannot read the checkpoint")?;
+            Ok((offset, bytes))
+        });
+        self.parts(&mut file, chunks).await?;
+        staged.checkpoint = Some(StoredCheckpoint { id, file });
+        Ok(())
+    }
+
+    /// Uploads consecutive chunks with their offsets, and appends their parts to `file`.
+    async fn parts(
+        &self,
+        file: &mut StoredFile,
+        chunks: impl Stream<Item = anyhow::Result<(u64, Vec<u8>)>> + Unpin,
+    ) -> anyhow::Result<()> {
+        let mut uploads = chunks
+            .map_ok(|(offset, bytes)| self.bucket.put_part(self.number, offset, bytes))
+            .try_buffered(self.concurrency);
+        while let Some((part, len)) = uploads.try_next().await? {
+            self.metrics.uploaded(len);
+            file.parts.push(part);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the [id](StoredCheckpoint::id) of the log's checkpoint.
+pub(crate) fn checkpoint_id(files: &RecoveryFiles<FileDisk>) -> Option<(u64, u64)> {
+    let id = (files.number, files.replay_from.last.index);
+    files.checkpoint.as_ref().map(|_| id)
+}
+
+/// Returns the offset and the length of each part for the bytes from `start` to `end`.
+fn ranges(mut start: u64, end: u64) -> impl Iterator<Item = (u64, u64)> {
+    std::iter::from_fn(move || {
+        let offset = start;
+        start = (offset + 1).next_multiple_of(PART_BYTES).min(end);
+        (offset < end).then(|| (offset, start - offset))
+    })
+}
+
+/// Removes the parts from the first small one on, if there are many small ones. Returns whether it has.
+fn remove_small_parts(file: &mut StoredFile) -> bool {
+    let mut small = Vec::new();
+    for (index, part) in file.parts.iter().enumerate() {
+        if part.len < SMALL_BYTES && begins_between_records(part) {
+            small.push(index);
+        }
+    }
+    if small.len() <= SMALL_PARTS_MAX {
+        return false;
+    }
+    file.parts.truncate(small[0]);
+    true
+}
+
+/// Returns whether this node may upload a segment again from the start of `part`.
+///
+/// An earlier leader may have uploaded the parts before it. Nodes have the same records, but their headers differ in
+/// `synced_upto` and in their checksum, so a header from two nodes would be damaged. Parts end between records, except where
+/// [`ranges`] cuts them at a multiple of [`PART_BYTES`].
+fn begins_between_records(part: &Part) -> bool {
+    part.offset == 0 || !part.offset.is_multiple_of(PART_BYTES)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parts_end_at_multiples_of_their_maximum() {
+        let parts: Vec<_> = ranges(8, 2 * PART_BYTES + 16).collect();
+        let expected = [
+            (8, PART_BYTES - 8),
+            (PART_BYTES, PART_BYTES),
+            (2 * PART_BYTES, 16),
+        ];
+        assert_eq!(parts, expected);
+        assert_eq!(ranges(8, 8).count(), 0);
+    }
+}

@@ -1,0 +1,336 @@
+//! `warren-broker backup`: the commands for a running node.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use hyper::Method;
+use serde_json::{Value, json};
+use warren_contract::names::SHOVELS_STOPPED;
+
+use crate::error::{CommandError, NOT_FOUND};
+use crate::management_client::{Call, MANAGEMENT, ManagementClient, json as response_json};
+use crate::output::{Format, OutputFlags, bytes, escape_control_characters};
+use crate::stdout;
+
+const PATH: &str = "/api/warren/backup";
+const DEMOTION: &str = "/api/warren/backup/demotion";
+const FULL_COPY: &str = "/api/warren/backup/full-copy";
+const QUEUE_RESTORE: &str = "/api/warren/backup/queue-restore";
+
+const ADMINISTRATOR: &str = "administrator";
+
+/// Pause between two looks at work that runs in the node.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Time for which a command waits for a node that has stopped responding during a restore.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// The exit code after a timeout.
+const TIMEOUT: u8 = 7;
+
+/// The flags of `backup demote`.
+#[derive(Debug, Args)]
+pub struct Demote {
+    /// Serve clients again. Do this only if no standby has taken over.
+    #[arg(long)]
+    end: bool,
+    /// Seconds to wait for the token.
+    #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    seconds: u64,
+    #[command(flatten)]
+    client: ManagementClient,
+}
+
+/// The flags of `backup restore-queue` and `backup restore-vhost`.
+#[derive(Debug, Args)]
+pub struct QueueRestore {
+    /// A moment before the loss, such as 2026-12-23T09:00:00Z. The audit log has the times of purges and deletions.
+    #[arg(long)]
+    time: String,
+    /// Add the messages to queues that are not empty. Messages that a queue still has are then duplicated.
+    #[arg(long)]
+    append: bool,
+    /// Omit this number of messages, to continue an interrupted restore. Implies --append.
+    #[arg(long, value_name = "COUNT", default_value_t = 0)]
+    skip: u64,
+    /// Continue without damaged objects of the backup, and list the loss.
+    #[arg(long)]
+    accept_loss: bool,
+    #[command(flatten)]
+    output: OutputFlags,
+    #[command(flatten)]
+    client: ManagementClient,
+}
+
+impl QueueRestore {
+    /// Restores a queue, or all queues of a virtual host, and prints the numbers of their messages.
+    pub fn run(&self, vhost: &str, queue: Option<&str>) -> anyhow::Result<()> {
+        let purpose = "the restore has failed";
+        let body = json!({
+            "vhost": vhost,
+            "queue": queue,
+            "time": self.time,
+            "append": self.append,
+            "skip": self.skip,
+            "accept_loss": self.accept_loss,
+        });
+        let mut report = response_json(&self.client.call(&Call {
+            tags: ADMINISTRATOR,
+            ..Call::post(purpose, QUEUE_RESTORE, &body)
+        })?);
+        let mut answered = Instant::now();
+        while report["state"] == "running" {
+            sleep(POLL_INTERVAL);
+            let answer = self
+                .client
+                .call(&Call::get(purpose, QUEUE_RESTORE, ADMINISTRATOR));
+            match answer.map(|response| response_json(&response)) {
+                Ok(next) if next["id"] == report["id"] => {
+                    (report, answered) = (next, Instant::now())
+                }
+                Err(error) if error.code != NOT_FOUND => {
+                    if answered.elapsed() > PATIENCE {
+                        let hint = format!(
+                            "it may still be running; GET {QUEUE_RESTORE} shows its progress"
+                        );
+                        return Err(CommandError::new(
+                            "the result of the restore is unknown",
+                            TIMEOUT,
+                            error,
+                            &hint,
+                        )
+                        .into());
+                    }
+                }
+                _ => {
+                    report["state"] = "failed".into();
+                    report["reason"] = "the broker has restarted or has another leader".into();
+                }
+            }
+        }
+        self.print(&report)?;
+        if let Some(reason) = report["reason"].as_str() {
+            let hint = match report["handled"].as_u64().unwrap_or_default() {
+                0 => ERRORS.to_owned(),
+                handled => format!("to continue, repeat the command with --skip {handled}"),
+            };
+            return Err(CommandError::new(purpose, 1, reason, &hint).into());
+        }
+        let queues = report["queues"].as_array().map_or(&[][..], Vec::as_slice);
+        if queues.is_empty() {
+            eprintln!(
+                "no message was restored; the backup of a single broker has no transient ones"
+            );
+        }
+        if !self.accept_loss && queues.iter().any(|queue| queue["damaged"] != 0) {
+            let reason = "some messages were already damaged when they were uploaded";
+            let hint = "all others are restored, so do not repeat the command";
+            return Err(CommandError::new("the restore is incomplete", 1, reason, hint).into());
+        }
+        if queues.iter().any(|queue| queue["refused"] != 0) {
+            let reason = "a queue has refused messages as duplicates";
+            let hint = "wait until they have left its deduplication cache";
+            return Err(CommandError::new("the restore is incomplete", 1, reason, hint).into());
+        }
+        if !self.accept_loss
+            && report["lost"]
+                .as_array()
+                .is_some_and(|lost| !lost.is_empty())
+        {
+            let reason = "it cannot bring back the messages of delayed exchanges";
+            let hint = "restore the whole backup to another broker";
+            return Err(CommandError::new("the restore is incomplete", 1, reason, hint).into());
+        }
+        Ok(())
+    }
+
+    fn print(&self, report: &Value) -> anyhow::Result<()> {
+        let fields =
+            json!({"time": report["time"], "queues": report["queues"], "lost": report["lost"]});
+        print(&self.output, &fields)
+    }
+}
+
+/// Has a node upload its whole log again, and waits until that is done.
+pub fn full_copy(client: &ManagementClient) -> anyhow::Result<()> {
+    let purpose = "the full copy has failed";
+    let requested = response_json(&client.call(&Call {
+        tags: ADMINISTRATOR,
+        ..Call::post(purpose, FULL_COPY, &json!({}))
+    })?);
+    loop {
+        sleep(POLL_INTERVAL);
+        let mut answer = response_json(&client.call(&Call::get(purpose, PATH, MANAGEMENT))?);
+        let backup = answer["backup"].take();
+        // These times have one format, so their order is that of their texts.
+        if backup["last_full_copy"].as_str() >= requested["time"].as_str() {
+            return Ok(());
+        }
+        if backup["state"] == "failing" || backup["state"] == "refused" {
+            let reason = backup["last_failure_reason"].as_str().unwrap_or_default();
+            return Err(
+                CommandError::new(purpose, 1, reason, "the node tries again by itself").into(),
+            );
+        }
+        if backup["full_copy_requested"].as_str() < requested["time"].as_str() {
+            let reason = "the broker has restarted or has another leader";
+            return Err(CommandError::new(purpose, 1, reason, "repeat the command").into());
+        }
+    }
+}
+
+/// Prints the state of a node's backup.
+pub fn status(output: &OutputFlags, client: &ManagementClient) -> anyhow::Result<()> {
+    let purpose = "the state of the backup cannot be read";
+    let answer = response_json(&client.call(&Call::get(purpose, PATH, MANAGEMENT))?);
+    let backup = &answer["backup"];
+    if answer["demoted"] == true {
+        eprintln!(
+            "the node is demoted and refuses clients; `warren-broker backup demote --end` ends that"
+        );
+    }
+    if backup.is_null() {
+        let hint = "set backup.destination, or spec.backup of the MessageQueue";
+        return Err(CommandError::new(purpose, NOT_FOUND, "the node writes none", hint).into());
+    }
+    print(output, backup)?;
+    if backup["state"] == "failing" || backup["state"] == "refused" {
+        let hint = "see last_failure_reason; the node tries again";
+        return Err(CommandError::unhealthy("its backup fails".to_owned(), hint).into());
+    }
+    if backup["state"] == "damaged" {
+        let hint = "the node uploads its log again, unless it is demoted";
+        return Err(CommandError::unhealthy(
+            "the latest moment of its backup is damaged".to_owned(),
+            hint,
+        )
+        .into());
+    }
+    let kinds = ["backup_failed", UNVERIFIED, "backup_window_broken"];
+    match problem(client, &kinds)? {
+        Some(reason) => Err(CommandError::unhealthy(reason, ERRORS).into()),
+        None if backup["state"] == "starting" => {
+            let reason = "it has not completed an upload since its start".to_owned();
+            Err(CommandError::unhealthy(reason, "repeat the command").into())
+        }
+        None => Ok(()),
+    }
+}
+
+/// The hint for errors of a backup.
+pub const ERRORS: &str = "docs/backup.md lists the errors with their remedies";
+
+/// The problem of a backup whose latest moment may be damaged.
+const UNVERIFIED: &str = "backup_unverified";
+
+/// Returns the message of the node's first problem with one of these kinds.
+fn problem(client: &ManagementClient, kinds: &[&str]) -> Result<Option<String>, CommandError> {
+    let call = Call::get(
+        "the problems cannot be read",
+        "/api/warren/problems",
+        MANAGEMENT,
+    );
+    let problems = response_json(&client.call(&call)?);
+    let mut problems = problems.as_array().into_iter().flatten();
+    let found = problems.find(|problem| kinds.iter().any(|kind| problem["kind"] == *kind));
+    Ok(found.and_then(|problem| problem["message"].as_str().map(String::from)))
+}
+
+/// Starts the shovels and the migration of a restored node.
+pub fn start_shovels(client: &ManagementClient) -> anyhow::Result<()> {
+    let path = format!("/api/global-parameters/{SHOVELS_STOPPED}");
+    let call = Call {
+        method: Method::DELETE,
+        ..Call::get("the shovels cannot be started", &path, ADMINISTRATOR)
+    };
+    match client.call(&call) {
+        // The shovels are not stopped.
+        Err(error) if error.code == NOT_FOUND => Ok(()),
+        answer => Ok(answer.map(drop)?),
+    }
+}
+
+impl Demote {
+    /// Begins or ends the demotion.
+    pub fn run(&self) -> anyhow::Result<()> {
+        let purpose = "the demotion cannot be changed";
+        if !self.end {
+            self.check_backup(purpose)?;
+        }
+        self.client.call(&Call {
+            method: if self.end {
+                Method::DELETE
+            } else {
+                Method::PUT
+            },
+            ..Call::get(purpose, DEMOTION, ADMINISTRATOR)
+        })?;
+        if self.end {
+            return Ok(());
+        }
+        let deadline = Instant::now() + Duration::from_secs(self.seconds);
+        while Instant::now() < deadline {
+            // The node starts again meanwhile.
+            let answer = self.client.call(&Call::get(purpose, PATH, MANAGEMENT));
+            let answer = answer.as_ref().map(response_json).unwrap_or_default();
+            if let Some(token) = answer["backup"]["demotion_token"].as_str() {
+                return Ok(stdout::print(format!("{token}\n").as_bytes())?);
+            }
+            sleep(POLL_INTERVAL);
+        }
+        let why = format!("its backup is not complete after {} s", self.seconds);
+        let hint = "run `warren-broker backup status`; to serve clients again, add --end";
+        Err(CommandError::new("the node is demoted, but has no token", TIMEOUT, why, hint).into())
+    }
+
+    /// Checks that a standby could take over, before the node disconnects its clients.
+    fn check_backup(&self, purpose: &str) -> Result<(), CommandError> {
+        let answer = response_json(&self.client.call(&Call::get(purpose, PATH, MANAGEMENT))?);
+        let backup = &answer["backup"];
+        let refusal = backup["last_failure_reason"].as_str();
+        let refusal = refusal.filter(|_| backup["state"] == "refused");
+        match refusal
+            .map(String::from)
+            .or(problem(&self.client, &[UNVERIFIED])?)
+        {
+            Some(reason) => Err(CommandError::new(purpose, 1, reason, ERRORS)),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Prints a JSON object, or a line for each of its fields with a value, and for each item of a list.
+pub fn print(output: &OutputFlags, fields: &Value) -> anyhow::Result<()> {
+    if output.format() == Format::Json {
+        return Ok(stdout::print(format!("{fields:#}\n").as_bytes())?);
+    }
+    let mut text = String::new();
+    for (name, value) in fields.as_object().into_iter().flatten() {
+        let values = match value {
+            Value::Null => continue,
+            Value::Array(items) => items.iter().map(show).collect(),
+            _ if name == "bytes" => vec![bytes(value.as_u64().unwrap_or_default())],
+            _ => vec![show(value)],
+        };
+        for value in values {
+            text += &format!("{name:<20}{value}\n");
+        }
+    }
+    Ok(stdout::print(text.as_bytes())?)
+}
+
+/// Returns a value in one line. An object becomes pairs of name and value.
+fn show(value: &Value) -> String {
+    match value {
+        Value::String(text) => escape_control_characters(text),
+        Value::Object(fields) => {
+            let present = fields.iter().filter(|(_, value)| !value.is_null());
+            let pairs: Vec<_> = present
+                .map(|(name, value)| format!("{name}: {}", show(value)))
+                .collect();
+            pairs.join(", ")
+        }
+        _ => value.to_string(),
+    }
+}

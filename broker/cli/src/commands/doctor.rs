@@ -1,0 +1,154 @@
+//! `warren-broker doctor`: the problems of a running node and of its queues, with their remedies.
+
+use clap::Args;
+use serde_json::{Value, json};
+
+use super::status;
+use crate::error::CommandError;
+use crate::management_client::{Call, MANAGEMENT, ManagementClient, json as response_json};
+use crate::output::{Format, OutputFlags, escape_control_characters};
+use crate::stdout;
+
+pub(super) const EXAMPLES: &str = "\
+Examples:
+  warren-broker doctor
+  warren-broker doctor --json | jq '.queues[].name'";
+
+/// The first queues by urgency.
+const QUEUES: &str = "/api/warren/queues?page=1&page_size=20";
+
+const VHOSTS: &str = "/api/vhosts?disable_stats=true&columns=name,publishers_blocked";
+
+#[derive(Debug, Args)]
+pub struct Doctor {
+    #[command(flatten)]
+    output: OutputFlags,
+    #[command(flatten)]
+    client: ManagementClient,
+}
+
+/// The problems of a node.
+struct Problems {
+    alarms: Vec<String>,
+    /// Problems of the node itself, and of the other nodes of its cluster.
+    nodes: Vec<Value>,
+    /// The most urgent queues.
+    queues: Vec<Value>,
+    /// Number of other queues that need attention.
+    others: u64,
+}
+
+impl Doctor {
+    /// Prints alarms, problems of nodes, and the queues that need attention. Fails if there are any.
+    pub(super) fn run(&self) -> anyhow::Result<()> {
+        let problems = self.find()?;
+        let text = match self.output.format() {
+            Format::Json => {
+                let Problems {
+                    alarms,
+                    nodes,
+                    queues,
+                    others,
+                } = &problems;
+                let report = json!({
+                    "apiVersion": "warren/v1", "alarms": alarms, "nodes": nodes, "queues": queues, "other_queues": others,
+                });
+                format!("{report:#}\n")
+            }
+            Format::Text => problems.describe(),
+        };
+        stdout::print(text.as_bytes())?;
+        match problems.count() {
+            0 => Ok(()),
+            count => {
+                let hint = "an alarm ends when consumers have acknowledged enough messages; each queue has its own remedy";
+                Err(CommandError::unhealthy(format!("number of problems: {count}"), hint).into())
+            }
+        }
+    }
+
+    fn find(&self) -> Result<Problems, CommandError> {
+        let mut alarms = status::read_alarms(&self.client)?;
+        alarms.extend(self.full_vhosts()?);
+        let nodes = status::read_problems(&self.client)?;
+        let call = Call::get("the queues cannot be diagnosed", QUEUES, MANAGEMENT);
+        let mut page = response_json(&self.client.call(&call)?);
+        let urgent = ["warning", "critical"];
+        let counts = urgent.map(|severity| page["severities"][severity].as_u64());
+        let mut queues = match page["items"].take() {
+            Value::Array(queues) => queues,
+            _ => Vec::new(),
+        };
+        queues.retain(|queue| {
+            urgent
+                .iter()
+                .any(|severity| queue["diagnosis"]["severity"] == *severity)
+        });
+        let all: u64 = counts.iter().flatten().sum();
+        Ok(Problems {
+            others: all.saturating_sub(queues.len() as u64),
+            alarms,
+            nodes,
+            queues,
+        })
+    }
+
+    /// Describes the virtual hosts that have reached their limit of stored bytes.
+    fn full_vhosts(&self) -> Result<Vec<String>, CommandError> {
+        let call = Call::get("the virtual hosts cannot be read", VHOSTS, MANAGEMENT);
+        let vhosts = response_json(&self.client.call(&call)?);
+        let all = vhosts.as_array().into_iter().flatten();
+        let full = all.filter(|vhost| vhost["publishers_blocked"] == true);
+        let describe = |vhost: &Value| {
+            let name = escape_control_characters(vhost["name"].as_str().unwrap_or_default());
+            format!(
+                "the virtual host {name} has reached max-stored-bytes: its publishers wait, and messages of its subscriptions are dropped"
+            )
+        };
+        Ok(full.map(describe).collect())
+    }
+}
+
+impl Problems {
+    fn count(&self) -> u64 {
+        (self.alarms.len() + self.nodes.len() + self.queues.len()) as u64 + self.others
+    }
+
+    fn describe(&self) -> String {
+        let mut lines: Vec<_> = self
+            .alarms
+            .iter()
+            .map(|alarm| format!("{alarm}\n"))
+            .collect();
+        let nodes = self.nodes.iter().map(status::describe_problem);
+        lines.extend(nodes.map(|problem| format!("{problem}\n")));
+        lines.extend(self.queues.iter().map(explain));
+        if self.others > 0 {
+            lines.push(format!(
+                "{} other queues need attention, too\n",
+                self.others
+            ));
+        }
+        if lines.is_empty() {
+            lines.push("no problem found\n".to_owned());
+        }
+        lines.concat()
+    }
+}
+
+/// Returns the lines of a queue: its condition and the remedy.
+fn explain(queue: &Value) -> String {
+    let text = |value: &Value| escape_control_characters(value.as_str().unwrap_or_default());
+    let (vhost, name, diagnosis) = (&queue["vhost"], &queue["name"], &queue["diagnosis"]);
+    let mut lines = format!(
+        "queue {} in {}: {}\n",
+        text(name),
+        text(vhost),
+        text(&diagnosis["explanation"])
+    );
+    let remedy = text(&diagnosis["remedy"]);
+    if !remedy.is_empty() {
+        lines += &format!("  {remedy}\n");
+    }
+    lines
+}

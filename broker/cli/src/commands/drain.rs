@@ -1,0 +1,122 @@
+//! `warren-broker drain`: lets consumers finish their messages before their programs stop.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use hyper::Method;
+use serde_json::{Value, json};
+
+use crate::error::CommandError;
+use crate::management_client::{Call, ManagementClient, encode, json as response_json};
+use crate::stdout;
+
+pub(super) const EXAMPLES: &str = "\
+Examples:
+  warren-broker drain 10.0.0.7
+  warren-broker drain 10.0.0.7 --queue invoices --queue 'tasks.*' --vhost shop
+  warren-broker drain 10.0.0.7 --end";
+
+/// Interval at which the command asks for the messages that the consumers hold.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// Exit code if the consumers have not finished in time.
+const TIMEOUT: u8 = 7;
+
+#[derive(Debug, Args)]
+pub struct Drain {
+    /// IP address of a client, or the UID of its pod.
+    #[arg(required = true, value_name = "CLIENT")]
+    clients: Vec<String>,
+    /// Seconds after which the deliveries resume, 1 to 3600.
+    #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..=3_600))]
+    seconds: u64,
+    /// Queue to drain, in which * stands for any characters. Default: all except exclusive and auto-delete queues.
+    #[arg(long = "queue", value_name = "QUEUE", conflicts_with = "end")]
+    queues: Vec<String>,
+    /// Virtual host of these queues.
+    #[arg(long, default_value = "/", requires = "queues")]
+    vhost: String,
+    /// Resume the deliveries now.
+    #[arg(long)]
+    end: bool,
+    #[command(flatten)]
+    client: ManagementClient,
+}
+
+impl Drain {
+    /// Stops the deliveries to the consumers of the clients, and waits until they hold no messages.
+    pub(super) fn run(&self) -> anyhow::Result<()> {
+        if self.end {
+            return Ok(self
+                .clients
+                .iter()
+                .try_for_each(|client| self.end(client))?);
+        }
+        let deadline = Instant::now() + Duration::from_secs(self.seconds);
+        loop {
+            let left = deadline.saturating_duration_since(Instant::now());
+            let held = self.begin(left.as_secs().max(1))?;
+            if held == 0 {
+                let text = "the consumers hold no messages, and their applications can stop\n";
+                return Ok(stdout::print(text.as_bytes())?);
+            }
+            if left.is_zero() {
+                let what = "the consumers have not finished";
+                let reason = format!("unacknowledged messages after {} s: {held}", self.seconds);
+                let hint = "choose more --seconds, or stop the applications: other consumers then get the messages again";
+                return Err(CommandError::new(what, TIMEOUT, reason, hint).into());
+            }
+            sleep(INTERVAL.min(left));
+        }
+    }
+
+    /// Drains all clients for `seconds`, and returns the number of messages that they hold.
+    fn begin(&self, seconds: u64) -> Result<u64, CommandError> {
+        let mut held = 0;
+        for client in &self.clients {
+            let body = self.body(seconds).to_string();
+            let path = path(client);
+            let answer = self.client.call(&call(Method::PUT, &path, body))?;
+            held += response_json(&answer)["unacked"]
+                .as_u64()
+                .unwrap_or_default();
+        }
+        Ok(held)
+    }
+
+    fn body(&self, seconds: u64) -> Value {
+        let mut queues = Vec::new();
+        for queue in &self.queues {
+            let field = if queue.contains('*') {
+                "pattern"
+            } else {
+                "name"
+            };
+            queues.push(json!({"vhost": self.vhost, field: queue}));
+        }
+        if queues.is_empty() {
+            return json!({ "seconds": seconds });
+        }
+        json!({"seconds": seconds, "queues": queues})
+    }
+
+    fn end(&self, client: &str) -> Result<(), CommandError> {
+        let path = path(client);
+        self.client
+            .call(&call(Method::DELETE, &path, String::new()))
+            .map(drop)
+    }
+}
+
+fn path(client: &str) -> String {
+    format!("/api/warren/drains/{}", encode(client))
+}
+
+fn call(method: Method, path: &str, body: String) -> Call<'_> {
+    Call {
+        method,
+        body: body.into(),
+        ..Call::get("the clients cannot be drained", path, "administrator")
+    }
+}

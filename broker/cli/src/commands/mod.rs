@@ -1,0 +1,82 @@
+//! The commands of `warren-broker` that need only the management API, with a file for each.
+
+pub mod backup;
+pub mod cluster;
+pub mod definitions;
+mod doctor;
+mod drain;
+mod list;
+mod messages;
+pub mod migration;
+mod moves;
+pub(crate) mod relay;
+mod status;
+pub mod token;
+
+use clap::Subcommand;
+
+use crate::error;
+
+/// The commands without subcommands.
+#[derive(Debug, Subcommand)]
+pub enum RemoteCommand {
+    /// Print memory, disk, connections, queues and messages of a running node.
+    #[command(after_help = status::STATUS_EXAMPLES, after_long_help = format!("{}\n\n{}", status::STATUS_EXAMPLES, error::EXIT_CODES))]
+    Status(status::Status),
+    /// Check that a running node is in service and has no alarm. Exits with 1 otherwise.
+    #[command(after_help = status::HEALTH_EXAMPLES, after_long_help = format!("{}\n\n{}", status::HEALTH_EXAMPLES, error::EXIT_CODES))]
+    Health(status::Status),
+    /// List the queues of a running node.
+    #[command(alias = "list_queues", after_help = list::QUEUES_EXAMPLES, after_long_help = format!("{}\n\n{}", list::QUEUES_EXAMPLES, error::EXIT_CODES))]
+    Queues(list::List),
+    /// List the client connections of a running node.
+    #[command(alias = "list_connections", after_help = list::CONNECTIONS_EXAMPLES, after_long_help = format!("{}\n\n{}", list::CONNECTIONS_EXAMPLES, error::EXIT_CODES))]
+    Connections(list::List),
+    /// List the consumers of a running node.
+    #[command(alias = "list_consumers", after_help = list::CONSUMERS_EXAMPLES, after_long_help = format!("{}\n\n{}", list::CONSUMERS_EXAMPLES, error::EXIT_CODES))]
+    Consumers(list::List),
+    /// Print alarms and the queues that need attention, with the remedy. Exits with 1 if there are any.
+    #[command(after_help = doctor::EXAMPLES, after_long_help = format!("{}\n\n{}", doctor::EXAMPLES, error::EXIT_CODES))]
+    Doctor(doctor::Doctor),
+    /// Print messages of a queue, which stay there unchanged.
+    #[command(after_help = messages::PEEK_EXAMPLES)]
+    Peek(messages::Peek),
+    /// Publish a persistent message to a queue.
+    #[command(after_help = messages::PUBLISH_EXAMPLES)]
+    Publish(messages::Publish),
+    /// Move the first dead letters of a queue back to the queues that they came from.
+    #[command(after_help = messages::REPLAY_EXAMPLES)]
+    Replay(messages::Replay),
+    /// Move messages to another queue or broker, or give a queue another type.
+    #[command(after_help = moves::EXAMPLES)]
+    Move(moves::Move),
+    /// Stop deliveries to the consumers of a client, and wait until they hold no messages.
+    #[command(after_help = drain::EXAMPLES)]
+    Drain(drain::Drain),
+    /// Pass connections to the management API of a shared broker, for `kubectl warren`.
+    #[command(hide = true)]
+    Relay(relay::Relay),
+}
+
+impl RemoteCommand {
+    /// Runs the command and prints its result.
+    ///
+    /// # Errors
+    /// The command fails. A [`CommandError`](error::CommandError) has the exit code.
+    pub fn run(self) -> anyhow::Result<()> {
+        match self {
+            Self::Status(status) => status.status(),
+            Self::Health(status) => status.health(),
+            Self::Queues(list) => list.run(&list::QUEUES),
+            Self::Connections(list) => list.run(&list::CONNECTIONS),
+            Self::Consumers(list) => list.run(&list::CONSUMERS),
+            Self::Doctor(doctor) => doctor.run(),
+            Self::Peek(peek) => peek.run(),
+            Self::Publish(publish) => publish.run(),
+            Self::Replay(replay) => replay.run(),
+            Self::Move(moved) => moved.run(),
+            Self::Drain(drain) => drain.run(),
+            Self::Relay(relay) => relay.run(),
+        }
+    }
+}

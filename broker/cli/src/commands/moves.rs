@@ -1,0 +1,301 @@
+//! `warren-broker move`: moves messages to another queue or broker, or gives a queue another type.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::thread::sleep;
+use std::time::Duration;
+
+use clap::Args;
+use hyper::{Method, StatusCode};
+use serde_json::{Map, Value, json};
+use warren_contract::names::REPLACED;
+
+use super::messages::{QueueName, move_messages};
+use crate::error::{self, CommandError};
+use crate::management_client::{Call, ManagementClient, encode, json as response_json};
+use crate::stdout;
+
+pub(super) const EXAMPLES: &str = "\
+Examples:
+  warren-broker move orders orders.old --count 1000
+  warren-broker move orders orders.new --all
+  warren-broker move orders --to amqps://app:secret@other:5671 --to-ca ca.pem
+  warren-broker move orders --type quorum --argument x-delivery-limit=50
+
+With --type or --argument, the queue keeps its name, bindings and messages. Its consumers first get the old messages, and then \
+basic.cancel: they have to subscribe again, as after a deletion. Applications that declare the queue need the new arguments. New messages \
+overtake old ones that no consumer takes; if the order matters, stop the publishers first. The command refuses a change that \
+could drop messages.
+
+With --all and --to, a shovel in the broker moves the messages. It goes on if you interrupt the command.";
+
+/// Pause between two looks at a running move.
+const INTERVAL: Duration = Duration::from_millis(200);
+
+const PURPOSE: &str = "the messages cannot be moved";
+
+/// The user tag that permits shovels which keep the addresses of messages, and shows their state.
+const TAGS: &str = "administrator";
+
+#[derive(Debug, Args)]
+pub struct Move {
+    #[command(flatten)]
+    queue: QueueName,
+    /// Name of the queue that gets the messages. Default with --to: the same name.
+    #[arg(required_unless_present_any = ["to", "queue_type", "arguments"])]
+    destination: Option<String>,
+    /// Number of messages.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
+    count: u64,
+    /// Move all messages that the queue has now. The destination is declared if it does not exist.
+    #[arg(long, conflicts_with = "count")]
+    all: bool,
+    /// Move all messages to another broker: its AMQP URI with user and password; - reads it from standard input.
+    #[arg(long, value_name = "URI", conflicts_with = "count")]
+    to: Option<String>,
+    /// PEM file with the CAs for the other broker. Default: those of the operating system.
+    #[arg(long, value_name = "FILE", requires = "to")]
+    to_ca: Option<PathBuf>,
+    /// Give the queue another type: classic, quorum or stream.
+    #[arg(long = "type", value_name = "TYPE", conflicts_with_all = ["destination", "count", "all", "to"])]
+    queue_type: Option<String>,
+    /// Give the queue another argument, such as x-max-length=5. The value null removes it.
+    #[arg(long = "argument", value_name = "NAME=VALUE", conflicts_with_all = ["destination", "count", "all", "to"])]
+    arguments: Vec<String>,
+    /// Confirm that no client publishes to the queue. Required if it has an ordering key, a single active consumer, or a length
+    /// limit that drops messages.
+    #[arg(long)]
+    publishers_are_stopped: bool,
+    #[command(flatten)]
+    client: ManagementClient,
+}
+
+impl Move {
+    pub(super) fn run(&self) -> anyhow::Result<()> {
+        if self.queue_type.is_some() || !self.arguments.is_empty() {
+            return Ok(self.replace()?);
+        }
+        if !self.all && self.to.is_none() {
+            return self.move_first();
+        }
+        if self.state(&self.queue.queue)?["auto_delete"] == true {
+            let reason = "the broker would delete this auto-delete queue with its messages if the move is interrupted";
+            return Err(CommandError::new(PURPOSE, 1, reason, "move them with --count").into());
+        }
+        let name = self.destination.as_deref().unwrap_or(&self.queue.queue);
+        let mut destination = json!({ "dest-queue": name, "dest-uri": self.here() });
+        if let Some(uri) = &self.to {
+            destination["dest-uri"] = match uri.as_str() {
+                "-" => read_text(uri.into(), "only the URI")?,
+                uri => uri.to_owned(),
+            }
+            .into();
+            let ca = self.to_ca.clone();
+            let ca = ca.map(|file| read_text(file, "certificates in PEM"));
+            destination["dest-ca-certificates"] = ca.transpose()?.into();
+        } else {
+            destination["dest-keep-addresses"] = true.into();
+        }
+        self.move_all(&self.queue.queue, destination)?;
+        // Publishers may have added messages, or an administrator may have deleted the shovel.
+        let left = self.state(&self.queue.queue)?["messages"].as_u64();
+        Ok(print(&match left.unwrap_or_default() {
+            0 => "all messages are moved\n".to_owned(),
+            left => format!("the move has ended; the queue has {left} messages now\n"),
+        })?)
+    }
+
+    /// Moves the first messages to another queue of the virtual host, and prints their number.
+    fn move_first(&self) -> anyhow::Result<()> {
+        move_messages(self.count, |count| {
+            let body = json!({ "count": count, "destination": self.destination });
+            let answer = self.queue.change(&self.client, "move", &body)?;
+            Ok(answer["moved"].as_u64().unwrap_or_default())
+        })
+    }
+
+    /// Declares another queue in the place of this one, and moves the messages. Continues an interrupted replacement.
+    fn replace(&self) -> Result<(), CommandError> {
+        let new = &self.queue.queue;
+        let current = self.state(new)?;
+        let arguments = self.changed_arguments(&current["arguments"])?;
+        let earlier = self.replaced_queues()?;
+        if current["arguments"].as_object() != Some(&arguments) {
+            let body = json!({ "arguments": arguments, "publishers_are_stopped": self.publishers_are_stopped });
+            self.queue.change(&self.client, "replace", &body)?;
+        }
+        for old in self.replaced_queues()? {
+            if earlier.contains(&old) && self.state(&old)?["type"] == "stream" {
+                eprintln!(
+                    "the stream '{old}' is not copied again; check the new queue, and then delete it"
+                );
+                continue;
+            }
+            eprintln!(
+                "new messages go to the new queue; the others wait in '{old}' until they are consumed or moved"
+            );
+            let hint =
+                "the queue has its new arguments; repeat the command to move the other messages";
+            self.empty(&old).map_err(|error| error.with_hint(hint))?;
+        }
+        print(&format!("queue '{new}' has its new arguments\n"))
+    }
+
+    /// Returns the queues that this one has replaced, oldest first.
+    fn replaced_queues(&self) -> Result<Vec<String>, CommandError> {
+        let path = format!("/api/queues/{}?columns=name", encode(&self.queue.vhost));
+        let queues = response_json(&self.client.call(&Call::get(PURPOSE, &path, TAGS))?);
+        let prefix = format!("{}{REPLACED}", self.queue.queue);
+        let with_id = |queue: &Value| {
+            let name = queue["name"].as_str()?;
+            Some((name.strip_prefix(&prefix)?.parse().ok()?, name.to_owned()))
+        };
+        let queues = queues.as_array().into_iter().flatten();
+        let by_id: BTreeMap<u64, String> = queues.filter_map(with_id).collect();
+        Ok(by_id.into_values().collect())
+    }
+
+    /// Moves all messages of the replaced queue as soon as it has no consumers, and deletes it.
+    fn empty(&self, old: &str) -> Result<(), CommandError> {
+        while !self.delete_if_empty(old)? {
+            let queue = self.state(old)?;
+            if queue["type"] == "stream" {
+                // A stream keeps its messages, so it does not show whether all of them have moved.
+                self.move_all(old, self.replacement())?;
+                eprintln!("check the new queue, and then delete the stream '{old}'");
+                return Ok(());
+            }
+            let has_consumers = queue["consumers"].as_u64().unwrap_or_default() > 0;
+            if has_consumers || queue["messages_ready"] == 0 {
+                sleep(INTERVAL);
+                continue;
+            }
+            self.move_all(old, self.replacement())?;
+        }
+        Ok(())
+    }
+
+    /// Returns the settings of a shovel for the queue with the new arguments.
+    fn replacement(&self) -> Value {
+        json!({ "dest-queue": self.queue.queue, "dest-uri": self.here(), "dest-keep-addresses": true, "dest-predeclared": true })
+    }
+
+    /// Returns the state of a queue.
+    fn state(&self, queue: &str) -> Result<Value, CommandError> {
+        let path = self.path(queue);
+        let response = self.client.call(&Call::get(PURPOSE, &path, TAGS))?;
+        Ok(response_json(&response))
+    }
+
+    fn changed_arguments(&self, current: &Value) -> Result<Map<String, Value>, CommandError> {
+        let mut arguments = current.as_object().cloned().unwrap_or_default();
+        if let Some(queue_type) = &self.queue_type {
+            arguments.insert("x-queue-type".to_owned(), queue_type.as_str().into());
+        }
+        for argument in &self.arguments {
+            let (name, value) = argument.split_once('=').ok_or_else(|| {
+                let reason = format!("'{argument}' has no value");
+                CommandError::new(PURPOSE, 2, reason, "write --argument NAME=VALUE")
+            })?;
+            let value = serde_json::from_str(value).unwrap_or_else(|_| value.into());
+            arguments.insert(name.to_owned(), value);
+        }
+        arguments.retain(|_, value| !value.is_null());
+        Ok(arguments)
+    }
+
+    /// Deletes a queue without messages, and returns whether it is gone.
+    fn delete_if_empty(&self, queue: &str) -> Result<bool, CommandError> {
+        let path = self.path(queue) + "?if-no-messages=true";
+        let call = Call {
+            method: Method::DELETE,
+            ..Call::get(PURPOSE, &path, TAGS)
+        };
+        let response = self.client.send(&call)?;
+        Ok(response.status().is_success() || response.status() == StatusCode::NOT_FOUND)
+    }
+
+    /// Moves all messages that a queue has now, with a shovel.
+    fn move_all(&self, queue: &str, destination: Value) -> Result<(), CommandError> {
+        let mut value = json!({
+            "src-uri": self.here(), "src-queue": queue, "src-predeclared": true, "src-delete-after": "queue-length",
+            "reconnect-delay": 0,
+        });
+        let is_stream = self.state(queue)?["type"] == "stream";
+        if is_stream {
+            value["src-consumer-args"] = json!({ "x-stream-offset": "first" });
+        }
+        if let (Some(value), Value::Object(destination)) = (value.as_object_mut(), destination) {
+            value.extend(destination);
+        }
+        let vhost = encode(&self.queue.vhost);
+        let name = encode(&format!("move {queue}"));
+        let parameter = format!("/api/parameters/shovel/{vhost}/{name}");
+        let put = Call {
+            method: Method::PUT,
+            body: json!({ "value": value }).to_string().into(),
+            ..Call::get(PURPOSE, &parameter, TAGS)
+        };
+        self.client.call(&put)?;
+        let outcome = self.wait_for_shovel(queue)?;
+        let delete = Call {
+            method: Method::DELETE,
+            ..Call::get(PURPOSE, &parameter, TAGS)
+        };
+        self.client.send(&delete)?;
+        let hint = "solve the problem and repeat the command; no message is lost";
+        outcome.map_or(Ok(()), |reason| Err(put.error(1, reason, hint)))
+    }
+
+    /// Waits until the shovel of a queue has ended or the queue is empty. Returns the reason if the shovel has failed.
+    fn wait_for_shovel(&self, queue: &str) -> Result<Option<String>, CommandError> {
+        let vhost = encode(&self.queue.vhost);
+        let path = format!("/api/shovels/{vhost}?columns=name,state,reason");
+        let mut was_blocked = false;
+        loop {
+            let shovels = response_json(&self.client.call(&Call::get(PURPOSE, &path, TAGS))?);
+            let mut shovels = shovels.as_array().into_iter().flatten();
+            let Some(shovel) = shovels.find(|it| it["name"] == format!("move {queue}")) else {
+                return Ok(None);
+            };
+            match shovel["state"].as_str().unwrap_or_default() {
+                "terminated" => {
+                    return Ok(Some(
+                        shovel["reason"].as_str().unwrap_or_default().to_owned(),
+                    ));
+                }
+                // Messages that have expired or that a consumer has taken do not reach the shovel.
+                "running" if self.state(queue)?["messages"] == 0 => return Ok(None),
+                "blocked" if !std::mem::replace(&mut was_blocked, true) => eprintln!(
+                    "the move waits: {}",
+                    shovel["reason"].as_str().unwrap_or_default()
+                ),
+                _ => {}
+            }
+            sleep(INTERVAL);
+        }
+    }
+
+    /// Returns the URI of the queue's virtual host.
+    fn here(&self) -> String {
+        format!("amqp:///{}", encode(&self.queue.vhost))
+    }
+
+    fn path(&self, queue: &str) -> String {
+        format!(
+            "/api/queues/{}/{}",
+            encode(&self.queue.vhost),
+            encode(queue)
+        )
+    }
+}
+
+fn read_text(file: PathBuf, content: &str) -> Result<String, CommandError> {
+    let bytes = error::read(PURPOSE, &file, content)?;
+    Ok(String::from_utf8_lossy(&bytes).trim().to_owned())
+}
+
+fn print(text: &str) -> Result<(), CommandError> {
+    stdout::print(text.as_bytes())
+        .map_err(|error| CommandError::new(PURPOSE, 1, error, "check standard output"))
+}

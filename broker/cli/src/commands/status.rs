@@ -1,0 +1,158 @@
+//! `warren-broker status` and `warren-broker health`: the state of a running node.
+
+use clap::Args;
+use hyper::StatusCode;
+use serde_json::{Value, json};
+
+use crate::error::CommandError;
+use crate::management_client::{Call, MANAGEMENT, ManagementClient, json as response_json};
+use crate::output::{Format, OutputFlags, bytes, duration, escape_control_characters};
+use crate::stdout;
+
+pub(super) const STATUS_EXAMPLES: &str = "\
+Examples:
+  warren-broker status
+  kubectl exec hello-0 -- /warren-broker status
+  warren-broker status --url https://broker:15671 --ca ca.crt --user admin --password-file password.txt --json";
+
+pub(super) const HEALTH_EXAMPLES: &str = "Example:\n  warren-broker health || echo \"unhealthy\"";
+
+/// The user tags that permit reading the state of the node.
+const MONITORING: &str = "monitoring or administrator";
+
+#[derive(Debug, Args)]
+pub struct Status {
+    #[command(flatten)]
+    output: OutputFlags,
+    #[command(flatten)]
+    client: ManagementClient,
+}
+
+impl Status {
+    /// Prints memory, disk, connections, queues, messages and problems.
+    pub(super) fn status(&self) -> anyhow::Result<()> {
+        let what = "the node's status cannot be read";
+        let overview = self
+            .client
+            .call(&Call::get(what, "/api/overview", MONITORING))?;
+        let nodes = self
+            .client
+            .call(&Call::get(what, "/api/nodes", MONITORING))?;
+        let problems = read_problems(&self.client)?;
+        let overview = response_json(&overview);
+        let nodes = response_json(&nodes);
+        let node = &nodes[0];
+        if self.output.format() == Format::Json {
+            return print(&json!({
+                "apiVersion": "warren/v1", "overview": overview, "node": node, "problems": problems,
+            }));
+        }
+        let totals = &overview["object_totals"];
+        let messages = number(&overview["queue_totals"], "messages");
+        let mut lines = vec![
+            format!("node         {}", node["name"].as_str().unwrap_or("?")),
+            format!("uptime       {}", duration(number(node, "uptime") / 1_000)),
+            format!(
+                "memory       {} of {}{}",
+                bytes(number(node, "mem_used")),
+                bytes(number(node, "mem_limit")),
+                alarm(node, "mem_alarm")
+            ),
+            format!(
+                "disk         {} free{}",
+                bytes(number(node, "disk_free")),
+                alarm(node, "disk_free_alarm")
+            ),
+            format!("connections  {}", number(totals, "connections")),
+            format!("channels     {}", number(totals, "channels")),
+            format!("exchanges    {}", number(totals, "exchanges")),
+            format!("queues       {}", number(totals, "queues")),
+            format!("consumers    {}", number(totals, "consumers")),
+            format!("messages     {messages}"),
+        ];
+        let problems = problems.iter().map(describe_problem);
+        lines.extend(problems.map(|problem| format!("PROBLEM      {problem}")));
+        Ok(stdout::print((lines.join("\n") + "\n").as_bytes())?)
+    }
+
+    /// Checks that the node is in service and has no alarm.
+    pub(super) fn health(&self) -> anyhow::Result<()> {
+        let reasons = read_alarms(&self.client)?;
+        let is_healthy = reasons.is_empty();
+        match self.output.format() {
+            Format::Json => print(
+                &json!({"apiVersion": "warren/v1", "healthy": is_healthy, "reasons": reasons}),
+            )?,
+            Format::Text if is_healthy => stdout::print(b"the node is healthy\n")?,
+            Format::Text => {}
+        }
+        let hint = "an alarm ends when consumers have acknowledged enough messages; see `warren-broker status`";
+        if is_healthy {
+            Ok(())
+        } else {
+            Err(CommandError::unhealthy(reasons.join("; "), hint).into())
+        }
+    }
+}
+
+/// Returns the reasons why the node is not in service, and its alarms.
+pub(super) fn read_alarms(client: &ManagementClient) -> Result<Vec<String>, CommandError> {
+    let mut reasons = Vec::new();
+    for check in ["is-in-service", "alarms"] {
+        let path = format!("/api/health/checks/{check}");
+        let call = Call::get("the node's health cannot be read", &path, MANAGEMENT);
+        let response = client.send(&call)?;
+        match response.status() {
+            StatusCode::OK => {}
+            StatusCode::SERVICE_UNAVAILABLE => reasons.push(reason(&response_json(&response))),
+            // The error explains the status.
+            _ => drop(client.call(&call)?),
+        }
+    }
+    Ok(reasons)
+}
+
+/// Returns the problems of all nodes that an administrator has to solve. Empty if the user may not read them.
+pub(super) fn read_problems(client: &ManagementClient) -> Result<Vec<Value>, CommandError> {
+    let what = "the problems cannot be read";
+    let response = client.send(&Call::get(what, "/api/warren/problems", MONITORING))?;
+    Ok(match response_json(&response) {
+        Value::Array(problems) if response.status() == StatusCode::OK => problems,
+        _ => Vec::new(),
+    })
+}
+
+/// Returns the node and the message of a problem.
+pub(super) fn describe_problem(problem: &Value) -> String {
+    let text = |name: &str| escape_control_characters(problem[name].as_str().unwrap_or("?"));
+    format!("{}: {}", text("node"), text("message"))
+}
+
+fn number(object: &Value, field: &str) -> u64 {
+    object[field].as_u64().unwrap_or_default()
+}
+
+fn alarm(node: &Value, field: &str) -> &'static str {
+    if node[field] == true {
+        return "  ALARM: publishers wait";
+    }
+    ""
+}
+
+/// Returns the reason of a failed check, with the resources of its alarms.
+fn reason(response: &Value) -> String {
+    let alarms = response["alarms"].as_array().into_iter().flatten();
+    let resources: Vec<_> = alarms
+        .filter_map(|alarm| alarm["resource"].as_str())
+        .collect();
+    let reason = response["reason"].as_str().unwrap_or("unknown reason");
+    if resources.is_empty() {
+        reason.to_owned()
+    } else {
+        format!("{reason}: {}", resources.join(", "))
+    }
+}
+
+fn print(value: &Value) -> anyhow::Result<()> {
+    Ok(stdout::print(format!("{value:#}\n").as_bytes())?)
+}

@@ -1,0 +1,32 @@
+//! `warren-broker token`: access to the management API without a password.
+
+use clap::Args;
+
+use crate::data_folder::DataFolder;
+use crate::error::CommandError;
+use crate::stdout;
+
+/// The end of the command's help.
+pub const EXAMPLES: &str = "\
+Example:
+  curl -H \"Authorization: Bearer $(warren-broker token)\" http://127.0.0.1:15672/api/overview";
+
+/// The flags of `token`.
+#[derive(Debug, Args)]
+pub struct Token {
+    #[command(flatten)]
+    data_folder: DataFolder,
+}
+
+impl Token {
+    /// Prints the token that the node has written into its data directory.
+    pub fn run(&self) -> anyhow::Result<()> {
+        let access = self.data_folder.local_access()?.ok_or_else(|| {
+            let what = "the token cannot be read";
+            let reason = "no running node is accessible on this host";
+            let hint = "start the node, run the command as the node's user or root, or name the directory with --data-dir";
+            CommandError::new(what, 6, reason, hint)
+        })?;
+        Ok(stdout::print(format!("{}\n", access.token).as_bytes())?)
+    }
+}

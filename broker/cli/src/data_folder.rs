@@ -1,0 +1,62 @@
+//! The flags that name a node's data directory.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use warren_config::{CONTAINER_DATA_DIR, Config, ConfigError, FILE_VARIABLE, Settings, Sources};
+use warren_contract::local_access::LocalAccess;
+
+/// The flags `--config` and `--data-dir`.
+#[derive(Debug, Args)]
+pub struct DataFolder {
+    /// TOML file with settings, for the data directory.
+    #[arg(long, value_name = "FILE", env = FILE_VARIABLE)]
+    config: Option<PathBuf>,
+    /// Data directory of the node. Default: the directory in the settings.
+    #[arg(long, value_name = "DIRECTORY")]
+    data_dir: Option<PathBuf>,
+}
+
+impl DataFolder {
+    /// Returns the directory in the settings, for commands without these flags.
+    pub(crate) fn from_settings() -> Self {
+        let mut folder = Self {
+            config: std::env::var_os(FILE_VARIABLE).map(PathBuf::from),
+            data_dir: None,
+        };
+        // Another node on the default port must not answer for the node in a directory that the settings name.
+        let is_named = |path: &PathBuf| *path != Config::default().data_dir;
+        folder.data_dir = folder.path().ok().filter(is_named);
+        folder
+    }
+
+    /// Returns the directory of `--data-dir`.
+    pub(crate) fn named(&self) -> Option<&Path> {
+        self.data_dir.as_deref()
+    }
+
+    /// Returns the directory of `--data-dir` or of the settings.
+    pub fn path(&self) -> Result<PathBuf, ConfigError> {
+        if let Some(folder) = &self.data_dir {
+            return Ok(folder.clone());
+        }
+        let sources = Sources {
+            file: self.config.clone(),
+            variables: std::env::vars_os().collect(),
+            flags: Vec::new(),
+        };
+        Ok(Settings::load(&sources)?.config.data_dir)
+    }
+
+    /// Returns the token for the node that runs in the directory. `None`: this user cannot read a token there.
+    ///
+    /// Without flags, this also looks in the data directory of the container image. Pods get their settings by
+    /// an argument of `serve`, which `kubectl exec` does not repeat.
+    pub(crate) fn local_access(&self) -> Result<Option<LocalAccess>, ConfigError> {
+        let configured = LocalAccess::read(&self.path()?).ok();
+        if configured.is_some() || self.data_dir.is_some() || self.config.is_some() {
+            return Ok(configured);
+        }
+        Ok(LocalAccess::read(CONTAINER_DATA_DIR.as_ref()).ok())
+    }
+}

@@ -1,0 +1,430 @@
+//! `kubectl warren`: the commands of this program for the brokers of a MessageQueue.
+//!
+//! kubectl finds the program under the name `kubectl-warren`. Each command runs in a pod of the MessageQueue, where it
+//! needs no password. The commands of a team run on this machine instead.
+
+mod recover;
+mod scale;
+mod take_service;
+mod team;
+
+use std::ffi::{OsStr, OsString};
+use std::io::{self, BufRead, BufReader};
+use std::iter;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command as Process, ExitCode, ExitStatus, Stdio};
+
+use anyhow::Context;
+use clap::{Args, CommandFactory, Parser, Subcommand};
+use serde_json::Value;
+
+use crate::{manual, stdout};
+use recover::Recover;
+use take_service::TakeService;
+use team::SharedBroker;
+
+/// File name of this program as a plugin of kubectl.
+const PLUGIN: &str = "kubectl-warren";
+
+const EXAMPLES: &str = "\
+Examples:
+  kubectl warren doctor orders
+  kubectl warren queues orders name messages --json -n shop
+  echo hello | kubectl warren publish orders invoices
+  kubectl warren ui orders
+  kubectl warren peek shared.platform invoices.dead-letters
+
+All other arguments are those of `warren-broker`. See docs/kubernetes/kubectl.md.";
+
+/// Inspect and use the brokers of a MessageQueue. No command needs a password.
+#[derive(Debug, Parser)]
+#[command(name = "kubectl warren", bin_name = "kubectl warren", version, arg_required_else_help = true, after_help = EXAMPLES)]
+pub struct Plugin {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    kubectl: Kubectl,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Print memory, disk, connections, queues and messages.
+    Status(InPod),
+    /// Print alarms and the queues that need attention, with the remedy. Exits with 1 if there are any.
+    Doctor(InPod),
+    /// List the queues.
+    Queues(InPod),
+    /// List the client connections.
+    Connections(InPod),
+    /// List the consumers.
+    Consumers(InPod),
+    /// Print the members of the cluster with their roles.
+    Members(InPod),
+    /// Continue with the remaining volume after most volumes of the replicas are lost.
+    Recover(Recover),
+    /// Print messages of a queue, which stay there unchanged.
+    Peek(InPod),
+    /// Publish a message from standard input to a queue.
+    Publish(InPod),
+    /// Move dead letters back to the queues that they came from.
+    Replay(InPod),
+    /// Move the first messages of a queue to the end of another one.
+    Move(InPod),
+    /// Print the progress of spec.migrateFrom: `kubectl warren migration NAME status`.
+    Migration(InPod),
+    /// Print the state of spec.backup, or restore a queue from it: `kubectl warren backup NAME status`.
+    Backup(InPod),
+    /// Let the Service of the old broker lead to this one, as the last step of a migration.
+    TakeService(TakeService),
+    /// Stop deliveries to the consumers of a pod, and wait until they hold no messages.
+    Drain(Drain),
+    /// Print the number of pods of each consumer, and the statistics behind it.
+    ExplainScale {
+        /// Name of the MessageQueue.
+        name: String,
+    },
+    /// Open the management UI of the broker, logged in.
+    Ui(Ui),
+    /// Print completions for a shell.
+    Completions {
+        /// bash, elvish, fish, powershell or zsh.
+        shell: clap_complete::Shell,
+    },
+}
+
+/// A command that runs in a pod.
+#[derive(Debug, Args)]
+struct InPod {
+    /// Name of the MessageQueue, or NAME.NAMESPACE for your queues in a shared one.
+    name: String,
+    /// Arguments of the same command of `warren-broker`.
+    #[arg(allow_hyphen_values = true)]
+    arguments: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+struct Drain {
+    /// Name of the MessageQueue.
+    name: String,
+    /// Name of the pod with the consumers.
+    pod: String,
+    /// Arguments of `warren-broker drain`.
+    #[arg(allow_hyphen_values = true)]
+    arguments: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+struct Ui {
+    /// Name of the MessageQueue, or NAME.NAMESPACE for your queues in a shared one.
+    name: String,
+    /// Print the address instead of opening a browser.
+    #[arg(long)]
+    print: bool,
+}
+
+/// The flags that select the cluster and the namespace, as for kubectl.
+#[derive(Debug, Args)]
+struct Kubectl {
+    /// Namespace of the MessageQueue.
+    #[arg(short, long, global = true, value_name = "NAME")]
+    namespace: Option<String>,
+    /// Context in the kubeconfig file.
+    #[arg(long, global = true, value_name = "NAME")]
+    context: Option<String>,
+    /// The kubeconfig file.
+    #[arg(long, global = true, value_name = "FILE")]
+    kubeconfig: Option<PathBuf>,
+}
+
+/// Returns whether kubectl has started this program as a plugin. `program`: the first argument of the process.
+pub fn is_plugin(program: &OsStr) -> bool {
+    Path::new(program).file_stem() == Some(OsStr::new(PLUGIN))
+}
+
+/// Moves the flags of kubectl before the command, whose arguments would otherwise contain them.
+fn with_flags_first(arguments: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+    const FLAGS: [&str; 4] = ["-n", "--namespace", "--context", "--kubeconfig"];
+    let mut arguments = arguments.into_iter();
+    let mut first: Vec<_> = arguments.next().into_iter().collect();
+    let mut others = Vec::new();
+    while let Some(argument) = arguments.next() {
+        let text = argument.to_string_lossy();
+        let (flag, has_value) = match text.split_once('=') {
+            Some((flag, _)) => (flag, true),
+            None => (&*text, false),
+        };
+        if !FLAGS.contains(&flag) {
+            others.push(argument);
+            continue;
+        }
+        first.push(argument);
+        if !has_value {
+            first.extend(arguments.next());
+        }
+    }
+    first.append(&mut others);
+    first
+}
+
+impl Plugin {
+    /// Reads the arguments of the process, and ends it if they are invalid.
+    pub fn from_arguments() -> Self {
+        Self::parse_from(with_flags_first(std::env::args_os()))
+    }
+
+    /// Runs the command, and returns the exit code that it has in the pod.
+    pub fn run(&self) -> anyhow::Result<ExitCode> {
+        let (command, in_pod): (&[&str], _) = match &self.command {
+            Command::Status(in_pod) => (&["status"], in_pod),
+            Command::Doctor(in_pod) => (&["doctor"], in_pod),
+            Command::Queues(in_pod) => (&["queues"], in_pod),
+            Command::Connections(in_pod) => (&["connections"], in_pod),
+            Command::Consumers(in_pod) => (&["consumers"], in_pod),
+            Command::Members(in_pod) => (&["cluster", "members"], in_pod),
+            Command::Peek(in_pod) => (&["peek"], in_pod),
+            Command::Publish(in_pod) => (&["publish"], in_pod),
+            Command::Replay(in_pod) => (&["replay"], in_pod),
+            Command::Move(in_pod) => (&["move"], in_pod),
+            Command::Migration(in_pod) => (&["migration"], in_pod),
+            Command::Backup(in_pod) => (&["backup"], in_pod),
+            Command::Recover(recover) => return recover.run(&self.kubectl),
+            Command::TakeService(take) => return take.run(&self.kubectl),
+            Command::Drain(drain) => return self.kubectl.drain(drain),
+            Command::ExplainScale { name } => return self.kubectl.explain_scale(name),
+            Command::Ui(ui) => return self.kubectl.open_page(ui),
+            Command::Completions { shell } => {
+                return manual::completions(*shell, Self::command(), PLUGIN)
+                    .map(|()| ExitCode::SUCCESS);
+            }
+        };
+        if let Some(shared) = SharedBroker::named(&self.kubectl, &in_pod.name) {
+            return shared.run(command, &in_pod.arguments);
+        }
+        let reads_input = matches!(self.command, Command::Publish(_));
+        let mut process = self.kubectl.exec(&in_pod.name, reads_input);
+        let status = process.args(command).args(&in_pod.arguments).status();
+        Ok(exit_code(status.context(MISSING)?))
+    }
+}
+
+const MISSING: &str = "cannot start kubectl; install it, or add its directory to PATH";
+
+impl Kubectl {
+    /// A call of kubectl with the flags of the user.
+    fn process(&self) -> Process {
+        let mut process = Process::new("kubectl");
+        let names = [
+            ("--namespace", &self.namespace),
+            ("--context", &self.context),
+        ];
+        for (flag, value) in names {
+            process.args(value.iter().flat_map(|value| [flag, value]));
+        }
+        if let Some(file) = &self.kubeconfig {
+            process.arg("--kubeconfig").arg(file);
+        }
+        process
+    }
+
+    /// A command of `warren-broker` in a pod of a MessageQueue, without its arguments.
+    fn exec(&self, name: &str, reads_input: bool) -> Process {
+        self.exec_in(&format!("statefulset/{name}"), reads_input)
+    }
+
+    /// A command of `warren-broker` in this pod, without its arguments.
+    fn exec_in(&self, pod: &str, reads_input: bool) -> Process {
+        let mut process = self.process();
+        let stdin = format!("--stdin={reads_input}");
+        process.args([
+            "exec",
+            &stdin,
+            pod,
+            "--container=broker",
+            "--",
+            "/warren-broker",
+        ]);
+        process
+    }
+
+    /// Passes an object to `command`. If kubectl fails, it has explained the problem, and its exit code is returned.
+    fn with_object(
+        &self,
+        (kind, name): (&str, &str),
+        command: impl FnOnce(&Value) -> anyhow::Result<ExitCode>,
+    ) -> anyhow::Result<ExitCode> {
+        let output = self
+            .process()
+            .args(["get", kind, name, "--output=json"])
+            .stderr(Stdio::inherit())
+            .output();
+        let output = output.context(MISSING)?;
+        if !output.status.success() {
+            return Ok(exit_code(output.status));
+        }
+        command(&serde_json::from_slice(&output.stdout)?)
+    }
+
+    fn explain_scale(&self, name: &str) -> anyhow::Result<ExitCode> {
+        self.with_object(("messagequeue", name), |queue| {
+            stdout::print(scale::describe(queue).as_bytes())?;
+            Ok(ExitCode::SUCCESS)
+        })
+    }
+
+    fn drain(&self, drain: &Drain) -> anyhow::Result<ExitCode> {
+        self.with_object(("pod", &drain.pod), |pod| {
+            let mut process = self.exec(&drain.name, false);
+            process.arg("drain").args(clients(pod));
+            let status = process.args(&drain.arguments).status();
+            Ok(exit_code(status.context(MISSING)?))
+        })
+    }
+
+    /// Forwards a port to the management UI until the user ends the command.
+    fn open_page(&self, ui: &Ui) -> anyhow::Result<ExitCode> {
+        let (token, mut forward) = if let Some(shared) = SharedBroker::named(self, &ui.name) {
+            let session = shared.open()?;
+            (session.token, session.forward)
+        } else {
+            let mut process = self.exec(&ui.name, false);
+            let token = process
+                .arg("token")
+                .stderr(Stdio::inherit())
+                .output()
+                .context(MISSING)?;
+            if !token.status.success() {
+                return Ok(exit_code(token.status));
+            }
+            let token = String::from_utf8_lossy(&token.stdout).trim().to_owned();
+            (
+                token,
+                self.forward(&format!("statefulset/{}", ui.name), 15672)?,
+            )
+        };
+        let url = format!("http://{}/#token={token}", forward.address);
+        if ui.print || !open_browser(&url) {
+            stdout::print(format!("{url}\n").as_bytes())?;
+        }
+        eprintln!("the management UI is available until you end this command");
+        Ok(exit_code(forward.process.wait()?))
+    }
+
+    /// Forwards a free local port to a port of a pod.
+    fn forward(&self, pod: &str, port: u16) -> anyhow::Result<Forward> {
+        let mut command = self.process();
+        command.args(["port-forward", pod, &format!(":{port}")]);
+        let process = command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .spawn()
+            .context(MISSING)?;
+        let mut forward = Forward {
+            process,
+            address: String::new(),
+        };
+        let mut output = BufReader::new(
+            forward
+                .process
+                .stdout
+                .take()
+                .context("kubectl has no output")?,
+        );
+        let mut line = String::new();
+        output.read_line(&mut line)?;
+        // Without an address, kubectl has explained the problem.
+        forward.address = forwarded_address(&line)
+            .with_context(|| format!("cannot forward a port to {pod}"))?
+            .to_owned();
+        // kubectl writes a line for each connection.
+        std::thread::spawn(move || io::copy(&mut output, &mut io::sink()));
+        Ok(forward)
+    }
+}
+
+/// A running `kubectl port-forward`, which ends with this value.
+struct Forward {
+    process: Child,
+    /// The local address.
+    address: String,
+}
+
+impl Drop for Forward {
+    fn drop(&mut self) {
+        // Both fail only if the process has ended.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+/// Returns the names under which the broker may know a pod: its UID after a login with a token, and its addresses.
+fn clients(pod: &Value) -> impl Iterator<Item = &str> {
+    let addresses = pod["status"]["podIPs"].as_array().into_iter().flatten();
+    let names = iter::once(&pod["metadata"]["uid"]).chain(addresses.map(|address| &address["ip"]));
+    names.filter_map(Value::as_str)
+}
+
+/// Returns the local address in the first line of `kubectl port-forward`.
+fn forwarded_address(line: &str) -> Option<&str> {
+    line.strip_prefix("Forwarding from ")?
+        .split_once(" -> ")
+        .map(|(address, _)| address)
+}
+
+/// Returns whether the system has a browser.
+fn open_browser(url: &str) -> bool {
+    let program = if cfg!(target_os = "macos") {
+        "open"
+    } else {
+        "xdg-open"
+    };
+    let opened = Process::new(program).arg(url).status();
+    opened.is_ok_and(|status| status.success())
+}
+
+fn exit_code(status: ExitStatus) -> ExitCode {
+    let code = status.code().and_then(|code| u8::try_from(code).ok());
+    code.map_or(ExitCode::FAILURE, ExitCode::from)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_of_kubectl_may_follow_the_arguments_of_a_command() {
+        let line = "kubectl-warren queues orders name --vhost x --json -n shop";
+        let arguments = with_flags_first(line.split(' ').map(OsString::from));
+        let plugin = Plugin::try_parse_from(arguments).unwrap();
+        assert_eq!(plugin.kubectl.namespace.as_deref(), Some("shop"));
+        let Command::Queues(in_pod) = plugin.command else {
+            panic!("{:?}", plugin.command);
+        };
+        assert_eq!(
+            (&*in_pod.name, in_pod.arguments.join(" ")),
+            ("orders", "name --vhost x --json".into())
+        );
+        Plugin::command().debug_assert();
+    }
+
+    #[test]
+    fn plugin_is_recognised_by_its_name() {
+        assert!(is_plugin("/usr/local/bin/kubectl-warren".as_ref()));
+        assert!(!is_plugin("/warren-broker".as_ref()));
+    }
+
+    #[test]
+    fn pod_is_drained_by_its_uid_and_all_its_addresses() {
+        let pod = serde_json::json!({
+            "metadata": {"uid": "u"},
+            "status": {"podIP": "10.0.0.7", "podIPs": [{"ip": "10.0.0.7"}, {"ip": "fd00::7"}]},
+        });
+        assert!(clients(&pod).eq(["u", "10.0.0.7", "fd00::7"]));
+    }
+
+    #[test]
+    fn address_is_in_the_first_line_of_port_forward() {
+        let line = "Forwarding from 127.0.0.1:40513 -> 15672";
+        assert_eq!(forwarded_address(line), Some("127.0.0.1:40513"));
+        assert_eq!(forwarded_address("error: no such pod"), None);
+    }
+}

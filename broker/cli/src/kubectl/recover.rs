@@ -1,0 +1,256 @@
+//! `kubectl warren recover`: continues with the remaining volume after most are lost.
+//!
+//! The command changes the cluster in one step, `cluster recover` in one pod. So an interruption leaves nothing to clean up.
+
+use std::io::{self, Read};
+use std::process::{ExitCode, Stdio};
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, ensure};
+use clap::Args;
+use serde_json::json;
+use warren_config::CONTAINER_DATA_DIR;
+use warren_contract::survey::{Diagnosis, ListedNode, LogState, Survey};
+
+use super::{Kubectl, MISSING, exit_code};
+use crate::error::{CONFLICT, CommandError, NOT_REACHABLE};
+use crate::output::table;
+use crate::stdout;
+
+/// Time for the answer of a pod. `kubectl exec` can wait much longer for a lost node.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+
+const WHAT: &str = "the cluster is not recovered";
+
+#[derive(Debug, Args)]
+pub(super) struct Recover {
+    /// Name of the MessageQueue.
+    name: String,
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    yes: bool,
+    /// Give up the volumes of pods that do not answer, for example after the loss of a zone.
+    #[arg(long)]
+    force: bool,
+}
+
+impl Recover {
+    pub(super) fn run(&self, kubectl: &Kubectl) -> anyhow::Result<ExitCode> {
+        kubectl.with_object(("statefulset", &self.name), |set| {
+            let replicas = set["spec"]["replicas"].as_u64().unwrap_or_default();
+            let survey = self.survey(kubectl, replicas)?;
+            let rows: Vec<_> = survey
+                .nodes
+                .iter()
+                .map(|node| json!({"pod": pod_of(node), "state": node.describe()}))
+                .collect();
+            stdout::print(table(&["pod", "state"], &rows).as_bytes())?;
+            let pod = pod_of(choose(&survey, self.force)?);
+            self.confirm(pod)?;
+            self.recover(kubectl, pod, &survey)
+        })
+    }
+
+    /// Asks each pod for its survey. A pod that the others do not reach may have a leader, or the newest log.
+    fn survey(&self, kubectl: &Kubectl, replicas: u64) -> anyhow::Result<Survey> {
+        if replicas < 2 {
+            let why = format!("{} has {replicas} broker pods", self.name);
+            let hint = "set spec.replicas to the number of brokers that the cluster had";
+            return Err(CommandError::new(WHAT, CONFLICT, why, hint).into());
+        }
+        let answers: Vec<_> = thread::scope(|scope| {
+            let pods = (0..replicas).map(|ordinal| format!("{}-{ordinal}", self.name));
+            let threads: Vec<_> = pods
+                .map(|pod| scope.spawn(move || inspect(kubectl, &pod).context(pod)))
+                .collect();
+            threads.into_iter().flat_map(|it| it.join()).collect()
+        });
+        let mut surveys = Vec::new();
+        for answer in answers {
+            match answer {
+                Ok(survey) => surveys.push(survey),
+                Err(error) => eprintln!("cannot ask pod {error:#}"),
+            }
+        }
+        if surveys.is_empty() {
+            let hint =
+                "a pod with a remaining volume has to run; see `kubectl describe messagequeue`";
+            return Err(CommandError::new(WHAT, NOT_REACHABLE, "no broker answers", hint).into());
+        }
+        Ok(merge(surveys))
+    }
+
+    fn confirm(&self, pod: &str) -> anyhow::Result<()> {
+        let warning = format!(
+            "\nThe cluster will continue with the volume of {pod} alone. Confirmed messages that only the other volumes had are \
+             lost, and acknowledged messages can be delivered again. This cannot be undone.\n"
+        );
+        stdout::print(warning.as_bytes())?;
+        if self.yes {
+            return Ok(());
+        }
+        eprint!("Type yes to continue: ");
+        let mut answer = String::new();
+        io::stdin().read_line(&mut answer)?;
+        if answer.trim() != "yes" {
+            let hint = "answer yes, or add --yes in a script";
+            return Err(CommandError::new(WHAT, 1, "you have not confirmed it", hint).into());
+        }
+        Ok(())
+    }
+
+    /// Recovers in `pod`, and waits until clients can connect.
+    fn recover(&self, kubectl: &Kubectl, pod: &str, survey: &Survey) -> anyhow::Result<ExitCode> {
+        // The broker checks again that the cluster has no leader, because the confirmation can take long.
+        let mut recover = kubectl.exec_in(pod, false);
+        recover.args([
+            "cluster",
+            "recover",
+            "--accept-loss",
+            "--data-dir",
+            CONTAINER_DATA_DIR,
+        ]);
+        if self.force {
+            recover.arg("--force");
+        }
+        let mut wait = kubectl.process();
+        wait.args(["wait", "--for=condition=Ready", "--timeout=10m", "pod", pod]);
+        for mut step in [recover, wait] {
+            let status = step.stdout(Stdio::null()).status().context(MISSING)?;
+            if !status.success() {
+                return Ok(exit_code(status));
+            }
+        }
+        stdout::print(next_steps(survey, pod).as_bytes())?;
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+/// Returns the survey of one pod.
+fn inspect(kubectl: &Kubectl, pod: &str) -> anyhow::Result<Survey> {
+    let mut process = kubectl.exec_in(pod, false);
+    process.args([
+        "cluster",
+        "inspect",
+        "--json",
+        "--data-dir",
+        CONTAINER_DATA_DIR,
+    ]);
+    let mut child = process.stdout(Stdio::piped()).spawn().context(MISSING)?;
+    let mut output = child.stdout.take().context("kubectl has no output")?;
+    let (sender, received) = mpsc::channel();
+    thread::spawn(move || {
+        let mut json = Vec::new();
+        let _ = sender.send(output.read_to_end(&mut json).map(|_| json));
+    });
+    let Ok(json) = received.recv_timeout(ANSWER_TIMEOUT) else {
+        child.kill()?;
+        child.wait()?;
+        return Err(anyhow!("no answer within {} s", ANSWER_TIMEOUT.as_secs()));
+    };
+    // kubectl has explained the problem.
+    ensure!(child.wait()?.success(), "`kubectl exec` has failed");
+    Ok(serde_json::from_slice(&json?)?)
+}
+
+/// Combines the surveys of several pods. An answer replaces silence, and a leader replaces any other answer.
+fn merge(surveys: Vec<Survey>) -> Survey {
+    let mut nodes: Vec<ListedNode> = Vec::new();
+    for new in surveys.into_iter().flat_map(|survey| survey.nodes) {
+        let has_leader = new.state.as_ref().is_some_and(|state| state.has_leader);
+        match nodes.iter_mut().find(|known| known.address == new.address) {
+            Some(known) if known.state.is_none() || has_leader => *known = new,
+            Some(_) => {}
+            None => nodes.push(new),
+        }
+    }
+    Survey { nodes }
+}
+
+/// Returns the node that continues the cluster.
+fn choose(survey: &Survey, force: bool) -> Result<&ListedNode, CommandError> {
+    let refusal = |why: &str, hint: &str| CommandError::new(WHAT, CONFLICT, why, hint);
+    match survey.diagnosis() {
+        Diagnosis::HasLeader => Err(refusal(
+            "it has a leader",
+            "no recovery is needed; `kubectl warren members` shows the state of the brokers",
+        )),
+        Diagnosis::MayElect if !force => Err(refusal(
+            "it may still elect a leader and keep all messages",
+            "start the pods that do not answer. If their volumes are lost for good, add --force",
+        )),
+        _ => survey.best_survivor().ok_or_else(|| {
+            refusal(
+                "no pod that answers has a whole log",
+                "if all volumes are lost, restore a backup to a new MessageQueue; see docs/backup.md",
+            )
+        }),
+    }
+}
+
+/// Describes the result, and the volumes that the user has to delete.
+fn next_steps(survey: &Survey, survivor: &str) -> String {
+    let mut text =
+        format!("\n{survivor} serves clients again. Pods with empty volumes copy its messages.\n");
+    for node in &survey.nodes {
+        // A node without a member file joins like an empty one.
+        let joins = node.state.as_ref().is_some_and(|state| {
+            matches!(state.log, LogState::Empty | LogState::WithoutMemberFile(_))
+        });
+        let pod = pod_of(node);
+        if !joins && pod != survivor {
+            text += &format!(
+                "{pod} cannot join with its old volume. Replace it in the same namespace:\n  kubectl delete pvc data-{pod} \
+                 --wait=false && kubectl delete pod {pod}\n"
+            );
+        }
+    }
+    text
+}
+
+/// Returns `orders-2` for `orders-2.orders-nodes.shop.svc:5680`.
+fn pod_of(node: &ListedNode) -> &str {
+    node.address.split('.').next().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    /// The answer of a voter whose log ends with record `index`.
+    fn voter(node: u64, index: u64, has_leader: bool) -> Value {
+        let log = json!({"open": {"term": 1, "index": index}});
+        json!({"node": node, "generation": 0, "has_leader": has_leader, "can_vouch": true, "voters": [0, 1, 2], "log": log})
+    }
+
+    fn survey(states: [Value; 3]) -> Survey {
+        let node = |(ordinal, state)| json!({"address": format!("orders-{ordinal}.orders-nodes:5680"), "state": state});
+        let nodes: Vec<_> = states.into_iter().enumerate().map(node).collect();
+        serde_json::from_value(json!({ "nodes": nodes })).unwrap()
+    }
+
+    #[test]
+    fn silent_pods_are_given_up_only_by_force() {
+        let survey = survey([Value::Null, voter(1, 7, false), Value::Null]);
+        let refusal = choose(&survey, false).unwrap_err().to_string();
+        assert!(refusal.contains("--force"), "{refusal}");
+        assert_eq!(pod_of(choose(&survey, true).unwrap()), "orders-1");
+        let steps = next_steps(&survey, "orders-1");
+        assert!(steps.contains("data-orders-0") && steps.contains("data-orders-2"));
+        assert!(!steps.contains("data-orders-1"), "{steps}");
+    }
+
+    #[test]
+    fn leader_behind_a_partition_prevents_a_forced_recovery() {
+        let merged = merge(vec![
+            survey([voter(0, 7, false), Value::Null, Value::Null]),
+            survey([Value::Null, voter(1, 9, true), voter(2, 9, true)]),
+        ]);
+        let refusal = choose(&merged, true).unwrap_err().to_string();
+        assert!(refusal.contains("has a leader"), "{refusal}");
+    }
+}

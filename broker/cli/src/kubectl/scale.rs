@@ -1,0 +1,67 @@
+//! `kubectl warren explain-scale`: the consumers that the operator scales.
+
+use serde_json::Value;
+use warren_contract::scaling::explanation;
+
+use crate::output::{escape_control_characters, table};
+
+/// Describes the consumers in the status of a MessageQueue.
+pub(super) fn describe(queue: &Value) -> String {
+    let Some(consumers) = queue["status"]["consumers"].as_array() else {
+        return "the operator scales no consumers: spec.consumers is empty\n".to_owned();
+    };
+    let columns = [
+        "name",
+        "currentReplicas",
+        "wantedReplicas",
+        "reason",
+        "messagesReady",
+        "messagesUnacked",
+        "oldestMessageAgeSeconds",
+        "arrivalsPerSecond",
+        "completionsPerSecond",
+        "messagesPerSecondAndPod",
+    ];
+    let mut text = table(&columns, consumers);
+    for consumer in consumers {
+        let (name, reason) = (consumer["name"].as_str(), consumer["reason"].as_str());
+        let message = consumer["message"]
+            .as_str()
+            .or_else(|| explanation(reason?));
+        let warnings = consumer["warnings"].as_array().into_iter().flatten();
+        let warnings = warnings.filter_map(|warning| warning["message"].as_str());
+        for message in message.into_iter().chain(warnings) {
+            let name = name.unwrap_or_default();
+            text += &format!("{name}: {}\n", escape_control_characters(message));
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_consumer_has_its_figures_and_a_sentence() {
+        let consumers = json!([
+            {"name": "mail", "currentReplicas": 2, "wantedReplicas": 5, "reason": "Backlog", "messagesReady": 900},
+            {"name": "pdf", "currentReplicas": 1, "wantedReplicas": 1, "reason": "TargetMissing", "message": "create it",
+                "warnings": [{"reason": "GracePeriodTooShort", "message": "raise it"}]},
+        ]);
+        let text = describe(&json!({"status": {"consumers": consumers}}));
+        let lines: Vec<_> = text.lines().collect();
+        assert!(
+            lines[1].starts_with("mail  2                5               Backlog        900"),
+            "{text}"
+        );
+        assert_eq!(
+            lines[3],
+            "mail: this many pods complete the backlog within drainWithin"
+        );
+        assert_eq!(lines[4..], ["pdf: create it", "pdf: raise it"]);
+        assert!(describe(&json!({})).contains("spec.consumers is empty"));
+    }
+}

@@ -1,0 +1,215 @@
+//! Commands of a team for its virtual host in a shared broker. They need rights in the team's namespace only.
+//!
+//! The command runs on this machine, with a token of a ServiceAccount that Kubernetes issues to the user. It reaches the
+//! broker through a forwarded port of a relay pod in the team's namespace. That pod has no credentials.
+
+use std::io::Write;
+use std::os::unix::process::CommandExt;
+use std::process::{Command as Process, ExitCode, Stdio};
+
+use anyhow::{Context, bail, ensure};
+use serde_json::{Value, json};
+
+use super::{Forward, Kubectl, MISSING, exit_code};
+use crate::commands::relay::RELAY_PORT;
+use crate::management_client::TOKEN_VARIABLE;
+
+/// The commands that concern one virtual host, and whether they name a queue in it.
+const COMMANDS: [(&str, bool); 6] = [
+    ("doctor", false),
+    ("queues", false),
+    ("peek", true),
+    ("publish", true),
+    ("replay", true),
+    ("move", true),
+];
+
+/// Annotation of the ConfigMap with the CA, in which the operator names the image of the broker.
+const IMAGE_ANNOTATION: &str = "warrenmq.dev/broker-image";
+
+/// A MessageQueue of another namespace, which the user names as `NAME.NAMESPACE`.
+pub(super) struct SharedBroker<'a> {
+    kubectl: &'a Kubectl,
+    name: &'a str,
+    namespace: &'a str,
+}
+
+/// An open way to the management API.
+pub(super) struct TeamSession {
+    pub(super) forward: Forward,
+    pub(super) token: String,
+    vhost: String,
+}
+
+impl<'a> SharedBroker<'a> {
+    /// Returns `None` for the name of a MessageQueue in the user's namespace.
+    pub(super) fn named(kubectl: &'a Kubectl, name: &'a str) -> Option<Self> {
+        let (name, namespace) = name.split_once('.')?;
+        Some(Self {
+            kubectl,
+            name,
+            namespace,
+        })
+    }
+
+    /// Runs a command of `warren-broker` in the virtual host of the team.
+    pub(super) fn run(&self, command: &[&str], arguments: &[String]) -> anyhow::Result<ExitCode> {
+        let Some((command, names_queue)) = COMMANDS.iter().find(|(name, _)| command == [*name])
+        else {
+            bail!(
+                "this command concerns the whole broker; an administrator can run it with `{} --namespace {}`",
+                self.name,
+                self.namespace
+            );
+        };
+        let session = self.open()?;
+        let mut process = Process::new(std::env::current_exe()?);
+        process.arg0("warren-broker").arg(command).args(arguments);
+        process.arg(format!("--url=http://{}", session.forward.address));
+        if *names_queue {
+            process.arg(format!("--vhost={}", session.vhost));
+        }
+        let status = process.env(TOKEN_VARIABLE, &session.token).status()?;
+        Ok(exit_code(status))
+    }
+
+    /// Gets a token, and forwards a port to the management API.
+    pub(super) fn open(&self) -> anyhow::Result<TeamSession> {
+        let accesses = self.get(&["queueaccesses.warrenmq.dev"])?;
+        let access = self.management_access(&accesses)?;
+        let account = text(&access["spec"]["serviceAccount"]);
+        let audience = format!("--audience={}", self.host());
+        let token = self.output(&["create", "token", account, &audience, "--duration=1h"])?;
+        let pod = self.start_relay(access)?;
+        Ok(TeamSession {
+            forward: self.kubectl.forward(&pod, RELAY_PORT)?,
+            token: token.trim().to_owned(),
+            vhost: text(&access["metadata"]["namespace"]).to_owned(),
+        })
+    }
+
+    /// Returns the QueueAccess with `management`. If there are several, one with `declare` is preferred, because the others
+    /// may only look.
+    fn management_access<'v>(&self, accesses: &'v Value) -> anyhow::Result<&'v Value> {
+        let broker = json!({"name": self.name, "namespace": self.namespace});
+        let all = accesses["items"].as_array().into_iter().flatten();
+        all.filter(|access| access["spec"]["messageQueue"] == broker && access["spec"]["management"] == true)
+            .min_by_key(|access| access["spec"]["declare"].is_null())
+            .with_context(|| {
+                format!(
+                    "no QueueAccess of this namespace has `management: true` for the MessageQueue {} in {}; see docs/kubernetes/teams.md",
+                    self.name, self.namespace
+                )
+            })
+    }
+
+    /// Starts the relay pod unless it runs, and returns its name for kubectl.
+    fn start_relay(&self, access: &Value) -> anyhow::Result<String> {
+        let qualified = self.qualified_name();
+        let pod = format!("pod/warren-relay.{qualified}");
+        let found = self.get(&[&pod, "--ignore-not-found"])?;
+        let is_usable = matches!(text(&found["status"]["phase"]), "Pending" | "Running")
+            && found["metadata"]["deletionTimestamp"].is_null();
+        if !is_usable {
+            let config_map = self.get(&[&format!("configmap/{qualified}-ca")])?;
+            let image = text(&config_map["metadata"]["annotations"][IMAGE_ANNOTATION]);
+            eprintln!("starting {pod}, which ends after ten idle minutes");
+            self.output(&["delete", &pod, "--ignore-not-found"])?;
+            self.create(&self.relay_pod(image, access))?;
+        }
+        self.output(&["wait", "--for=condition=Ready", "--timeout=120s", &pod])?;
+        Ok(pod)
+    }
+
+    fn relay_pod(&self, image: &str, access: &Value) -> Value {
+        let qualified = self.qualified_name();
+        // The Service for clients has no port for the management API.
+        let nodes = format!("{}-nodes.{}.svc", self.name, self.namespace);
+        let resources = json!({"cpu": "100m", "memory": "64Mi"});
+        json!({
+            "apiVersion": "v1",
+            "kind": "Pod",
+            "metadata": {
+                "name": format!("warren-relay.{qualified}"),
+                // The NetworkPolicy of the broker admits pods with this label.
+                "labels": {"warrenmq.dev/relay": self.name},
+                "ownerReferences": [{
+                    "apiVersion": access["apiVersion"],
+                    "kind": "QueueAccess",
+                    "name": access["metadata"]["name"],
+                    "uid": access["metadata"]["uid"],
+                }],
+            },
+            "spec": {
+                "restartPolicy": "Never",
+                "automountServiceAccountToken": false,
+                // The account brings its image pull Secrets.
+                "serviceAccountName": access["spec"]["serviceAccount"],
+                "containers": [{
+                    "name": "relay",
+                    "image": image,
+                    "command": ["/warren-broker", "relay", "--address", nodes, "--host", self.host(), "--ca", "/run/warren/ca.crt"],
+                    "resources": {"requests": resources, "limits": resources},
+                    "volumeMounts": [{"name": "ca", "mountPath": "/run/warren", "readOnly": true}],
+                    "securityContext": {
+                        "runAsNonRoot": true,
+                        "allowPrivilegeEscalation": false,
+                        "readOnlyRootFilesystem": true,
+                        "capabilities": {"drop": ["ALL"]},
+                        "seccompProfile": {"type": "RuntimeDefault"},
+                    },
+                }],
+                "volumes": [{"name": "ca", "configMap": {"name": format!("{qualified}-ca")}}],
+            },
+        })
+    }
+
+    fn qualified_name(&self) -> String {
+        format!("{}.{}", self.name, self.namespace)
+    }
+
+    fn host(&self) -> String {
+        format!("{}.svc", self.qualified_name())
+    }
+
+    /// Returns the result of `kubectl get`, which is null without an object.
+    fn get(&self, arguments: &[&str]) -> anyhow::Result<Value> {
+        let output = self.output(&[&["get", "--output=json"], arguments].concat())?;
+        Ok(serde_json::from_str(&output).unwrap_or_default())
+    }
+
+    /// Runs kubectl, which explains its own errors, and returns its output.
+    fn output(&self, arguments: &[&str]) -> anyhow::Result<String> {
+        let mut process = self.kubectl.process();
+        let output = process
+            .args(arguments)
+            .stderr(Stdio::inherit())
+            .output()
+            .context(MISSING)?;
+        ensure!(
+            output.status.success(),
+            "`kubectl {}` has failed",
+            arguments.join(" ")
+        );
+        Ok(String::from_utf8(output.stdout)?)
+    }
+
+    fn create(&self, object: &Value) -> anyhow::Result<()> {
+        let mut process = self.kubectl.process();
+        process.args(["apply", "--server-side", "--filename=-"]);
+        let mut child = process
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .spawn()
+            .context(MISSING)?;
+        let mut input = child.stdin.take().context("kubectl has no input")?;
+        input.write_all(object.to_string().as_bytes())?;
+        drop(input);
+        ensure!(child.wait()?.success(), "the relay pod cannot be created");
+        Ok(())
+    }
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}

@@ -1,0 +1,377 @@
+//! A client for the management API of a running node, with errors that name a remedy.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use clap::Args;
+use http_body_util::Full;
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
+use hyper::{Method, Request, Response, StatusCode, Uri};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::Value;
+use warren_platform::https_client::{Authorities, HttpsClient, HttpsError, PlainHttp};
+
+use crate::data_folder::DataFolder;
+use crate::error::{self, CommandError};
+
+/// The maximum size of a response in bytes.
+const RESPONSE_BYTES: usize = 256 << 20;
+
+const DEFAULT_URL: &str = "http://127.0.0.1:15672";
+
+/// The variable with a bearer token. It applies to `--url` without `--user`.
+pub(crate) const TOKEN_VARIABLE: &str = "WARREN_TOKEN";
+
+/// The flags for the management API.
+///
+/// Without a URL and a user, the command uses the token in the data directory of the node on this host.
+#[derive(Debug, Args)]
+pub struct ManagementClient {
+    /// URL of the management API. Default: the node on this host.
+    // A text, because clap prints values that it cannot parse, and this one may contain a password.
+    #[arg(long, value_name = "URL", help_heading = "Connection")]
+    url: Option<String>,
+    /// User name. Default: none for the node on this host if you can read its data directory, otherwise guest.
+    #[arg(long, value_name = "NAME", help_heading = "Connection")]
+    user: Option<String>,
+    /// File with the user's password; - is standard input. Default: the password `guest`.
+    #[arg(long, value_name = "FILE", help_heading = "Connection")]
+    password_file: Option<PathBuf>,
+    /// Password of `rabbitmqadmin`.
+    #[arg(skip)]
+    password: Option<String>,
+    /// PEM file with the CAs for the server; required for https.
+    #[arg(long, value_name = "FILE", help_heading = "Connection")]
+    ca: Option<PathBuf>,
+    /// Seconds to wait for a response.
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        default_value_t = 30,
+        help_heading = "Connection"
+    )]
+    timeout: u64,
+    #[command(flatten, next_help_heading = "Connection")]
+    data_folder: DataFolder,
+}
+
+/// The user tags that permit most requests.
+pub(crate) const MANAGEMENT: &str = "management, monitoring or administrator";
+
+/// A request to the management API.
+pub(crate) struct Call<'a> {
+    /// The error message if the request fails, such as "the queues cannot be listed".
+    pub(crate) purpose: &'a str,
+    pub(crate) method: Method,
+    pub(crate) path: &'a str,
+    pub(crate) body: Bytes,
+    /// The user tags that permit the request.
+    pub(crate) tags: &'a str,
+    /// The reason that the client of a closed connection receives.
+    pub(crate) reason: &'a str,
+}
+
+impl<'a> Call<'a> {
+    pub(crate) fn get(purpose: &'a str, path: &'a str, tags: &'a str) -> Self {
+        Self {
+            purpose,
+            method: Method::GET,
+            path,
+            body: Bytes::new(),
+            tags,
+            reason: "",
+        }
+    }
+
+    /// A request that sends `body`.
+    pub(crate) fn post(purpose: &'a str, path: &'a str, body: &Value) -> Self {
+        Self {
+            method: Method::POST,
+            body: body.to_string().into(),
+            ..Self::get(purpose, path, MANAGEMENT)
+        }
+    }
+
+    pub(crate) fn error(
+        &self,
+        code: u8,
+        reason: impl std::fmt::Display,
+        hint: &str,
+    ) -> CommandError {
+        CommandError::new(self.purpose, code, reason, hint)
+    }
+}
+
+/// Returns a name as a segment of a path.
+pub(crate) fn encode(name: &str) -> String {
+    utf8_percent_encode(name, NON_ALPHANUMERIC).to_string()
+}
+
+/// Returns the body as JSON, or `null` if it is invalid.
+pub(crate) fn json(response: &Response<Bytes>) -> Value {
+    serde_json::from_slice(response.body()).unwrap_or_default()
+}
+
+impl ManagementClient {
+    /// Returns a client for the node on this host. `timeout`: seconds to wait for a response.
+    pub(crate) fn of_this_host(timeout: u64) -> Self {
+        Self {
+            url: None,
+            user: None,
+            password_file: None,
+            password: None,
+            ca: None,
+            timeout,
+            data_folder: DataFolder::from_settings(),
+        }
+    }
+
+    /// Returns the client for another server.
+    pub(crate) fn of_server(
+        self,
+        url: String,
+        user: &str,
+        password: &str,
+        ca: Option<&Path>,
+    ) -> Self {
+        Self {
+            url: Some(url),
+            user: Some(user.to_owned()),
+            password: Some(password.to_owned()),
+            ca: ca.map(Path::to_owned),
+            ..self
+        }
+    }
+
+    /// Makes a request as another user, and returns whether the user can log in with this password.
+    pub(crate) fn authenticate(
+        &self,
+        call: &Call<'_>,
+        user: &str,
+        password: &str,
+    ) -> Result<bool, CommandError> {
+        let server = Server {
+            authorization: basic(user, password),
+            ..self.server(call)?
+        };
+        let response = self.send_to(&server, call)?;
+        match response.status() {
+            StatusCode::UNAUTHORIZED => Ok(false),
+            status if status.is_success() => Ok(true),
+            _ => Err(server.refusal(call, &response)),
+        }
+    }
+
+    /// Makes a request, and returns an error unless it succeeds.
+    pub(crate) fn call(&self, call: &Call<'_>) -> Result<Response<Bytes>, CommandError> {
+        let server = self.server(call)?;
+        let response = self.send_to(&server, call)?;
+        if response.status().is_success() {
+            Ok(response)
+        } else {
+            Err(server.refusal(call, &response))
+        }
+    }
+
+    /// Makes a request and returns the response with any status.
+    pub(crate) fn send(&self, call: &Call<'_>) -> Result<Response<Bytes>, CommandError> {
+        self.send_to(&self.server(call)?, call)
+    }
+
+    /// Returns the URL and the credentials: those of the flags, or the token of the node on this host.
+    fn server(&self, call: &Call<'_>) -> Result<Server, CommandError> {
+        if let (Some(url), None, Ok(token)) = (&self.url, &self.user, std::env::var(TOKEN_VARIABLE))
+        {
+            return Ok(Server {
+                url: parse_url(call, url)?,
+                authorization: format!("Bearer {token}"),
+            });
+        }
+        let has_flags = self.url.is_some() || self.user.is_some() || self.password_file.is_some();
+        let access = if has_flags {
+            None
+        } else {
+            self.data_folder.local_access().map_err(|error| {
+                let hint = "correct the settings, or name the node with --url";
+                call.error(2, error, hint)
+            })?
+        };
+        if let Some(access) = access {
+            return Ok(Server {
+                url: parse_url(call, &access.url)?,
+                authorization: format!("Bearer {}", access.token),
+            });
+        }
+        if let (false, Some(folder)) = (has_flags, self.data_folder.named()) {
+            let reason = format!("no running node is accessible in {}", folder.display());
+            let hint = "start the node, run the command as the node's user or root, or use --url and --user";
+            return Err(call.error(error::NOT_REACHABLE, reason, hint));
+        }
+        let user = self.user.as_deref().unwrap_or("guest");
+        let password = self.password(call)?;
+        let url = self.url.as_deref().unwrap_or(DEFAULT_URL);
+        Ok(Server {
+            url: parse_url(call, url)?,
+            authorization: basic(user, &password),
+        })
+    }
+
+    fn send_to(&self, server: &Server, call: &Call<'_>) -> Result<Response<Bytes>, CommandError> {
+        let client = self.https_client(server, call)?;
+        let mut request = Request::builder()
+            .method(call.method.clone())
+            .header(CONTENT_TYPE, "application/json")
+            .header(AUTHORIZATION, &server.authorization);
+        if !call.reason.is_empty() {
+            request = request.header("x-reason", call.reason.as_bytes());
+        }
+        let request = request
+            .body(Full::new(call.body.clone()))
+            .map_err(|error| url_error(call, &error.to_string()))?;
+        let url = server.url_of(call)?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(|error| call.error(1, error, "check the limits of this process"))?;
+        runtime
+            .block_on(client.send(&url, request))
+            .map_err(|error| self.explain(server, call, error))
+    }
+
+    fn https_client(&self, server: &Server, call: &Call<'_>) -> Result<HttpsClient, CommandError> {
+        let authorities = match (server.url.scheme_str(), &self.ca) {
+            (Some("http"), _) => Authorities::System,
+            (Some("https"), Some(ca)) => Authorities::File(ca.clone()),
+            (Some("https"), None) => {
+                let why = "https requires --ca, a file with the CAs for the server";
+                return Err(url_error(call, why));
+            }
+            _ => return Err(url_error(call, "--url is neither http nor https")),
+        };
+        Ok(HttpsClient {
+            authorities,
+            plain_http: PlainHttp::Allowed,
+            timeout: Duration::from_secs(self.timeout),
+            max_response_bytes: RESPONSE_BYTES,
+        })
+    }
+
+    fn password(&self, call: &Call<'_>) -> Result<String, CommandError> {
+        if let Some(password) = &self.password {
+            return Ok(password.clone());
+        }
+        let Some(file) = &self.password_file else {
+            return Ok("guest".to_owned());
+        };
+        let bytes = error::read(call.purpose, file, "only the password")?;
+        let text = String::from_utf8(bytes).map_err(|_| {
+            call.error(
+                2,
+                "the password is not UTF-8",
+                "name a file with the password in UTF-8",
+            )
+        })?;
+        Ok(text.trim_end_matches(['\n', '\r']).to_owned())
+    }
+
+    fn explain(&self, server: &Server, call: &Call<'_>, error: HttpsError) -> CommandError {
+        let hint = match error {
+            HttpsError::Timeout(_) => {
+                let why = format!("no response from {} within {} s", server.url, self.timeout);
+                let hint = "the node may still carry out the request; increase --timeout";
+                return call.error(7, why, hint);
+            }
+            HttpsError::Authorities { .. } => {
+                let hint = "name a PEM file with the CA that signed the server's certificate";
+                return call.error(2, error, hint);
+            }
+            HttpsError::Handshake(_) => {
+                "check --ca and the host in --url, and use http:// if the port has no TLS"
+            }
+            _ => {
+                "check that the node runs and that --url is its management API; use https:// if the port has TLS"
+            }
+        };
+        let reason = error::with_causes(&error.into());
+        let why = format!("{} cannot be reached: {reason}", server.url);
+        call.error(error::NOT_REACHABLE, why, hint)
+    }
+}
+
+/// A management API with the credentials for it.
+struct Server {
+    url: Uri,
+    /// The header `Authorization`.
+    authorization: String,
+}
+
+impl Server {
+    /// Returns the URL of a path. The default ports are those of RabbitMQ.
+    fn url_of(&self, call: &Call<'_>) -> Result<String, CommandError> {
+        let host = self.url.host().filter(|host| !host.is_empty());
+        let host = host.ok_or_else(|| url_error(call, "--url contains no host"))?;
+        let scheme = self.url.scheme_str().unwrap_or("http");
+        let default = if scheme == "https" { 15671 } else { 15672 };
+        let port = self.url.port_u16().unwrap_or(default);
+        Ok(format!("{scheme}://{host}:{port}{}", call.path))
+    }
+
+    fn refusal(&self, call: &Call<'_>, response: &Response<Bytes>) -> CommandError {
+        let json = json(response);
+        let status = response.status();
+        let mut why = format!("the node at {} responds with {status}", self.url);
+        if let Some(reason) = json["reason"].as_str()
+            && !why.ends_with(reason)
+        {
+            why.push_str(": ");
+            why.push_str(reason);
+        }
+        match status {
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
+                let hint = format!(
+                    "set --user and --password-file of a user with the tag {}",
+                    call.tags
+                );
+                call.error(error::ACCESS_REFUSED, why, &hint)
+            }
+            StatusCode::NOT_FOUND => call.error(
+                error::NOT_FOUND,
+                why,
+                "check the name and that --url is the management API",
+            ),
+            StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED => {
+                call.error(4, why, "a different object with this name exists")
+            }
+            StatusCode::BAD_REQUEST => call.error(1, why, "correct the input and try again"),
+            status if status.is_server_error() => call.error(1, why, "see the log of the node"),
+            _ => call.error(1, why, "check that --url is the management API"),
+        }
+    }
+}
+
+/// Returns the header `Authorization` for a password.
+fn basic(user: &str, password: &str) -> String {
+    let credentials = format!("{user}:{password}");
+    format!("Basic {}", BASE64_STANDARD.encode(credentials))
+}
+
+/// Parses a URL without printing it, because messages and logs must not contain a password.
+fn parse_url(call: &Call<'_>, text: &str) -> Result<Uri, CommandError> {
+    let url = text.parse::<Uri>();
+    let url = url.map_err(|error| url_error(call, &format!("--url is invalid: {error}")))?;
+    let has_credentials = url
+        .authority()
+        .is_some_and(|authority| authority.as_str().contains('@'));
+    if has_credentials {
+        let why = "--url contains a user name or a password";
+        return Err(call.error(2, why, "use --user and --password-file"));
+    }
+    Ok(url)
+}
+
+fn url_error(call: &Call<'_>, why: &str) -> CommandError {
+    call.error(2, why, "use a URL such as http://127.0.0.1:15672")
+}

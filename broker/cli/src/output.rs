@@ -1,0 +1,177 @@
+//! Output formats, and tables for people.
+
+use clap::{Args, ValueEnum};
+use serde_json::Value;
+
+/// The format of a command's output.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Format {
+    /// Plain text.
+    Text,
+    /// JSON.
+    Json,
+}
+
+/// The flags that select text or JSON.
+#[derive(Debug, Args)]
+pub struct OutputFlags {
+    /// Output format.
+    #[arg(
+        short,
+        long,
+        visible_alias = "format",
+        value_enum,
+        default_value = "text"
+    )]
+    output: Format,
+    /// Print JSON; short for --output json.
+    #[arg(long)]
+    json: bool,
+}
+
+impl OutputFlags {
+    /// Returns the selected format.
+    pub fn format(&self) -> Format {
+        if self.json { Format::Json } else { self.output }
+    }
+}
+
+/// Returns a table with a header and a row for each JSON object. A dot in the name of a column separates the
+/// names of nested fields.
+pub fn table(columns: &[&str], items: &[Value]) -> String {
+    let header = columns.iter().map(|column| (*column).to_owned()).collect();
+    let mut rows: Vec<Vec<String>> = vec![header];
+    for item in items {
+        rows.push(columns.iter().map(|column| cell(item, column)).collect());
+    }
+    let mut widths = vec![0; columns.len()];
+    for row in &rows {
+        for (width, cell) in widths.iter_mut().zip(row) {
+            *width = (*width).max(cell.chars().count());
+        }
+    }
+    let mut text = String::new();
+    for row in &rows {
+        let mut line = String::new();
+        for (width, cell) in widths.iter().zip(row) {
+            line.push_str(&format!("{cell:<width$}  "));
+        }
+        text.push_str(line.trim_end());
+        text.push('\n');
+    }
+    text
+}
+
+/// Returns the columns that no item has. Such a column is probably misspelled.
+pub(crate) fn unknown_columns<'a>(columns: &[&'a str], items: &[Value]) -> Vec<&'a str> {
+    let mut unknown = columns.to_vec();
+    unknown.retain(|column| items.iter().all(|item| field(item, column).is_none()));
+    unknown
+}
+
+/// Returns a number of bytes with a unit, such as `22.6 MiB`.
+pub(crate) fn bytes(number: u64) -> String {
+    const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
+    let Some(last) = number
+        .checked_ilog2()
+        .map_or(0, |bits| bits / 10)
+        .checked_sub(1)
+    else {
+        return format!("{number} B");
+    };
+    let tenths = (u128::from(number) * 10) >> (10 * (last + 1));
+    format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[last as usize])
+}
+
+/// Returns a duration in its two largest units, such as `3d4h`.
+pub(crate) fn duration(seconds: u64) -> String {
+    let (minutes, hours, days) = (seconds / 60, seconds / 3_600, seconds / 86_400);
+    match (days, hours, minutes) {
+        (0, 0, 0) => format!("{seconds}s"),
+        (0, 0, _) => format!("{minutes}m{}s", seconds % 60),
+        (0, _, _) => format!("{hours}h{}m", minutes % 60),
+        _ => format!("{days}d{}h", hours % 24),
+    }
+}
+
+/// Returns a field. A dot in its name separates the names of nested fields.
+pub(crate) fn field<'a>(item: &'a Value, column: &str) -> Option<&'a Value> {
+    // The management API returns a nested field under its whole name if the request names it.
+    if let Some(value) = item.get(column) {
+        return Some(value);
+    }
+    let mut value = item;
+    for name in column.split('.') {
+        value = value.get(name)?;
+    }
+    Some(value)
+}
+
+/// Returns the text of a field. Clients choose many names, so control characters are escaped: they could
+/// forge a row or change the terminal.
+fn cell(item: &Value, column: &str) -> String {
+    match field(item, column) {
+        None | Some(Value::Null) => "-".to_owned(),
+        Some(Value::String(text)) if text.is_empty() => "-".to_owned(),
+        Some(Value::String(text)) => escape_control_characters(text),
+        Some(value) => value.to_string(),
+    }
+}
+
+/// Returns a text that cannot forge a line or change the terminal.
+pub(crate) fn escape_control_characters(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        if character.is_control() {
+            escaped.extend(character.escape_default());
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn table_aligns_columns_and_escapes_control_characters() {
+        let items = [
+            json!({"name": "orders", "messages": 12, "owner": {"name": "app"}}),
+            json!({"name": "a\nb\u{1b}[2J", "messages": null, "owner": {"name": ""}}),
+        ];
+        let expected = "name           messages  owner.name\n\
+                        orders         12        app\n\
+                        a\\nb\\u{1b}[2J  -         -\n";
+        assert_eq!(table(&["name", "messages", "owner.name"], &items), expected);
+    }
+
+    #[test]
+    fn column_that_no_item_has_is_unknown() {
+        let items = [
+            json!({"name": "a", "policy": null}),
+            json!({"node": {"name": "b"}}),
+        ];
+        let columns = ["name", "policy", "node.name", "nme", "node.x"];
+        assert_eq!(unknown_columns(&columns, &items), ["nme", "node.x"]);
+    }
+
+    #[test]
+    fn numbers_have_units() {
+        let sizes = [0, 1_023, 1_024, 23_695_360, 15_165_706_800, u64::MAX].map(bytes);
+        let expected = [
+            "0 B", "1023 B", "1.0 KiB", "22.5 MiB", "14.1 GiB", "15.9 EiB",
+        ];
+        assert_eq!(sizes, expected);
+        let durations = [0, 59, 280, 3_600, 273_600].map(duration);
+        assert_eq!(durations, ["0s", "59s", "4m40s", "1h0m", "3d4h"]);
+    }
+
+    #[test]
+    fn empty_table_has_a_header() {
+        assert_eq!(table(&["name", "messages"], &[]), "name  messages\n");
+    }
+}

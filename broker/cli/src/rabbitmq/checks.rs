@@ -1,0 +1,230 @@
+//! The health checks of `rabbitmq-diagnostics`.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use clap::Subcommand;
+use serde_json::Value;
+use warren_contract::node;
+
+use super::exit_code;
+use super::node::{FAILED, Node, failure, path, print};
+use crate::error::CommandError;
+
+/// Seconds that `await_startup` waits without `--timeout`, as in RabbitMQ.
+const STARTUP_SECONDS: u64 = 300;
+
+/// Time between two attempts to reach a node that starts.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// Time for a connection to a port of the node.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Subcommand)]
+pub(super) enum CheckCommand {
+    /// Check that the node answers.
+    Ping,
+    /// Check that the node serves clients.
+    #[command(name = "check_running", alias = "is_running")]
+    Running,
+    /// Check that no resource alarm is in effect.
+    #[command(name = "check_alarms", visible_alias = "alarms")]
+    Alarms,
+    /// Check that no resource alarm is in effect on this node.
+    #[command(name = "check_local_alarms")]
+    LocalAlarms,
+    /// Connect to all ports of the node.
+    #[command(name = "check_port_connectivity")]
+    PortConnectivity,
+    /// Check that the node listens on a port.
+    #[command(name = "check_port_listener")]
+    PortListener {
+        /// Number of the port.
+        port: u16,
+    },
+    /// Check that the node listens for a protocol.
+    #[command(name = "check_protocol_listener")]
+    ProtocolListener {
+        /// Name of the protocol, such as amqp or http.
+        protocol: String,
+    },
+    /// Check that all virtual hosts run.
+    #[command(name = "check_virtual_hosts")]
+    VirtualHosts,
+    /// Check that the node serves clients and has no alarm.
+    #[command(name = "node_health_check")]
+    NodeHealth,
+    /// Wait until the node answers.
+    #[command(name = "await_startup")]
+    AwaitStartup,
+    /// Wait until the node answers.
+    Wait {
+        /// Has no effect: the command finds the node on this host.
+        #[arg(value_name = "PID_FILE")]
+        _pid_file: Option<String>,
+        /// Has no effect: the command finds the node on this host.
+        #[arg(short = 'P', long = "pid", value_name = "PID")]
+        _pid: Option<String>,
+    },
+}
+
+impl CheckCommand {
+    pub(super) fn run(&self, node: &Node) -> Result<(), CommandError> {
+        match self {
+            Self::Ping => {
+                node.introduce(&format!("Will ping {} ...", node::name()))?;
+                node.get("/api/cluster-name")?;
+                print("Ping succeeded")
+            }
+            Self::Running => Check {
+                question: "Checking if RabbitMQ is running on node NODE ...",
+                path: "is-in-service",
+                answer: "RabbitMQ on node NODE is fully booted and running",
+            }
+            .run(node),
+            Self::Alarms | Self::LocalAlarms => Check {
+                question: "Asking node NODE to report any local resource alarms ...",
+                path: "alarms",
+                answer: "Node NODE reported no alarms, local or clusterwide",
+            }
+            .run(node),
+            Self::VirtualHosts => Check {
+                question: "Checking if all vhosts are running on node NODE ...",
+                path: "virtual-hosts",
+                answer: "Node NODE reported all vhosts as running",
+            }
+            .run(node),
+            Self::PortConnectivity => check_connectivity(node),
+            Self::PortListener { port } => {
+                check_listener(node, "port-listener/{}", "port", &port.to_string())
+            }
+            Self::ProtocolListener { protocol } => {
+                check_listener(node, "protocol-listener/{}", "protocol", protocol)
+            }
+            Self::NodeHealth => {
+                pass(node, "is-in-service")?;
+                pass(node, "alarms")?;
+                print("Health check passed")
+            }
+            Self::AwaitStartup | Self::Wait { .. } => await_startup(node),
+        }
+    }
+}
+
+/// A health check of the management API, with the texts of RabbitMQ. `NODE` stands for the name of the node.
+struct Check {
+    question: &'static str,
+    path: &'static str,
+    answer: &'static str,
+}
+
+impl Check {
+    fn run(&self, node: &Node) -> Result<(), CommandError> {
+        node.introduce(&self.question.replace("NODE", node::name()))?;
+        pass(node, self.path)?;
+        print(&self.answer.replace("NODE", node::name()))
+    }
+}
+
+/// Checks that the node listens on a port or for a protocol.
+fn check_listener(node: &Node, check: &str, kind: &str, value: &str) -> Result<(), CommandError> {
+    let name = node::name();
+    node.introduce(&format!(
+        "Asking node {name} if there's an active listener for {kind} {value} ..."
+    ))?;
+    pass(node, &path(check, &[value]))?;
+    print(&format!(
+        "A listener for {kind} {value} is running on node {name}."
+    ))
+}
+
+/// Returns an error if a health check of the management API fails.
+fn pass(node: &Node, check: &str) -> Result<(), CommandError> {
+    let Some(answer) = node.failed_check(check)? else {
+        return Ok(());
+    };
+    let mut reason = answer["reason"].as_str().unwrap_or("unknown").to_owned();
+    for field in ["missing", "ports", "protocols", "alarms"] {
+        if !answer[field].is_null() {
+            reason += &format!("; {field}: {}", answer[field]);
+        }
+    }
+    let hint = "`rabbitmqctl status` prints ports and alarms";
+    Err(failure(reason, hint))
+}
+
+/// Connects to each port on which the node listens.
+fn check_connectivity(node: &Node) -> Result<(), CommandError> {
+    let name = node::name();
+    node.introduce(&format!(
+        "Testing TCP connections to all active listeners on node {name} ..."
+    ))?;
+    let overview = node.get("/api/overview")?;
+    let mut ports = Vec::new();
+    for listener in overview["listeners"].as_array().into_iter().flatten() {
+        let Some(address) = local_address(listener) else {
+            continue;
+        };
+        print(&format!("Will connect to {address}"))?;
+        if let Err(error) = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT) {
+            let reason = format!("cannot connect to {address}: {error}");
+            return Err(failure(reason, "see the log of the node"));
+        }
+        ports.push(address.port());
+    }
+    ports.sort_unstable();
+    ports.dedup();
+    let ports: Vec<_> = ports.iter().map(u16::to_string).collect();
+    print(&format!(
+        "Successfully connected to ports {} on node {name}",
+        ports.join(", ")
+    ))
+}
+
+/// Returns the address at which this host reaches a port of the node.
+fn local_address(listener: &Value) -> Option<SocketAddr> {
+    let address: IpAddr = listener["ip_address"].as_str()?.parse().ok()?;
+    let port = u16::try_from(listener["port"].as_u64()?).ok()?;
+    let address = match address {
+        // A container may have no IPv6 loopback address, and a port on `[::]` accepts IPv4 clients.
+        address if address.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
+        address => address,
+    };
+    Some(SocketAddr::from((address, port)))
+}
+
+fn await_startup(node: &Node) -> Result<(), CommandError> {
+    let seconds = node.timeout().unwrap_or(STARTUP_SECONDS);
+    let started = Instant::now();
+    while !matches!(node.failed_check("is-in-service"), Ok(None)) {
+        if started.elapsed() >= Duration::from_secs(seconds) {
+            let reason = format!("the node does not serve clients after {seconds} s");
+            let hint = "see the log of the node, or increase --timeout";
+            return Err(CommandError::new(
+                FAILED,
+                exit_code::TEMPORARY,
+                reason,
+                hint,
+            ));
+        }
+        sleep(INTERVAL);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn ports_of_all_addresses_are_reached_on_the_loopback_address() {
+        let address = |ip: &str| local_address(&json!({"ip_address": ip, "port": 5672}));
+        assert_eq!(address("0.0.0.0"), "127.0.0.1:5672".parse().ok());
+        assert_eq!(address("::"), "127.0.0.1:5672".parse().ok());
+        assert_eq!(address("10.0.0.7"), "10.0.0.7:5672".parse().ok());
+        assert_eq!(address("here"), None);
+    }
+}

@@ -1,0 +1,279 @@
+//! RabbitMQ's programs: `rabbitmqctl`, `rabbitmq-diagnostics`, `rabbitmq-plugins` and `rabbitmq-server`.
+//!
+//! They are links to this program, so that health checks and scripts for RabbitMQ's image need no change. The commands
+//! use the management API of the node on this host, and need no password there. Output and exit codes are RabbitMQ's.
+
+mod admin;
+mod checks;
+mod exit_code;
+mod formatter;
+mod listings;
+mod node;
+mod operations;
+mod parameters;
+mod plugins;
+mod queues;
+mod reports;
+mod shell;
+mod unsupported;
+mod users;
+mod vhosts;
+
+use std::ffi::{OsStr, OsString};
+use std::path::Path;
+use std::process::ExitCode;
+
+use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser, Subcommand};
+use warren_contract::node::RABBITMQ_VERSION;
+
+use crate::error::CommandError;
+use node::{Flags, Node};
+
+/// The names of the links that run the commands of [`Control`].
+const CONTROL: [&str; 2] = ["rabbitmqctl", "rabbitmq-diagnostics"];
+
+/// The name of the link that runs the commands of [`plugins::Plugins`].
+const PLUGINS: &str = "rabbitmq-plugins";
+
+/// The name of the link for `warren-broker serve`.
+const SERVER: &str = "rabbitmq-server";
+
+/// The arguments of the shell for `rabbitmq-server -detached`.
+const DETACHED: [&str; 2] = ["-c", "rabbitmq-server &"];
+
+/// The start script of RabbitMQ's image, whose arguments are a program with its own arguments.
+const ENTRYPOINT: &str = "docker-entrypoint.sh";
+
+const EXAMPLES: &str = "\
+Examples:
+  rabbitmq-diagnostics -q ping
+  rabbitmqctl list_queues name messages consumers
+  rabbitmqctl add_user app secret && rabbitmqctl set_permissions app '.*' '.*' '.*'
+
+Exit codes: 0 success, 64 usage, 65 wrong password or unknown queue, 67 unknown user, 69 node not reachable or command refused, \
+70 not supported, 75 timeout, 77 access refused.";
+
+/// The commands of RabbitMQ for the node on this host.
+#[derive(Debug, Parser)]
+#[command(name = CONTROL[0], version = RABBITMQ_VERSION, arg_required_else_help = true, after_help = EXAMPLES)]
+struct Control {
+    #[command(flatten)]
+    flags: Flags,
+    #[command(subcommand)]
+    command: ControlCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum ControlCommand {
+    #[command(flatten)]
+    Check(checks::CheckCommand),
+    #[command(flatten)]
+    Report(reports::ReportCommand),
+    #[command(flatten)]
+    List(listings::ListCommand),
+    #[command(flatten)]
+    User(users::UserCommand),
+    #[command(flatten)]
+    Vhost(vhosts::VhostCommand),
+    #[command(flatten)]
+    Queue(queues::QueueCommand),
+    #[command(flatten)]
+    Parameter(parameters::ParameterCommand),
+    #[command(flatten)]
+    Operation(operations::OperationCommand),
+    #[command(external_subcommand)]
+    Other(Vec<String>),
+}
+
+/// Returns the arguments behind the name of the program, if a container runs another program than the image's own. As
+/// `command: rabbitmqctl status`, Compose starts `warren-broker rabbitmqctl status`. The shell runs a file named `*.sh`.
+pub fn without_entrypoint(mut arguments: Vec<OsString>) -> Vec<OsString> {
+    let is_program = |name: &str| {
+        [PLUGINS, SERVER, admin::NAME, ENTRYPOINT].contains(&name)
+            || CONTROL.contains(&name)
+            || shell::NAMES.contains(&name)
+    };
+    let starts_program = |arguments: &[OsString]| {
+        let command = arguments.get(1).and_then(|command| file_name(command));
+        // The programs of the image are links. A file with such a name is the user's own script.
+        let is_file = |path: &OsString| Path::new(path).is_file() && !Path::new(path).is_symlink();
+        command
+            .is_some_and(|name| is_program(name) && !(name == ENTRYPOINT && is_file(&arguments[1])))
+    };
+    while starts_program(&arguments) {
+        arguments.remove(0);
+    }
+    let name = |index: usize| arguments.get(index).and_then(|word| file_name(word));
+    let is_entrypoint = matches!(name(0), Some("warren-broker" | ENTRYPOINT));
+    if is_entrypoint && name(1).is_some_and(|name| name.ends_with(".sh")) {
+        arguments[0] = "sh".into();
+    }
+    arguments
+}
+
+/// Returns the arguments of `warren-broker serve` if the program is called `rabbitmq-server`.
+pub fn server_arguments(arguments: &[OsString]) -> Option<Vec<OsString>> {
+    let (program, arguments) = arguments.split_first()?;
+    if file_name(program) != Some(SERVER) {
+        return None;
+    }
+    let command = ["warren-broker", "serve"].map(OsString::from);
+    Some(command.iter().chain(arguments).cloned().collect())
+}
+
+/// Runs the command if the program, which is the first argument, has one of RabbitMQ's names or that of a shell.
+pub fn run(arguments: &[OsString]) -> Option<ExitCode> {
+    let (program, rest) = arguments.split_first()?;
+    let result = match file_name(program)? {
+        PLUGINS => parse::<plugins::Plugins>(arguments).and_then(|plugins| Ok(plugins.run()?)),
+        name if CONTROL.contains(&name) => {
+            parse::<Control>(arguments).and_then(|control| Ok(control.run()?))
+        }
+        admin::NAME => {
+            let arguments: Option<Vec<_>> = rest
+                .iter()
+                .map(|word| word.to_str().map(str::to_owned))
+                .collect();
+            admin::run(&arguments.unwrap_or_default()).map_err(Failure::Command)
+        }
+        name if shell::NAMES.contains(&name) => return Some(ExitCode::from(shell::run(rest))),
+        SERVER if rest == ["-detached"] => {
+            return Some(ExitCode::from(shell::run(&DETACHED.map(OsString::from))));
+        }
+        _ => return None,
+    };
+    let code = match result {
+        Ok(()) => 0,
+        Err(Failure::Usage(error)) => explain_usage(&error),
+        Err(Failure::Command(error)) => {
+            eprintln!("Error: {error}");
+            exit_code::of_command(error.code)
+        }
+    };
+    Some(ExitCode::from(code))
+}
+
+/// The reason why a command did not succeed.
+enum Failure {
+    /// Invalid arguments, or a request for help.
+    Usage(clap::Error),
+    Command(CommandError),
+}
+
+impl From<CommandError> for Failure {
+    fn from(error: CommandError) -> Self {
+        Self::Command(error)
+    }
+}
+
+fn parse<P: Parser>(arguments: &[OsString]) -> Result<P, Failure> {
+    P::try_parse_from(arguments).map_err(Failure::Usage)
+}
+
+/// Prints help or a description of invalid arguments, and returns the exit code.
+fn explain_usage(error: &clap::Error) -> u8 {
+    // The reader of the output may have closed it, as `head` does.
+    error.print().ok();
+    match error.kind() {
+        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => 0,
+        _ => exit_code::USAGE,
+    }
+}
+
+fn file_name(program: &OsStr) -> Option<&str> {
+    Path::new(program).file_name()?.to_str()
+}
+
+impl Control {
+    fn run(self) -> Result<(), CommandError> {
+        let node = Node::new(self.flags)?;
+        match self.command {
+            ControlCommand::Check(command) => command.run(&node),
+            ControlCommand::Report(command) => command.run(&node),
+            ControlCommand::List(command) => command.run(&node),
+            ControlCommand::User(command) => command.run(&node),
+            ControlCommand::Vhost(command) => command.run(&node),
+            ControlCommand::Queue(command) => command.run(&node),
+            ControlCommand::Parameter(command) => command.run(&node),
+            ControlCommand::Operation(command) => command.run(&node),
+            ControlCommand::Other(arguments) => {
+                let name = arguments.first().map_or("", String::as_str);
+                let commands = Self::command();
+                let known = commands.get_subcommands().map(clap::Command::get_name);
+                Err(unsupported::error(name, known))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(line: &str) -> Result<Control, clap::Error> {
+        Control::try_parse_from(line.split(' '))
+    }
+
+    #[test]
+    fn commands_are_valid() {
+        Control::command().debug_assert();
+        plugins::Plugins::command().debug_assert();
+    }
+
+    #[test]
+    fn flags_stand_before_and_after_the_command() {
+        for line in [
+            "rabbitmqctl -q -p shop -t 5 list_queues name messages",
+            "rabbitmqctl list_queues name messages --quiet --vhost=shop --timeout 5",
+            "rabbitmqctl -q list_queues -p shop --formatter json name -t infinity --no-table-headers",
+            "rabbitmqctl -n rabbit@localhost wait --pid 1 --timeout 60",
+            "rabbitmqctl wait /var/lib/rabbitmq/mnesia/rabbit.pid",
+            "rabbitmqctl set_policy ttl ^q {\"max-length\":5} --apply-to queues --priority -1",
+            "rabbitmqctl set_permissions -p / app .* .* .*",
+            "rabbitmq-diagnostics -q check_port_connectivity",
+        ] {
+            assert!(
+                parsed(line).is_ok(),
+                "{line}: {}",
+                parsed(line).unwrap_err()
+            );
+        }
+    }
+
+    #[test]
+    fn invalid_arguments_are_usage_errors() {
+        for line in [
+            "rabbitmqctl set_permissions app .*",
+            "rabbitmqctl list_queues --nonsense",
+            "rabbitmqctl list_queues --formatter xml",
+            "rabbitmqctl -t soon status",
+        ] {
+            let error = parsed(line).expect_err(line);
+            assert_eq!(explain_usage(&error), exit_code::USAGE, "{line}");
+        }
+    }
+
+    #[test]
+    fn rabbitmq_server_is_another_name_for_serve() {
+        let arguments = |line: &str| {
+            let arguments = line.split(' ').map(OsString::from).collect();
+            server_arguments(&without_entrypoint(arguments))
+        };
+        let expected = Some(
+            ["warren-broker", "serve", "--log", "warn"]
+                .map(OsString::from)
+                .into(),
+        );
+        assert_eq!(arguments("/usr/sbin/rabbitmq-server --log warn"), expected);
+        assert_eq!(
+            arguments("/warren-broker rabbitmq-server --log warn"),
+            expected
+        );
+        assert_eq!(
+            arguments("/warren-broker docker-entrypoint.sh rabbitmq-server --log warn"),
+            expected
+        );
+        assert_eq!(arguments("/warren-broker serve"), None);
+    }
+}

@@ -1,0 +1,150 @@
+//! The commands that copy definitions, print settings, and stop the node.
+
+use std::path::{Path, PathBuf};
+
+use clap::Subcommand;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno;
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use serde_json::json;
+use warren_config::{FILE_VARIABLE, Settings, Sources};
+use warren_contract::node;
+
+use super::node::{Node, explain, failure, path};
+use crate::commands::definitions;
+use crate::error::CommandError;
+use crate::stdout;
+
+/// Seconds to wait for the end of the node without `--timeout`. It is longer than the default of
+/// `shutdown.grace_seconds`.
+const STOP_SECONDS: u64 = 60;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum OperationCommand {
+    /// Write virtual hosts, users, permissions, policies, exchanges, queues and bindings to a JSON file.
+    #[command(name = "export_definitions")]
+    ExportDefinitions {
+        /// File; - is standard output.
+        file: PathBuf,
+    },
+    /// Create the objects of a JSON file that do not exist.
+    #[command(name = "import_definitions")]
+    ImportDefinitions {
+        /// File; - is standard input.
+        #[arg(default_value = "-")]
+        file: PathBuf,
+    },
+    /// Print the settings in the variables and the configuration file.
+    Environment,
+    /// Check that the node runs. Warren has no application that starts separately.
+    #[command(name = "start_app")]
+    StartApp,
+    /// Has no effect: all feature flags are enabled.
+    #[command(name = "enable_feature_flag")]
+    EnableFeatureFlag {
+        /// Name of the feature flag, or `all`.
+        name: String,
+    },
+    /// Stop the node, and wait for its end.
+    #[command(alias = "shutdown")]
+    Stop {
+        /// Has no effect: the command finds the node on this host.
+        #[arg(value_name = "PID_FILE")]
+        _pid_file: Option<String>,
+    },
+}
+
+impl OperationCommand {
+    pub(super) fn run(&self, node: &Node) -> Result<(), CommandError> {
+        let name = node::name();
+        match self {
+            Self::ExportDefinitions { file } => export(node, file),
+            Self::ImportDefinitions { file } => {
+                let shown = file.display();
+                node.introduce(&format!("Importing definitions from {shown} ..."))?;
+                let output = definitions::import(&node.client, file).map_err(explain)?;
+                stdout::print(output.as_bytes())
+            }
+            Self::Environment => {
+                node.introduce(&format!("Application environment of node {name} ..."))?;
+                stdout::print(settings()?.as_bytes())
+            }
+            Self::StartApp => {
+                node.introduce(&format!("Starting node {name} ..."))?;
+                node.get("/api/cluster-name").map(drop)
+            }
+            Self::EnableFeatureFlag { name } => match name.as_str() {
+                "all" => node.introduce("Enabling all feature flags ..."),
+                name => {
+                    node.introduce(&format!("Enabling feature flag \"{name}\" ..."))?;
+                    node.put(&path("/api/feature-flags/{}/enable", &[name]), &json!({}))
+                }
+            },
+            Self::Stop { .. } => {
+                node.introduce(&format!("Stopping and halting node {name} ..."))?;
+                stop(node)
+            }
+        }
+    }
+}
+
+fn export(node: &Node, file: &Path) -> Result<(), CommandError> {
+    let document = definitions::export(&node.client).map_err(explain)?;
+    if file.as_os_str() == "-" {
+        return stdout::print(&document);
+    }
+    node.introduce(&format!("Exporting definitions to {} ...", file.display()))?;
+    std::fs::write(file, document).map_err(|error| {
+        let reason = format!("{} cannot be written: {error}", file.display());
+        let hint = "name a file in an existing directory, or - for standard output";
+        failure(reason, hint)
+    })
+}
+
+/// Returns the settings as a configuration file without secrets.
+fn settings() -> Result<String, CommandError> {
+    let sources = Sources {
+        file: std::env::var_os(FILE_VARIABLE).map(PathBuf::from),
+        variables: std::env::vars_os().collect(),
+        flags: Vec::new(),
+    };
+    let invalid = |reason: String| failure(reason, "correct the variables or the file");
+    let settings = Settings::load(&sources).map_err(|error| invalid(error.to_string()))?;
+    settings
+        .show(false)
+        .map_err(|error| invalid(error.to_string()))
+}
+
+/// Sends SIGTERM to the node, and waits for the end of its process.
+fn stop(node: &Node) -> Result<(), CommandError> {
+    let refused =
+        |reason: &str| failure(reason, "stop its container, or send SIGTERM to its process");
+    let nodes = node.get("/api/nodes")?;
+    if nodes.as_array().is_some_and(|nodes| nodes.len() > 1) {
+        // The management API is that of the leader, which can run on another host.
+        return Err(refused("the node belongs to a cluster"));
+    }
+    let process = nodes[0]["os_pid"]
+        .as_str()
+        .and_then(|text| text.parse().ok());
+    let process = process.and_then(Pid::from_raw);
+    let process = process.ok_or_else(|| refused("the number of its process is unknown"))?;
+    let seconds = node.timeout().unwrap_or(STOP_SECONDS);
+    match terminate(process, seconds) {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(refused("the node has not stopped in time")),
+        Err(error) => Err(refused(&error.to_string())),
+    }
+}
+
+/// Sends SIGTERM to a process, and returns whether it ends within this time.
+fn terminate(process: Pid, seconds: u64) -> Result<bool, Errno> {
+    let process = pidfd_open(process, PidfdFlags::empty())?;
+    pidfd_send_signal(&process, Signal::TERM)?;
+    let timeout = Timespec {
+        tv_sec: i64::try_from(seconds).unwrap_or(i64::MAX),
+        tv_nsec: 0,
+    };
+    let mut end = [PollFd::new(&process, PollFlags::IN)];
+    Ok(poll(&mut end, Some(&timeout))? > 0)
+}

@@ -1,0 +1,103 @@
+//! The commands of RabbitMQ that Warren does not have, with a replacement.
+
+use super::exit_code;
+use crate::error::CommandError;
+
+/// Commands with the same replacement.
+const REPLACEMENTS: &[(&[&str], &str)] = &[
+    (
+        &["stop_app"],
+        "Warren has no application apart from its process; `rabbitmqctl stop` ends it",
+    ),
+    (
+        &["reset", "force_reset"],
+        "stop the node and delete its data directory",
+    ),
+    (
+        &[
+            "join_cluster",
+            "forget_cluster_node",
+            "change_cluster_node_type",
+            "rename_cluster_node",
+            "update_cluster_nodes",
+            "force_boot",
+            "await_online_nodes",
+        ],
+        "the settings name the nodes of a cluster, and `warren-broker cluster` changes it; see docs/cluster.md",
+    ),
+    (
+        &[
+            "set_vm_memory_high_watermark",
+            "set_disk_free_limit",
+            "set_log_level",
+            "set_cluster_name",
+        ],
+        "change the settings; see docs/configuration.md",
+    ),
+    (
+        &["federation_status", "restart_federation_link"],
+        "Warren has no federation; a shovel moves messages between brokers",
+    ),
+    (
+        &["trace_on", "trace_off"],
+        "send OpenTelemetry traces; see docs/operations.md",
+    ),
+    (
+        &["rotate_logs", "log_tail", "log_tail_stream", "log_location"],
+        "the node logs to standard error; `docker logs` and `kubectl logs` print it",
+    ),
+    (
+        &["eval", "eval_file", "exec", "remote_shell", "observer"],
+        "Warren does not run Erlang; `warren-broker help` lists its own commands",
+    ),
+    (
+        &["report", "maybe_stuck", "consume_event_stream"],
+        "`warren-broker doctor` finds problems of the node and its queues",
+    ),
+    (
+        &["sync_queue", "cancel_sync_queue"],
+        "all nodes of a cluster have the same queues",
+    ),
+];
+
+/// Returns the error for a command that Warren does not have. `known`: the names of all commands that it has.
+pub(super) fn error<'a>(command: &str, known: impl Iterator<Item = &'a str>) -> CommandError {
+    let replacement = REPLACEMENTS
+        .iter()
+        .find(|(names, _)| names.contains(&command));
+    if let Some((_, replacement)) = replacement {
+        let what = format!("Warren does not have the command '{command}'");
+        let reason = "it does not apply to this broker";
+        return CommandError::new(&what, exit_code::SOFTWARE, reason, replacement);
+    }
+    let similar = known
+        .map(|name| (strsim::jaro_winkler(command, name), name))
+        .max_by(|(one, _), (other, _)| one.total_cmp(other));
+    let hint = match similar {
+        Some((similarity, name)) if similarity > 0.8 => format!("did you mean '{name}'?"),
+        _ => "`rabbitmqctl help` lists all commands".to_owned(),
+    };
+    let reason = format!("Command '{command}' not found");
+    CommandError::new("invalid arguments", exit_code::USAGE, reason, &hint)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_names_a_replacement_or_a_similar_command() {
+        let known = || ["list_queues", "status"].into_iter();
+        let reset = error("reset", known());
+        assert_eq!(reset.code, exit_code::SOFTWARE);
+        assert!(reset.to_string().contains("delete its data directory"));
+        let mistyped = error("list_queue", known());
+        assert_eq!(mistyped.code, exit_code::USAGE);
+        assert!(mistyped.to_string().contains("did you mean 'list_queues'?"));
+        assert!(
+            error("xyz", known())
+                .to_string()
+                .contains("lists all commands")
+        );
+    }
+}

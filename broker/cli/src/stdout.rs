@@ -1,0 +1,24 @@
+//! Standard output of the commands.
+
+use std::io::{self, ErrorKind, Write};
+
+use crate::error::CommandError;
+
+/// Writes the output of a command to standard output. Its reader may close it early, as `head` does.
+///
+/// # Errors
+/// Standard output cannot be written, for example because it is a file on a full disk.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "commands write through this function"
+)]
+pub fn print(bytes: &[u8]) -> Result<(), CommandError> {
+    let mut stdout = io::stdout().lock();
+    match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(CommandError::of_stream(
+            "the output cannot be written to standard output",
+            &error,
+        )),
+        _ => Ok(()),
+    }
+}

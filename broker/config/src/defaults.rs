@@ -1,0 +1,108 @@
+//! The lowest configuration layer: defaults for a program on a host, or for a container.
+
+use std::ffi::{OsStr, OsString};
+
+/// The environment variable that selects the defaults: `host` or `container`.
+///
+/// It is not a setting, because settings depend on it. The container image sets it to `container`.
+pub const DEFAULTS_VARIABLE: &str = "WARREN_DEFAULTS";
+
+/// A set of default values.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Defaults {
+    /// The broker listens on loopback addresses and keeps its data in the working directory.
+    #[default]
+    Host,
+    /// The broker listens on all addresses, keeps its data in the volume of the image, and accepts
+    /// `guest` from other hosts: through a published port, each client has the address of the
+    /// container's gateway.
+    Container,
+}
+
+/// The volume of the container image.
+pub const CONTAINER_DATA_DIR: &str = "/var/lib/warren";
+
+/// Volumes of containers that were written for RabbitMQ's image, and the broker's directory there, beside the data of RabbitMQ.
+const RABBITMQ_VOLUMES: [(&str, &str); 2] = [
+    (
+        "/var/lib/rabbitmq/mnesia",
+        "/var/lib/rabbitmq/mnesia/warren",
+    ),
+    ("/var/lib/rabbitmq", "/var/lib/rabbitmq/warren"),
+];
+
+/// The values of [`Defaults::Container`] beside `data_dir` that differ from [`crate::Config::default`].
+const CONTAINER_VALUES: [(&str, &str); 4] = [
+    ("listeners.amqp", "[::]:5672"),
+    ("listeners.metrics", "[::]:15692"),
+    ("listeners.management", "[::]:15672"),
+    ("authentication.loopback_users", ""),
+];
+
+/// The value of `listeners.amqps` in a container with a section `[tls]`.
+pub(crate) const CONTAINER_AMQPS: &str = "[::]:5671";
+
+impl Defaults {
+    /// Reads [`DEFAULTS_VARIABLE`], or returns the reason why its value is invalid.
+    pub(crate) fn of_environment(variables: &[(OsString, OsString)]) -> Result<Self, String> {
+        let value = variables
+            .iter()
+            .find(|(name, _)| name == DEFAULTS_VARIABLE)
+            .map(|(_, value)| value.as_os_str());
+        match value.map(OsStr::to_str) {
+            None | Some(Some("host")) => Ok(Self::Host),
+            Some(Some("container")) => Ok(Self::Container),
+            Some(_) => Err("must be host or container".to_owned()),
+        }
+    }
+
+    /// Returns the keys and values that differ from the built-in defaults.
+    pub(crate) fn values(self) -> Vec<(&'static str, &'static str)> {
+        if self == Self::Host {
+            return Vec::new();
+        }
+        let mut values = CONTAINER_VALUES.to_vec();
+        let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+        values.push(("data_dir", container_data_dir(&mounts)));
+        values
+    }
+}
+
+/// Returns the data directories that a container can have by default.
+pub fn container_data_dirs() -> impl Iterator<Item = &'static str> {
+    let of_rabbitmq = RABBITMQ_VOLUMES.iter().map(|(_, data_dir)| *data_dir);
+    of_rabbitmq.chain([CONTAINER_DATA_DIR])
+}
+
+/// Returns the data directory for a container with these mounts, in the format of `/proc/self/mountinfo` (man 5 proc).
+fn container_data_dir(mounts: &str) -> &'static str {
+    let is_volume = |path| {
+        mounts
+            .lines()
+            .any(|line| line.split(' ').nth(4) == Some(path))
+    };
+    let volume = RABBITMQ_VOLUMES.iter().find(|(path, _)| is_volume(*path));
+    volume.map_or(CONTAINER_DATA_DIR, |(_, data_dir)| data_dir)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_are_in_the_volume_of_rabbitmqs_image() {
+        let mount = |path| format!("651 640 254:0 /volumes/v/_data {path} rw - ext4 /dev/vda rw\n");
+        for (volume, expected) in [
+            ("/var/lib/warren", "/var/lib/warren"),
+            ("/var/lib/rabbitmq", "/var/lib/rabbitmq/warren"),
+            (
+                "/var/lib/rabbitmq/mnesia",
+                "/var/lib/rabbitmq/mnesia/warren",
+            ),
+            ("/etc/rabbitmq", "/var/lib/warren"),
+        ] {
+            let mounts = mount("/") + &mount("/var/lib/warren") + &mount(volume);
+            assert_eq!(container_data_dir(&mounts), expected, "{volume}");
+        }
+    }
+}

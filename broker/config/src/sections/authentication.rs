@@ -1,0 +1,246 @@
+//! `[authentication]`: token issuers, and users that can only log in from this host.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+use warren_platform::https_client::{PlainHttp, check_url};
+
+use crate::error::InvalidSettings;
+
+/// Token issuers, and users that can only log in from this host.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct AuthenticationConfig {
+    /// Users that can only log in from this host, as in RabbitMQ. The list does not apply to a user that
+    /// `[default_user]` or `WARREN_DEFAULT_USER` names. Default: `guest`.
+    pub loopback_users: Vec<String>,
+    /// Issuers of OAuth 2 or OpenID Connect tokens. Clients send the token as the password, and the broker
+    /// ignores the user name. Default: none.
+    pub issuers: Vec<IssuerConfig>,
+    /// Logins with tokens of Kubernetes ServiceAccounts. Default: none.
+    pub kubernetes: Option<KubernetesConfig>,
+}
+
+impl Default for AuthenticationConfig {
+    fn default() -> Self {
+        Self {
+            loopback_users: vec!["guest".to_owned()],
+            issuers: Vec::new(),
+            kubernetes: None,
+        }
+    }
+}
+
+/// Settings for tokens of Kubernetes ServiceAccounts, which the API server reviews.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct KubernetesConfig {
+    /// The audience of the tokens. Pods request it in a projected volume (`serviceAccountToken`).
+    pub audience: String,
+    /// URL of the API server. Default: `https://kubernetes.default.svc`.
+    #[serde(default = "in_cluster_api_server")]
+    pub api_server: String,
+    /// PEM file with the CA of the API server. Default: the file that Kubernetes mounts.
+    #[serde(default = "in_cluster_ca")]
+    pub ca: PathBuf,
+    /// File with the broker's own token, whose account needs permission to create `tokenreviews`. The
+    /// broker reads it for each request. Default: the file that Kubernetes mounts.
+    #[serde(default = "in_cluster_token")]
+    pub token_file: PathBuf,
+}
+
+/// An issuer of OAuth 2 tokens.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct IssuerConfig {
+    /// The tokens' claim `iss`. Without `jwks_uri`, the document `/.well-known/openid-configuration` of this
+    /// URL contains the address of the keys.
+    pub issuer: String,
+    /// The audience in the tokens' claim `aud`. RabbitMQ calls it `resource_server_id`.
+    pub audience: String,
+    /// URL of the signing keys. Default: from the document of the issuer.
+    pub jwks_uri: Option<String>,
+    /// PEM file with the CAs for the issuer's server. Default: those of the system.
+    pub ca: Option<PathBuf>,
+    /// Accepted signature algorithms. Default: RS256 to RS512, PS256 to PS512, ES256, ES384 and EdDSA.
+    #[serde(default = "all_algorithms")]
+    pub algorithms: Vec<SignatureAlgorithm>,
+    /// Claims with the user's name. The broker uses the first one that the token has. Default: `sub`,
+    /// `client_id`.
+    #[serde(default = "default_username_claims")]
+    pub username_claims: Vec<String>,
+    /// The source of permissions. Default: `scopes`.
+    #[serde(default)]
+    pub rights: RightsFrom,
+    /// More claims with scopes, beside `scope`. A dot separates nested claims. Default: none.
+    #[serde(default)]
+    pub additional_scopes_keys: Vec<String>,
+    /// Prefix of scopes for this broker. Default: the audience and a dot.
+    pub scope_prefix: Option<String>,
+    /// Scopes that stand for other scopes, with their prefix. Default: none.
+    #[serde(default)]
+    pub scope_aliases: BTreeMap<String, Vec<String>>,
+    /// Client of the issuer for the management UI, which then offers a login with this issuer. It needs no secret.
+    /// Default: none.
+    pub client_id: Option<String>,
+    /// Scopes that the management UI requests, separated by spaces. Default: `openid`.
+    #[serde(default = "default_client_scope")]
+    pub client_scope: String,
+    /// Read keys over plain HTTP from loopback addresses, for tests. Default: false.
+    #[serde(default)]
+    pub allow_http_on_loopback: bool,
+}
+
+/// A signature algorithm of RFC 7518 or RFC 8037. The broker does not support shared secrets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+pub enum SignatureAlgorithm {
+    /// RSASSA-PKCS1-v1_5 with SHA-256.
+    RS256,
+    /// RSASSA-PKCS1-v1_5 with SHA-384.
+    RS384,
+    /// RSASSA-PKCS1-v1_5 with SHA-512.
+    RS512,
+    /// RSASSA-PSS with SHA-256.
+    PS256,
+    /// RSASSA-PSS with SHA-384.
+    PS384,
+    /// RSASSA-PSS with SHA-512.
+    PS512,
+    /// ECDSA on P-256 with SHA-256.
+    ES256,
+    /// ECDSA on P-384 with SHA-384.
+    ES384,
+    /// Ed25519.
+    EdDSA,
+}
+
+impl SignatureAlgorithm {
+    /// All supported algorithms.
+    pub const ALL: [Self; 9] = [
+        Self::RS256,
+        Self::RS384,
+        Self::RS512,
+        Self::PS256,
+        Self::PS384,
+        Self::PS512,
+        Self::ES256,
+        Self::ES384,
+        Self::EdDSA,
+    ];
+}
+
+/// The source of a token's permissions.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RightsFrom {
+    /// The token's scopes.
+    #[default]
+    Scopes,
+    /// The user with the token's name. The token replaces the user's password.
+    User,
+}
+
+impl AuthenticationConfig {
+    /// Returns whether an issuer has this name.
+    pub fn has_issuer(&self, name: &str) -> bool {
+        self.issuers.iter().any(|issuer| issuer.issuer == name)
+    }
+
+    pub(super) fn check(&self, invalid: &mut InvalidSettings) {
+        for (index, issuer) in self.issuers.iter().enumerate() {
+            if let Err(text) = issuer.check() {
+                invalid.add(
+                    "authentication.issuers",
+                    format!("the issuer '{}': {text}", issuer.issuer),
+                );
+            }
+            if self.issuers[..index]
+                .iter()
+                .any(|other| other.issuer == issuer.issuer)
+            {
+                let text = format!("the issuer '{}' is configured twice", issuer.issuer);
+                invalid.add("authentication.issuers", text);
+            }
+        }
+        if let Some(kubernetes) = &self.kubernetes {
+            if kubernetes.audience.is_empty() {
+                let text = "must not be empty; name the audience of the tokens, such as \"warren\"";
+                invalid.add("authentication.kubernetes.audience", text);
+            }
+            if let Err(error) = check_url(&kubernetes.api_server, PlainHttp::Forbidden) {
+                invalid.add("authentication.kubernetes.api_server", error.to_string());
+            }
+        }
+    }
+}
+
+impl IssuerConfig {
+    /// Returns whether both issuers have the same keys.
+    pub fn has_keys_of(&self, other: &Self) -> bool {
+        (&self.issuer, &self.jwks_uri, &self.ca) == (&other.issuer, &other.jwks_uri, &other.ca)
+    }
+
+    /// Returns the prefix of scopes for this broker.
+    pub fn prefix(&self) -> String {
+        self.scope_prefix
+            .clone()
+            .unwrap_or_else(|| format!("{}.", self.audience))
+    }
+
+    /// Returns where the broker may fetch the keys without TLS.
+    pub fn plain_http(&self) -> PlainHttp {
+        if self.allow_http_on_loopback {
+            PlainHttp::LoopbackOnly
+        } else {
+            PlainHttp::Forbidden
+        }
+    }
+
+    fn check(&self) -> Result<(), String> {
+        let plain_http = self.plain_http();
+        let addresses = [
+            ("issuer", Some(&self.issuer)),
+            ("jwks_uri", self.jwks_uri.as_ref()),
+        ];
+        for (name, address) in addresses
+            .into_iter()
+            .filter_map(|(name, address)| Some((name, address?)))
+        {
+            check_url(address, plain_http).map_err(|error| format!("{name}: {error}"))?;
+        }
+        let needed = [
+            ("audience", self.audience.is_empty()),
+            ("algorithms", self.algorithms.is_empty()),
+            ("username_claims", self.username_claims.is_empty()),
+        ];
+        match needed.into_iter().find(|(_, is_empty)| *is_empty) {
+            Some((name, _)) => Err(format!("{name} must not be empty")),
+            None => Ok(()),
+        }
+    }
+}
+
+fn all_algorithms() -> Vec<SignatureAlgorithm> {
+    SignatureAlgorithm::ALL.to_vec()
+}
+
+fn default_username_claims() -> Vec<String> {
+    ["sub", "client_id"].map(String::from).to_vec()
+}
+
+fn default_client_scope() -> String {
+    "openid".into()
+}
+
+fn in_cluster_api_server() -> String {
+    "https://kubernetes.default.svc".into()
+}
+
+fn in_cluster_ca() -> PathBuf {
+    "/var/run/secrets/kubernetes.io/serviceaccount/ca.crt".into()
+}
+
+fn in_cluster_token() -> PathBuf {
+    "/var/run/secrets/kubernetes.io/serviceaccount/token".into()
+}

@@ -1,0 +1,183 @@
+//! The default user and virtual host from environment variables, as for RabbitMQ's container image.
+
+use std::ffi::OsString;
+use std::fmt;
+
+use zeroize::Zeroizing;
+
+use crate::defaults::Defaults;
+use crate::error::InvalidSettings;
+use crate::origin::Origin;
+
+const WARREN_PREFIX: &str = "WARREN_DEFAULT_";
+
+/// The variables of the default user and virtual host.
+pub(crate) const DEFAULT_VARIABLES: [&str; 3] = [
+    "WARREN_DEFAULT_USER",
+    "WARREN_DEFAULT_PASS",
+    "WARREN_DEFAULT_VHOST",
+];
+
+const RABBITMQ_PREFIX: &str = "RABBITMQ_DEFAULT_";
+
+/// The prefix of the same settings in `rabbitmq.conf`.
+const RABBITMQ_FILE_PREFIX: &str = "default_";
+
+/// The name of the default user if only a password is set, and the password of `guest`, as in RabbitMQ.
+const GUEST: &str = "guest";
+
+/// The default user and virtual host from variables such as `WARREN_DEFAULT_USER`.
+///
+/// They are not settings, because the password must not appear in the output of `config show`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DefaultVariables {
+    /// The node's own user.
+    pub user: Option<DefaultCredentials>,
+    /// A virtual host that the broker creates at each start if it is missing.
+    pub vhost: Option<String>,
+}
+
+/// The name and password of the node's own user.
+#[derive(Clone)]
+pub struct DefaultCredentials {
+    /// The user's name.
+    pub name: String,
+    /// Overwritten when it is dropped.
+    password: Zeroizing<String>,
+    /// The variable that is set, for error messages.
+    variable: String,
+}
+
+impl fmt::Debug for DefaultCredentials {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter
+            .debug_struct("DefaultCredentials")
+            .field("name", &self.name)
+            .field("password", &format_args!("[redacted]"))
+            .field("variable", &self.variable)
+            .finish()
+    }
+}
+
+impl PartialEq for DefaultCredentials {
+    fn eq(&self, other: &Self) -> bool {
+        self.name == other.name && self.password == other.password
+    }
+}
+
+impl Eq for DefaultCredentials {}
+
+impl DefaultCredentials {
+    /// Returns credentials that an error message attributes to `variable`.
+    pub fn new(name: &str, password: &str, variable: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            password: Zeroizing::new(password.to_owned()),
+            variable: variable.to_owned(),
+        }
+    }
+
+    /// Returns the user's password.
+    pub fn password(&self) -> &[u8] {
+        self.password.as_bytes()
+    }
+}
+
+/// A variable that is set.
+struct Variable {
+    name: String,
+    value: String,
+}
+
+impl DefaultVariables {
+    /// Returns whether a variable belongs to the default user or virtual host.
+    pub(crate) fn contain(name: &str) -> bool {
+        DEFAULT_VARIABLES.contains(&name)
+    }
+
+    /// Reads the variables. RabbitMQ's own names apply only in a container, because on a host they
+    /// may belong to another program.
+    pub(crate) fn read(
+        variables: &[(OsString, OsString)],
+        defaults: Defaults,
+        invalid: &mut InvalidSettings,
+    ) -> Self {
+        let name = find(variables, defaults, "USER", invalid);
+        let password = find(variables, defaults, "PASS", invalid);
+        let vhost = find(variables, defaults, "VHOST", invalid);
+        let user = match (name, password) {
+            (None, None) => None,
+            (Some(name), None) if defaults == Defaults::Host || name.value != GUEST => {
+                let text = format!("needs a password in {}", password_variable(&name.name));
+                invalid.add_at(Origin::Variable(name.name.clone()), name.name, text);
+                None
+            }
+            (name, password) => {
+                let set = name.as_ref().or(password.as_ref());
+                let variable = set.map_or_else(String::new, |set| set.name.clone());
+                let value =
+                    |set: Option<Variable>| set.map_or_else(|| GUEST.to_owned(), |set| set.value);
+                let (name, password) = (value(name), value(password));
+                Some(DefaultCredentials::new(&name, &password, &variable))
+            }
+        };
+        Self {
+            user,
+            vhost: vhost.map(|vhost| vhost.value),
+        }
+    }
+
+    /// Reports a section `[default_user]` beside a user from variables.
+    pub(crate) fn check(&self, has_default_user: bool, invalid: &mut InvalidSettings) {
+        if let Some(user) = self.user.as_ref().filter(|_| has_default_user) {
+            let text = format!(
+                "conflicts with the variable {}; remove the section or the variable",
+                user.variable
+            );
+            invalid.add("default_user", text);
+        }
+    }
+}
+
+/// Returns the name of the password for the variable or setting with a user's name.
+fn password_variable(user: &str) -> String {
+    user.replace("_USER", "_PASS").replace("_user", "_pass")
+}
+
+/// Finds the variable with this suffix. An empty value is an error: a script that lost its password
+/// must not get a broker with a well-known one.
+fn find(
+    variables: &[(OsString, OsString)],
+    defaults: Defaults,
+    suffix: &str,
+    invalid: &mut InvalidSettings,
+) -> Option<Variable> {
+    let prefixes = match defaults {
+        Defaults::Host => &[WARREN_PREFIX][..],
+        Defaults::Container => &[WARREN_PREFIX, RABBITMQ_PREFIX, RABBITMQ_FILE_PREFIX],
+    };
+    let names = prefixes.iter().map(|prefix| match *prefix {
+        RABBITMQ_FILE_PREFIX => format!("{prefix}{}", suffix.to_lowercase()),
+        prefix => format!("{prefix}{suffix}"),
+    });
+    let (name, value) = names.into_iter().find_map(|name| {
+        let set = variables.iter().find(|(other, _)| *other == *name)?;
+        Some((name, &set.1))
+    })?;
+    match value.to_str() {
+        // Compose files contain `RABBITMQ_DEFAULT_VHOST=${VHOST:-}`.
+        Some("") if suffix == "VHOST" => None,
+        Some(value) if !value.is_empty() => Some(Variable {
+            name,
+            value: value.to_owned(),
+        }),
+        value => {
+            let text = match value {
+                Some(_) => "must not be empty; set a value or remove the variable",
+                None => "must be UTF-8",
+            };
+            invalid.add_at(Origin::Variable(name.clone()), name, text);
+            None
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! `[logging]`: log lines on standard error.
+
+use serde::{Deserialize, Serialize};
+use warren_platform::logging::{self, LogFormat};
+
+use crate::error::InvalidSettings;
+
+/// Settings of the log on standard error. `[log]` configures the message log on disk.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct LoggingConfig {
+    /// A level (off, error, warn, info, debug or trace), or directives such as
+    /// `warn,warren_broker=debug`. Default: `info`.
+    pub filter: String,
+    /// The format of a line. Default: `text`.
+    pub format: LogFormat,
+}
+
+impl Default for LoggingConfig {
+    fn default() -> Self {
+        Self {
+            filter: "info".to_owned(),
+            format: LogFormat::default(),
+        }
+    }
+}
+
+impl LoggingConfig {
+    pub(super) fn check(&self, invalid: &mut InvalidSettings) {
+        if let Err(error) = logging::filter(&self.filter) {
+            invalid.add("logging.filter", format!("is {error}"));
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! `[management]`: the management API.
+
+use serde::{Deserialize, Serialize};
+
+use crate::error::InvalidSettings;
+
+/// Settings of the management API. Its address is `listeners.management`.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct ManagementConfig {
+    /// Requests per second of one user. Further requests get 429. 0 removes the limit. Default: 1000, which
+    /// is more than tools such as Terraform need.
+    pub requests_per_second: u32,
+    /// Path prefix of the API and the management UI behind a reverse proxy, such as `/rabbitmq`. Default: empty.
+    pub path_prefix: String,
+}
+
+impl Default for ManagementConfig {
+    fn default() -> Self {
+        Self {
+            requests_per_second: 1_000,
+            path_prefix: String::new(),
+        }
+    }
+}
+
+impl ManagementConfig {
+    /// Returns the prefix with one slash before it and none after it. Empty without a prefix.
+    pub fn normalized_prefix(&self) -> String {
+        match self.path_prefix.trim_matches('/') {
+            "" => String::new(),
+            path => format!("/{path}"),
+        }
+    }
+
+    pub(super) fn check(&self, invalid: &mut InvalidSettings) {
+        let prefix = self.normalized_prefix();
+        let reason = if !prefix.split('/').skip(1).all(is_path_segment) {
+            "must be a path of letters, digits and -._~, such as /rabbitmq"
+        } else if prefix == "/api" || prefix == "/page" {
+            "the broker uses this path itself; choose another one, such as /rabbitmq"
+        } else {
+            return;
+        };
+        let text = format!("is {:?}; {reason}", self.path_prefix);
+        invalid.add("management.path_prefix", text);
+    }
+}
+
+fn is_path_segment(segment: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
+    !matches!(segment, "" | "." | "..") && segment.bytes().all(is_plain)
+}

@@ -1,0 +1,217 @@
+//! [`Config`], and a struct for each of its sections.
+//!
+//! The struct derives `Deserialize` with `deny_unknown_fields`; `layers::schema` derives keys, variables and flags from it. Its
+//! method `check` reports invalid combinations. No setting is a secret: settings name files with secrets.
+
+mod accept;
+mod authentication;
+mod backup;
+mod backup_url;
+mod cluster;
+mod default_user;
+pub(crate) mod default_variables;
+mod limits;
+mod listeners;
+mod log;
+mod logging;
+mod management;
+mod memory;
+mod metrics;
+mod shutdown;
+mod tls;
+mod traces;
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use crate::error::InvalidSettings;
+use crate::limits::{
+    CLAIM_TIMEOUT_MILLIS, CONSUMER_TIMEOUT_MILLIS, FRAME_MAX, FRAME_MIN, HEARTBEAT_SECS,
+    MESSAGE_BYTES, MESSAGE_BYTES_MAX,
+};
+
+pub use accept::{AcceptConfig, Network};
+pub use authentication::{
+    AuthenticationConfig, IssuerConfig, KubernetesConfig, RightsFrom, SignatureAlgorithm,
+};
+pub use backup::{BackupConfig, IfExists, RestoreConfig, parse_time};
+pub use backup_url::{BackupUrl, Provider};
+pub use cluster::ClusterConfig;
+pub use default_user::DefaultUserConfig;
+pub use default_variables::{DefaultCredentials, DefaultVariables};
+pub use limits::LimitsConfig;
+pub use listeners::ListenersConfig;
+pub use log::LogConfig;
+pub use logging::LoggingConfig;
+pub use management::ManagementConfig;
+pub use memory::{MemoryConfig, MemoryWatermark, WATERMARK_MAX};
+pub use metrics::MetricsConfig;
+pub use shutdown::ShutdownConfig;
+pub use tls::{CertificateLogin, ClientCertificates, TlsConfig, TlsVersion};
+pub use traces::{TelemetryConfig, TracesConfig};
+
+/// The settings of a broker.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Config {
+    /// Data directory. The broker creates it. Default: `warren-data` in the working directory.
+    pub data_dir: PathBuf,
+    /// Maximum size of a message body in bytes, 1 to 134217728 (128 MiB). A larger message closes its
+    /// channel with 406. Default: 16777216 (16 MiB), as in RabbitMQ.
+    pub max_message_bytes: u64,
+    /// Maximum size of a message's headers in bytes, 4096 to 131072, which is the largest frame. A larger
+    /// table closes its connection with 506. Default: 131072.
+    pub max_header_bytes: usize,
+    /// Heartbeat interval that the broker proposes, in seconds. Clients may choose another one. 0 proposes no
+    /// heartbeats. Default: 60, as in RabbitMQ.
+    pub heartbeat_seconds: u16,
+    /// Milliseconds in which a consumer of a quorum queue must acknowledge a message, unless an argument or a policy sets
+    /// another time. 0 disables the timeout. Default: 1800000 (30 minutes), as in RabbitMQ.
+    pub consumer_timeout_ms: u64,
+    /// Milliseconds for which queues keep the unacknowledged messages of a sidecar after its connection has failed, or after a
+    /// new leader has begun. Then other consumers get them. Default: 10000.
+    pub claim_timeout_ms: u64,
+    /// File with definitions in RabbitMQ's export format, or a directory with such files. At each start, the
+    /// broker creates the objects that are missing. Other objects stay. Default: none.
+    pub definitions: Option<PathBuf>,
+    /// Addresses to listen on.
+    pub listeners: ListenersConfig,
+    /// Limits for new connections.
+    pub accept: AcceptConfig,
+    /// Certificates of the TLS listeners. Default: no TLS.
+    pub tls: Option<TlsConfig>,
+    /// Layout of the message log.
+    pub log: LogConfig,
+    /// Settings of the management API.
+    pub management: ManagementConfig,
+    /// Access to the metrics.
+    pub metrics: MetricsConfig,
+    /// Log lines on standard error.
+    pub logging: LoggingConfig,
+    /// Memory limit for publishers.
+    pub memory: MemoryConfig,
+    /// Graceful shutdown.
+    pub shutdown: ShutdownConfig,
+    /// Files of the node's own user, which has all permissions. Default: the user is `guest` with the
+    /// password `guest`, until the first user is created.
+    pub default_user: Option<DefaultUserConfig>,
+    /// The user and virtual host of variables such as `WARREN_DEFAULT_USER`.
+    #[serde(skip)]
+    pub default_variables: DefaultVariables,
+    /// Token issuers, and users that can only log in from this host.
+    pub authentication: AuthenticationConfig,
+    /// Numbers of objects, and limits for users and virtual hosts.
+    pub limits: LimitsConfig,
+    /// Telemetry that the broker sends to other servers.
+    pub telemetry: TelemetryConfig,
+    /// The other nodes of the cluster. Default: none.
+    pub cluster: Option<ClusterConfig>,
+    /// The continuous backup. Default: none.
+    pub backup: Option<BackupConfig>,
+    /// The backup that fills an empty data directory. Default: none.
+    pub restore: Option<RestoreConfig>,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            data_dir: PathBuf::from("warren-data"),
+            max_message_bytes: MESSAGE_BYTES,
+            max_header_bytes: FRAME_MAX as usize,
+            heartbeat_seconds: HEARTBEAT_SECS,
+            consumer_timeout_ms: CONSUMER_TIMEOUT_MILLIS,
+            claim_timeout_ms: CLAIM_TIMEOUT_MILLIS,
+            definitions: None,
+            listeners: ListenersConfig::default(),
+            accept: AcceptConfig::default(),
+            tls: None,
+            log: LogConfig::default(),
+            management: ManagementConfig::default(),
+            metrics: MetricsConfig::default(),
+            logging: LoggingConfig::default(),
+            memory: MemoryConfig::default(),
+            shutdown: ShutdownConfig::default(),
+            default_user: None,
+            default_variables: DefaultVariables::default(),
+            authentication: AuthenticationConfig::default(),
+            limits: LimitsConfig::default(),
+            telemetry: TelemetryConfig::default(),
+            cluster: None,
+            backup: None,
+            restore: None,
+        }
+    }
+}
+
+impl Config {
+    /// Returns [`Self::consumer_timeout_ms`], or `None` if the timeout is disabled.
+    pub fn consumer_timeout(&self) -> Option<u64> {
+        (self.consumer_timeout_ms > 0).then_some(self.consumer_timeout_ms)
+    }
+
+    /// Reports invalid settings and combinations.
+    pub(crate) fn check(&self, invalid: &mut InvalidSettings) {
+        let Self {
+            data_dir,
+            max_message_bytes,
+            max_header_bytes,
+            heartbeat_seconds: _,
+            consumer_timeout_ms: _,
+            claim_timeout_ms: _,
+            definitions: _,
+            listeners: _,
+            accept,
+            tls,
+            log,
+            management,
+            metrics: _,
+            logging,
+            memory,
+            shutdown,
+            default_user,
+            default_variables,
+            authentication,
+            limits,
+            telemetry,
+            cluster,
+            backup,
+            restore,
+        } = self;
+        if data_dir.as_os_str().is_empty() {
+            invalid.add("data_dir", "must not be empty");
+        }
+        if !(1..=MESSAGE_BYTES_MAX).contains(max_message_bytes) {
+            let text = format!("is {max_message_bytes}; must be from 1 to {MESSAGE_BYTES_MAX}");
+            invalid.add("max_message_bytes", text);
+        }
+        let header_bytes = FRAME_MIN as usize..=FRAME_MAX as usize;
+        if !header_bytes.contains(max_header_bytes) {
+            let text = format!("is {max_header_bytes}; must be from {FRAME_MIN} to {FRAME_MAX}");
+            invalid.add("max_header_bytes", text);
+        }
+        self.check_listeners(invalid);
+        accept.check(invalid);
+        if let Some(tls) = tls {
+            tls.check(invalid);
+        }
+        log.check(invalid);
+        management.check(invalid);
+        logging.check(invalid);
+        shutdown.check(invalid);
+        default_variables.check(default_user.is_some(), invalid);
+        authentication.check(invalid);
+        memory.check(invalid);
+        limits.check(invalid);
+        telemetry.check(invalid);
+        if let Some(cluster) = cluster {
+            cluster.check(invalid);
+        }
+        if let Some(backup) = backup {
+            backup.check(invalid);
+        }
+        if let Some(restore) = restore {
+            restore.check(backup.as_ref(), invalid);
+        }
+    }
+}

@@ -1,0 +1,28 @@
+//! Names of objects in the management API that have a meaning for commands.
+
+/// The global parameter that keeps shovels and the migration from running after a restore.
+pub const SHOVELS_STOPPED: &str = "warren_shovels_stopped";
+
+/// The text between the name and the id of a queue that another one has replaced.
+pub const REPLACED: &str = ".replaced-";
+
+/// The limits that a virtual host can have.
+pub const VHOST_LIMITS: [&str; 4] = [
+    "max-connections",
+    "max-queues",
+    "max-stored-bytes",
+    "max-published-bytes-per-second",
+];
+
+#[cfg(test)]
+mod tests {
+    use warren_core::topology;
+
+    use super::*;
+
+    #[test]
+    fn names_are_those_of_the_topology() {
+        assert_eq!(REPLACED, topology::REPLACED);
+        assert_eq!(VHOST_LIMITS, topology::VhostLimits::NAMES);
+    }
+}

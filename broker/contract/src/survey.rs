@@ -1,0 +1,325 @@
+//! The data that each listed node has, and whether these nodes can still elect a leader.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// The answers of all nodes in `cluster.nodes`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Survey {
+    /// The nodes, in the order of the list.
+    pub nodes: Vec<ListedNode>,
+}
+
+/// An entry of `cluster.nodes` with the answer of its node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListedNode {
+    /// Host name and port.
+    pub address: String,
+    /// `None`: the node does not answer.
+    pub state: Option<NodeState>,
+}
+
+/// The state that a node reports, also before it has joined a cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeState {
+    /// Id of the node. A node with a new volume or a new member file has a new id.
+    pub node: u64,
+    /// Generation of its cluster. `None`: the node has not joined a cluster.
+    pub generation: Option<u64>,
+    /// True if the node leads, or has just heard from a leader.
+    pub has_leader: bool,
+    /// False if the node cannot help to elect a leader with all confirmed records: it has stopped, or has lost the end of its
+    /// log.
+    pub can_vouch: bool,
+    /// The voters that the node knows.
+    pub voters: Vec<u64>,
+    /// The log on its volume.
+    pub log: LogState,
+}
+
+/// The log of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LogState {
+    /// The node has no log.
+    Empty,
+    /// The node has not finished the copy of another log.
+    Incomplete,
+    /// The node cannot open its log. The record is the last readable one, if it is known.
+    Damaged(Option<LastRecord>),
+    /// The node has a log, but has lost its member file. The record is the last readable one, if it is known.
+    WithoutMemberFile(Option<LastRecord>),
+    /// The node has opened its log, which ends with this record.
+    Open(LastRecord),
+}
+
+/// The end of a log. The log with the higher value is more complete.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LastRecord {
+    /// Term of the leader that created the record.
+    pub term: u64,
+    /// Position in the log, from 1. 0: the log has no records.
+    pub index: u64,
+}
+
+/// The conclusion from a [`Survey`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Diagnosis {
+    /// A node has a leader.
+    HasLeader,
+    /// A majority of the voters may exist, at least with the nodes that do not answer.
+    MayElect,
+    /// Too many nodes answer without the data of a voter, so that no majority can exist.
+    QuorumLost,
+    /// All nodes answer, and all are empty.
+    NoCluster,
+}
+
+impl Survey {
+    /// Returns whether the nodes have a leader, or can get one.
+    pub fn diagnosis(&self) -> Diagnosis {
+        if self.states().any(|state| state.has_leader) {
+            return Diagnosis::HasLeader;
+        }
+        let silent = self.nodes.len() - self.states().count();
+        let mut members = self.current_members().peekable();
+        if members.peek().is_some() {
+            // A node can know outdated voters, so the majority has to be lost according to each one.
+            if members.any(|member| self.may_have_majority(&member.voters, silent)) {
+                return Diagnosis::MayElect;
+            }
+            return Diagnosis::QuorumLost;
+        }
+        if silent > 0 || self.nodes.is_empty() {
+            // A silent node may be the only voter, as in a cluster that starts or grows.
+            return Diagnosis::MayElect;
+        }
+        if self.states().all(|state| state.log == LogState::Empty) {
+            return Diagnosis::NoCluster;
+        }
+        Diagnosis::QuorumLost
+    }
+
+    /// Returns the node with the newest log, which a recovery should continue. `None`: no node that answers has a whole log.
+    pub fn best_survivor(&self) -> Option<&ListedNode> {
+        let ranked = self.nodes.iter().filter_map(|listed| {
+            let rank = self.rank(listed.state.as_ref()?)?;
+            Some((rank, listed))
+        });
+        // Among equal logs, the first one in the list is the result.
+        let (_, best) = ranked.rev().max_by_key(|(rank, _)| *rank)?;
+        Some(best)
+    }
+
+    /// Orders logs by their last record, and then by whether they can be opened. `None`: a recovery cannot use the log.
+    pub fn rank(&self, state: &NodeState) -> Option<(LastRecord, bool)> {
+        if self.is_outdated(state) {
+            return None;
+        }
+        match state.log {
+            LogState::Empty | LogState::Incomplete => None,
+            LogState::Damaged(last) | LogState::WithoutMemberFile(last) => {
+                Some((last.unwrap_or_default(), false))
+            }
+            LogState::Open(last) => Some((last, true)),
+        }
+    }
+
+    /// Returns the states of the nodes that answer.
+    pub fn states(&self) -> impl Iterator<Item = &NodeState> {
+        self.nodes.iter().filter_map(|listed| listed.state.as_ref())
+    }
+
+    /// Returns the members of the latest generation.
+    fn current_members(&self) -> impl Iterator<Item = &NodeState> {
+        self.states()
+            .filter(|state| state.generation.is_some() && !self.is_outdated(state))
+    }
+
+    /// Returns whether a recovery has excluded a node from its cluster.
+    fn is_outdated(&self, state: &NodeState) -> bool {
+        state.generation.is_some() && self.states().any(|it| it.generation > state.generation)
+    }
+
+    /// Returns whether most of `voters` may still have their volumes. `silent`: the number of nodes that do not answer.
+    fn may_have_majority(&self, voters: &[u64], silent: usize) -> bool {
+        let found = self
+            .states()
+            .filter(|state| state.can_vouch && voters.contains(&state.node));
+        // The list of this node can be older than the growth of the cluster.
+        let unlisted = voters.len().saturating_sub(self.nodes.len());
+        2 * (found.count() + silent + unlisted) > voters.len()
+    }
+}
+
+impl ListedNode {
+    /// Describes the node as the predicate of a sentence, such as "is empty".
+    pub fn describe(&self) -> String {
+        let Some(state) = &self.state else {
+            return "does not answer".to_owned();
+        };
+        let up_to = |last: Option<LastRecord>| match last {
+            Some(last) => format!("up to record {} of term {}", last.index, last.term),
+            None => "with an unreadable end".to_owned(),
+        };
+        match state.log {
+            _ if state.has_leader => "has a leader".to_owned(),
+            LogState::Empty => "is empty".to_owned(),
+            LogState::Incomplete => "has an unfinished copy of the log".to_owned(),
+            LogState::Damaged(last) => format!("has a damaged log {}", up_to(last)),
+            LogState::WithoutMemberFile(last) => {
+                format!("has lost its member file, and has a log {}", up_to(last))
+            }
+            LogState::Open(last) => format!("has a log {}", up_to(Some(last))),
+        }
+    }
+}
+
+impl fmt::Display for Survey {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let nodes = self.nodes.iter();
+        let sentences: Vec<String> = nodes
+            .map(|listed| format!("{} {}", listed.address, listed.describe()))
+            .collect();
+        formatter.write_str(&sentences.join("; "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SILENT: Option<NodeState> = None;
+
+    fn empty(node: u64) -> Option<NodeState> {
+        Some(NodeState {
+            node,
+            generation: None,
+            has_leader: false,
+            can_vouch: true,
+            voters: Vec::new(),
+            log: LogState::Empty,
+        })
+    }
+
+    /// A member whose log ends with record `index`.
+    fn member(node: u64, voters: &[u64], index: u64) -> Option<NodeState> {
+        Some(NodeState {
+            generation: Some(0),
+            voters: voters.to_vec(),
+            log: LogState::Open(LastRecord { term: 1, index }),
+            ..empty(node)?
+        })
+    }
+
+    fn with_log(state: Option<NodeState>, log: LogState) -> Option<NodeState> {
+        Some(NodeState { log, ..state? })
+    }
+
+    /// The addresses are the positions in the list.
+    fn survey(states: &[Option<NodeState>]) -> Survey {
+        let listed = |(position, state): (usize, &Option<NodeState>)| ListedNode {
+            address: position.to_string(),
+            state: state.clone(),
+        };
+        Survey {
+            nodes: states.iter().enumerate().map(listed).collect(),
+        }
+    }
+
+    fn best(states: &[Option<NodeState>]) -> Option<String> {
+        Some(survey(states).best_survivor()?.address.clone())
+    }
+
+    #[test]
+    fn start_growth_and_replacement_lose_no_quorum() {
+        let three = [1, 2, 3];
+        let cases = [
+            ("first start", [SILENT, empty(2), empty(3)]),
+            ("growth", [member(1, &[1], 9), empty(2), empty(3)]),
+            (
+                "nodes have joined since their answer",
+                [member(1, &three, 9), empty(2), empty(3)],
+            ),
+            ("restart", [member(1, &three, 9), SILENT, SILENT]),
+            (
+                "replacement",
+                [member(1, &three, 9), member(2, &three, 9), empty(4)],
+            ),
+            (
+                "replacement beside a restart",
+                [member(1, &three, 9), SILENT, empty(4)],
+            ),
+            (
+                "outdated voters",
+                [member(1, &three, 9), member(4, &[1, 4, 5], 20), empty(6)],
+            ),
+            (
+                "outdated list",
+                [member(1, &[1, 2, 3, 4, 5], 9), empty(6), SILENT],
+            ),
+        ];
+        for (name, states) in cases {
+            assert_eq!(survey(&states).diagnosis(), Diagnosis::MayElect, "{name}");
+        }
+    }
+
+    #[test]
+    fn quorum_is_lost_if_most_voters_are_replaced_by_new_nodes() {
+        let orphan = |node| with_log(empty(node), LogState::WithoutMemberFile(None));
+        let without_log = |node| {
+            let mut state = member(node, &[1, 2, 3], 0)?;
+            state.can_vouch = false;
+            Some(state)
+        };
+        let cases: [&[_]; 5] = [
+            &[without_log(1), member(2, &[1, 2, 3], 9), without_log(3)],
+            &[empty(4), member(2, &[1, 2, 3], 9), empty(5)],
+            &[
+                member(1, &[1, 2, 3, 4, 5], 9),
+                SILENT,
+                empty(6),
+                empty(7),
+                empty(8),
+            ],
+            // The survivor is a learner.
+            &[empty(4), member(2, &[1], 9), member(3, &[1], 9)],
+            &[orphan(4), orphan(5), orphan(6)],
+        ];
+        for states in cases {
+            let survey = survey(states);
+            assert_eq!(survey.diagnosis(), Diagnosis::QuorumLost, "{survey}");
+            assert!(survey.best_survivor().is_some(), "{survey}");
+        }
+        let empty = survey(&[empty(4), empty(5), empty(6)]);
+        assert_eq!(empty.diagnosis(), Diagnosis::NoCluster);
+    }
+
+    #[test]
+    fn leader_of_any_node_counts() {
+        let mut follower = member(1, &[1, 2, 3], 9);
+        follower.as_mut().unwrap().has_leader = true;
+        let survey = survey(&[follower, empty(4), empty(5)]);
+        assert_eq!(survey.diagnosis(), Diagnosis::HasLeader);
+    }
+
+    #[test]
+    fn best_survivor_has_the_newest_whole_log_of_the_latest_generation() {
+        let node = |node, index| member(node, &[1, 2, 3], index);
+        let damaged = |index| {
+            with_log(
+                node(1, 0),
+                LogState::Damaged(Some(LastRecord { term: 1, index })),
+            )
+        };
+        assert_eq!(best(&[node(1, 8), node(2, 9), node(3, 9)]).unwrap(), "1");
+        assert_eq!(best(&[damaged(9), node(2, 9)]).unwrap(), "1");
+        assert_eq!(best(&[damaged(10), node(2, 9)]).unwrap(), "0");
+        let mut recovered = member(2, &[2], 5);
+        recovered.as_mut().unwrap().generation = Some(7);
+        assert_eq!(best(&[node(1, 9), recovered]).unwrap(), "1");
+        let incomplete = with_log(node(1, 9), LogState::Incomplete);
+        assert_eq!(best(&[incomplete, empty(4), SILENT]), None);
+    }
+}

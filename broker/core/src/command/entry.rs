@@ -1,0 +1,148 @@
+//! An entry on its way from a shard to the log.
+
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use super::placement::PlacedParts;
+use super::{ENTRY_HEADER_LEN, EntryHeader, Publish, SharedMessage};
+use crate::location::Place;
+
+/// The commands of one entry, from [`Shard::take_entry`](crate::queue::Shard::take_entry).
+#[derive(Debug, Clone)]
+pub struct Entry {
+    header: EntryHeader,
+    parts: Vec<Part>,
+    /// Bytes of the header and the parts.
+    len: usize,
+}
+
+/// Consecutive commands. Either all of them are publishes, or none.
+#[derive(Debug, Clone)]
+struct Part {
+    commands: Bytes,
+    /// The messages of the links in `commands`, in order.
+    linked: Vec<SharedMessage>,
+}
+
+/// An entry whose position in the order of the log is fixed.
+#[derive(Debug)]
+pub struct SealedEntry {
+    entry: Entry,
+    /// Linked messages that no earlier entry contains. They follow the commands.
+    stored: Vec<SharedMessage>,
+}
+
+impl Entry {
+    /// Creates an entry without commands.
+    pub(crate) fn new(header: EntryHeader) -> Self {
+        Self {
+            header: EntryHeader {
+                commands: 0,
+                ..header
+            },
+            parts: Vec::new(),
+            len: ENTRY_HEADER_LEN,
+        }
+    }
+
+    /// Appends `count` commands, and returns their offset in the entry.
+    pub(crate) fn push(&mut self, commands: Bytes, count: u32, linked: Vec<SharedMessage>) -> u32 {
+        let offset = self.len as u32;
+        self.len += commands.len();
+        self.header.commands += count;
+        self.parts.push(Part { commands, linked });
+        offset
+    }
+
+    pub(crate) fn command_count(&self) -> u32 {
+        self.header.commands
+    }
+
+    /// Returns the maximum length of the sealed entry in bytes.
+    pub fn max_len(&self) -> usize {
+        let unclaimed = self.linked().filter(|message| !message.is_claimed());
+        self.len + unclaimed.map(SharedMessage::size).sum::<usize>()
+    }
+
+    /// Adds the linked messages that no other entry stores. The log must append all sealed entries, of all shards, in
+    /// the order of these calls.
+    pub fn seal(self) -> SealedEntry {
+        let stored = self.linked().filter(|message| message.claim());
+        SealedEntry {
+            stored: stored.cloned().collect(),
+            entry: self,
+        }
+    }
+
+    fn linked(&self) -> impl Iterator<Item = &SharedMessage> {
+        self.parts.iter().flat_map(|part| &part.linked)
+    }
+}
+
+impl SealedEntry {
+    /// Length in bytes.
+    #[expect(clippy::len_without_is_empty, reason = "an entry has a header")]
+    pub fn len(&self) -> usize {
+        self.entry.len + self.stored.iter().map(SharedMessage::size).sum::<usize>()
+    }
+
+    /// The shared messages that this entry stores.
+    pub fn stored(&self) -> &[SharedMessage] {
+        &self.stored
+    }
+
+    /// Returns the payload that the log writes at `at`. Each message gets the time of the entry as its time of arrival.
+    ///
+    /// # Panics
+    /// An entry that was sealed earlier and stores a linked message has not been placed.
+    pub fn place(&self, at: impl Into<Place>) -> Vec<Bytes> {
+        let place = at.into();
+        let mut offset = self.entry.len as u32;
+        for message in &self.stored {
+            let len = message.size() as u32;
+            if let Some(at) = place.at.part(offset, len) {
+                message.set_location(at);
+            }
+            offset += len;
+        }
+        let header = EntryHeader {
+            commands: self.entry.header.commands + self.stored.len() as u32,
+            ..self.entry.header
+        };
+        let mut placed = PlacedParts::new(place);
+        placed.add_header(&header.encode());
+        for part in &self.entry.parts {
+            placed.add_commands(&part.with_locations(), header.now_ms);
+        }
+        for message in &self.stored {
+            placed.add_commands(message.command(), header.now_ms);
+        }
+        placed.finish()
+    }
+}
+
+impl Part {
+    /// Returns the commands with the location of each linked message.
+    fn with_locations(&self) -> Bytes {
+        if self.linked.is_empty() {
+            return self.commands.clone();
+        }
+        let mut commands = Vec::with_capacity(self.commands.len());
+        let mut linked = self.linked.iter();
+        let mut rest = &self.commands[..];
+        while let Ok(publish) = Publish::decode(rest) {
+            let message = publish.link().and_then(|_| linked.next());
+            match message.map(SharedMessage::location) {
+                Some(stored) => {
+                    let stored =
+                        stored.expect("entries are appended in the order of their sealing");
+                    publish.encode_link_to(stored, &mut commands);
+                }
+                None => commands.extend_from_slice(&rest[..publish.len()]),
+            }
+            rest = &rest[publish.len()..];
+        }
+        Bytes::from(commands)
+    }
+}

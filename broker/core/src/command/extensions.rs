@@ -1,0 +1,82 @@
+//! Further parts of a message, each with a tag and a length.
+
+use alloc::vec::Vec;
+
+use crate::encoding::{put_varint, take_varint};
+
+/// A part of a message that queues store without reading it.
+///
+/// The broker keeps extensions with unknown tags, also in dead letters. A new tag therefore needs no
+/// new [machine version](super::MACHINE_VERSION).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Extension<'a> {
+    /// Meaning of the value.
+    pub tag: u64,
+    /// The value.
+    pub value: &'a [u8],
+}
+
+impl Extension<'_> {
+    /// Tag of the properties that a client of AMQP 1.0 has published, in the encoding of that protocol.
+    pub const AMQP_1_0_PROPERTIES: u64 = 1;
+    /// Tag of the properties that a client of MQTT has published.
+    pub const MQTT_PROPERTIES: u64 = 2;
+    /// Tag of the headers that a client of STOMP has published.
+    pub const STOMP_HEADERS: u64 = 3;
+    /// Tag of a message that a client may have received before it was moved or restored to this queue. It has no value.
+    pub const REDELIVERED: u64 = 4;
+
+    /// Appends the extension to a list for [`Extensions::new`].
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        put_varint(self.tag, out);
+        put_varint(self.value.len() as u64, out);
+        out.extend_from_slice(self.value);
+    }
+}
+
+/// The encoded extensions of a message. The iterator ends before an incomplete one.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Extensions<'a>(&'a [u8]);
+
+impl<'a> Extensions<'a> {
+    /// The list with only [`Extension::REDELIVERED`].
+    pub(crate) const REDELIVERED: Self = Self(&[Extension::REDELIVERED as u8, 0]);
+
+    /// Creates the list from the output of [`Extension::encode`].
+    pub fn new(encoded: &'a [u8]) -> Self {
+        Self(encoded)
+    }
+
+    /// Returns true if the message has no extensions.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the extensions in the order of their encoding.
+    pub fn list(&self) -> impl Iterator<Item = Extension<'a>> + use<'a> {
+        let mut rest = self.0;
+        core::iter::from_fn(move || {
+            let tag = take_varint(&mut rest)?;
+            let value = take_with_len(&mut rest)?;
+            Some(Extension { tag, value })
+        })
+    }
+
+    /// Appends the length of the list, and the list.
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        put_varint(self.0.len() as u64, out);
+        out.extend_from_slice(self.0);
+    }
+
+    /// Decodes the output of [`Self::encode`], and advances `bytes` past it.
+    pub(crate) fn decode(bytes: &mut &'a [u8]) -> Option<Self> {
+        take_with_len(bytes).map(Self)
+    }
+}
+
+fn take_with_len<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let len = usize::try_from(take_varint(bytes)?).ok()?;
+    let (value, rest) = bytes.split_at_checked(len)?;
+    *bytes = rest;
+    Some(value)
+}

@@ -1,0 +1,125 @@
+//! Completes the trailers of a record's messages when the log knows the record's location.
+//!
+//! The shard keeps its parts of the record for deliveries, so the functions here return other parts with
+//! the same total length.
+
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use bytes::{Bytes, BytesMut};
+
+use super::trailer::TRAILER_LEN;
+use super::{Publish, decode_compaction};
+use crate::limits::ENTRY_BYTES;
+use crate::location::{Location, Place};
+
+/// Maximum number of bytes between two trailers that are copied. Longer messages are shared.
+const COPIED_MAX: usize = 4096;
+
+/// Returns the payload that the log writes at `at` for a compaction record, which is the only one of `parts`. Messages
+/// keep their times of arrival.
+pub fn place_compaction(parts: &[Bytes], at: impl Into<Place>) -> Vec<Bytes> {
+    let mut placed = PlacedParts::new(at.into());
+    for part in parts {
+        // The shard reports an invalid record when it applies it.
+        let _ = decode_compaction(part, |_, command| {
+            // A message is visited once for each of its references.
+            if command.start >= placed.added
+                && let Ok(publish) = Publish::decode(&part[command.clone()])
+            {
+                placed.add_publish(part, command.start, &publish, None);
+            }
+        });
+        placed.end_part(part);
+    }
+    placed.finish()
+}
+
+/// The payload of a record with completed trailers.
+pub(super) struct PlacedParts {
+    parts: Vec<Bytes>,
+    /// Bytes behind `parts`.
+    copied: BytesMut,
+    segment: u32,
+    stamp: u32,
+    /// Offset of the current part in the segment.
+    offset: u32,
+    /// Bytes of the current part that were added.
+    added: usize,
+}
+
+impl PlacedParts {
+    pub(super) fn new(Place { at, stamp }: Place) -> Self {
+        Self {
+            parts: Vec::new(),
+            copied: BytesMut::with_capacity((at.len as usize).min(2 * ENTRY_BYTES)),
+            segment: at.segment,
+            stamp,
+            offset: at.offset,
+            added: 0,
+        }
+    }
+
+    /// Adds the header of an entry.
+    pub(super) fn add_header(&mut self, header: &[u8]) {
+        self.copied.extend_from_slice(header);
+        self.offset += header.len() as u32;
+    }
+
+    /// Adds commands of an entry. Either all of them are publishes, or none.
+    pub(super) fn add_commands(&mut self, part: &Bytes, arrival_ms: u64) {
+        let mut from = 0;
+        while let Ok(publish) = Publish::decode(&part[from..]) {
+            self.add_publish(part, from, &publish, Some(arrival_ms));
+            from += publish.len();
+        }
+        self.end_part(part);
+    }
+
+    /// Adds `part` up to the end of its publish at offset `from`. `arrival_ms`: `None` keeps the time of arrival.
+    fn add_publish(
+        &mut self,
+        part: &Bytes,
+        from: usize,
+        publish: &Publish<'_>,
+        arrival_ms: Option<u64>,
+    ) {
+        let Some(mut trailer) = publish.trailer() else {
+            return;
+        };
+        if let Some(arrival_ms) = arrival_ms {
+            trailer = trailer.with_arrival(arrival_ms);
+        }
+        let at = Location {
+            segment: self.segment,
+            offset: self.offset + from as u32,
+            len: publish.len() as u32,
+        };
+        let end = from + publish.len();
+        self.add(part, self.added..end - TRAILER_LEN);
+        self.copied
+            .extend_from_slice(&trailer.with_place(at.stamped(self.stamp)).encode());
+        self.added = end;
+    }
+
+    /// Adds the rest of `part`.
+    fn end_part(&mut self, part: &Bytes) {
+        self.add(part, self.added..part.len());
+        self.offset += part.len() as u32;
+        self.added = 0;
+    }
+
+    fn add(&mut self, part: &Bytes, range: Range<usize>) {
+        if range.len() <= COPIED_MAX {
+            self.copied.extend_from_slice(&part[range]);
+        } else {
+            self.parts.push(self.copied.split().freeze());
+            self.parts.push(part.slice(range));
+        }
+    }
+
+    pub(super) fn finish(mut self) -> Vec<Bytes> {
+        self.parts.push(self.copied.freeze());
+        self.parts
+    }
+}

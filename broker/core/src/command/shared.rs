@@ -1,0 +1,167 @@
+//! Messages that exist once, in memory and in the log, for any number of queues.
+//!
+//! Each shard with a target queue gets a [link](Link) and a handle of the message. No shard waits for another one:
+//!
+//! 1. The first [entry](super::Entry) with a link that the log accepts also stores the message.
+//! 2. The log writes the message, records its location in the handle, and puts it into the links of this and later entries.
+//! 3. A shard applies its link after the commit, and takes the location from the handle.
+//!
+//! A link is therefore never in a log without its message.
+
+use alloc::collections::BTreeMap;
+use alloc::sync::{Arc, Weak};
+use alloc::vec::Vec;
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use bytes::Bytes;
+
+use super::{Attributes, EntryError, Link, Message, Publish, SealedEntry};
+use crate::identity::QueueId;
+use crate::location::Location;
+
+/// The position of a message that the log has not written.
+const UNPLACED: u64 = u64::MAX;
+
+/// A handle of a message for several queues. Clones share the message and its location.
+#[derive(Debug, Clone)]
+pub struct SharedMessage(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    /// A publish command without queues.
+    command: Bytes,
+    /// The message in `command`.
+    message: Message,
+    /// Set when an entry stores the message.
+    is_claimed: AtomicBool,
+    /// Segment and offset of the command in the log, or [`UNPLACED`].
+    position: AtomicU64,
+}
+
+impl PartialEq for SharedMessage {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.command == other.0.command
+    }
+}
+
+impl Eq for SharedMessage {}
+
+impl SharedMessage {
+    /// Shares the message of a publish `command` that has a checksum, no queues and no number.
+    ///
+    /// # Errors
+    /// `command` is not exactly one publish, lacks a checksum, or has queues, a number or a link.
+    pub fn new(command: Bytes) -> Result<Self, EntryError> {
+        let publish = Publish::decode(&command)?;
+        let only_stores = publish.queues().len() == 0 && !publish.is_numbered();
+        let is_whole = publish.len() == command.len() && publish.link().is_none();
+        if !only_stores || !is_whole || publish.trailer().is_none() {
+            return Err(EntryError::Message);
+        }
+        Ok(Self(Arc::new(Shared {
+            message: Message::within(&command, 0, &publish).shared(),
+            command,
+            is_claimed: AtomicBool::new(false),
+            position: AtomicU64::new(UNPLACED),
+        })))
+    }
+
+    /// Appends a link that adds the message to `queues`. Its batch needs a clone of this handle in
+    /// [`linked`](crate::queue::PublishBatch::linked).
+    pub fn encode_link(
+        &self,
+        attributes: Attributes<'_>,
+        queues: impl Iterator<Item = QueueId>,
+        out: &mut Vec<u8>,
+    ) {
+        let link = Link {
+            // The log fills in the position.
+            stored: Location {
+                segment: 0,
+                offset: 0,
+                len: self.0.command.len() as u32,
+            },
+            body_len: self.0.message.body().len() as u32,
+            attributes,
+        };
+        link.encode(queues, out);
+    }
+
+    /// Size in the log, in bytes.
+    pub fn size(&self) -> usize {
+        self.0.command.len()
+    }
+
+    pub(crate) fn command(&self) -> &Bytes {
+        &self.0.command
+    }
+
+    pub(crate) fn message(&self) -> &Message {
+        &self.0.message
+    }
+
+    /// Returns the location of the message in the log, after the log has written it.
+    pub(crate) fn location(&self) -> Option<Location> {
+        self.0.location()
+    }
+
+    pub(super) fn set_location(&self, at: Location) {
+        let position = u64::from(at.segment) << 32 | u64::from(at.offset);
+        self.0.position.store(position, Ordering::Release);
+    }
+
+    pub(super) fn is_claimed(&self) -> bool {
+        self.0.is_claimed.load(Ordering::Acquire)
+    }
+
+    /// Returns true for the first caller, whose entry has to store the message.
+    pub(super) fn claim(&self) -> bool {
+        !self.0.is_claimed.swap(true, Ordering::AcqRel)
+    }
+}
+
+impl Shared {
+    fn location(&self) -> Option<Location> {
+        let position = self.position.load(Ordering::Acquire);
+        (position != UNPLACED).then(|| Location {
+            segment: (position >> 32) as u32,
+            offset: position as u32,
+            len: self.command.len() as u32,
+        })
+    }
+}
+
+/// Stored messages whose links are still on their way to some shards. No snapshot has to contain such a message, so a
+/// checkpoint would delete its segment without this list.
+#[derive(Debug, Default)]
+pub struct PendingLinks {
+    /// A message has handles until each shard has applied its link.
+    messages: Vec<Weak<Shared>>,
+}
+
+impl PendingLinks {
+    /// Adds the messages that `entry` stores. Call this before the log writes the entry.
+    pub fn add(&mut self, entry: &SealedEntry) {
+        for message in entry.stored() {
+            if self.messages.len() == self.messages.capacity() {
+                self.messages.retain(|message| message.strong_count() > 0);
+                // The next pass is due after at least as many further messages.
+                self.messages.reserve(self.messages.len());
+            }
+            self.messages.push(Arc::downgrade(&message.0));
+        }
+    }
+
+    /// Returns the bytes of these messages by segment.
+    ///
+    /// A checkpoint calls this after it has chosen the start of its replay, and before it requests snapshots. Each
+    /// message before that start is then in the result, or the snapshots know all its queues.
+    pub fn live(&self) -> BTreeMap<u32, u64> {
+        let mut live = BTreeMap::new();
+        let messages = self.messages.iter().filter_map(Weak::upgrade);
+        for at in messages.filter_map(|message| message.location()) {
+            *live.entry(at.segment).or_default() += u64::from(at.len);
+        }
+        live
+    }
+}

@@ -1,0 +1,304 @@
+//! Claims, with which a client keeps its unacknowledged messages over a reconnect.
+//!
+//! The sidecar keeps its application's connection during an outage, so the application continues its jobs. Each of its
+//! consumers is a [claimant](super::claimants) with a secret token, and each delivery has the message's sequence number. After
+//! the reconnect, the sidecar names the token and these numbers. The new consumer then holds the messages, without a delivery.
+//!
+//! | the client has lost | until the claim or its [timeout](super::Shard::set_claim_timeout) |
+//! | --- | --- |
+//! | its connection | its messages stay unacknowledged |
+//! | the leader | the queue does not know the holders, and holds back all messages in the [window](super::claim_window) |
+//!
+//! Later messages do not wait, unless the queue promises an order that they would break.
+
+use alloc::vec::Vec;
+
+use super::claimants::{Claimants, Presence};
+use super::dispatch::QueueContext;
+use super::event::Event;
+use super::expiry::HELD_BY_ROUTER;
+use super::input::{Claim, ClaimantRequest};
+use super::store::{State, Transition};
+use super::{Queue, Settlement};
+use crate::command::Predecessor;
+use crate::identity::{ClaimToken, ConnectionId, ConsumerKey};
+
+/// The holder that a claimant is about to become.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct NewHolder {
+    pub(super) key: ConsumerKey,
+    pub(super) token: ClaimToken,
+    /// The acknowledgement timeout of its consumer in milliseconds, which overrides the queue's.
+    pub(super) timeout: Option<u64>,
+}
+
+impl Queue {
+    /// Returns whether the log has the claimant.
+    pub(super) fn has_claimant(&self, token: ClaimToken) -> bool {
+        self.presence(token).is_some()
+    }
+
+    fn presence(&self, token: ClaimToken) -> Option<Presence> {
+        self.claimants.as_ref()?.presence(token)
+    }
+
+    /// Adds a claimant that is being logged, and extends the window to the messages that it will get first.
+    /// Returns its predecessor.
+    pub(super) fn register_claimant(&mut self, request: &ClaimantRequest) -> Option<Predecessor> {
+        let claim = request.claim.as_ref();
+        let found = claim.and_then(|claim| self.find_claimed(claim.token, request.holder));
+        let predecessor = found.map(|(_, predecessor)| predecessor);
+        let heads: Vec<u64> = self.store.heads().map(|(position, _)| position).collect();
+        let sequences = heads.iter().filter_map(|at| self.store.sequence_of(*at));
+        let first = sequences
+            .max()
+            .unwrap_or_else(|| self.store.next_sequence());
+        let claimants = self.claimants.get_or_insert_default();
+        claimants.register(request.token, predecessor);
+        claimants.window.want(first);
+        predecessor
+    }
+
+    /// Makes a registered claimant a holder.
+    pub(super) fn connect_claimant(&mut self, holder: NewHolder, predecessor: Option<Predecessor>) {
+        if let Some(claimants) = &mut self.claimants
+            && claimants.presence(holder.token) == Some(Presence::Registered)
+        {
+            claimants.connect(holder.token, holder.key, predecessor);
+            self.consumers.add_claimant(holder.key, holder.token);
+        }
+    }
+
+    /// Makes a registered claimant the holder of the messages that `claim` names. Returns their positions, with `None` for those
+    /// that the claim does not get. The other messages of the earlier claimant return to the queue.
+    pub(super) fn claim(
+        &mut self,
+        holder: NewHolder,
+        claim: &Claim,
+        context: &mut QueueContext<'_>,
+    ) -> Vec<Option<u64>> {
+        let found = self.find_claimed(claim.token, holder.key);
+        self.connect_claimant(holder, found.map(|(_, predecessor)| predecessor));
+        let Some((earlier, predecessor)) = found else {
+            return alloc::vec![None; claim.sequences.len()];
+        };
+        let presence = self.presence(earlier);
+        let mut positions = Vec::with_capacity(claim.sequences.len());
+        for sequence in claim.sequences.iter().copied() {
+            let position = self.store.position_of(sequence);
+            positions.push(position.filter(|position| match presence {
+                _ if sequence >= predecessor.below => false,
+                Some(Presence::Lost { .. }) => self.claim_held_back(*position, holder, context),
+                Some(Presence::Disconnected { key, .. }) => {
+                    self.claim_held(*position, key, holder, context.now_ms)
+                }
+                Some(Presence::Registered | Presence::Connected(_)) | None => false,
+            }));
+        }
+        if let Some(claimants) = &mut self.claimants {
+            claimants.end_other_attempts(earlier);
+        }
+        self.end_claimant(earlier, context);
+        positions
+    }
+
+    /// Returns the claimant whose messages `holder` asks for with `token`.
+    fn find_claimed(
+        &self,
+        token: ClaimToken,
+        holder: ConsumerKey,
+    ) -> Option<(ClaimToken, Predecessor)> {
+        let found = self.claimants.as_ref()?.find(token);
+        // The claim of an abandoned connection can arrive after that of the next one, which has a higher ID.
+        found.filter(|(earlier, _)| match self.presence(*earlier) {
+            Some(Presence::Connected(key)) => key.connection <= holder.connection,
+            _ => true,
+        })
+    }
+
+    /// Gives `holder` a message that the queue holds back.
+    fn claim_held_back(
+        &mut self,
+        position: u64,
+        holder: NewHolder,
+        context: &mut QueueContext<'_>,
+    ) -> bool {
+        let Some(body) = self.store.ready_body(position) else {
+            return false;
+        };
+        if !self.claim_key(position, body, context) {
+            return false;
+        }
+        let held = Transition::Held(self.start_holding(holder, context.now_ms));
+        self.store
+            .transition(position, State::Ready, held, context.settlements);
+        true
+    }
+
+    /// Gives `holder` a message that `earlier` holds.
+    fn claim_held(
+        &mut self,
+        position: u64,
+        earlier: ConsumerKey,
+        holder: NewHolder,
+        now_ms: u64,
+    ) -> bool {
+        let Some(before) = self.store.token_mut(position).copied() else {
+            return false;
+        };
+        if before == HELD_BY_ROUTER || !self.consumers.is_held_by(before, earlier) {
+            return false;
+        }
+        let after = self.start_holding(holder, now_ms);
+        if let Some(token) = self.store.token_mut(position) {
+            *token = after;
+        }
+        self.consumers.release(before);
+        true
+    }
+
+    fn start_holding(&mut self, holder: NewHolder, now_ms: u64) -> u32 {
+        let timeout = holder.timeout.or(self.settings.consumer_timeout);
+        self.consumers.record_get(holder.key, timeout, now_ms)
+    }
+
+    /// Disconnects the claimant that a claim with `token` continues, if the node has not noticed the end of its connection yet.
+    pub(super) fn disconnect_predecessor(
+        &mut self,
+        token: ClaimToken,
+        holder: ConsumerKey,
+        context: &mut QueueContext<'_>,
+    ) {
+        if let Some((earlier, _)) = self.find_claimed(token, holder)
+            && let Some(Presence::Connected(key)) = self.presence(earlier)
+        {
+            let cancelled = Event::ConsumerCancelled(key);
+            context.out.send(key.connection, cancelled);
+            self.disconnect_claimant(earlier, key, context);
+        }
+    }
+
+    /// Keeps the messages of up to `count` claimants of a failed connection for their claims.
+    pub(super) fn disconnect_claimants(
+        &mut self,
+        connection: ConnectionId,
+        count: usize,
+        context: &QueueContext<'_>,
+    ) {
+        for (key, token) in self.consumers.holding_claimants(connection, count) {
+            self.disconnect_claimant(token, key, context);
+        }
+    }
+
+    fn disconnect_claimant(
+        &mut self,
+        token: ClaimToken,
+        key: ConsumerKey,
+        context: &QueueContext<'_>,
+    ) {
+        self.record_use(context.now_ms);
+        if let Some(key) = self.consumers.disconnect(key)
+            && let Some(claimants) = &mut self.claimants
+        {
+            claimants.disconnect(token, key, context.claim_deadline());
+        }
+    }
+
+    /// Ends a claimant without a connection, and returns its messages to the queue.
+    pub(super) fn end_claimant(&mut self, token: ClaimToken, context: &mut QueueContext<'_>) {
+        if let Some(Presence::Disconnected { key, .. }) = self.presence(token) {
+            let held = self.consumers.remove(key);
+            self.requeue_held(held, Settlement::Fail, context, |consumers, token| {
+                consumers.is_held_by(token, key)
+            });
+            self.consumers.remove_holder(key);
+        }
+        let Some(claimants) = &mut self.claimants else {
+            return;
+        };
+        claimants.end(token);
+        if !claimants.has_lost() {
+            self.store.release_held_back();
+            if let Some(order) = self.key_order() {
+                order.claimable = None;
+            }
+        }
+    }
+
+    /// Ends a claimant whose request was refused or has got no message.
+    pub(super) fn end_claimant_if_idle(
+        &mut self,
+        holder: NewHolder,
+        context: &mut QueueContext<'_>,
+    ) {
+        match self.presence(holder.token) {
+            Some(Presence::Registered) => self.end_claimant(holder.token, context),
+            _ => self.consumers.remove_if_idle(holder.key),
+        }
+    }
+
+    /// Ends the claimants that have not returned in time.
+    pub(super) fn end_absent_claimants(&mut self, context: &mut QueueContext<'_>) {
+        let Some(claimants) = &self.claimants else {
+            return;
+        };
+        for token in claimants.timed_out(context.now_ms) {
+            self.end_claimant(token, context);
+        }
+    }
+
+    /// Ends the claimants of earlier epochs at once.
+    pub(super) fn end_lost_claimants(&mut self, context: &mut QueueContext<'_>) {
+        let claimants = self.claimants.iter();
+        let lost: Vec<(ClaimToken, u64)> = claimants.flat_map(|it| it.lost()).collect();
+        for (token, _) in lost {
+            self.end_claimant(token, context);
+        }
+    }
+
+    /// Holds back the messages that the claimants of a replay can hold.
+    pub(super) fn hold_back_for_claims(&mut self) {
+        let Some(claimants) = &mut self.claimants else {
+            return;
+        };
+        claimants.end_epoch(self.store.next_sequence());
+        match claimants.lost().map(|(_, below)| below).max() {
+            Some(below) => self.store.hold_back(below),
+            None => self.claimants = None,
+        }
+    }
+
+    /// Returns the sequence number below which lost claimants can hold messages.
+    pub(super) fn held_back_below(&self) -> u64 {
+        let lost = self.claimants.iter().flat_map(|it| it.lost());
+        lost.map(|(_, below)| below).max().unwrap_or(0)
+    }
+
+    /// Number of claimants for whose return the queue waits.
+    pub(super) fn absent_claimants(&self) -> u64 {
+        self.claimants
+            .as_ref()
+            .map_or(0, |it| it.absent_count() as u64)
+    }
+
+    /// Returns whether all deliveries wait for claims, because they would break the order of the queue.
+    pub(super) fn awaits_claims(&self) -> bool {
+        let Some(claimants) = &self.claimants else {
+            return false;
+        };
+        if self.settings.single_active_consumer {
+            return self.store.is_holding_back() || claimants.disconnected_count() > 0;
+        }
+        // The keys of the messages that are held back are unknown. Those of a disconnected claimant stay busy.
+        self.settings.ordering_key.is_some() && self.store.is_holding_back()
+    }
+
+    /// Returns the claimants, after those without messages and without a consumer have ended.
+    pub(super) fn updated_claimants(&mut self) -> Option<&mut Claimants> {
+        let claimants = self.claimants.as_deref_mut()?;
+        for token in self.consumers.take_former_claimants() {
+            claimants.end(token);
+        }
+        Some(claimants)
+    }
+}

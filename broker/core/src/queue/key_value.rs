@@ -1,0 +1,140 @@
+//! The ordering key of a message, and the equality of keys.
+//!
+//! Client libraries encode the same id with different field types, so keys are compared as texts. Hashes of keys are only
+//! in memory: a queue computes them when a message leaves the line, and neither the log nor a snapshot contains them.
+
+use alloc::borrow::Cow;
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::{String, ToString};
+use core::hash::Hasher;
+
+use warren_amqp::{Header, Value};
+
+use crate::command::Message;
+use crate::queue_settings::OrderingKey;
+use crate::stable_hash::{hash_name, name_hasher};
+use crate::value_text::printable;
+
+/// Levels of arrays and tables whose elements are compared as texts. Deeper ones are compared as bytes, which limits the stack.
+const NESTED_LEVELS: u8 = 16;
+
+/// The kinds of values, which never have the same hash input.
+enum Kind {
+    Text,
+    Array,
+    Table,
+    Void,
+}
+
+/// The key of a message.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct KeyValue<'a>(Value<'a>);
+
+impl<'a> KeyValue<'a> {
+    /// Returns the key of a message. `None`: the message has none, and needs no order.
+    pub(super) fn of(message: &'a Message, by: OrderingKey) -> Option<Self> {
+        if by == OrderingKey::ROUTING_KEY {
+            return Some(Self(Value::LongString(message.routing_key())));
+        }
+        let properties = Header::decode(message.header()).ok()?.properties;
+        let Ok(Some(headers)) = properties.headers() else {
+            return None;
+        };
+        for (name, value) in headers.iter().map_while(Result::ok) {
+            // The settings contain only a hash of the header's name.
+            if OrderingKey::header(name) == by {
+                return match value {
+                    Value::Void => None,
+                    value => Some(Self(value)),
+                };
+            }
+        }
+        None
+    }
+
+    /// Returns a hash that is the same for equal keys.
+    pub(super) fn hash(self) -> u64 {
+        hash(self.0, NESTED_LEVELS)
+    }
+
+    /// Returns the key as a short text for statistics.
+    pub(super) fn name(self) -> Box<str> {
+        match text(self.0) {
+            Some(text) => printable(&text).into(),
+            None => "...".into(),
+        }
+    }
+}
+
+fn hash(value: Value<'_>, levels: u8) -> u64 {
+    let mut hasher = name_hasher();
+    hasher.write_u8(kind(value) as u8);
+    match value {
+        Value::Array(array) if levels == 0 => hasher.write(array.as_bytes()),
+        Value::Table(table) if levels == 0 => hasher.write(table.as_bytes()),
+        Value::Array(array) => {
+            for element in array.iter().map_while(Result::ok) {
+                hasher.write_u64(hash(element, levels - 1));
+            }
+        }
+        Value::Table(table) => {
+            // A sum ignores the order of the entries, which differs between the maps of Java, Go and Python.
+            let mut sum = 0_u64;
+            for (name, value) in table.iter().map_while(Result::ok) {
+                let mut entry = name_hasher();
+                entry.write_u64(hash_name(name));
+                entry.write_u64(hash(value, levels - 1));
+                sum = sum.wrapping_add(entry.finish());
+            }
+            hasher.write_u64(sum);
+        }
+        scalar => hasher.write(&text(scalar).unwrap_or_default()),
+    }
+    hasher.finish()
+}
+
+fn kind(value: Value<'_>) -> Kind {
+    match value {
+        Value::Array(_) => Kind::Array,
+        Value::Table(_) => Kind::Table,
+        Value::Void => Kind::Void,
+        _ => Kind::Text,
+    }
+}
+
+/// Returns the text of a value. `None` for arrays, tables and void.
+fn text(value: Value<'_>) -> Option<Cow<'_, [u8]>> {
+    let text = match value {
+        Value::LongString(bytes) | Value::Binary(bytes) => return Some(Cow::Borrowed(bytes)),
+        Value::Bool(value) => value.to_string(),
+        Value::Timestamp(seconds) => seconds.to_string(),
+        Value::F32(float) => whole_number(float.into()).unwrap_or_else(|| float.to_string()),
+        Value::F64(float) => whole_number(float).unwrap_or_else(|| float.to_string()),
+        // The specification has no negative decimals, but clients such as pika send them in two's complement.
+        Value::Decimal { scale, unscaled } => decimal(unscaled.cast_signed(), scale),
+        other => other.as_integer()?.to_string(),
+    };
+    Some(Cow::Owned(text.into_bytes()))
+}
+
+/// Returns the exact digits of a float without a fraction. The shortest form would round those above 2⁵³.
+fn whole_number(float: f64) -> Option<String> {
+    if float == 0.0 {
+        // This includes -0.0, which would have a sign.
+        return Some("0".into());
+    }
+    (float % 1.0 == 0.0).then(|| format!("{float:.0}"))
+}
+
+/// Returns the text of a decimal without zeros at the end of its fraction.
+fn decimal(unscaled: i32, scale: u8) -> String {
+    let sign = if unscaled < 0 { "-" } else { "" };
+    let scale = usize::from(scale);
+    let digits = format!("{:0width$}", unscaled.unsigned_abs(), width = scale + 1);
+    let (whole, fraction) = digits.split_at(digits.len() - scale);
+    match fraction.trim_end_matches('0') {
+        "" => format!("{sign}{whole}"),
+        fraction => format!("{sign}{whole}.{fraction}"),
+    }
+}

@@ -1,0 +1,83 @@
+//! The memory that the queues of a shard use or may still need, as totals that follow each change.
+//!
+//! A waiting message needs 8 bytes, but more when a consumer takes, returns or rejects it. An alarm cannot stop this growth,
+//! because only consumers can end the alarm. The node therefore counts the growth from the time of the publish.
+
+use super::shard::Shard;
+use super::{Queue, QueueKind};
+
+/// Bytes by which the slot of a message grows at its first delivery.
+const OPEN_SLOT_BYTES: u64 = 16;
+
+/// Bytes for the delivery count of a message in a quorum queue.
+const DELIVERY_COUNT_BYTES: u64 = 16;
+
+/// Bytes for a message in the list of waiting dead letters, which is half empty on average.
+const DEAD_LETTER_BYTES: u64 = 24;
+
+/// Bytes for a retry delay that shares its entry with no other one.
+const RETRY_DELAY_BYTES: u64 = 48;
+
+/// The memory of one queue, or of all queues of a shard.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct MemoryUse {
+    /// See [`Shard::pageable_bytes`].
+    pub(super) pageable_bytes: u64,
+    /// See [`Shard::backlog_reserve`].
+    pub(super) backlog_reserve: u64,
+    /// Busy ordering keys, and messages behind them.
+    pub(super) key_entries: u64,
+    /// Claimants of failed connections.
+    pub(super) disconnected: usize,
+}
+
+impl MemoryUse {
+    /// Replaces the part of a queue in this total.
+    #[inline]
+    pub(super) fn replace(&mut self, before: Self, now: Self) {
+        self.pageable_bytes = self.pageable_bytes - before.pageable_bytes + now.pageable_bytes;
+        self.backlog_reserve = self.backlog_reserve - before.backlog_reserve + now.backlog_reserve;
+        self.key_entries = self.key_entries - before.key_entries + now.key_entries;
+        self.disconnected = self.disconnected - before.disconnected + now.disconnected;
+    }
+}
+
+impl Shard {
+    /// Returns the bytes by which consumers can still increase the memory of the ready messages.
+    pub fn backlog_reserve(&self) -> u64 {
+        self.memory_use.backlog_reserve
+    }
+}
+
+impl Queue {
+    /// Updates this queue's part of the shard's `total` after a change of its messages or settings.
+    #[inline]
+    pub(super) fn count_memory(&mut self, total: &mut MemoryUse) {
+        let now = MemoryUse {
+            pageable_bytes: self.store.pageable_bytes(),
+            backlog_reserve: self.store.ready() * self.growth_of_message(),
+            key_entries: self.key_order().map_or(0, |order| order.entries()),
+            disconnected: self
+                .claimants
+                .as_ref()
+                .map_or(0, |it| it.disconnected_count()),
+        };
+        total.replace(self.memory_use, now);
+        self.memory_use = now;
+    }
+
+    /// Returns the bytes by which the memory of a ready message can grow.
+    fn growth_of_message(&self) -> u64 {
+        let mut bytes = OPEN_SLOT_BYTES;
+        if self.settings.kind == QueueKind::Quorum {
+            bytes += DELIVERY_COUNT_BYTES;
+        }
+        // A message waits for a retry or for the dead-letter router, but never for both.
+        if self.settings.retry_delay.is_some() {
+            bytes += RETRY_DELAY_BYTES;
+        } else if self.dead_letters_messages() {
+            bytes += DEAD_LETTER_BYTES;
+        }
+        bytes
+    }
+}

@@ -1,0 +1,159 @@
+//! The requests of claimants, and their commands in the log.
+
+use alloc::vec::Vec;
+
+use super::{Shard, ShardContext};
+use crate::command::{self, ClaimantChange};
+use crate::identity::{ClaimToken, QueueId};
+use crate::queue::claims::NewHolder;
+use crate::queue::dispatch::QueueContext;
+use crate::queue::event::{ClaimAnswer, Event};
+use crate::queue::input::{Claim, ClaimantAction, ClaimantRequest, ShardInput};
+use crate::queue::{Queue, Subscription};
+
+impl Shard {
+    /// Logs a new claimant, and returns true if there is one. Its request has to wait for the commit, so that the next leader
+    /// knows each claimant with a delivery.
+    pub(super) fn register_claimant(&mut self, request: &ClaimantRequest) -> bool {
+        let ClaimantRequest {
+            queue: id, token, ..
+        } = *request;
+        let Some(queue) = self.queues.get_mut(&id) else {
+            return false;
+        };
+        // A client that polls an empty queue must not cause a commit each time.
+        let gets_nothing = request.action == ClaimantAction::Get
+            && queue.store.ready() == 0
+            && !self.outbox.has_unapplied();
+        if gets_nothing || queue.has_claimant(token) {
+            return false;
+        }
+        let begin = ClaimantChange::Begin(token, queue.register_claimant(request));
+        self.log_command(|commands| command::encode_claimant(id, begin, commands));
+        self.log_claimants(id);
+        true
+    }
+
+    pub(super) fn serve_claimant(
+        &mut self,
+        request: ClaimantRequest,
+        shard_context: &mut ShardContext<'_>,
+    ) {
+        let ClaimantRequest {
+            queue: id,
+            holder: key,
+            token,
+            claim,
+            action,
+        } = request;
+        if let Some(claim) = &claim {
+            self.update(id, shard_context, |queue, context| {
+                queue.disconnect_predecessor(claim.token, key, context);
+            });
+        }
+        let timeout = match &action {
+            ClaimantAction::Subscribe(subscription) => subscription.consumer_timeout,
+            ClaimantAction::Get | ClaimantAction::Hold => None,
+        };
+        let holder = NewHolder {
+            key,
+            token,
+            timeout,
+        };
+        match action {
+            ClaimantAction::Subscribe(subscription) => {
+                self.subscribe_claimant(id, holder, claim.as_ref(), subscription, shard_context);
+            }
+            ClaimantAction::Get => {
+                self.update(id, shard_context, |queue, _| {
+                    queue.connect_claimant(holder, None);
+                });
+                self.get(id, key, false, shard_context);
+            }
+            ClaimantAction::Hold => self.hold(id, holder, claim.as_ref(), shard_context),
+        }
+        self.update(id, shard_context, |queue, context| {
+            queue.end_claimant_if_idle(holder, context);
+        });
+    }
+
+    /// Adds a consumer in the same step as its claim, so that no delivery comes in between.
+    fn subscribe_claimant(
+        &mut self,
+        id: QueueId,
+        holder: NewHolder,
+        claim: Option<&Claim>,
+        subscription: Subscription,
+        shard_context: &mut ShardContext<'_>,
+    ) {
+        let begin = |queue: &mut Queue, context: &mut QueueContext<'_>| {
+            queue.begin_claimant(holder, claim, context);
+        };
+        self.subscribe_after(begin, id, holder.key, subscription, shard_context);
+    }
+
+    /// Answers the claim of a channel without a consumer.
+    fn hold(
+        &mut self,
+        id: QueueId,
+        holder: NewHolder,
+        claim: Option<&Claim>,
+        shard_context: &mut ShardContext<'_>,
+    ) {
+        let answered = self.update(id, shard_context, |queue, context| {
+            queue.begin_claimant(holder, claim, context);
+        });
+        if answered.is_none() {
+            let event = claim_answer(id, holder, Vec::new());
+            shard_context.out.send(holder.key.connection, event);
+        }
+    }
+
+    /// Logs the claimants of a queue that have ended, and the next bound of its window.
+    pub(super) fn log_claimants(&mut self, id: QueueId) {
+        let queue = self.queues.get_mut(&id);
+        let Some(claimants) = queue.and_then(|queue| queue.updated_claimants()) else {
+            return;
+        };
+        let ended: Vec<ClaimToken> = claimants.take_ended();
+        let bound = claimants.window.extend(self.now_ms);
+        for token in ended {
+            let end = ClaimantChange::End(token);
+            self.outbox.push_command(false, |commands| {
+                command::encode_claimant(id, end, commands)
+            });
+        }
+        if let Some(below) = bound {
+            let window = ClaimantChange::Window(below);
+            self.log_command(|commands| command::encode_claimant(id, window, commands));
+            self.outbox
+                .defer(ShardInput::ExtendClaimWindow { queue: id, below });
+        }
+    }
+}
+
+impl Queue {
+    /// Makes a registered claimant a holder, and answers its claim.
+    fn begin_claimant(
+        &mut self,
+        holder: NewHolder,
+        claim: Option<&Claim>,
+        context: &mut QueueContext<'_>,
+    ) {
+        let Some(claim) = claim else {
+            return self.connect_claimant(holder, None);
+        };
+        let positions = self.claim(holder, claim, context);
+        let event = claim_answer(self.id, holder, positions);
+        context.out.send(holder.key.connection, event);
+    }
+}
+
+fn claim_answer(queue: QueueId, holder: NewHolder, positions: Vec<Option<u64>>) -> Event {
+    let answer = ClaimAnswer {
+        queue,
+        token: holder.token,
+        positions,
+    };
+    Event::Claimed(holder.key, answer)
+}

@@ -1,0 +1,220 @@
+//! The requests of consumers and of `basic.get`, and the end of their connections.
+
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::fmt::Debug;
+
+use super::{Shard, ShardContext, WaitingGet};
+use crate::body_reader::BodyReader;
+use crate::identity::{ConnectionId, ConsumerKey, QueueId};
+use crate::limits::{DELIVERY_RETRY_MILLIS, DISCONNECTED_CLAIMANTS};
+use crate::queue::dispatch::QueueContext;
+use crate::queue::event::{Event, GotMessage, ShardOutput, SubscribeError};
+use crate::queue::{Queue, Subscription};
+
+/// The queues to which a drain applies. A shard knows no names, so it asks for each queue that a drained connection uses.
+pub trait DrainScope: Debug + Send + Sync {
+    /// Returns whether the drain stops deliveries from `queue`. The answer must not change while the queue exists.
+    fn contains(&self, queue: QueueId) -> bool;
+}
+
+impl Shard {
+    /// Begins or ends a drain for the current and future consumers of `connections`. The address of `scope` identifies the
+    /// drain, and a consumer gets no messages while any drain applies to it.
+    ///
+    /// Consumers keep their unacknowledged messages. Returns their number in the queues of `scope`. Each claimant for which
+    /// one of these queues waits counts as a message, because it can be the drained client that has not reconnected yet.
+    pub fn drain(
+        &mut self,
+        connections: &[ConnectionId],
+        scope: &Arc<dyn DrainScope>,
+        drained: bool,
+        bodies: &mut dyn BodyReader,
+        out: &mut ShardOutput,
+    ) -> u64 {
+        let shard_context = &mut ShardContext { bodies, out };
+        let mut held = 0;
+        for queue in self.queues.values() {
+            let absent = queue.absent_claimants();
+            if absent > 0 && scope.contains(queue.id) {
+                held += absent;
+            }
+        }
+        for &connection in connections {
+            let changes = self.set_drain(connection, scope, drained);
+            let mut ids = Vec::new();
+            for queue in self.queues.values() {
+                if queue.consumers.has_connection(connection) && scope.contains(queue.id) {
+                    held += queue.consumers.held_by(connection);
+                    ids.push(queue.id);
+                }
+            }
+            if !changes {
+                continue;
+            }
+            for id in ids {
+                let is_drained = self.is_drained(connection, id);
+                self.update(id, shard_context, |queue, _| {
+                    queue.consumers.drain(connection, is_drained)
+                });
+            }
+        }
+        held
+    }
+
+    /// Adds or removes a drain of a connection. Returns false if that changes nothing.
+    fn set_drain(
+        &mut self,
+        connection: ConnectionId,
+        scope: &Arc<dyn DrainScope>,
+        drained: bool,
+    ) -> bool {
+        let mut scopes = self.drained.remove(&connection).unwrap_or_default();
+        let count = scopes.len();
+        scopes.retain(|other| !Arc::ptr_eq(other, scope));
+        if drained {
+            scopes.push(Arc::clone(scope));
+        }
+        let changes = scopes.len() != count;
+        if !scopes.is_empty() {
+            self.drained.insert(connection, scopes);
+        }
+        changes
+    }
+
+    fn is_drained(&self, connection: ConnectionId, queue: QueueId) -> bool {
+        let mut scopes = self.drained.get(&connection).into_iter().flatten();
+        scopes.any(|scope| scope.contains(queue))
+    }
+
+    pub(super) fn subscribe(
+        &mut self,
+        id: QueueId,
+        key: ConsumerKey,
+        subscription: Subscription,
+        shard_context: &mut ShardContext<'_>,
+    ) {
+        self.subscribe_after(|_, _| (), id, key, subscription, shard_context);
+    }
+
+    /// Adds a consumer, unless the queue refuses it. `prepare` runs first, without deliveries in between.
+    pub(super) fn subscribe_after(
+        &mut self,
+        prepare: impl FnOnce(&mut Queue, &mut QueueContext<'_>),
+        id: QueueId,
+        key: ConsumerKey,
+        subscription: Subscription,
+        shard_context: &mut ShardContext<'_>,
+    ) {
+        let refusal = match self.queues.get(&id) {
+            None => Some(SubscribeError::QueueGone),
+            Some(queue) => queue.refusal(&subscription),
+        };
+        if let Some(refusal) = refusal {
+            let refused = Event::Subscribed(key, Err(refusal));
+            shard_context.out.send(key.connection, refused);
+        } else {
+            let drained = self.is_drained(key.connection, id);
+            self.update(id, shard_context, |queue, context| {
+                prepare(queue, context);
+                context
+                    .out
+                    .send(key.connection, Event::Subscribed(key, Ok(())));
+                queue.subscribe(key, subscription, context.now_ms);
+                if drained {
+                    queue.consumers.drain(key.connection, drained);
+                }
+            });
+        }
+    }
+
+    pub(super) fn unsubscribe(
+        &mut self,
+        id: QueueId,
+        key: ConsumerKey,
+        shard_context: &mut ShardContext<'_>,
+    ) {
+        let unused = self.update(id, shard_context, |queue, context| {
+            queue.unsubscribe(key, context.now_ms);
+            queue.is_unused()
+        });
+        if unused == Some(true) {
+            shard_context.out.unused.push(id);
+        }
+        shard_context
+            .out
+            .send(key.connection, Event::Unsubscribed(key));
+    }
+
+    pub(super) fn get(
+        &mut self,
+        id: QueueId,
+        holder: ConsumerKey,
+        no_ack: bool,
+        shard_context: &mut ShardContext<'_>,
+    ) {
+        let mut awaits_memory = false;
+        let got = self.update(id, shard_context, |queue, context| {
+            let delivery = queue.get(holder, no_ack, context);
+            awaits_memory = context.source.awaits_memory;
+            let delivery = delivery?;
+            if queue.features.is_some() {
+                // The count of ready messages must not include expired ones.
+                queue.expire_heads(true, context);
+            }
+            Some(GotMessage {
+                delivery,
+                ready: queue.store.ready(),
+            })
+        });
+        let got = got.flatten();
+        if got.is_none() && awaits_memory {
+            if self.waiting_gets.is_empty() {
+                self.gets_due_ms = self.now_ms + DELIVERY_RETRY_MILLIS;
+            }
+            self.waiting_gets.push(WaitingGet {
+                queue: id,
+                holder,
+                no_ack,
+            });
+            return;
+        }
+        shard_context.out.send(holder.connection, Event::Got(got));
+    }
+
+    /// Removes a connection from a queue, or from all. If it `has_failed`, the messages of its claimants wait for their claims.
+    pub(super) fn detach(
+        &mut self,
+        connection: ConnectionId,
+        queue: Option<QueueId>,
+        has_failed: bool,
+        shard_context: &mut ShardContext<'_>,
+    ) {
+        if queue.is_none() {
+            self.drained.remove(&connection);
+        }
+        let ended = self.waiting_gets.extract_if(.., |get| {
+            get.holder.connection == connection && queue.is_none_or(|id| id == get.queue)
+        });
+        for _ in ended {
+            shard_context.out.send(connection, Event::Got(None));
+        }
+        let ids: Vec<QueueId> = match queue {
+            Some(id) => Vec::from([id]),
+            None => self.queue_ids().collect(),
+        };
+        for id in ids {
+            let room = DISCONNECTED_CLAIMANTS.saturating_sub(self.memory_use.disconnected);
+            let unused = self.update(id, shard_context, |queue, context| {
+                if has_failed {
+                    queue.disconnect_claimants(connection, room, context);
+                }
+                queue.detach(connection, context);
+                queue.is_unused()
+            });
+            if unused == Some(true) {
+                shard_context.out.unused.push(id);
+            }
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! The clock of a shard, and the deadlines of its queues.
+
+use alloc::vec::Vec;
+
+use super::{Shard, ShardContext};
+use crate::body_reader::BodyReader;
+use crate::identity::QueueId;
+use crate::limits::CLOCK_JUMP_MILLIS;
+use crate::queue::event::ShardOutput;
+
+impl Shard {
+    /// Sets the clock and runs all deadlines that have passed.
+    ///
+    /// `now_ms` is in milliseconds since the Unix epoch; an earlier time than before is ignored.
+    /// Call this method before inputs and commits.
+    pub fn tick(&mut self, now_ms: u64, bodies: &mut dyn BodyReader, out: &mut ShardOutput) {
+        let started = self.now_ms == 0;
+        // The caller ticks at least once a minute while there is a deadline.
+        let jumped = self.next_deadline().is_some()
+            && now_ms.saturating_sub(self.now_ms) > CLOCK_JUMP_MILLIS;
+        self.now_ms = self.now_ms.max(now_ms);
+        if started {
+            self.started_ms = now_ms;
+        }
+        let mut shard_context = ShardContext { bodies, out };
+        if started || jumped {
+            self.start_clock(&mut shard_context);
+        }
+        if self.next_deadline().is_none_or(|at| at > self.now_ms) {
+            return;
+        }
+        if self.gets_due_ms <= self.now_ms {
+            for get in core::mem::take(&mut self.waiting_gets) {
+                self.get(get.queue, get.holder, get.no_ack, &mut shard_context);
+            }
+        }
+        let later = self
+            .deadlines
+            .split_off(&(self.now_ms.saturating_add(1), QueueId(0)));
+        for (_, id) in core::mem::replace(&mut self.deadlines, later) {
+            self.update(id, &mut shard_context, |queue, context| {
+                queue.deadline = None;
+                queue.expire(context);
+                queue.remove_timed_out(context);
+                queue.end_absent_claimants(context);
+                queue.resume_readers();
+            });
+        }
+    }
+
+    /// Restarts the expiry times of queues and the timeouts of consumers and claims, after the clock was set.
+    fn start_clock(&mut self, shard_context: &mut ShardContext<'_>) {
+        let timed: Vec<QueueId> = self
+            .queues
+            .values()
+            .filter(|queue| {
+                queue.features.is_some() || queue.stream.is_some() || queue.claimants.is_some()
+            })
+            .map(|queue| queue.id)
+            .collect();
+        for id in timed {
+            self.visit::<false, _>(id, shard_context, |queue, context| {
+                queue.record_use(context.now_ms);
+                queue.consumers.extend_all(context.now_ms);
+                if let Some(claimants) = &mut queue.claimants {
+                    claimants.await_lost(context.claim_deadline());
+                }
+            });
+        }
+    }
+
+    /// Returns the time of the next [`Self::tick`] that has work to do.
+    pub fn next_deadline(&self) -> Option<u64> {
+        let gets = (!self.waiting_gets.is_empty()).then_some(self.gets_due_ms);
+        let queues = self.deadlines.first().map(|(at, _)| *at);
+        queues.into_iter().chain(gets).min()
+    }
+}

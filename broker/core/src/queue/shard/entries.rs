@@ -1,0 +1,127 @@
+//! The entries that a shard writes to the log, and their commits.
+
+use alloc::vec::Vec;
+
+use super::{Shard, ShardContext};
+use crate::body_reader::BodyReader;
+use crate::command::{self, Entry, EntryHeader};
+use crate::identity::QueueId;
+use crate::limits::SETTLE_RANGES;
+use crate::location::Location;
+use crate::queue::BatchKind;
+use crate::queue::event::ShardOutput;
+use crate::queue::input::PublishBatch;
+use crate::queue::outbox::CommittedStep;
+
+impl Shard {
+    /// Returns true if a client waits for a command that is not in an entry yet. Settlements alone
+    /// are not urgent.
+    pub fn has_urgent(&self) -> bool {
+        self.epoch_starts || self.outbox.has_urgent()
+    }
+
+    /// Returns true if all commands are committed.
+    pub fn is_flushed(&self) -> bool {
+        self.outbox.is_empty() && !self.epoch_starts
+    }
+
+    /// Bytes of commands that wait for [`Self::take_entry`].
+    pub fn waiting_bytes(&self) -> usize {
+        self.outbox.waiting_bytes()
+    }
+
+    /// Takes the next entry for the log. Returns `None` if no command waits.
+    ///
+    /// `now_ms` is in milliseconds since the Unix epoch. Entries must be committed in the order of
+    /// these calls.
+    pub fn take_entry(&mut self, now_ms: u64) -> Option<Entry> {
+        if !self.outbox.is_filling() && !self.epoch_starts {
+            return None;
+        }
+        let epoch_start = core::mem::take(&mut self.epoch_starts);
+        let now_ms = now_ms.max(self.now_ms);
+        Some(self.outbox.take_entry(EntryHeader {
+            commands: 0,
+            epoch_start,
+            now_ms,
+            epoch: self.epoch,
+        }))
+    }
+
+    /// Applies the oldest entry in flight after its commit, and the inputs that waited behind it.
+    /// `at` is the location of the entry's payload.
+    pub fn committed(&mut self, at: Location, bodies: &mut dyn BodyReader, out: &mut ShardOutput) {
+        let mut shard_context = ShardContext { bodies, out };
+        let (time_ms, due) = self.outbox.committed();
+        for due in due {
+            match due {
+                CommittedStep::Batch(batch, start) => {
+                    let at = at.part(start, batch.commands.len() as u32);
+                    self.cache(&batch, at);
+                    self.apply_batch(batch, at, time_ms, &mut shard_context);
+                }
+                CommittedStep::Deferred(input) => self.perform(input, &mut shard_context),
+                CommittedStep::PublishOutcome(outcome) => {
+                    self.report_outcome(outcome, &mut shard_context)
+                }
+            }
+        }
+        self.message_cache.trim();
+    }
+
+    /// Adds the messages of a committed batch to the cache, unless their queues were deleted meanwhile.
+    fn cache(&mut self, batch: &PublishBatch, at: Option<Location>) {
+        if self.first_queue(batch).is_none() {
+            return;
+        }
+        if let Some(at) = at {
+            self.message_cache.push(at, batch.commands.clone());
+        }
+        for message in &batch.linked {
+            if let Some(at) = message.location() {
+                self.message_cache.push(at, message.command().clone());
+            }
+        }
+    }
+
+    /// Logs settlements, delivery counts and rejected publishes of a queue.
+    pub(super) fn log_settled(&mut self, id: QueueId) {
+        if self.settlements.is_empty() {
+            return;
+        }
+        self.outcome_waits |= self.settlements.is_awaited();
+        for (kind, number) in self.settlements.refused_numbers() {
+            self.publishers[*kind as usize].set_refused(*number, true);
+            if *kind == BatchKind::Logged {
+                self.outbox
+                    .push_command(false, |commands| command::encode_refuse(*number, commands));
+                // After a restart, the number is rejected exactly if the message is not in the queue.
+                self.outbox.join_commands(true);
+            }
+        }
+        for refused_keys in self.settlements.refused_keys() {
+            let sequence = refused_keys.message.map(|(sequence, _)| sequence);
+            self.outbox.push_command(false, |commands| {
+                command::encode_forget_key(id, refused_keys.key, sequence, commands)
+            });
+            self.outcome.refused_keys.push((id, *refused_keys));
+        }
+        for ranges in self.settlements.failed().chunks(SETTLE_RANGES) {
+            self.outbox.push_command(false, |commands| {
+                command::encode_failed(id, ranges, commands)
+            });
+        }
+        for ranges in self.settlements.ranges().chunks(SETTLE_RANGES) {
+            self.outbox.push_command(false, |commands| {
+                command::encode_settle(id, ranges, commands)
+            });
+        }
+        self.settlements.clear();
+        self.outbox.join_commands(false);
+    }
+
+    /// Logs a command whose commit a client waits for.
+    pub(super) fn log_command(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
+        self.outbox.push_command(true, write);
+    }
+}

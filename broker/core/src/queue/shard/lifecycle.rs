@@ -1,0 +1,85 @@
+//! Creates, configures and deletes queues.
+
+use alloc::boxed::Box;
+
+use super::{Shard, ShardContext};
+use crate::command::{self};
+use crate::identity::QueueId;
+use crate::queue::event::{DeleteError, Event, ShardOutput};
+use crate::queue::input::DeleteConditions;
+use crate::queue::memory_use::MemoryUse;
+use crate::queue::message_cache::MessageCache;
+use crate::queue::{Queue, QueueSettings};
+
+impl Shard {
+    pub(super) fn create(
+        &mut self,
+        id: QueueId,
+        settings: QueueSettings,
+        shard_context: &mut ShardContext<'_>,
+    ) {
+        if let Some(queue) = self.queues.get(&id) {
+            if *queue.settings == settings && queue.configuring == 0 {
+                return;
+            }
+            self.update(id, shard_context, |queue, context| {
+                queue.configuring = queue.configuring.saturating_sub(1);
+                queue.configure(settings, context.now_ms);
+                queue.cancel_unordered_consumers(context);
+            });
+            return;
+        }
+        if settings.logged {
+            self.log_command(|commands| command::encode_create(id, commands));
+            if !settings.is_plain() {
+                self.log_command(|commands| command::encode_configure(id, &settings, commands));
+            }
+        }
+        self.queues
+            .insert(id, Box::new(Queue::new(id, settings, self.now_ms)));
+        self.visit::<false, _>(id, shard_context, |_, _| ());
+    }
+
+    /// Returns the condition that prevents the deletion of a queue.
+    pub(super) fn refusal(&self, id: QueueId, conditions: DeleteConditions) -> Option<DeleteError> {
+        let queue = self.queues.get(&id)?;
+        let in_use = conditions.unused && queue.consumers.consumer_count() > 0;
+        if in_use || conditions.still_unused && !queue.is_unused() && !queue.has_expired() {
+            return Some(DeleteError::InUse);
+        }
+        let is_full = conditions.empty && queue.store.ready() > 0
+            || conditions.no_messages && queue.ready() + queue.store.held() > 0;
+        is_full.then_some(DeleteError::NotEmpty)
+    }
+
+    /// Deletes a queue and returns the number of its ready messages.
+    pub(super) fn delete(&mut self, id: QueueId, out: &mut ShardOutput) -> u64 {
+        let Some(queue) = self.queues.remove(&id) else {
+            return 0;
+        };
+        for key in queue.consumers.consumer_keys() {
+            out.send(key.connection, Event::ConsumerCancelled(key));
+        }
+        if let Some(at) = queue.deadline {
+            self.deadlines.remove(&(at, id));
+        }
+        self.used.remove(&id);
+        self.head_timestamps.remove(&id);
+        self.memory_use
+            .replace(queue.memory_use, MemoryUse::default());
+        self.outrun.remove(&id);
+        self.deleted_counters[queue.settings.kind as usize].add(&queue.activity.counters());
+        self.budget.release(
+            queue
+                .features
+                .as_ref()
+                .map_or(0, |features| features.dead.budget_bytes()),
+        );
+        if queue.settings.logged {
+            // Only new messages displace cached ones, so those of this queue would stay in an idle shard.
+            self.message_cache = MessageCache::default();
+            self.log_command(|commands| command::encode_delete(id, commands));
+        }
+        queue.store.ready()
+    }
+}

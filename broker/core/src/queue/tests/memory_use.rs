@@ -1,0 +1,49 @@
+//! The reserve of a backlog covers the growth that its consumers can cause.
+
+use super::*;
+
+const MESSAGES: usize = 4_096;
+
+fn with_backlog(settings: QueueSettings) -> World {
+    let mut world = World::with(settings);
+    world.handle(ShardInput::Publish(publish(&[""; MESSAGES], true)));
+    world.commit();
+    world
+}
+
+fn store_bytes(world: &World) -> u64 {
+    world.shard.queues[&QUEUE].store.memory_bytes()
+}
+
+#[test]
+fn failed_deliveries_need_no_more_than_the_reserve() {
+    let mut world = with_backlog(quorum());
+    let (before, reserve) = (store_bytes(&world), world.shard.backlog_reserve());
+    world.subscribe(consumer(1), false, 0);
+    assert_eq!(world.shard.backlog_reserve(), 0, "all are delivered");
+    world.handle(detach(1));
+    world.commit();
+    let growth = store_bytes(&world) - before;
+    assert!(
+        (reserve / 2..=reserve).contains(&growth),
+        "{growth} of {reserve}"
+    );
+}
+
+#[test]
+fn reserve_ends_with_its_queue() {
+    let mut world = with_backlog(logged());
+    assert_eq!(world.shard.backlog_reserve(), 16 * MESSAGES as u64);
+    world.handle(delete_queue(DeleteConditions::default(), 1));
+    world.commit();
+    assert_eq!(world.shard.backlog_reserve(), 0);
+}
+
+#[test]
+fn replayed_backlog_has_its_reserve() {
+    let world = with_backlog(quorum());
+    let snapshot = world.shard.snapshot().encode();
+    let mut restarted = Shard::restore(&snapshot).expect("the snapshot is valid");
+    restarted.become_leader();
+    assert_eq!(restarted.backlog_reserve(), world.shard.backlog_reserve());
+}

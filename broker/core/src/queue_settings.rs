@@ -1,0 +1,584 @@
+//! Settings of a queue and their encoding in the log.
+//!
+//! The topology computes the settings from the arguments of the queue and the policies that match
+//! it.
+//!
+//! Entries and snapshots store the settings of logged queues as tagged fields. Fields with default
+//! values are omitted.
+//!
+//! ```text
+//! settings  count u8, then the fields
+//! field     tag u8 | len u8 | value: little-endian number without leading zero bytes
+//! ```
+//!
+//! A reader skips fields with unknown tags, so a new setting does not change the machine version:
+//!
+//! - A newer program reads older data: the field is missing, and the setting has its default value.
+//! - An older program reads newer data: it skips the field and does not apply the setting.
+//!
+//! To add a setting, add a field to [`QueueSettings`] and [`QueueSettings::DEFAULT`], and a row
+//! with a new tag to [`FIELDS`]. Never reuse the tag of a removed setting.
+//!
+//! A new variant of an existing enumeration needs a new machine version. Older programs reject its
+//! value, because they apply the setting.
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use core::ops::Deref;
+
+use crate::stable_hash::hash_name;
+
+/// Type of a queue (argument `x-queue-type`).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum QueueKind {
+    /// `classic`
+    #[default]
+    Classic,
+    /// `quorum`: logs transient messages too, and counts deliveries.
+    Quorum,
+    /// `stream`: keeps delivered messages for other consumers.
+    Stream,
+    /// Queue of a delayed exchange. It has no consumers; messages leave when their delay is over.
+    Delayed,
+}
+
+impl QueueKind {
+    /// All types, in the order of their numbers.
+    pub const ALL: [Self; 4] = [Self::Classic, Self::Quorum, Self::Stream, Self::Delayed];
+}
+
+/// Behaviour of a queue at its length limit (argument `x-overflow`).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Overflow {
+    /// Drops the oldest messages.
+    #[default]
+    DropHead,
+    /// Rejects new messages with `basic.nack`.
+    RejectPublish,
+    /// Like [`Self::RejectPublish`], and dead-letters the rejected messages.
+    RejectPublishDeadLetter,
+}
+
+impl Overflow {
+    const ALL: [Self; 3] = [
+        Self::DropHead,
+        Self::RejectPublish,
+        Self::RejectPublishDeadLetter,
+    ];
+}
+
+/// Dead-letter strategy. The topology resolves the exchange and the routing key.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum DeadLettering {
+    /// The queue deletes dead letters.
+    #[default]
+    None,
+    /// Dead letters go to the dead-letter exchange. The router drops unroutable ones.
+    AtMostOnce,
+    /// Dead letters go to the dead-letter exchange. Unroutable ones stay in the queue for another
+    /// attempt.
+    AtLeastOnce,
+}
+
+impl DeadLettering {
+    const ALL: [Self; 3] = [Self::None, Self::AtMostOnce, Self::AtLeastOnce];
+}
+
+/// Delay before a returned message is ready again, for quorum queues (RabbitMQ 4.3). It is the
+/// delivery count times `min_millis`, at most `max_millis`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct RetryDelay {
+    /// The messages that are delayed.
+    pub retry_type: RetryType,
+    /// The delay after the first return, in milliseconds.
+    pub min_millis: u64,
+    /// The longest delay, in milliseconds.
+    pub max_millis: u64,
+}
+
+/// Returned messages that wait for a [`RetryDelay`] (argument `x-delayed-retry-type`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum RetryType {
+    /// All returned messages.
+    All,
+    /// Messages of failed deliveries: the consumer's channel or connection has closed.
+    Failed,
+    /// Messages that the consumer requeued.
+    Returned,
+}
+
+impl RetryType {
+    const ALL: [Self; 3] = [Self::All, Self::Failed, Self::Returned];
+}
+
+/// Deduplication by the header `x-deduplication-header`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Deduplication {
+    /// Maximum number of keys.
+    pub cache_size: u32,
+    /// Lifetime of a key in milliseconds. `None` keeps keys until newer ones replace them.
+    pub cache_millis: Option<u64>,
+}
+
+/// The part of a message that is its key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct OrderingKey(
+    /// 1 for the routing key, or a hash of the header's name. The settings in the log are numbers.
+    u64,
+);
+
+impl OrderingKey {
+    /// The routing key.
+    pub const ROUTING_KEY: Self = Self(1);
+
+    /// The value of a header.
+    pub fn header(name: &str) -> Self {
+        Self(hash_name(name) | 1 << 63)
+    }
+}
+
+/// Settings of a queue.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct QueueSettings {
+    /// Logs persistent messages and settlements.
+    pub logged: bool,
+    /// Deletes the queue after its last consumer has left.
+    pub auto_delete: bool,
+    /// Type of the queue.
+    pub kind: QueueKind,
+    /// TTL of messages, in milliseconds.
+    pub message_ttl: Option<u64>,
+    /// Time without consumers, gets and declarations before the queue is deleted, in milliseconds.
+    pub expires: Option<u64>,
+    /// Maximum number of ready messages.
+    pub max_length: Option<u64>,
+    /// Maximum size of the bodies of ready messages in bytes. For a stream, of all messages.
+    pub max_length_bytes: Option<u64>,
+    /// Behaviour at the length limits.
+    pub overflow: Overflow,
+    /// Highest priority; 0 disables priorities.
+    pub max_priority: u8,
+    /// Dead-letter strategy.
+    pub dead_lettering: DeadLettering,
+    /// Maximum number of failed deliveries of a message. `None` is unlimited.
+    pub delivery_limit: Option<u32>,
+    /// Delay of returned messages.
+    pub retry_delay: Option<RetryDelay>,
+    /// Acknowledgement timeout in milliseconds.
+    pub consumer_timeout: Option<u64>,
+    /// Delivers to one consumer at a time.
+    pub single_active_consumer: bool,
+    /// Drops duplicates.
+    pub deduplication: Option<Deduplication>,
+    /// Keeps the order of messages with the same key.
+    pub ordering_key: Option<OrderingKey>,
+    /// Retention time of a stream in milliseconds.
+    pub max_age: Option<u64>,
+    /// Stops deliveries. The queue still accepts messages.
+    pub paused: bool,
+}
+
+impl QueueSettings {
+    /// Settings of a transient classic queue without arguments.
+    const DEFAULT: Self = Self {
+        logged: false,
+        auto_delete: false,
+        kind: QueueKind::Classic,
+        message_ttl: None,
+        expires: None,
+        max_length: None,
+        max_length_bytes: None,
+        overflow: Overflow::DropHead,
+        max_priority: 0,
+        dead_lettering: DeadLettering::None,
+        delivery_limit: None,
+        retry_delay: None,
+        consumer_timeout: None,
+        single_active_consumer: false,
+        deduplication: None,
+        ordering_key: None,
+        max_age: None,
+        paused: false,
+    };
+
+    const fn plain(logged: bool, auto_delete: bool) -> Self {
+        Self {
+            logged,
+            auto_delete,
+            ..Self::DEFAULT
+        }
+    }
+
+    /// Returns true if all settings but `logged` and `auto_delete` have their default values. The
+    /// log then omits the settings.
+    pub(crate) fn is_plain(&self) -> bool {
+        *self == PLAIN[usize::from(self.logged)][usize::from(self.auto_delete)]
+    }
+
+    /// Encodes the settings. `logged` is omitted, because only the settings of logged queues are
+    /// encoded.
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        let count = out.len();
+        out.push(0);
+        for field in FIELDS {
+            if let Some(value) = (field.get)(self) {
+                let bytes = value.to_le_bytes();
+                let len = bytes.len() - value.leading_zeros() as usize / 8;
+                out.extend([field.tag, len as u8]);
+                out.extend_from_slice(&bytes[..len]);
+                out[count] += 1;
+            }
+        }
+    }
+
+    /// Decodes the settings of a logged queue, advances `bytes` past them and skips fields with
+    /// unknown tags. Returns `None` if the bytes end early or a known field has an invalid value.
+    pub(crate) fn decode(bytes: &mut &[u8]) -> Option<Self> {
+        let (count, mut rest) = bytes.split_first()?;
+        let mut settings = Self::plain(true, false);
+        for _ in 0..*count {
+            let ([tag, len], behind) = rest.split_first_chunk()?;
+            let (value, behind) = behind.split_at_checked(usize::from(*len))?;
+            rest = behind;
+            if let Some(field) = FIELDS.iter().find(|field| field.tag == *tag) {
+                (field.set)(&mut settings, number(value)?)?;
+            }
+        }
+        *bytes = rest;
+        Some(settings)
+    }
+}
+
+impl Default for QueueSettings {
+    fn default() -> Self {
+        Self::DEFAULT
+    }
+}
+
+/// Decodes a little-endian number of at most eight bytes.
+fn number(value: &[u8]) -> Option<u64> {
+    let mut bytes = [0; 8];
+    bytes.get_mut(..value.len())?.copy_from_slice(value);
+    Some(u64::from_le_bytes(bytes))
+}
+
+/// Encoding of a setting.
+struct Field {
+    /// Identifies the setting in all versions.
+    tag: u8,
+    /// Returns the value, or `None` for the default value.
+    get: fn(&QueueSettings) -> Option<u64>,
+    /// Stores a value. Returns `None` if the value is invalid.
+    set: fn(&mut QueueSettings, u64) -> Option<()>,
+}
+
+/// Encodings of all settings. The first field of a nested struct creates the struct.
+static FIELDS: &[Field] = &[
+    Field {
+        tag: 1,
+        get: |settings| flag(settings.auto_delete),
+        set: |settings, value| store(&mut settings.auto_delete, value == 1),
+    },
+    Field {
+        tag: 2,
+        get: |settings| nonzero(settings.kind as u64),
+        set: |settings, value| store(&mut settings.kind, variant(&QueueKind::ALL, value)?),
+    },
+    Field {
+        tag: 3,
+        get: |settings| settings.message_ttl,
+        set: |settings, value| store(&mut settings.message_ttl, Some(value)),
+    },
+    Field {
+        tag: 4,
+        get: |settings| settings.expires,
+        set: |settings, value| store(&mut settings.expires, Some(value)),
+    },
+    Field {
+        tag: 5,
+        get: |settings| settings.max_length,
+        set: |settings, value| store(&mut settings.max_length, Some(value)),
+    },
+    Field {
+        tag: 6,
+        get: |settings| settings.max_length_bytes,
+        set: |settings, value| store(&mut settings.max_length_bytes, Some(value)),
+    },
+    Field {
+        tag: 7,
+        get: |settings| nonzero(settings.overflow as u64),
+        set: |settings, value| store(&mut settings.overflow, variant(&Overflow::ALL, value)?),
+    },
+    Field {
+        tag: 8,
+        get: |settings| nonzero(settings.max_priority.into()),
+        set: |settings, value| store(&mut settings.max_priority, u8::try_from(value).ok()?),
+    },
+    Field {
+        tag: 9,
+        get: |settings| nonzero(settings.dead_lettering as u64),
+        set: |settings, value| {
+            store(
+                &mut settings.dead_lettering,
+                variant(&DeadLettering::ALL, value)?,
+            )
+        },
+    },
+    Field {
+        tag: 10,
+        get: |settings| settings.delivery_limit.map(u64::from),
+        set: |settings, value| {
+            store(
+                &mut settings.delivery_limit,
+                Some(u32::try_from(value).ok()?),
+            )
+        },
+    },
+    Field {
+        tag: 11,
+        get: |settings| Some(settings.retry_delay?.retry_type as u64),
+        set: |settings, value| {
+            let delay = RetryDelay {
+                retry_type: variant(&RetryType::ALL, value)?,
+                min_millis: 0,
+                max_millis: 0,
+            };
+            store(&mut settings.retry_delay, Some(delay))
+        },
+    },
+    Field {
+        tag: 12,
+        get: |settings| Some(settings.retry_delay?.min_millis),
+        set: |settings, value| store(&mut settings.retry_delay.as_mut()?.min_millis, value),
+    },
+    Field {
+        tag: 13,
+        get: |settings| Some(settings.retry_delay?.max_millis),
+        set: |settings, value| store(&mut settings.retry_delay.as_mut()?.max_millis, value),
+    },
+    Field {
+        tag: 14,
+        get: |settings| settings.consumer_timeout,
+        set: |settings, value| store(&mut settings.consumer_timeout, Some(value)),
+    },
+    Field {
+        tag: 15,
+        get: |settings| flag(settings.single_active_consumer),
+        set: |settings, value| store(&mut settings.single_active_consumer, value == 1),
+    },
+    Field {
+        tag: 16,
+        get: |settings| Some(settings.deduplication?.cache_size.into()),
+        set: |settings, value| {
+            let deduplication = Deduplication {
+                cache_size: u32::try_from(value).ok()?,
+                cache_millis: None,
+            };
+            store(&mut settings.deduplication, Some(deduplication))
+        },
+    },
+    Field {
+        tag: 17,
+        get: |settings| settings.deduplication?.cache_millis,
+        set: |settings, value| {
+            store(
+                &mut settings.deduplication.as_mut()?.cache_millis,
+                Some(value),
+            )
+        },
+    },
+    Field {
+        tag: 18,
+        get: |settings| settings.max_age,
+        set: |settings, value| store(&mut settings.max_age, Some(value)),
+    },
+    Field {
+        tag: 19,
+        get: |settings| flag(settings.paused),
+        set: |settings, value| store(&mut settings.paused, value == 1),
+    },
+    Field {
+        tag: 20,
+        get: |settings| settings.ordering_key.map(|key| key.0),
+        set: |settings, value| store(&mut settings.ordering_key, Some(OrderingKey(value))),
+    },
+];
+
+fn flag(value: bool) -> Option<u64> {
+    value.then_some(1)
+}
+
+fn nonzero(value: u64) -> Option<u64> {
+    Some(value).filter(|value| *value != 0)
+}
+
+/// Returns the variant with this number, counted from 0.
+fn variant<T: Copy>(all: &[T], number: u64) -> Option<T> {
+    all.get(usize::try_from(number).ok()?).copied()
+}
+
+fn store<T>(setting: &mut T, value: T) -> Option<()> {
+    *setting = value;
+    Some(())
+}
+
+/// Default settings, by `logged` and `auto_delete`.
+static PLAIN: [[QueueSettings; 2]; 2] = [
+    [
+        QueueSettings::plain(false, false),
+        QueueSettings::plain(false, true),
+    ],
+    [
+        QueueSettings::plain(true, false),
+        QueueSettings::plain(true, true),
+    ],
+];
+
+/// Settings in memory. Queues with default settings share one copy.
+#[derive(Debug)]
+pub(crate) enum SharedSettings {
+    Plain(&'static QueueSettings),
+    Custom(Box<QueueSettings>),
+}
+
+impl From<QueueSettings> for SharedSettings {
+    fn from(settings: QueueSettings) -> Self {
+        if settings.is_plain() {
+            Self::Plain(&PLAIN[usize::from(settings.logged)][usize::from(settings.auto_delete)])
+        } else {
+            Self::Custom(Box::new(settings))
+        }
+    }
+}
+
+impl Deref for SharedSettings {
+    type Target = QueueSettings;
+
+    fn deref(&self) -> &QueueSettings {
+        match self {
+            Self::Plain(settings) => settings,
+            Self::Custom(settings) => settings,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::string::String;
+
+    use super::*;
+
+    /// Settings with all fields set, and with each field alone. Parts of a struct come with the
+    /// parts before them.
+    fn samples() -> Vec<QueueSettings> {
+        let logged = QueueSettings::plain(true, false);
+        let mut all = logged.clone();
+        let mut samples = Vec::from([logged.clone()]);
+        for field in FIELDS {
+            (field.set)(&mut all, 1).expect("1 is valid for every field");
+            let mut alone = logged.clone();
+            if (field.set)(&mut alone, 1).is_some() {
+                samples.push(alone);
+            }
+        }
+        samples.extend([
+            all,
+            QueueSettings {
+                message_ttl: Some(0),
+                expires: Some(u64::MAX),
+                delivery_limit: Some(u32::MAX),
+                ..logged
+            },
+        ]);
+        samples
+    }
+
+    #[test]
+    fn settings_are_decoded_as_encoded_and_every_cut_is_rejected() {
+        for settings in samples() {
+            let mut bytes = Vec::new();
+            settings.encode(&mut bytes);
+            let mut rest = &bytes[..];
+            assert_eq!(
+                (QueueSettings::decode(&mut rest).as_ref(), rest.len()),
+                (Some(&settings), 0)
+            );
+            for cut in 0..bytes.len() {
+                let cut_off = QueueSettings::decode(&mut &bytes[..cut]);
+                assert_eq!(cut_off, None, "cut at {cut}");
+            }
+        }
+    }
+
+    #[test]
+    fn tags_are_unique_and_every_setting_has_one() {
+        let mut all = QueueSettings::plain(true, false);
+        for (index, field) in FIELDS.iter().enumerate() {
+            (field.set)(&mut all, 1).expect("1 is valid for every field");
+            assert!(
+                (field.get)(&all).is_some(),
+                "tag {} is not written",
+                field.tag
+            );
+            let before = FIELDS[..index].iter();
+            assert!(before.clone().all(|other| other.tag != field.tag));
+        }
+        let unset = top_level(&QueueSettings::plain(true, false));
+        for (set, unset) in top_level(&all).into_iter().zip(unset) {
+            assert!(
+                set != unset || set.starts_with("logged"),
+                "{set} has no tag"
+            );
+        }
+    }
+
+    /// Fields in the format of `Debug`, each with the start of its value.
+    fn top_level(settings: &QueueSettings) -> Vec<String> {
+        std::format!("{settings:#?}")
+            .lines()
+            .filter_map(|line| line.strip_prefix("    "))
+            .filter(|line| !line.starts_with([' ', ')']))
+            .map(String::from)
+            .collect()
+    }
+
+    #[test]
+    fn unknown_fields_are_skipped() {
+        let known = [3, 1, 60];
+        let unknown = [&[200, 9][..], &[7; 9], &[201, 0]].concat();
+        let bytes = [&[3], &unknown[..], &known].concat();
+        let expected = QueueSettings {
+            message_ttl: Some(60),
+            ..QueueSettings::plain(true, false)
+        };
+        assert_eq!(QueueSettings::decode(&mut &bytes[..]), Some(expected));
+    }
+
+    #[test]
+    fn invalid_values_of_known_fields_are_rejected() {
+        let cases: [&[u8]; 7] = [
+            &[1, 2, 1, 4],
+            &[1, 7, 1, 3],
+            &[1, 8, 2, 0, 1],
+            &[1, 9, 1, 3],
+            &[1, 11, 1, 3],
+            // The first part of the struct is missing.
+            &[1, 12, 1, 1],
+            // The number has nine bytes.
+            &[1, 3, 9, 0, 0, 0, 0, 0, 0, 0, 0, 1],
+        ];
+        for bytes in cases {
+            assert_eq!(QueueSettings::decode(&mut &bytes[..]), None, "{bytes:?}");
+        }
+    }
+
+    #[test]
+    fn queues_with_plain_settings_share_them() {
+        for settings in samples() {
+            let is_plain = settings == QueueSettings::plain(true, settings.auto_delete);
+            let shared = SharedSettings::from(settings.clone());
+            assert_eq!(matches!(shared, SharedSettings::Plain(_)), is_plain);
+            assert_eq!(*shared, settings);
+        }
+    }
+}

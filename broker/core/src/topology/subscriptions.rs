@@ -1,0 +1,76 @@
+//! Subscriptions of one virtual host to an exchange of another.
+//!
+//! Both sides have to agree. A policy of the *source exchange* lists virtual hosts in its key `subscribers`. Each of them
+//! declares a *subscription exchange* with the name `<virtual host>/<exchange>` and the argument `x-source-vhost`. A
+//! message that a client publishes through the source exchange also passes these exchanges, and their queues get *copies*.
+//!
+//! The bindings belong to the subscriber, so the source neither sees nor pays for them. A copy goes no further than the
+//! subscriber's virtual host. Dead letters and delayed messages have no copies.
+
+use alloc::format;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use super::Topology;
+use super::exchange::Exchange;
+use super::prepare::string_argument;
+use super::routes::{Envelope, RouteError, Routes};
+use super::vhost::Vhost;
+
+/// Policy key with the virtual hosts that may subscribe to an exchange.
+pub(super) const SUBSCRIBERS: &str = "subscribers";
+
+/// Argument of a subscription exchange. The name alone is ambiguous, because names of virtual hosts can contain `/`.
+const SOURCE_VHOST: &str = "x-source-vhost";
+
+impl Topology {
+    /// Like [`Vhost::route`], and adds the queues of subscribers.
+    ///
+    /// # Errors
+    /// Those of [`Vhost::route`]. A subscriber causes none.
+    pub fn route(
+        &self,
+        vhost: &Vhost,
+        message: &Envelope<'_>,
+        random: &mut dyn FnMut() -> u128,
+        routes: &mut Routes,
+    ) -> Result<(), RouteError> {
+        if !vhost.policies.have_subscribers() {
+            return vhost.route(message, random, routes);
+        }
+        let mut passed = Vec::new();
+        vhost.route_and_visit(message, random, routes, |exchange| passed.push(exchange))?;
+        for source in passed {
+            for (subscriber, exchange) in self.subscription_exchanges(vhost, source) {
+                routes.add_subscriber(subscriber.name(), |copies| {
+                    subscriber.route_through(exchange, message, random, copies, |_| {})
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the subscribers of an exchange of `vhost`, each with its subscription exchange.
+    fn subscription_exchanges(&self, vhost: &Vhost, source: &Exchange) -> Vec<(&Vhost, &Exchange)> {
+        let policy = vhost.policy_of_exchange(&source.record.name);
+        let Some(names) = policy.get(SUBSCRIBERS).and_then(|names| names.as_array()) else {
+            return Vec::new();
+        };
+        // The copies would arrive before the delay has passed.
+        if source.record.delayed {
+            return Vec::new();
+        }
+        let exchange_name = format!("{}/{}", vhost.name(), source.record.name);
+        let mut found = Vec::new();
+        for name in names.iter().map_while(Result::ok) {
+            if let Some(subscriber) = name.as_str().and_then(|name| self.vhost(name))
+                && !Arc::ptr_eq(subscriber.name(), vhost.name())
+                && let Some(exchange) = subscriber.exchange_table(&exchange_name)
+                && string_argument(&exchange.record.arguments, SOURCE_VHOST) == Some(vhost.name())
+            {
+                found.push((subscriber, exchange));
+            }
+        }
+        found
+    }
+}

@@ -1,0 +1,34 @@
+//! The values of field tables as short texts, for replies and statistics.
+
+use alloc::borrow::Cow;
+use alloc::string::{String, ToString};
+
+use warren_amqp::Value;
+
+/// Formats a value for error texts.
+pub(crate) fn shown(value: Value<'_>) -> String {
+    match value {
+        Value::LongString(bytes) | Value::Binary(bytes) => printable(bytes).into_owned(),
+        Value::Bool(value) => value.to_string(),
+        Value::F32(value) => value.to_string(),
+        Value::F64(value) => value.to_string(),
+        Value::Timestamp(seconds) => seconds.to_string(),
+        other => other
+            .as_integer()
+            .map_or_else(|| String::from("..."), |integer| integer.to_string()),
+    }
+}
+
+/// Converts bytes to a text for replies, with at most 64 characters and without control characters.
+pub(crate) fn printable(bytes: &[u8]) -> Cow<'_, str> {
+    let text = String::from_utf8_lossy(bytes);
+    if text.len() <= 64 && !text.contains(char::is_control) {
+        return text;
+    }
+    Cow::Owned(
+        text.chars()
+            .take(64)
+            .map(|c| if c.is_control() { '?' } else { c })
+            .collect(),
+    )
+}

@@ -1,0 +1,236 @@
+//! The disk alarm, and the rate of dead letters while it is on.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tokio::sync::watch;
+use tracing::{info, warn};
+use warren_platform::blocking;
+use warren_storage::{FileDisk, Retention};
+
+use super::Alarms;
+use crate::limits::{DEAD_LETTER_SPACE_SHARE, SPACE_INTERVAL};
+
+/// Measures the free disk space and sets the disk alarm. Clones share their state.
+#[derive(Clone)]
+pub(crate) struct DiskMonitor {
+    retention: Retention<FileDisk>,
+    /// The alarm is on below this number of free bytes.
+    reserve: u64,
+    alarms: Arc<Alarms>,
+    /// See [`Self::dead_letter_bytes`].
+    dead_letter_bytes: watch::Sender<Option<u64>>,
+    /// The log is waiting for disk space. This can happen even if some bytes are free, because a
+    /// segment needs many at once.
+    log_waits: Arc<AtomicBool>,
+}
+
+impl DiskMonitor {
+    pub(crate) fn new(retention: Retention<FileDisk>, reserve: u64, alarms: Arc<Alarms>) -> Self {
+        Self {
+            retention,
+            reserve,
+            alarms,
+            dead_letter_bytes: watch::Sender::new(None),
+            log_waits: Arc::default(),
+        }
+    }
+
+    /// Returns the number of bytes of dead letters that may be routed in the next
+    /// [`SPACE_INTERVAL`]. `None`: no limit, because there is enough space.
+    pub(crate) fn dead_letter_bytes(&self) -> watch::Receiver<Option<u64>> {
+        self.dead_letter_bytes.subscribe()
+    }
+
+    /// Sets whether the log is waiting for disk space.
+    pub(crate) fn set_log_waits(&self, waits: bool) {
+        self.log_waits.store(waits, Ordering::Relaxed);
+        self.measure();
+    }
+
+    /// Measures the free space. Blocks for one `statvfs`.
+    pub(crate) fn measure(&self) {
+        self.measure_and_renew(false);
+    }
+
+    /// Measures the free space. `renew`: whether to allow more dead letters, because the earlier
+    /// ones are in the log by now.
+    fn measure_and_renew(&self, renew: bool) {
+        let space = match self.retention.space() {
+            Ok(space) => space,
+            Err(error) => return warn!(%error, "cannot measure the free disk space"),
+        };
+        // The alarm ends a quarter above the reserve, so that it does not flicker.
+        let raised = self.alarms.current().disk().is_some();
+        let threshold = if raised {
+            self.reserve + self.reserve / 4
+        } else {
+            self.reserve
+        };
+        let log_waits = self.log_waits.load(Ordering::Relaxed);
+        let low = space.available < threshold || log_waits;
+        let allowed = low.then(|| {
+            if log_waits {
+                0
+            } else {
+                dead_letter_allowance(space.available, self.reserve)
+            }
+        });
+        self.allow_dead_letters(allowed, renew);
+        self.alarms
+            .levels
+            .disk_free
+            .store(space.available, Ordering::Relaxed);
+        self.alarms
+            .levels
+            .disk_reserve
+            .store(self.reserve, Ordering::Relaxed);
+        if low == raised {
+            return;
+        }
+        self.alarms.set_disk(low);
+        let (available, reserve) = (space.available, self.reserve);
+        if low {
+            warn!(
+                available,
+                reserve,
+                "disk alarm: the volume is almost full; publishers are blocked until messages have been consumed"
+            );
+        } else {
+            info!(
+                available,
+                reserve, "disk alarm cleared: the volume has free space again; publishers continue"
+            );
+        }
+    }
+
+    fn allow_dead_letters(&self, bytes: Option<u64>, renew: bool) {
+        self.dead_letter_bytes.send_if_modified(|last| {
+            let has_changed = match (*last, bytes) {
+                (None, None) => false,
+                // The allowance from the last renewal is still being used.
+                (Some(_), Some(1..)) => renew,
+                _ => true,
+            };
+            if has_changed {
+                *last = bytes;
+            }
+            has_changed
+        });
+    }
+
+    /// Measures the free space at regular intervals and never returns. During an alarm, each
+    /// measurement also requests a checkpoint, which deletes the segments of consumed messages.
+    pub(crate) async fn run(self, request_checkpoint: impl Fn()) {
+        let mut interval = tokio::time::interval(SPACE_INTERVAL);
+        loop {
+            interval.tick().await;
+            let monitor = self.clone();
+            // Fails only if the runtime is going away.
+            let _ = blocking::run(move || monitor.measure_and_renew(true)).await;
+            if self.alarms.current().disk().is_some() {
+                request_checkpoint();
+            }
+        }
+    }
+}
+
+/// Returns the number of bytes of dead letters that may be routed during a disk alarm.
+///
+/// Dead letters have to continue, because the consumers of their next queues may be the ones that
+/// free disk space. They continue slowly, because a routed message uses space in both places until
+/// a checkpoint deletes the old one. The last quarter of the reserve stays free, so that the log
+/// can always begin another segment.
+fn dead_letter_allowance(available: u64, reserve: u64) -> u64 {
+    available.saturating_sub(reserve / 4) / DEAD_LETTER_SPACE_SHARE
+}
+
+#[cfg(test)]
+mod tests {
+    use warren_config::LogConfig;
+    use warren_storage::{Log, Options};
+
+    use super::*;
+    use crate::limits::SHARDS;
+    use crate::node_log::sizes::LogSizes;
+    use crate::observability::metrics::Metrics;
+
+    const MIB: u64 = 1 << 20;
+
+    /// Returns the bytes that may be accepted before the alarm and written after it.
+    fn accepted_bytes(bounds: &LogSizes) -> u64 {
+        let shards = usize::from(SHARDS.get()) * (bounds.waiting_bytes + bounds.inbox_bytes);
+        (bounds.queue_bytes + shards) as u64
+    }
+
+    #[test]
+    fn alarm_is_on_while_less_than_the_reserve_is_free() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let disk = FileDisk::open(folder.path().join("log")).expect("created");
+        let log = Log::open(disk, Options::default(), |_| {}).expect("an empty log");
+        let alarms = Arc::new(Alarms::new(Metrics::new().expect("names differ")));
+        for (reserve, is_on) in [(u64::MAX / 2, true), (1, false)] {
+            DiskMonitor::new(log.retention(), reserve, Arc::clone(&alarms)).measure();
+            assert_eq!(alarms.current().disk().is_some(), is_on, "{reserve}");
+        }
+    }
+
+    #[test]
+    fn accepted_messages_fit_into_half_of_the_reserve() {
+        let bounds = LogSizes::new(&LogConfig::default(), 64 << 20, u64::MAX);
+        assert_eq!(
+            (bounds.segment_bytes, bounds.reserve_bytes),
+            (1 << 20, 8 << 20)
+        );
+        for power in 26..42 {
+            let bounds = LogSizes::new(&LogConfig::default(), 1 << power, u64::MAX);
+            assert!(
+                accepted_bytes(&bounds) <= bounds.reserve_bytes / 2,
+                "{bounds:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn accepted_messages_leave_space_for_dead_letters() {
+        for volume in (26..42).flat_map(|power| [1 << power, 3 << (power - 1)]) {
+            let bounds = LogSizes::new(&LogConfig::default(), volume, u64::MAX);
+            let (reserve, segment) = (bounds.reserve_bytes, u64::from(bounds.segment_bytes));
+            let left = reserve - accepted_bytes(&bounds) - segment;
+            assert!(
+                dead_letter_allowance(left, reserve) >= segment / 8,
+                "{bounds:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn dead_letters_stop_before_the_log_lacks_space_for_a_segment() {
+        for power in 26..42 {
+            let bounds = LogSizes::new(&LogConfig::default(), 1 << power, u64::MAX);
+            let reserve = bounds.reserve_bytes;
+            assert!(u64::from(bounds.segment_bytes) + reserve / 8 <= reserve / 4);
+            assert_eq!(dead_letter_allowance(reserve / 4, reserve), 0);
+            assert!(dead_letter_allowance(reserve / 4 + 8, reserve) > 0);
+        }
+    }
+
+    #[test]
+    fn dead_letters_leave_a_quarter_of_the_reserve() {
+        let reserve = 512 * MIB;
+        let mut available = reserve - 1;
+        for _ in 0..1_000 {
+            available -= dead_letter_allowance(available, reserve);
+        }
+        assert!(
+            (reserve / 4..reserve / 4 + 8).contains(&available),
+            "{available}"
+        );
+        assert_eq!(dead_letter_allowance(0, reserve), 0);
+        assert_eq!(
+            dead_letter_allowance(reserve, reserve),
+            48 * MIB,
+            "dead letters continue meanwhile"
+        );
+    }
+}

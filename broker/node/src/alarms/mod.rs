@@ -1,0 +1,251 @@
+//! Memory and disk alarms. During an alarm publishers are blocked (`connection.blocked`), and other
+//! clients continue.
+//!
+//! ```text
+//!           at the watermark                at the hard stop (memory)
+//!  normal ───────────────────▶ alarm: no ────────────────────────────▶ no reads from clients that
+//!    ▲                         more reads from a client                 have published before, small
+//!    │                         after its publish                        reads from other clients
+//!    └── a tenth below the watermark (disk: a quarter above the reserve)
+//! ```
+//!
+//! A client gets one `connection.blocked` when the first alarm begins and one `connection.unblocked`
+//! when the last alarm ends. Connections that only consume are not affected, because their
+//! acknowledgements end the alarm.
+
+mod allocator;
+pub(crate) mod disk;
+pub(crate) mod memory;
+pub mod memory_limit;
+pub mod memory_shares;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant, SystemTime};
+
+use tokio::sync::watch;
+
+use crate::observability::metrics::Metrics;
+
+/// The active alarms with their start times.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct AlarmSet {
+    memory: Option<SystemTime>,
+    disk: Option<SystemTime>,
+    /// Memory use is at the hard stop.
+    hard_stop: bool,
+    /// Memory use would be at the hard stop with the backlog reserve.
+    is_committed: bool,
+}
+
+impl AlarmSet {
+    /// Returns the start time of the memory alarm, if it is on.
+    pub fn memory(&self) -> Option<SystemTime> {
+        self.memory
+    }
+
+    /// Returns the start time of the disk alarm, if it is on.
+    pub fn disk(&self) -> Option<SystemTime> {
+        self.disk
+    }
+
+    /// Returns whether memory use is so high that the node does not read from publishers.
+    pub(crate) fn is_hard_stop(&self) -> bool {
+        self.memory.is_some() && self.hard_stop
+    }
+
+    /// Returns whether users with few publishes may continue, because there is some memory for them.
+    pub(crate) fn spares_light_users(&self) -> bool {
+        self.disk.is_none() && !self.is_hard_stop() && !self.is_committed
+    }
+
+    /// Returns RabbitMQ's reason for `connection.blocked`, or `None` without an alarm.
+    pub fn reason(&self) -> Option<&'static str> {
+        match (self.memory, self.disk) {
+            (None, None) => None,
+            (Some(_), None) => Some("low on memory"),
+            (None, Some(_)) => Some("low on disk"),
+            (Some(_), Some(_)) => Some("low on memory & disk"),
+        }
+    }
+}
+
+/// The node's alarms and the levels that they depend on.
+#[derive(Debug)]
+pub struct Alarms {
+    set: watch::Sender<AlarmSet>,
+    levels: Levels,
+    metrics: Metrics,
+    began: Instant,
+}
+
+/// The last measurements, in bytes.
+#[derive(Debug, Default)]
+struct Levels {
+    memory_used: AtomicU64,
+    memory_in_use: AtomicU64,
+    backlog_reserve: AtomicU64,
+    memory_watermark: AtomicU64,
+    memory_limit: AtomicU64,
+    memory_reserved: AtomicU64,
+    /// The part of `memory_in_use` that is not incomplete input.
+    memory_without_input: AtomicU64,
+    /// Tables that sessions keep for their clients.
+    client_tables: AtomicU64,
+    /// Milliseconds from the node's start to the last measurement.
+    measured_ms: AtomicU64,
+    disk_free: AtomicU64,
+    disk_reserve: AtomicU64,
+}
+
+/// Memory use of the process in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MemoryLevel {
+    /// The resident set.
+    pub used: u64,
+    /// The part of the resident set that is in use, and not only kept by the allocator.
+    pub in_use: u64,
+    /// The bytes by which consumers can increase the memory of ready messages.
+    pub backlog_reserve: u64,
+    /// Publishers are blocked at this value.
+    pub watermark: u64,
+    /// The memory limit: see [`memory_limit`].
+    pub limit: u64,
+}
+
+impl MemoryLevel {
+    /// Returns the bytes that are in use or reserved. They decide whether the node accepts more.
+    ///
+    /// The hard stop uses only [`Self::in_use`], because it also holds up consumers, and a policy can raise the reserve at once.
+    pub(crate) fn committed(&self) -> u64 {
+        self.in_use + self.backlog_reserve
+    }
+}
+
+/// Disk space of the volume in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DiskLevel {
+    /// Free space.
+    pub free: u64,
+    /// Publishers are blocked below this value.
+    pub reserve: u64,
+}
+
+impl Alarms {
+    /// Creates the state without alarms or measurements.
+    pub(crate) fn new(metrics: Metrics) -> Self {
+        Self {
+            set: watch::Sender::new(AlarmSet::default()),
+            levels: Levels::default(),
+            metrics,
+            began: Instant::now(),
+        }
+    }
+
+    /// Returns the active alarms.
+    pub fn current(&self) -> AlarmSet {
+        *self.set.borrow()
+    }
+
+    /// Returns a receiver of changes.
+    pub fn subscribe(&self) -> watch::Receiver<AlarmSet> {
+        self.set.subscribe()
+    }
+
+    /// Returns the last measurement of memory.
+    pub fn memory(&self) -> MemoryLevel {
+        let Levels {
+            memory_used,
+            memory_in_use,
+            memory_watermark,
+            memory_limit,
+            ..
+        } = &self.levels;
+        let [used, in_use, watermark, limit] =
+            [memory_used, memory_in_use, memory_watermark, memory_limit].map(load);
+        MemoryLevel {
+            used,
+            in_use,
+            backlog_reserve: load(&self.levels.backlog_reserve),
+            watermark,
+            limit,
+        }
+    }
+
+    /// Returns the time since the last measurement of memory.
+    pub(crate) fn since_measured(&self) -> Duration {
+        self.began
+            .elapsed()
+            .saturating_sub(Duration::from_millis(load(&self.levels.measured_ms)))
+    }
+
+    /// Returns the last measurement of disk space.
+    pub fn volume(&self) -> DiskLevel {
+        let [free, reserve] = [&self.levels.disk_free, &self.levels.disk_reserve].map(load);
+        DiskLevel { free, reserve }
+    }
+
+    pub(super) fn set_memory(&self, low: bool, hard_stop: bool) {
+        let level = self.memory();
+        self.set.send_if_modified(|set| {
+            let before = *set;
+            set.is_committed = memory::is_committed(level);
+            set.memory = since(set.memory, low);
+            set.hard_stop = hard_stop;
+            *set != before
+        });
+        self.metrics.memory_alarm.set(i64::from(low));
+    }
+
+    fn set_disk(&self, low: bool) {
+        self.set.send_if_modified(|set| {
+            let before = *set;
+            set.disk = since(set.disk, low);
+            *set != before
+        });
+        self.metrics.disk_alarm.set(i64::from(low));
+    }
+}
+
+fn load(level: &AtomicU64) -> u64 {
+    level.load(Ordering::Relaxed)
+}
+
+/// Returns the start time of an alarm that is on. A new alarm begins now.
+fn since(before: Option<SystemTime>, low: bool) -> Option<SystemTime> {
+    low.then(|| before.unwrap_or_else(SystemTime::now))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blocked_reason_is_rabbitmqs_text() {
+        let alarms = Alarms::new(Metrics::new().expect("names differ"));
+        let watch = alarms.subscribe();
+        assert_eq!(alarms.current().reason(), None);
+        alarms.set_memory(true, false);
+        assert_eq!(alarms.current().reason(), Some("low on memory"));
+        alarms.set_disk(true);
+        assert_eq!(alarms.current().reason(), Some("low on memory & disk"));
+        alarms.set_memory(false, false);
+        assert_eq!(
+            (alarms.current().reason(), alarms.current().memory()),
+            (Some("low on disk"), None)
+        );
+        assert!(watch.has_changed().expect("the sender lives"));
+    }
+
+    #[test]
+    fn repeated_alarm_keeps_its_start_time_and_sends_no_change() {
+        let alarms = Alarms::new(Metrics::new().expect("names differ"));
+        alarms.set_memory(true, false);
+        let began = alarms.current().memory();
+        let watch = alarms.subscribe();
+        alarms.set_memory(true, false);
+        assert!(!watch.has_changed().expect("the sender lives"));
+        alarms.set_memory(true, true);
+        assert!(watch.has_changed().expect("the sender lives") && alarms.current().is_hard_stop());
+        assert_eq!(alarms.current().memory(), began);
+    }
+}

@@ -1,0 +1,807 @@
+//! The task of one AMQP connection. It moves bytes between socket and session, and inputs and
+//! events between session and shards.
+
+mod accounting;
+mod liveness;
+mod login;
+mod output;
+mod publisher_pause;
+mod rates;
+mod space;
+mod unacked_memory;
+
+use std::future::poll_fn;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::{debug, error, info, warn};
+use warren_amqp::ReplyCode;
+use warren_core::queue::ShardInput;
+use warren_core::session::{MetadataRequest, Session, SessionContext, SessionOutput};
+use warren_core::topology::{Action, Identity, Request};
+use warren_core::{ConnectionId, Exception};
+use warren_platform::limits::CLOSE_TIMEOUT;
+use warren_platform::random::random;
+use warren_platform::socket::buffers::{self, with_read_buffer};
+use warren_platform::socket::{Socket, SocketEvent};
+use warren_platform::timer::Timer;
+
+use crate::alarms::AlarmSet;
+use crate::amqp_server::AmqpServer;
+use crate::amqp_server::listener::HandshakeGuard;
+use crate::authentication::{Authenticated, LoginError};
+use crate::clock::lease::Lease;
+use crate::connections::info::ConnectionInfo;
+use crate::connections::output_memory::allowed_unread_checks;
+use crate::connections::{ConnectionCommand, ConnectionInbox, ConnectionMessage, reply_size};
+use crate::limits::{
+    ALARM_READ_BYTES, INPUT_MEMORY_PAUSE, PARTIAL_FRAME_PAUSE, PARTIAL_SLACK_BYTES,
+    UNSENT_BYTES_MIN,
+};
+use crate::mailbox::inbox::ShardMessage;
+use crate::mailbox::metadata::MetadataResult;
+use crate::network::client_stream::ClientStream;
+use crate::observability::traces::Tracer;
+use crate::overload::vhost_quotas::VhostQuota;
+use accounting::ConnectionAccounting;
+use publisher_pause::{OutrunMessages, OutrunQueue};
+use unacked_memory::UnackedMemory;
+
+/// Serves a connection until it ends, and releases its resources even after a panic.
+pub(crate) async fn serve<S>(facts: ConnectionInfo, stream: S, handshake: HandshakeGuard)
+where
+    S: ClientStream,
+{
+    let server = Arc::clone(handshake.server());
+    let id = facts.id;
+    let facts = Arc::new(facts);
+    let mailbox = server.connections.insert(id, Some(Arc::clone(&facts)));
+    server.drains.joined(id, &facts.client());
+    let connection = Connection::new(facts, stream, handshake, mailbox);
+    // A panic that this client's input causes must not affect other connections.
+    if AssertUnwindSafe(connection.run())
+        .catch_unwind()
+        .await
+        .is_err()
+    {
+        error!("the connection's task panicked; releasing its resources");
+        release_resources(id, &server).await;
+    }
+    server.connections.remove(id);
+}
+
+/// Releases the connection's resources in all shards and in the topology.
+async fn release_resources(connection: ConnectionId, server: &AmqpServer) {
+    for shard in &server.shards[1..] {
+        let detach = ShardInput::Detach {
+            connection,
+            queue: None,
+        };
+        // A shard that has stopped holds no resources.
+        let _ = shard.send(ShardMessage::Inputs(vec![detach])).await;
+    }
+    let identity = Identity::Node(Arc::from("node"));
+    let release = Request {
+        connection,
+        identity,
+        vhost: Arc::from("/"),
+        action: Action::ReleaseConnection,
+    };
+    drop(server.metadata.request(MetadataRequest::Topology(release)));
+}
+
+struct Connection<S> {
+    socket: Socket<S>,
+    facts: Arc<ConnectionInfo>,
+    server: Arc<AmqpServer>,
+    session: Session,
+    mailbox: ConnectionInbox,
+    answer: Option<oneshot::Receiver<MetadataResult>>,
+    login: Option<BoxFuture<'static, Result<Authenticated, LoginError>>>,
+    /// Closes the connection when its token is revoked.
+    watch: Option<AbortOnDropHandle<()>>,
+    /// The user name that the client claims, until it is authenticated.
+    user: Option<Box<str>>,
+    stopping: watch::Receiver<bool>,
+    /// Permits the node to send data to the client.
+    lease: Lease,
+    /// True if the output contains only `connection.close`, which needs no lease.
+    is_farewell: bool,
+    alarms: watch::Receiver<AlarmSet>,
+    /// True if the client has published. At the memory hard stop, the node does not read from
+    /// publishers.
+    publishes: bool,
+    output: SessionOutput,
+    /// Received bytes. The session has consumed those before `taken`.
+    partial: Vec<u8>,
+    taken: usize,
+    /// True if the session has stopped reading. `partial` may then contain whole frames.
+    held: bool,
+    /// The node does not read until then, because the user or the virtual host exceeds its byte rate, or the user its
+    /// share of routing.
+    paused_until: Option<Instant>,
+    /// The queue for whose consumers the connection waits.
+    outrun: Option<OutrunQueue>,
+    outrun_messages: OutrunMessages,
+    unacked: UnackedMemory,
+    /// True if the output has got returned messages since the last check of its memory.
+    has_returns: bool,
+    /// The time of the next check of a client from which the node does not read. `None` while it reads.
+    check_at: Option<Instant>,
+    /// The time of the last probe. `None`: the client has not been probed since the last read.
+    probed_at: Option<Instant>,
+    timer: Timer,
+    is_shut_down: bool,
+    /// The time at which the publish arrived whose confirm latency is measured.
+    watched_at: Instant,
+    /// The time at which the session began to handle its last input.
+    input_at: Instant,
+    accounting: ConnectionAccounting,
+    /// Spans of sampled messages. `None` if traces are disabled.
+    tracer: Option<Box<Tracer>>,
+}
+
+/// The event that woke a connection's task.
+enum WakeReason {
+    Socket(SocketEvent),
+    ConnectionMessage(ConnectionMessage),
+    CommandQueue(Vec<ConnectionCommand>),
+    MetadataResult(MetadataResult),
+    Login(Result<Authenticated, LoginError>),
+    Deadline,
+    Alarm,
+    Stopping,
+    /// Another node may serve clients now.
+    LeaseEnded,
+    /// Other connections use the memory for publishes. The connection has to pause.
+    Busy,
+    /// Another connection has taken the slot before the login.
+    Shed,
+}
+
+impl<S: ClientStream> Connection<S> {
+    fn new(
+        facts: Arc<ConnectionInfo>,
+        stream: S,
+        handshake: HandshakeGuard,
+        mailbox: ConnectionInbox,
+    ) -> Self {
+        let server = Arc::clone(handshake.server());
+        let mut alarms = server.alarms.subscribe();
+        // Marks the value as changed, so that the session learns of alarms that are already on.
+        alarms.mark_changed();
+        Self {
+            alarms,
+            publishes: false,
+            session: Session::new(facts.id, handshake.accepted)
+                .with_message_limits(server.message_limits)
+                .with_heartbeat(server.heartbeat_secs)
+                // The node's own clients, such as shovels, have no certificate.
+                .with_passwords(!server.requires_certificate_login || facts.inside.is_some())
+                .with_tracing(server.traces.as_ref().map(|traces| traces.one_in))
+                .with_certified_user(
+                    facts
+                        .tls
+                        .as_ref()
+                        .and_then(|tls| tls.certified_user.clone()),
+                ),
+            accounting: ConnectionAccounting::new(handshake, Arc::clone(&facts)),
+            tracer: server
+                .traces
+                .clone()
+                .map(|traces| Box::new(Tracer::new(traces))),
+            stopping: server.stopping.subscribe(),
+            lease: server.lease.clone(),
+            is_farewell: false,
+            socket: Socket::new(stream),
+            facts,
+            server,
+            mailbox,
+            answer: None,
+            login: None,
+            watch: None,
+            user: None,
+            output: SessionOutput::default(),
+            partial: Vec::new(),
+            taken: 0,
+            held: false,
+            paused_until: None,
+            outrun: None,
+            outrun_messages: OutrunMessages::default(),
+            unacked: UnackedMemory::default(),
+            has_returns: false,
+            check_at: None,
+            probed_at: None,
+            timer: Timer::new(),
+            is_shut_down: false,
+            watched_at: Instant::now(),
+            input_at: Instant::now(),
+        }
+    }
+
+    async fn run(mut self) {
+        while !(self.session.is_closed() && self.unsent() == 0) {
+            let wake = self.wait().await;
+            if self.output.frames.capacity() == 0 {
+                self.output.frames = buffers::write_buffer();
+            }
+            if !self.wake(wake) {
+                break;
+            }
+            self.perform_output().await;
+            if std::mem::take(&mut self.has_returns) && !self.has_memory_for_returns() {
+                break;
+            }
+            self.release_buffers();
+        }
+        self.end().await;
+    }
+
+    /// Handles the event that woke the task. Returns false if the connection has to end.
+    fn wake(&mut self, wake: WakeReason) -> bool {
+        match wake {
+            WakeReason::Socket(event) => return self.handle_socket_event(event),
+            WakeReason::ConnectionMessage(message) => self.handle_messages(message),
+            WakeReason::CommandQueue(commands) => {
+                return commands
+                    .into_iter()
+                    .all(|command| self.run_command(command));
+            }
+            WakeReason::MetadataResult(answer) => {
+                self.answer = None;
+                self.session
+                    .handle_metadata_answer(answer, &mut self.output);
+            }
+            WakeReason::Login(result) => self.finish_login(result),
+            WakeReason::Deadline => return self.deadline_passed(),
+            WakeReason::Alarm => self.apply_alarms(),
+            WakeReason::Stopping if self.lease.is_valid() => self.shut_down(),
+            WakeReason::Stopping | WakeReason::LeaseEnded => return self.end_service(),
+            WakeReason::Busy => {}
+            WakeReason::Shed => {
+                debug!("closing a connection before login: a new connection needs its slot");
+                return false;
+            }
+        }
+        true
+    }
+
+    fn shut_down(&mut self) {
+        self.is_shut_down = true;
+        let text = "broker forced connection closure with reason 'shutdown'";
+        self.session
+            .shut_down(ReplyCode::ConnectionForced, text, &mut self.output);
+    }
+
+    /// Returns whether another node may have delivered the messages in the output, or deleted them.
+    fn has_stale_output(&self) -> bool {
+        self.unsent() > 0 && !self.is_farewell && !self.lease.is_valid()
+    }
+
+    /// Closes the connection without the output that the client has not received. Returns false if the connection has to end
+    /// without a frame.
+    fn end_service(&mut self) -> bool {
+        if !self.socket.discard_unsent(&mut self.output.frames) {
+            return false;
+        }
+        self.shut_down();
+        self.is_farewell = true;
+        self.unsent() > 0
+    }
+
+    /// Passes the alarms to the session. A memory alarm does not concern users with few publishes.
+    fn apply_alarms(&mut self) {
+        let alarms = *self.alarms.borrow_and_update();
+        let is_spared = alarms.spares_light_users() && self.accounting.is_light_user();
+        let quota = self.accounting.quota.as_deref();
+        let reason = match alarms.reason() {
+            Some(reason) if !is_spared => Some(reason),
+            _ => quota.and_then(VhostQuota::rate_alarm),
+        };
+        let routing_alarm = self.accounting.routing_alarm();
+        self.session
+            .set_alarm(reason.or(routing_alarm), &mut self.output);
+        self.session
+            .set_vhost_full(quota.is_some_and(VhostQuota::is_full));
+        let is_publisher = self.publishes || self.session.publish_bytes() > 0;
+        // An alarm stops only new publishes, but the rest of a message or transaction has a route, too.
+        let would_route = routing_alarm.is_some() && self.session.publish_bytes() > 0;
+        if alarms.is_hard_stop() && is_publisher || would_route {
+            self.session.block(&mut self.output);
+        }
+        self.session.set_memory_scarce(alarms.is_hard_stop());
+        self.return_delivery_credit();
+    }
+
+    fn return_delivery_credit(&mut self) {
+        if self.unsent() == 0 {
+            self.session.handle_flush(&mut self.output);
+        }
+    }
+
+    /// Handles a socket event. Returns false if the connection has to end.
+    fn handle_socket_event(&mut self, event: SocketEvent) -> bool {
+        match event {
+            SocketEvent::Read(len) => {
+                self.facts.meter.received(len);
+                // A read can come before the deadline that ends the pause.
+                self.outrun = None;
+                if self.has_alarm() {
+                    // The user may have published much since the last read.
+                    self.apply_alarms();
+                }
+                self.read(len);
+                self.paused_until = self.consume_rates(len);
+                if self.has_alarm() {
+                    self.return_delivery_credit();
+                }
+            }
+            SocketEvent::Wrote(len) => {
+                self.facts.meter.sent(len);
+                if self.socket.remove_written(len, &mut self.output.frames) {
+                    self.session.handle_flush(&mut self.output);
+                }
+                self.record_unsent();
+            }
+            SocketEvent::Lost(error) => {
+                debug!(%error, "the socket is closed");
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Handles the end of a deadline. Returns false if the connection has to end.
+    fn deadline_passed(&mut self) -> bool {
+        if self.has_stale_output() {
+            return self.end_service();
+        }
+        self.check_at = None;
+        let now = self.server.now();
+        self.session.close_if_expired(now, &mut self.output);
+        if self.is_paused() {
+            self.session.extend_deadline(now);
+        } else {
+            // Another connection may have used up a rate in the meantime.
+            self.paused_until = self.rates_exhausted_until();
+            if self.accounting.waits_for_input_memory() {
+                self.pause(PARTIAL_FRAME_PAUSE);
+            }
+            self.wait_for_consumers();
+        }
+        // The client may have sent its heartbeat in time while this task was delayed. Read the
+        // socket before the session checks its deadline.
+        let max_bytes = self.read_bytes();
+        if max_bytes.is_none() && self.has_alarm() && self.has_client_died() {
+            info!("closing the connection: the client has ended while it was blocked");
+            return false;
+        }
+        if self.session.is_blocked() {
+            // The client's heartbeats wait in the socket.
+            self.session.extend_deadline(now);
+            self.apply_alarms();
+        }
+        let Self {
+            socket,
+            output,
+            partial,
+            taken,
+            ..
+        } = self;
+        let reading = max_bytes.map(|max_bytes| (&partial[*taken..], max_bytes));
+        let event = poll_fn(|context| socket.poll(&output.frames, reading, context)).now_or_never();
+        let had_event = event.is_some();
+        if event.is_some_and(|event| !self.handle_socket_event(event)) {
+            return false;
+        }
+        if self
+            .socket
+            .deadline()
+            .is_some_and(|deadline| deadline <= Instant::now())
+        {
+            info!("closing the connection: the client does not read, or reads too slowly");
+            return false;
+        }
+        if !had_event {
+            self.session.tick(self.server.now(), &mut self.output);
+        }
+        true
+    }
+
+    fn unsent(&self) -> usize {
+        self.socket.unsent(&self.output.frames)
+    }
+
+    async fn wait(&mut self) -> WakeReason {
+        if self.has_stale_output() {
+            return WakeReason::LeaseEnded;
+        }
+        if let Some(event) = self.write_now() {
+            return WakeReason::Socket(event);
+        }
+        if self.accounting.waits_for_publishes() {
+            self.pause(INPUT_MEMORY_PAUSE);
+        }
+        let (has_room, max_bytes, handles_stop) =
+            (self.has_room(), self.read_bytes(), !self.is_shut_down);
+        self.schedule_check(max_bytes.is_some());
+        let deadline = self.deadline();
+        let Self {
+            socket,
+            mailbox,
+            answer,
+            login,
+            stopping,
+            alarms,
+            output,
+            partial,
+            taken,
+            timer,
+            accounting,
+            lease,
+            is_farewell,
+            ..
+        } = self;
+        let poll_socket = |context: &mut Context<'_>| {
+            // The client may not have read for a long time.
+            if socket.unsent(&output.frames) > 0 && !*is_farewell && !lease.is_valid() {
+                return Poll::Ready(WakeReason::LeaseEnded);
+            }
+            // The task may have slept while others have used the memory for input.
+            if max_bytes.is_some() && accounting.waits_for_publishes() {
+                return Poll::Ready(WakeReason::Busy);
+            }
+            let reading = max_bytes
+                .map(|max_bytes| (&partial[*taken..], max_bytes.min(accounting.read_bytes())));
+            socket
+                .poll(&output.frames, reading, context)
+                .map(WakeReason::Socket)
+        };
+        tokio::select! {
+            wake = poll_fn(poll_socket) => wake,
+            commands = poll_fn(|context| mailbox.commands.poll_take(context)) => WakeReason::CommandQueue(commands),
+            Some(message) = mailbox.messages.recv(), if has_room => WakeReason::ConnectionMessage(message),
+            answer = async { answer.as_mut()?.await.ok() }, if answer.is_some() => {
+                WakeReason::MetadataResult(answer.unwrap_or_else(|| Err(stopped())))
+            }
+            Some(result) = async { Some(login.as_mut()?.await) }, if login.is_some() => WakeReason::Login(result),
+            () = timer.wait_until(deadline) => WakeReason::Deadline,
+            _ = alarms.changed() => WakeReason::Alarm,
+            _ = stopping.wait_for(|stopping| *stopping), if handles_stop => WakeReason::Stopping,
+            () = poll_fn(|context| accounting.poll_shed(context)) => WakeReason::Shed,
+        }
+    }
+
+    /// Writes without waiting. `None`: there is no output, or the socket accepts none now.
+    fn write_now(&mut self) -> Option<SocketEvent> {
+        if self.unsent() == 0 {
+            return None;
+        }
+        let event = self.socket.write_now(&self.output.frames);
+        if event.is_none() {
+            if self.server.connections.output_memory.is_half_full() {
+                self.socket.shrink(&mut self.output.frames);
+            }
+            self.record_unsent();
+        }
+        event
+    }
+
+    /// Counts returned messages as output. Returns false if they are large and others have used up that memory. Unlike a
+    /// delivery, they have no queue in which they could wait.
+    fn has_memory_for_returns(&mut self) -> bool {
+        let bytes = self.unsent();
+        if bytes <= UNSENT_BYTES_MIN {
+            return true;
+        }
+        let has_memory = !self.server.connections.output_memory.is_exceeded();
+        if has_memory {
+            self.record_unsent();
+        } else {
+            warn!(
+                bytes,
+                "closing the connection: its unroutable messages cannot be returned, because other clients have not read their messages"
+            );
+        }
+        has_memory
+    }
+
+    fn record_unsent(&mut self) {
+        let unsent = self.unsent();
+        self.facts.meter.leaves(unsent);
+        let buffer = if unsent == 0 {
+            0
+        } else {
+            self.output.frames.capacity()
+        };
+        self.accounting.record_unsent(buffer as u64);
+    }
+
+    /// Returns the earliest deadline of session, socket and byte rate, or the time of the next check for a
+    /// closed client.
+    fn deadline(&self) -> Option<Instant> {
+        let session = self.session.next_deadline().map(|at| {
+            let origin = Instant::from_std(self.server.started);
+            origin + Duration::from_millis(at.0)
+        });
+        session
+            .into_iter()
+            .chain(self.socket.deadline())
+            .chain(self.paused_until)
+            .chain(self.check_at)
+            .min()
+    }
+
+    fn has_alarm(&self) -> bool {
+        // A commit can wait for space before the virtual host is full.
+        self.alarms.borrow().reason().is_some()
+            || self.quota_alarm().is_some()
+            || self.accounting.routing_alarm().is_some()
+            || self.session.is_blocked()
+    }
+
+    /// Returns the reason for which the virtual host blocks its publishers.
+    fn quota_alarm(&self) -> Option<&'static str> {
+        self.accounting.quota.as_ref()?.alarm()
+    }
+
+    /// Returns whether the unsent output is short enough for more.
+    fn has_room(&self) -> bool {
+        let output_memory = &self.server.connections.output_memory;
+        output_memory.accepts(self.unsent())
+    }
+
+    /// Returns the maximum number of bytes to read now, or `None` if the task must not read. During
+    /// an alarm, the maximum is small, because a blocked publisher keeps what it has received.
+    fn read_bytes(&self) -> Option<usize> {
+        let mut max_bytes = self.accounting.read_bytes();
+        if self.has_alarm() {
+            max_bytes = max_bytes.min(ALARM_READ_BYTES);
+        }
+        let output_memory = &self.server.connections.output_memory;
+        let may_read = output_memory.accepts_requests(self.unsent())
+            && self.session.is_reading()
+            && !self.is_paused()
+            && !self.accounting.waits_for_publishes();
+        may_read.then(|| self.limit_to_rates(max_bytes))
+    }
+
+    fn is_paused(&self) -> bool {
+        self.paused_until
+            .is_some_and(|until| until > Instant::now())
+    }
+
+    /// Passes `len` new bytes in the read buffer, behind the partial ones, to the session.
+    fn read(&mut self, len: usize) {
+        self.input_at = Instant::now();
+        // The confirm latency is measured for one publish at a time.
+        if !self.session.is_watching_confirm() {
+            self.watched_at = self.input_at;
+            self.session.watch_confirm();
+        }
+        let Self {
+            server,
+            accounting,
+            session,
+            output,
+            partial,
+            ..
+        } = self;
+        with_read_buffer(|scratch| {
+            let bytes = &scratch[..partial.len() - self.taken + len];
+            let taken = receive(server, accounting, session, bytes, output);
+            partial.clear();
+            partial.extend_from_slice(&bytes[taken..]);
+        });
+        self.taken = 0;
+        self.held = !self.session.is_reading() || self.output.is_full();
+        self.record_held();
+    }
+
+    /// Counts the input of a session that has stopped reading. One request can leave a whole read behind it, in thousands of
+    /// connections.
+    fn record_held(&mut self) {
+        let bytes = if self.held { self.partial.len() } else { 0 };
+        self.accounting.record_held(bytes as u64);
+    }
+
+    /// Passes the unconsumed bytes to the session again.
+    fn resume(&mut self) {
+        self.input_at = Instant::now();
+        let Self {
+            server,
+            accounting,
+            session,
+            output,
+            partial,
+            ..
+        } = self;
+        self.taken += receive(server, accounting, session, &partial[self.taken..], output);
+        self.held = !self.session.is_reading() || self.output.is_full();
+    }
+
+    /// Frees empty buffers and shrinks large ones.
+    fn release_buffers(&mut self) {
+        if self.taken == self.partial.len() {
+            self.partial = Vec::new();
+            self.taken = 0;
+        }
+        self.partial
+            .shrink_to(self.partial.len() + PARTIAL_SLACK_BYTES);
+        self.record_held();
+        self.release_empty_output();
+    }
+
+    fn release_empty_output(&mut self) {
+        if self.output.frames.is_empty() && self.output.frames.capacity() > 0 {
+            buffers::return_write_buffer(std::mem::take(&mut self.output.frames));
+        }
+    }
+
+    /// Frees the write buffer if it is empty, and otherwise counts it as output if it is large.
+    fn release_or_record_output(&mut self) {
+        self.release_empty_output();
+        if self.output.frames.capacity() > UNSENT_BYTES_MIN {
+            self.record_unsent();
+        }
+    }
+
+    /// Handles all waiting messages, so that one write sends the output of many.
+    fn handle_messages(&mut self, first: ConnectionMessage) {
+        let mut next = Some(first);
+        while let Some(message) = next {
+            match message {
+                ConnectionMessage::Events {
+                    shard,
+                    events,
+                    bytes,
+                } => {
+                    for event in events {
+                        self.session
+                            .handle_shard_event(shard, event, &mut self.output);
+                    }
+                    if bytes > UNSENT_BYTES_MIN as u64 {
+                        // Shards wait with other large messages until this one is sent.
+                        self.record_unsent();
+                        self.accounting
+                            .record_deferred(self.session.deferred_bytes());
+                    }
+                    self.accounting.remove_output(bytes);
+                }
+                ConnectionMessage::Reply(reply) => {
+                    self.mailbox.waiting.remove(&reply);
+                    self.session.deliver_direct_reply(&reply, &mut self.output);
+                    self.accounting.remove_output(reply_size(&reply) as u64);
+                }
+            }
+            next = if self.has_room() {
+                self.mailbox.messages.try_recv().ok()
+            } else {
+                None
+            };
+        }
+    }
+
+    /// Runs a command. Returns false if the connection has to end.
+    fn run_command(&mut self, command: ConnectionCommand) -> bool {
+        match command {
+            ConnectionCommand::DisconnectUnread => return self.client_reads(),
+            ConnectionCommand::ReturnDeferred => self.session.return_deferred(&mut self.output),
+            ConnectionCommand::Abandon => {
+                info!("closing the connection: the follower that forwards it does not answer");
+                return false;
+            }
+            ConnectionCommand::Close(reason) => {
+                self.session
+                    .shut_down(ReplyCode::ConnectionForced, &reason, &mut self.output);
+            }
+            ConnectionCommand::CloseForMemory(reason) => {
+                self.session
+                    .shut_down(ReplyCode::ResourceError, &reason, &mut self.output);
+                // Others wait for the memory of an incomplete frame, which the client may never finish.
+                self.socket.finish_within(CLOSE_TIMEOUT);
+            }
+            ConnectionCommand::ApplyQuota => {
+                self.accounting.quota = self.server.quotas.get(self.facts.vhost());
+                self.apply_alarms();
+            }
+            ConnectionCommand::DeletedOwners(ended) => {
+                self.session
+                    .close_if_deleted(&ended.users, &ended.vhosts, &mut self.output)
+            }
+            ConnectionCommand::Describe(reply) => {
+                self.count_exchanges();
+                // The requester may have stopped waiting.
+                let _ = reply.send(self.statistics());
+            }
+        }
+        true
+    }
+
+    /// Returns false if the socket accepts no output, because the client does not read.
+    fn client_reads(&mut self) -> bool {
+        // The command can be old, because this task has waited for a shard. The client may have read since.
+        if self.facts.meter.unread_checks() <= allowed_unread_checks(*self.alarms.borrow()) {
+            return true;
+        }
+        if self.has_stale_output() {
+            return self.end_service();
+        }
+        if let Some(event) = self.socket.write_now(&self.output.frames) {
+            return self.handle_socket_event(event);
+        }
+        let reads = self.unsent() == 0;
+        if !reads {
+            info!("closing the connection: memory is low, and the client does not read");
+        }
+        reads
+    }
+
+    fn pause(&mut self, time: Duration) {
+        self.paused_until = self.paused_until.max(Some(Instant::now() + time));
+    }
+
+    /// Returns the bytes of partly received and unacknowledged messages, and of open transactions. A blocked publisher may
+    /// have received more, which it reads after the alarm.
+    fn input_bytes(&self) -> u64 {
+        let partial = if self.held {
+            0
+        } else {
+            self.partial.len() as u64
+        };
+        self.session.input_bytes() + partial + self.unacked.bytes()
+    }
+
+    /// Releases the connection's resources. The task does not wait for the answer to its last
+    /// request.
+    async fn end(mut self) {
+        self.count_exchanges();
+        let client_closes = self.session.has_client_left();
+        self.session.disconnect(&mut self.output);
+        self.trace();
+        self.send_shard_inputs().await;
+        if let Some(request) = self.output.request.take() {
+            drop(self.server.metadata.request(request));
+        }
+        self.count();
+        // A client that does not read may delay the end of the socket.
+        self.server
+            .connections
+            .output_memory
+            .release(&self.facts.meter);
+        drop((self.output, self.mailbox));
+        self.socket.close(client_closes).await;
+    }
+}
+
+/// Passes bytes to a session with its view of the node. Returns the number of consumed bytes.
+fn receive(
+    server: &AmqpServer,
+    accounting: &mut ConnectionAccounting,
+    session: &mut Session,
+    bytes: &[u8],
+    output: &mut SessionOutput,
+) -> usize {
+    let topology = server.topology.load();
+    let connections = &*server.connections;
+    let mut context = SessionContext {
+        now: server.now(),
+        topology: &topology,
+        random: &mut random,
+        accepts_replies: &|address| connections.accepts_replies(address),
+        connection_counter: accounting,
+    };
+    session.receive(&mut context, bytes, output)
+}
+
+/// Returns the error for a request after the metadata task has stopped.
+fn stopped() -> Exception {
+    Exception::connection(ReplyCode::ConnectionForced, "the node is stopping")
+}

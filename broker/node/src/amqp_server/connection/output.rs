@@ -1,0 +1,222 @@
+//! Carries out the output of a session: inputs for shards, replies, logins, requests and counters.
+
+use tokio::time::Instant;
+use tracing::info;
+use warren_amqp::ReplyCode;
+use warren_core::limits::ROUTING_COST_OF_TURN;
+use warren_core::session::{Notice, Session};
+use warren_platform::limits::{CLOSE_TIMEOUT, SEND_TIMEOUT};
+
+use super::Connection;
+use super::publisher_pause::OutrunQueue;
+use crate::limits::INPUT_MEMORY_PAUSE;
+use crate::mailbox::inbox::ShardMessage;
+use crate::network::client_stream::ClientStream;
+use crate::observability::audit_log::{self, Object};
+use crate::overload::routing_budget::RoutingTurn;
+
+impl<S: ClientStream> Connection<S> {
+    /// Carries out the session's output: shard inputs, replies, logins and requests.
+    pub(super) async fn perform_output(&mut self) {
+        let mut routed = 0;
+        loop {
+            self.resume_reading();
+            self.trace();
+            self.send_replies();
+            let was_full = self.output.is_full();
+            let copies = self.output.counts.routed - routed;
+            routed += copies;
+            self.pause_after_expensive_routes(copies);
+            if self.output.has_shard_inputs() {
+                // Thousands of connections may wait for a busy shard, each with a large buffer.
+                self.release_or_record_output();
+            }
+            self.send_shard_inputs().await;
+            if !was_full || self.is_paused() {
+                break;
+            }
+            // The session stopped in the middle of its input. Other connections have their turn first.
+            tokio::task::yield_now().await;
+            // Small messages to many queues can need a hundred times as much memory as their input.
+            if self.alarms.has_changed().unwrap_or(false) {
+                self.apply_alarms();
+            }
+        }
+        if let Some(login) = self.output.login.take() {
+            self.authenticate(login);
+        }
+        if let Some(request) = self.output.request.take() {
+            self.answer = Some(self.server.metadata.request(request));
+        }
+        self.count();
+    }
+
+    /// Pauses the connection if expensive routes have used up the user's share. `copies`: messages for queues since the
+    /// last call.
+    fn pause_after_expensive_routes(&mut self, copies: u64) {
+        if std::mem::take(&mut self.output.routing_cost) < ROUTING_COST_OF_TURN {
+            return;
+        }
+        // The session has stopped its input at this cost.
+        let turn = RoutingTurn {
+            time: self.input_at.elapsed(),
+            copies,
+        };
+        let Some(opened) = self.facts.opened.get() else {
+            return;
+        };
+        let budget = &self.server.routing_budget;
+        let until = budget.spend(&opened.user, turn, Instant::now());
+        self.paused_until = self.paused_until.max(until);
+    }
+
+    /// Records trace spans of the session's messages.
+    pub(super) fn trace(&mut self) {
+        if let Some(tracer) = &mut self.tracer
+            && !self.output.traces.is_empty()
+        {
+            tracer.take(&mut self.output.traces, &self.server.topology.load());
+        }
+    }
+
+    /// Sends direct replies to their connections.
+    pub(super) fn send_replies(&mut self) {
+        // Registers an address before the request that names it is published.
+        for (address, waits) in self.output.reply_addresses.drain(..) {
+            self.server.connections.set_reply_address(address, waits);
+        }
+        for reply in self.output.replies.drain(..) {
+            self.server.connections.send_reply(reply);
+        }
+    }
+
+    /// Sends due confirms. If the session reads again, passes it the bytes that were held back.
+    pub(super) fn resume_reading(&mut self) {
+        loop {
+            self.session.send_confirms(&mut self.output);
+            if self.session.take_watched_confirm() {
+                self.server.metrics.confirmed(self.watched_at.elapsed());
+            }
+            if !self.held || !self.session.is_reading() || self.output.is_full() || self.is_paused()
+            {
+                return;
+            }
+            self.resume();
+        }
+    }
+
+    /// Sends the shards their inputs and waits for busy shards. Shards never wait for connections.
+    pub(super) async fn send_shard_inputs(&mut self) {
+        let Self {
+            server,
+            output,
+            partial,
+            session,
+            outrun_messages,
+            ..
+        } = self;
+        // While a connection does not read, its own consumers cannot acknowledge messages.
+        let may_wait = session.consumer_count() == 0;
+        // The session may have stopped in the middle of its input, which waits too.
+        let bytes = match output.publish_bytes() {
+            0 => 0,
+            bytes => bytes + partial.len(),
+        };
+        let in_transit = server.input_memory.publish(bytes);
+        let mut outrun = None;
+        while let Some((shard, inputs)) = output.next_shard_inputs() {
+            if let Some(sender) = server.shards.get(usize::from(shard.0)) {
+                if may_wait
+                    && let Some((queue, messages)) = sender.outrun.find(&inputs)
+                    && outrun_messages.add(messages)
+                {
+                    outrun = Some(OutrunQueue::new(shard, queue));
+                }
+                // Shards stop only when the node stops.
+                let _ = sender.send(ShardMessage::Inputs(inputs)).await;
+            }
+        }
+        drop(in_transit);
+        if outrun.is_some() {
+            self.outrun = outrun;
+            self.wait_for_consumers();
+        }
+    }
+
+    pub(super) fn count(&mut self) {
+        let counts = std::mem::take(&mut self.output.counts);
+        self.publishes |= counts.received > 0;
+        self.has_returns |= counts.unroutable_returned > 0;
+        self.unacked.update(&counts, &self.session);
+        self.accounting.record_publishes(&counts, &self.session);
+        self.server.metrics.count(&counts);
+        for notice in self.output.notices.drain(..) {
+            log_notice(&notice, &self.session, self.user.as_deref());
+        }
+        for queue in self.output.purges.drain(..) {
+            audit_log::purged(self.session.user(), self.session.vhost(), &queue);
+        }
+        let in_handshake = !self.session.is_open() && !self.session.is_closed();
+        self.accounting.update(
+            in_handshake,
+            self.session.channel_count(),
+            self.session.publisher_count(),
+        );
+        self.accounting
+            .record_consumers(self.session.consumer_count());
+        self.accounting
+            .record_tables(self.session.client_table_bytes());
+        self.accounting
+            .record_deferred(self.session.deferred_bytes());
+        if self.accounting.record_input(self.input_bytes()) {
+            self.pause(INPUT_MEMORY_PAUSE);
+        }
+        if self.session.is_closed() {
+            // A client that closes the connection gets more time to read the reply, for slow links.
+            let time_limit = if self.session.has_client_left() {
+                SEND_TIMEOUT
+            } else {
+                CLOSE_TIMEOUT
+            };
+            self.socket.finish_within(time_limit);
+            // Frees the connection's place in the limits before the client reads `close-ok`,
+            // because the client may reconnect at once.
+            self.accounting.opened = None;
+        } else if let Some(opened) = &mut self.accounting.opened {
+            opened.keep_channels(self.session.channel_count());
+        }
+    }
+
+    /// Adds the session's publishes to the statistics of their exchanges.
+    pub(super) fn count_exchanges(&mut self) {
+        let counts = self.session.take_exchange_counts();
+        self.server
+            .statistics
+            .exchanges
+            .add(self.session.vhost(), counts);
+    }
+}
+
+/// Logs why the session closed a channel or the connection. `claimed`: the user name before
+/// authentication.
+fn log_notice(notice: &Notice, session: &Session, claimed: Option<&str>) {
+    let user = if session.user().is_empty() {
+        claimed.unwrap_or_default()
+    } else {
+        session.user()
+    };
+    match notice.cause {
+        // The audit log already has failed logins.
+        Some((method, ReplyCode::AccessRefused)) if !session.user().is_empty() => {
+            let object = Object {
+                vhost: session.vhost(),
+                name: "",
+            };
+            audit_log::refused(user, method, object, &notice.text);
+        }
+        Some((method @ "connection.open", ReplyCode::NotAllowed)) => {
+            audit_log::refused(user, method, Object::default(), &notice.text)
+        }
+        _ => info!(user, reason = notice.text, "closed"),
+    }
+}

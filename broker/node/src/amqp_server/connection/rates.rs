@@ -1,0 +1,61 @@
+//! Byte rates that a connection shares with the others of its user and of its virtual host.
+
+use tokio::time::Instant;
+
+use super::Connection;
+use crate::limits::ALARM_READ_BYTES;
+use crate::network::client_stream::ClientStream;
+use crate::throttling::rate_limiter::ByteRateLimiter;
+
+impl<S: ClientStream> Connection<S> {
+    /// Counts the bytes of a read that the session has handled. Returns the time at which the connection may read again, or
+    /// `None` for now.
+    pub(super) fn consume_rates(&self, bytes: usize) -> Option<Instant> {
+        let has_publishes = self.output.counts.received > 0 || self.session.publish_bytes() > 0;
+        // Acknowledgements and heartbeats do not count as published bytes.
+        let of_vhost = match self.vhost_rate() {
+            Some(rate) if has_publishes || self.has_large_frame() => Some(rate),
+            _ => None,
+        };
+        let rates = self.user_rate().into_iter().chain(of_vhost);
+        rates
+            .filter_map(|rate| rate.consume(bytes, Instant::now()))
+            .max()
+    }
+
+    /// Returns the time until which other connections have used up a rate.
+    pub(super) fn rates_exhausted_until(&self) -> Option<Instant> {
+        let of_vhost = if self.paused_until.is_some() {
+            self.vhost_rate()
+        } else {
+            None
+        };
+        let rates = self.user_rate().into_iter().chain(of_vhost);
+        rates
+            .filter_map(|rate| rate.exhausted_until(Instant::now()))
+            .max()
+    }
+
+    /// Limits a read to about the remaining rates, so that many connections cannot exceed them together.
+    pub(super) fn limit_to_rates(&self, bytes: usize) -> usize {
+        let rates = self.user_rate().into_iter().chain(self.vhost_rate());
+        let left = rates.map(|rate| rate.available(Instant::now()).max(ALARM_READ_BYTES));
+        left.fold(bytes, usize::min)
+    }
+
+    /// Returns whether the incomplete frame is too long for an acknowledgement.
+    fn has_large_frame(&self) -> bool {
+        self.partial.len() > ACKNOWLEDGEMENT_BYTES
+    }
+
+    fn user_rate(&self) -> Option<&ByteRateLimiter> {
+        self.accounting.opened.as_ref()?.rate.as_deref()
+    }
+
+    fn vhost_rate(&self) -> Option<&ByteRateLimiter> {
+        self.accounting.quota.as_ref()?.rate()
+    }
+}
+
+/// Length of the frames `basic.ack`, `basic.nack` and `basic.reject`.
+const ACKNOWLEDGEMENT_BYTES: usize = 21;

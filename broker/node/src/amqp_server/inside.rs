@@ -1,0 +1,38 @@
+//! Connections of the node to itself.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use tokio::io::{DuplexStream, duplex};
+use tracing::{Instrument, error_span};
+use warren_core::ConnectionId;
+use warren_platform::wall_clock::wall_clock_ms;
+
+use super::AmqpServer;
+use crate::amqp_server::connection;
+use crate::amqp_server::listener::HandshakeGuard;
+use crate::authentication::Authenticated;
+use crate::connections::info::ConnectionInfo;
+use crate::limits::INTERNAL_CLIENT_PIPE_BYTES;
+
+/// Connects a pipe. The broker serves its end like the socket of a client that has logged in as `user`. `peer`: the address of
+/// the client on whose behalf the node connects.
+pub fn connect_inside(
+    server: &Arc<AmqpServer>,
+    user: Authenticated,
+    peer: SocketAddr,
+) -> (DuplexStream, ConnectionId) {
+    let handshake = HandshakeGuard::inside(server);
+    let (ours, theirs) = duplex(INTERNAL_CLIENT_PIPE_BYTES);
+    let local: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
+    let id = server.next_connection_id();
+    let facts = ConnectionInfo {
+        inside: Some(user),
+        ..ConnectionInfo::new(id, peer, local, wall_clock_ms())
+    };
+    let span = error_span!("connection", connection_id = id.0, %peer);
+    server
+        .tasks
+        .spawn(connection::serve(facts, theirs, handshake).instrument(span));
+    (ours, id)
+}

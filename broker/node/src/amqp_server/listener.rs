@@ -1,0 +1,164 @@
+//! Accepts AMQP connections and starts a task for each.
+
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tokio::time::timeout;
+use tracing::{Instrument, debug, error_span};
+use warren_core::ConnectionId;
+use warren_core::limits::HANDSHAKE_MILLIS;
+use warren_platform::wall_clock::wall_clock_ms;
+
+use super::AmqpServer;
+use crate::amqp_server::connection;
+use crate::connections::info::{ConnectionInfo, TlsInfo};
+use crate::network::acceptor::Acceptor;
+use crate::network::client::{Client, ClientSocket};
+use crate::network::handshakes::{Handshake, HandshakeStream};
+use crate::network::tls::ReloadableTls;
+
+/// Whether the AMQP ports serve their clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Admission {
+    /// They do.
+    Open,
+    /// They close each connection at once, so that its client tries its next address.
+    Closed,
+}
+
+/// Accepts connections until the node stops. `tls`: `None` for a port without TLS.
+pub(crate) async fn listen(
+    mut acceptor: Acceptor,
+    tls: Option<Arc<ReloadableTls>>,
+    server: Arc<AmqpServer>,
+    admission: Admission,
+) {
+    let mut stopping = server.stopping.subscribe();
+    loop {
+        let next = async {
+            let client = acceptor.accept().await;
+            if admission == Admission::Open {
+                admit(client, tls.as_ref(), &server).await;
+            }
+        };
+        tokio::select! {
+            () = next => {}
+            _ = stopping.wait_for(|stopping| *stopping) => return,
+        }
+    }
+}
+
+/// Starts the connection's task when fewer than [`HANDSHAKES`] connections are before their login.
+async fn admit(client: Client, tls: Option<&Arc<ReloadableTls>>, server: &Arc<AmqpServer>) {
+    let Client {
+        stream,
+        peer,
+        local,
+        via,
+    } = client;
+    let id = server.next_connection_id();
+    let facts = ConnectionInfo {
+        via,
+        ..ConnectionInfo::new(id, peer, local, wall_clock_ms())
+    };
+    let span = error_span!("connection", connection_id = id.0, %peer);
+    let (handshake, stream) = HandshakeGuard::begin(server, id, stream).await;
+    match tls {
+        None => server
+            .tasks
+            .spawn(connection::serve(facts, stream, handshake).instrument(span)),
+        Some(tls) => server
+            .tasks
+            .spawn(serve_tls(facts, stream, Arc::clone(tls), handshake).instrument(span)),
+    };
+}
+
+/// Performs the TLS handshake and serves the connection.
+async fn serve_tls(
+    facts: ConnectionInfo,
+    stream: HandshakeStream,
+    tls: Arc<ReloadableTls>,
+    handshake: HandshakeGuard,
+) {
+    let mut stopping = handshake.server().stopping.subscribe();
+    let accepted = tokio::select! {
+        accepted = timeout(Duration::from_millis(HANDSHAKE_MILLIS), tls.acceptor().accept(stream)) => accepted,
+        _ = stopping.wait_for(|stopping| *stopping) => return,
+    };
+    match accepted {
+        // The TLS stream is large, and most connections have none.
+        Ok(Ok(stream)) => {
+            let facts = ConnectionInfo {
+                tls: TlsInfo::of(stream.get_ref().1, tls.login_from()),
+                ..facts
+            };
+            connection::serve(facts, Box::new(stream), handshake).await;
+        }
+        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionAborted => {
+            debug!(%error, "the connection ended during the TLS handshake")
+        }
+        Ok(Err(error)) => tls.log_failure(facts.peer.ip(), Some(&error)),
+        Err(_) => tls.log_failure(facts.peer.ip(), None),
+    }
+}
+
+/// A connection that has not opened a virtual host. Dropping this value ends its handshake.
+pub(crate) struct HandshakeGuard {
+    server: Arc<AmqpServer>,
+    /// Time of acceptance. TLS handshake and login together may take [`HANDSHAKE_MILLIS`].
+    pub(crate) accepted: warren_core::Instant,
+    /// The slot in [`AmqpServer::handshakes`]. `None` for a connection of the node itself.
+    place: Option<(ConnectionId, Arc<Handshake>)>,
+}
+
+impl HandshakeGuard {
+    /// Begins the handshake of a client, and limits its socket until the login.
+    async fn begin(
+        server: &Arc<AmqpServer>,
+        connection: ConnectionId,
+        stream: ClientSocket,
+    ) -> (Self, HandshakeStream) {
+        let handshake = server.handshakes.begin(connection, &server.metrics).await;
+        let stream = HandshakeStream::new(stream, Arc::clone(&handshake));
+        let place = Some((connection, handshake));
+        (
+            Self {
+                server: Arc::clone(server),
+                accepted: server.now(),
+                place,
+            },
+            stream,
+        )
+    }
+
+    /// Creates the guard of a connection that the node makes to itself.
+    pub(crate) fn inside(server: &Arc<AmqpServer>) -> Self {
+        Self {
+            server: Arc::clone(server),
+            accepted: server.now(),
+            place: None,
+        }
+    }
+
+    /// Ready when another connection has replaced this one, which then has to close.
+    pub(crate) fn poll_shed(&self, context: &Context<'_>) -> Poll<()> {
+        self.place
+            .as_ref()
+            .map_or(Poll::Pending, |(_, handshake)| handshake.poll_shed(context))
+    }
+
+    /// Returns the server that the client connects to.
+    pub(crate) fn server(&self) -> &Arc<AmqpServer> {
+        &self.server
+    }
+}
+
+impl Drop for HandshakeGuard {
+    fn drop(&mut self) {
+        if let Some((connection, handshake)) = &self.place {
+            self.server.handshakes.end(*connection, handshake);
+        }
+    }
+}

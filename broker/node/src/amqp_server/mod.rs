@@ -1,0 +1,108 @@
+//! Serves AMQP clients.
+//!
+//! `listener` accepts sockets, and `inside` opens pipes for clients in this process. Each one gets a task in `connection`,
+//! which moves bytes between its stream and a [`Session`](warren_core::session::Session).
+
+mod connection;
+mod inside;
+mod listener;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Instant, SystemTime};
+
+use arc_swap::ArcSwap;
+use tokio_util::task::TaskTracker;
+use warren_core::ConnectionId;
+use warren_core::limits::{FRAME_MAX, MessageLimits};
+use warren_core::topology::Topology;
+use warren_platform::limits::INCOMPLETE_FRAME_BYTES;
+
+use crate::alarms::Alarms;
+use crate::authentication::Authenticator;
+use crate::clock::lease::Lease;
+use crate::connections::Connections;
+use crate::mailbox::inbox::InboxSender;
+use crate::mailbox::metadata::MetadataHandle;
+use crate::mailbox::stopping::Stopping;
+use crate::network::handshakes::Handshakes;
+use crate::observability::metrics::Metrics;
+use crate::observability::traces::Traces;
+use crate::overload::input_memory::InputMemory;
+use crate::overload::publish_volume::PublishVolumes;
+use crate::overload::routing_budget::RoutingBudget;
+use crate::overload::vhost_quotas::VhostQuotas;
+use crate::shard::drains::Drains;
+use crate::statistics::Statistics;
+
+pub use inside::connect_inside;
+pub use listener::Admission;
+pub(crate) use listener::listen;
+
+/// The read buffer has to hold the longest frame with its head and its end.
+const _: () = assert!(FRAME_MAX as usize + 16 <= INCOMPLETE_FRAME_BYTES);
+
+/// The settings, limits and channels that all AMQP connections use. Other features only [connect](connect_inside) to it.
+pub struct AmqpServer {
+    // The ways of messages and declarations.
+    pub(crate) topology: Arc<ArcSwap<Topology>>,
+    /// The shards' inboxes by shard number. The first one belongs to the metadata, which does not
+    /// use it.
+    pub shards: Vec<InboxSender>,
+    pub(crate) metadata: MetadataHandle,
+    pub(crate) connections: Arc<Connections>,
+    pub(crate) lease: Lease,
+
+    // The beginning and the end of connections.
+    pub(crate) last_connection: AtomicU64,
+    /// Connections that have not opened a virtual host.
+    pub(crate) handshakes: Handshakes,
+    pub(crate) authentication: Arc<Authenticator>,
+    /// True if clients can log in only with a certificate.
+    pub requires_certificate_login: bool,
+    /// Heartbeat interval that the node proposes to clients.
+    pub heartbeat_secs: u16,
+    /// Addresses whose consumers get no new messages.
+    pub(crate) drains: Arc<Drains>,
+    pub(crate) tasks: TaskTracker,
+    pub(crate) stopping: Stopping,
+    /// The start of the monotonic time that sessions use.
+    pub(crate) started: Instant,
+
+    // Limits.
+    /// Maximum sizes of a message.
+    pub message_limits: MessageLimits,
+    pub(crate) alarms: Arc<Alarms>,
+    /// The publishes of each user, which the memory alarm depends on.
+    pub(crate) publish_volumes: PublishVolumes,
+    /// The limits of stored and published bytes of virtual hosts.
+    pub(crate) quotas: Arc<VhostQuotas>,
+    /// The CPU time of expensive routes.
+    pub(crate) routing_budget: RoutingBudget,
+    /// Partly received messages and open transactions of all connections.
+    pub input_memory: InputMemory,
+
+    // Reports.
+    pub(crate) metrics: Metrics,
+    pub(crate) statistics: Arc<Statistics>,
+    /// The exporter of trace spans. `None` if traces are disabled.
+    pub traces: Option<Traces>,
+}
+
+impl AmqpServer {
+    fn next_connection_id(&self) -> ConnectionId {
+        ConnectionId(self.last_connection.fetch_add(1, Ordering::Relaxed) + 1)
+    }
+
+    /// Returns the monotonic time since the node's start.
+    fn now(&self) -> warren_core::Instant {
+        warren_core::Instant(u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX))
+    }
+
+    /// Converts a time of day to monotonic time. A time in the past becomes the current time.
+    fn machine_time(&self, at: SystemTime) -> warren_core::Instant {
+        let ahead = at.duration_since(SystemTime::now()).unwrap_or_default();
+        self.now()
+            .after_millis(u64::try_from(ahead.as_millis()).unwrap_or(u64::MAX))
+    }
+}

@@ -1,0 +1,258 @@
+//! Slows down password guessing.
+//!
+//! Failed logins count for the user at its source address, and for the source address alone. The
+//! latter do not delay users who have logged in from this address before, so that they can log in while
+//! others guess names. A few failures a minute cause no delay. Further attempts have to wait, 0.5 to 5 seconds apart. The
+//! node refuses an attempt that would wait longer. Successful logins do not count.
+
+use std::hash::{BuildHasher, RandomState};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use warren_platform::sync::Mutex;
+
+use crate::limits::{
+    FAILURE_PAUSE_MAX, FAILURE_PAUSE_MIN, FAILURE_SOURCES, FAILURES_PER_MINUTE,
+    FAILURES_PER_MINUTE_AND_SOURCE,
+};
+use crate::throttling::lru_cache::LruCache;
+use crate::throttling::source_network;
+
+/// Delays logins of users and source addresses that have failed lately. It remembers [`FAILURE_SOURCES`] of them.
+pub(crate) struct LoginThrottle {
+    failures: Mutex<LruCache<Key, Failures>>,
+    /// Hashes user names, which clients choose and which may be long, with a random key.
+    names: RandomState,
+}
+
+/// The priority of a login.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Priority {
+    /// Users at an address from which they have logged in before.
+    Known,
+    /// All others.
+    Unknown,
+}
+
+/// A source address, with the hashed name of a user or alone.
+type Key = (Option<u64>, IpAddr);
+
+/// The failures of one key.
+#[derive(Debug, Clone, Copy)]
+struct Failures {
+    /// Failures that counted at `since`. They decay with time.
+    count: f64,
+    since: Instant,
+    /// The start time of the last attempt that had to wait.
+    last_turn: Instant,
+}
+
+impl LoginThrottle {
+    pub(crate) fn new() -> Self {
+        Self {
+            failures: Mutex::new(LruCache::new(FAILURE_SOURCES)),
+            names: RandomState::new(),
+        }
+    }
+
+    /// Reserves the next turn for a login attempt and returns its time, or `None` if the attempt is refused.
+    pub(crate) fn reserve_turn(
+        &self,
+        user: &str,
+        peer: IpAddr,
+        priority: Priority,
+        now: Instant,
+    ) -> Option<Instant> {
+        let mut all = self.failures.lock();
+        let keys = self.keys(user, peer);
+        let keys = match priority {
+            Priority::Known => &keys[..1],
+            Priority::Unknown => &keys,
+        };
+        let mut turn = now;
+        for (key, free) in keys {
+            if let Some(failures) = all.get(key) {
+                turn = turn.max(failures.next_turn(*free, now));
+            }
+        }
+        if turn > now + FAILURE_PAUSE_MAX {
+            return None;
+        }
+        for (key, free) in keys.iter().copied() {
+            if let Some(failures) = all.get(&key)
+                && failures.count(free, now) >= free
+            {
+                failures.last_turn = turn;
+            }
+        }
+        Some(turn)
+    }
+
+    /// Counts a failed login.
+    pub(crate) fn record_failure(&self, user: &str, peer: IpAddr, now: Instant) {
+        let mut all = self.failures.lock();
+        for (key, free) in self.keys(user, peer) {
+            match all.get(&key) {
+                Some(failures) => failures.add(free, now),
+                None => all.insert(
+                    key,
+                    Failures {
+                        count: 1.0,
+                        since: now,
+                        last_turn: now,
+                    },
+                ),
+            }
+        }
+    }
+
+    /// Returns the keys of a login, each with its free failures a minute.
+    fn keys(&self, user: &str, peer: IpAddr) -> [(Key, f64); 2] {
+        let source = source_network(peer);
+        [
+            (
+                (Some(self.names.hash_one(user)), source),
+                f64::from(FAILURES_PER_MINUTE),
+            ),
+            ((None, source), f64::from(FAILURES_PER_MINUTE_AND_SOURCE)),
+        ]
+    }
+}
+
+impl Failures {
+    /// Returns the failures that still count, where `free` of them decay in a minute.
+    fn count(&self, free: f64, now: Instant) -> f64 {
+        let minutes = now.saturating_duration_since(self.since).as_secs_f64() / 60.0;
+        (self.count - minutes * free).max(0.0)
+    }
+
+    fn next_turn(&self, free: f64, now: Instant) -> Instant {
+        if self.count(free, now) < free {
+            now
+        } else {
+            self.last_turn.max(now) + self.pause(free, now)
+        }
+    }
+
+    /// Returns the time between two turns, which doubles with each failure.
+    fn pause(&self, free: f64, now: Instant) -> Duration {
+        let beyond = (self.count(free, now) - free).clamp(0.0, 16.0);
+        FAILURE_PAUSE_MIN
+            .mul_f64(beyond.floor().exp2())
+            .min(FAILURE_PAUSE_MAX)
+    }
+
+    /// Counts one more failure. The count is capped, so that it decays in little more than a minute.
+    fn add(&mut self, free: f64, now: Instant) {
+        // Four more failures reach the longest pause.
+        self.count = (self.count(free, now) + 1.0).min(free + 4.0);
+        self.since = now;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Priority::{Known, Unknown};
+    use super::*;
+    use std::net::Ipv4Addr;
+
+    const PEER: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
+    const OTHER: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2));
+
+    /// Returns the waiting times of simultaneous failing attempts until one is refused.
+    fn waits(throttle: &LoginThrottle, user: &str, peer: IpAddr, now: Instant) -> Vec<Duration> {
+        let attempt = || {
+            let turn = throttle.reserve_turn(user, peer, Unknown, now)?;
+            throttle.record_failure(user, peer, now);
+            Some(turn.duration_since(now))
+        };
+        std::iter::from_fn(attempt).take(100).collect()
+    }
+
+    #[test]
+    fn sixth_failure_and_later_ones_wait_longer_each_time() {
+        let (throttle, now) = (LoginThrottle::new(), Instant::now());
+        let waited = waits(&throttle, "bob", PEER, now);
+        let millis: Vec<_> = waited.iter().map(Duration::as_millis).collect();
+        assert_eq!(millis, [0, 0, 0, 0, 0, 500, 1_500, 3_500]);
+        assert_eq!(
+            throttle.reserve_turn("carol", PEER, Unknown, now),
+            Some(now),
+            "another user"
+        );
+        assert_eq!(
+            throttle.reserve_turn("bob", OTHER, Unknown, now),
+            Some(now),
+            "another source"
+        );
+        assert_eq!(
+            throttle.reserve_turn("bob", PEER, Unknown, now + Duration::from_secs(120)),
+            Some(now + Duration::from_secs(120))
+        );
+    }
+
+    #[test]
+    fn source_address_has_ten_times_the_free_failures_of_a_user() {
+        let (throttle, now) = (LoginThrottle::new(), Instant::now());
+        let free = usize::try_from(FAILURES_PER_MINUTE_AND_SOURCE).expect("a few");
+        for user in 0..free {
+            assert_eq!(
+                throttle.reserve_turn(&user.to_string(), PEER, Unknown, now),
+                Some(now)
+            );
+            throttle.record_failure(&user.to_string(), PEER, now);
+        }
+        assert_eq!(
+            throttle.reserve_turn("another", PEER, Unknown, now),
+            Some(now + FAILURE_PAUSE_MIN)
+        );
+        assert_eq!(
+            throttle.reserve_turn("another", PEER, Known, now),
+            Some(now),
+            "known users do not wait for guesses of names"
+        );
+        assert_eq!(
+            throttle.reserve_turn("another", OTHER, Unknown, now),
+            Some(now)
+        );
+    }
+
+    #[test]
+    fn simultaneous_attempts_wait_one_behind_the_other() {
+        let (throttle, now) = (LoginThrottle::new(), Instant::now());
+        (0..FAILURES_PER_MINUTE).for_each(|_| throttle.record_failure("bob", PEER, now));
+        let turns: Vec<_> = std::iter::from_fn(|| throttle.reserve_turn("bob", PEER, Unknown, now))
+            .take(1_000)
+            .collect();
+        assert_eq!(turns.len(), 10, "half a second apart, up to five seconds");
+        assert!(turns.is_sorted_by(|one, other| one < other));
+        let later = now + FAILURE_PAUSE_MAX;
+        throttle.record_failure("bob", PEER, later);
+        assert_eq!(
+            throttle.reserve_turn("bob", PEER, Unknown, later),
+            Some(later + FAILURE_PAUSE_MIN),
+            "one after the other again"
+        );
+    }
+
+    #[test]
+    fn addresses_of_one_ipv6_network_are_one_source() {
+        let (throttle, now) = (LoginThrottle::new(), Instant::now());
+        let address = |text: &str| text.parse::<IpAddr>().expect("an address");
+        waits(&throttle, "bob", address("2001:db8:1:2::1"), now);
+        assert_eq!(
+            throttle.reserve_turn("bob", address("2001:db8:1:2:ffff::2"), Unknown, now),
+            None
+        );
+        assert_eq!(
+            throttle.reserve_turn("bob", address("2001:db8:1:3::1"), Unknown, now),
+            Some(now)
+        );
+        waits(&throttle, "bob", address("::ffff:192.0.2.9"), now);
+        assert_eq!(
+            throttle.reserve_turn("bob", address("192.0.2.9"), Unknown, now),
+            None
+        );
+    }
+}

@@ -1,0 +1,102 @@
+//! The bearer token for metrics with the names of virtual hosts, queues and clients.
+
+use std::net::IpAddr;
+
+use axum::http::header::AUTHORIZATION;
+use axum::http::{HeaderMap, HeaderValue};
+use tokio::time::{Instant, sleep_until};
+use warren_config::MetricsConfig;
+
+use super::LoginError;
+use super::hashing::constant_time_eq;
+use super::secret_files::{SecretFile, SecretFiles};
+use crate::authentication::login_throttle::{LoginThrottle, Priority};
+
+/// Checks the token of requests for metrics.
+pub(crate) struct MetricsToken {
+    /// The file of `metrics.token_file`, if it is set.
+    file: Option<SecretFiles>,
+    throttle: LoginThrottle,
+}
+
+/// The metrics that a request may read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MetricsAccess {
+    /// Only metrics without names of virtual hosts, queues and clients.
+    Totals,
+    All,
+}
+
+impl MetricsToken {
+    pub(crate) fn new(config: &MetricsConfig) -> Self {
+        let file = config.token_file.clone().map(SecretFile::Required);
+        Self {
+            file: file.map(|file| SecretFiles::new([file])),
+            throttle: LoginThrottle::new(),
+        }
+    }
+
+    /// Returns the access of a request with these headers. Delays it if `peer` has sent many wrong tokens.
+    ///
+    /// # Errors
+    /// The request has other credentials than the token, its source has failed too often, or the file cannot be read.
+    pub(crate) async fn access(
+        &self,
+        headers: &HeaderMap,
+        peer: IpAddr,
+    ) -> Result<MetricsAccess, LoginError> {
+        let Some(file) = &self.file else {
+            return Ok(MetricsAccess::All);
+        };
+        let Some(header) = headers.get(AUTHORIZATION) else {
+            return Ok(MetricsAccess::Totals);
+        };
+        // The token takes the place of the user, so that a scraper with an old token does not delay others at its address.
+        let name = String::from_utf8_lossy(header.as_bytes());
+        let turn = self
+            .throttle
+            .reserve_turn(&name, peer, Priority::Unknown, Instant::now());
+        sleep_until(turn.ok_or(LoginError::TooManyFailures)?).await;
+        if has_token(header, file).await? {
+            return Ok(MetricsAccess::All);
+        }
+        self.throttle.record_failure(&name, peer, Instant::now());
+        Err(LoginError::MetricsToken)
+    }
+}
+
+async fn has_token(header: &HeaderValue, file: &SecretFiles) -> Result<bool, LoginError> {
+    let Some(presented) = header.to_str().ok().and_then(bearer_token) else {
+        return Ok(false);
+    };
+    let token = file.read().await?.concat();
+    Ok(constant_time_eq(presented.as_bytes(), &token).into())
+}
+
+/// Returns the token of the header `Authorization`. It is never empty, so an empty file accepts no request.
+fn bearer_token(header: &str) -> Option<&str> {
+    let (scheme, token) = header.trim().split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+    use crate::limits::{FAILURE_PAUSE_MIN, FAILURES_PER_MINUTE_AND_SOURCE};
+
+    #[tokio::test(start_paused = true)]
+    async fn guesses_of_one_source_are_delayed() {
+        let token = MetricsToken::new(&MetricsConfig {
+            token_file: Some("unread".into()),
+        });
+        let began = Instant::now();
+        for guess in 0..FAILURES_PER_MINUTE_AND_SOURCE + 5 {
+            let headers = HeaderMap::from_iter([(AUTHORIZATION, HeaderValue::from(guess))]);
+            let access = token.access(&headers, Ipv4Addr::LOCALHOST.into()).await;
+            assert!(matches!(access, Err(LoginError::MetricsToken)));
+        }
+        assert!(began.elapsed() >= FAILURE_PAUSE_MIN);
+    }
+}

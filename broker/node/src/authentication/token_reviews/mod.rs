@@ -1,0 +1,248 @@
+//! Reviews of ServiceAccount tokens by the API server of Kubernetes, with a cache and limits.
+//!
+//! A token is reviewed once at a time. The number of reviews at a time is limited, in total and for each source address,
+//! and rejected tokens slow down further logins of their account.
+
+use std::net::IpAddr;
+use std::sync::{Arc, MutexGuard};
+use std::time::Duration;
+
+use sha2::{Digest, Sha256};
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use warren_core::Secret;
+use warren_platform::random::random;
+use warren_platform::sync::Mutex;
+
+use super::jwt::UnverifiedToken;
+use super::token_review_client::{ReviewError, TokenReviewClient};
+use super::{LoginError, Throttling};
+use crate::authentication::login_throttle::{LoginThrottle, Priority};
+use crate::limits::{
+    REPEATED_REVIEWS_AT_ONCE, REVIEW_INTERVAL, REVIEW_LIFETIME, REVIEW_LIFETIME_REFUSED,
+    REVIEW_QUEUE_TIMEOUT, REVIEWS, REVIEWS_AT_ONCE, REVIEWS_OF_SOURCE_AT_ONCE,
+};
+use crate::throttling::lru_cache::LruCache;
+use crate::throttling::permits::{KeyedPermit, KeyedPermits};
+use crate::throttling::source_network;
+
+/// Reviews tokens and caches the results for a while.
+pub(super) struct TokenReviews {
+    pub(super) client: TokenReviewClient,
+    /// By the digest of the token.
+    cache: Mutex<LruCache<[u8; 32], CachedReview>>,
+    permits: KeyedPermits<IpAddr>,
+    /// Limits repeated reviews for open connections, so that logins do not wait for all of them.
+    repeated: Semaphore,
+    throttle: LoginThrottle,
+}
+
+/// The review of a token, which is `None` until the API server has responded.
+#[derive(Clone)]
+struct CachedReview(watch::Receiver<Option<Review>>);
+
+#[derive(Clone)]
+struct Review {
+    /// The name of the ServiceAccount.
+    result: Result<Arc<str>, ReviewError>,
+    valid_until: Instant,
+}
+
+/// A login with a token.
+#[derive(Clone, Copy)]
+pub(super) struct TokenLogin<'t> {
+    pub(super) encoded: &'t [u8],
+    pub(super) token: &'t UnverifiedToken<'t>,
+    pub(super) peer: IpAddr,
+}
+
+/// The account and source address that a rejected token counts against.
+struct ThrottledLogin {
+    account: Box<str>,
+    peer: IpAddr,
+}
+
+impl TokenReviews {
+    pub(super) fn new(client: TokenReviewClient) -> Self {
+        Self {
+            client,
+            cache: Mutex::new(LruCache::new(REVIEWS)),
+            permits: KeyedPermits::new(REVIEWS_AT_ONCE, REVIEWS_OF_SOURCE_AT_ONCE),
+            repeated: Semaphore::new(REPEATED_REVIEWS_AT_ONCE),
+            throttle: LoginThrottle::new(),
+        }
+    }
+
+    /// Returns the name of the ServiceAccount that a token belongs to.
+    pub(super) async fn login(
+        self: &Arc<Self>,
+        login: TokenLogin<'_>,
+        throttling: Throttling,
+    ) -> Result<Arc<str>, LoginError> {
+        let review = match self.cached(&digest(login.encoded)) {
+            Some(review) => review,
+            None => self.review(login, throttling).await?,
+        };
+        Ok(review.result().await?)
+    }
+
+    /// Starts a review as soon as the limits and the throttle admit it.
+    ///
+    /// The turn is reserved after the permit, so that each login sees the failures of those before it.
+    async fn review(
+        self: &Arc<Self>,
+        login: TokenLogin<'_>,
+        throttling: Throttling,
+    ) -> Result<CachedReview, LoginError> {
+        let account = login.token.unverified_claims().get("sub");
+        let account = account
+            .and_then(serde_json::Value::as_str)
+            .unwrap_or_default();
+        let mut permit = self.acquire_permit(login.peer).await?;
+        if let Some(review) = self.cached(&digest(login.encoded)) {
+            return Ok(review);
+        }
+        if throttling == Throttling::Exempt {
+            return Ok(self.start_review(login.encoded, permit, None));
+        }
+        let now = Instant::now();
+        let turn = self
+            .throttle
+            .reserve_turn(account, login.peer, Priority::Unknown, now)
+            .ok_or(LoginError::TooManyFailures)?;
+        if turn > now {
+            drop(permit);
+            sleep_until(turn).await;
+            permit = self.acquire_permit(login.peer).await?;
+        }
+        let throttled = ThrottledLogin {
+            account: account.into(),
+            peer: login.peer,
+        };
+        Ok(self.start_review(login.encoded, permit, Some(throttled)))
+    }
+
+    async fn acquire_permit(&self, peer: IpAddr) -> Result<KeyedPermit, ReviewError> {
+        timeout(
+            REVIEW_QUEUE_TIMEOUT,
+            self.permits.acquire(source_network(peer)),
+        )
+        .await
+        .map_err(|_| ReviewError::Unavailable("it is being asked about too many others".into()))
+    }
+
+    /// Starts to review a token, unless that has begun.
+    ///
+    /// The review continues without its client, which may be less patient than the API server is slow. The result serves
+    /// the next login, and a rejected token counts against `login`.
+    fn start_review(
+        self: &Arc<Self>,
+        encoded: &[u8],
+        permit: KeyedPermit,
+        login: Option<ThrottledLogin>,
+    ) -> CachedReview {
+        let key = digest(encoded);
+        let mut cache = self.cache();
+        if let Some(review) = cache.get(&key).filter(|review| review.is_valid()) {
+            return review.clone();
+        }
+        let (sender, receiver) = watch::channel(None);
+        let review = CachedReview(receiver);
+        cache.insert(key, review.clone());
+        drop(cache);
+        let (reviews, token) = (Arc::clone(self), Secret::from(encoded));
+        tokio::spawn(async move {
+            let result = reviews.client.review(token.expose()).await;
+            if let (Err(ReviewError::Unauthenticated), Some(login)) = (&result, login) {
+                let now = Instant::now();
+                reviews
+                    .throttle
+                    .record_failure(&login.account, login.peer, now);
+            }
+            let lifetime = if result.is_ok() {
+                REVIEW_LIFETIME
+            } else {
+                REVIEW_LIFETIME_REFUSED
+            };
+            sender.send_replace(Some(Review {
+                result,
+                valid_until: Instant::now() + lifetime,
+            }));
+            drop(permit);
+        });
+        review
+    }
+
+    /// Waits until the API server rejects a token. Errors of the API server do not revoke a token.
+    ///
+    /// The first review has a random delay, so that connections that came together are not reviewed together.
+    pub(super) async fn wait_until_rejected(self: &Arc<Self>, encoded: &[u8]) {
+        let mut pause = first_pause(random());
+        loop {
+            sleep(std::mem::replace(&mut pause, REVIEW_INTERVAL)).await;
+            if self.review_again(encoded).await == Err(ReviewError::Unauthenticated) {
+                return;
+            }
+        }
+    }
+
+    async fn review_again(self: &Arc<Self>, encoded: &[u8]) -> Result<Arc<str>, ReviewError> {
+        let _turn = self.repeated.acquire().await;
+        let review = match self.cached(&digest(encoded)) {
+            Some(review) => review,
+            None => {
+                let permit = self.permits.acquire_for_node().await;
+                self.start_review(encoded, permit, None)
+            }
+        };
+        review.result().await
+    }
+
+    /// Returns a valid review, or one that is in progress.
+    fn cached(&self, key: &[u8; 32]) -> Option<CachedReview> {
+        self.cache()
+            .get(key)
+            .filter(|review| review.is_valid())
+            .cloned()
+    }
+
+    fn cache(&self) -> MutexGuard<'_, LruCache<[u8; 32], CachedReview>> {
+        self.cache.lock()
+    }
+}
+
+impl CachedReview {
+    fn is_valid(&self) -> bool {
+        match &*self.0.borrow() {
+            Some(review) => review.valid_until > Instant::now(),
+            None => self.0.has_changed().is_ok(),
+        }
+    }
+
+    /// Waits for the response of the API server.
+    async fn result(mut self) -> Result<Arc<str>, ReviewError> {
+        let review = self
+            .0
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|review| review.clone());
+        match review {
+            Some(review) => review.result,
+            None => Err(ReviewError::Unavailable("the review was aborted".into())),
+        }
+    }
+}
+
+/// Returns the time from a login to the first repeated review, between [`REVIEW_LIFETIME`] and [`REVIEW_INTERVAL`].
+fn first_pause(random: u128) -> Duration {
+    let random = random % (REVIEW_INTERVAL - REVIEW_LIFETIME).as_millis();
+    REVIEW_LIFETIME + Duration::from_millis(u64::try_from(random).unwrap_or_default())
+}
+
+fn digest(token: &[u8]) -> [u8; 32] {
+    Sha256::digest(token).into()
+}
+
+#[cfg(test)]
+mod tests;

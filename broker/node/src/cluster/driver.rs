@@ -1,0 +1,76 @@
+//! Handles the outputs of the consensus.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::error;
+use warren_platform::blocking::{self, BlockingWork};
+use warren_platform::logging;
+use warren_replication::{Member, Output, SharedMember};
+
+use super::LocalNode;
+use super::events::log_event;
+use super::member_file::StoredMemberFile;
+
+/// Time after a change of the member file until the second copy is written. During an election on a slow disk, the second
+/// copy would delay the next vote.
+const COPY_DELAY: Duration = Duration::from_secs(10);
+
+/// Saves the member file, sends messages and waits for timers. Never returns.
+///
+/// Timers and most messages do not wait for the disk, because the leader's lease depends on them.
+pub(super) async fn drive(node: Arc<LocalNode>, file: StoredMemberFile) {
+    let consensus = &node.consensus;
+    let file = Arc::new(file);
+    let mut saving: Option<BlockingWork<anyhow::Result<()>>> = None;
+    // The last process may have ended before it wrote the second copy.
+    let mut _copying = copy_later(&file);
+    loop {
+        while let Some(event) = consensus.next_event() {
+            log_event(&event);
+        }
+        match consensus.next_output() {
+            Some(Output::Save(content)) => {
+                let file = Arc::clone(&file);
+                saving = Some(blocking::run(move || file.save(&content)));
+            }
+            Some(Output::Send { to, message }) => node.peers.send(to, message),
+            // The events describe both.
+            Some(Output::Lead | Output::Resign) => {}
+            None => tokio::select! {
+                () = wait_for_disk(&mut saving) => {
+                    saving = None;
+                    consensus.step(Member::saved);
+                    _copying = copy_later(&file);
+                }
+                () = consensus.wait() => {}
+            },
+        }
+    }
+}
+
+fn copy_later(file: &Arc<StoredMemberFile>) -> AbortOnDropHandle<()> {
+    let file = Arc::clone(file);
+    AbortOnDropHandle::new(tokio::spawn(async move {
+        sleep(COPY_DELAY).await;
+        let mut copying = Some(blocking::run(move || file.write_second_copy()));
+        wait_for_disk(&mut copying).await;
+    }))
+}
+
+/// Waits until the member file is written. Ends the process if that fails. Without a `write`, it never returns.
+async fn wait_for_disk(write: &mut Option<BlockingWork<anyhow::Result<()>>>) {
+    let Some(write) = write else {
+        return pending().await;
+    };
+    if let Err(error) = write.await.map_err(anyhow::Error::from).flatten() {
+        error!(
+            error = format!("{error:#}"),
+            "cannot save the member file; ending the process"
+        );
+        logging::abort();
+    }
+}

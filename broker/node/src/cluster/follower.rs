@@ -1,0 +1,501 @@
+//! Copies the leader's records to the log of this node.
+
+use std::fmt::Display;
+use std::future::pending;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use tokio::io::AsyncRead;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep};
+use tokio_util::task::AbortOnDropHandle;
+use tracing::{debug, error, info, warn};
+use warren_platform::logging;
+use warren_replication::{
+    FollowerLog, FromLeader, LogTerms, Member, NodeId, ReceivedPiece, RecordId, SharedMember,
+};
+use warren_storage::{FileDisk, Log, LogError, Retention};
+
+use super::LocalNode;
+use super::peers::NeedsFiles;
+use super::wire::{self, Purpose};
+use crate::consensus::Consensus;
+use crate::network::node_stream::NodeStream;
+use crate::observability::problems::ProblemKind;
+
+/// Pieces that may wait for the log.
+const WAITING_PIECES: usize = 8;
+
+/// Interval at which the log tries to write when the volume is full.
+pub(super) const SPACE_RETRY: Duration = Duration::from_millis(100);
+
+/// Interval at which a node with a full volume asks the leader for its state.
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Time between two attempts to copy records.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The same time after [`FAILURE_TIMEOUT`].
+const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+/// Time for which copies have to fail before this node reports it. A new leader refuses followers for a moment.
+const FAILURE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time without a stored record after which a follower reports its disk.
+const DISK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The message if the disk of a follower does not respond.
+const DISK_STALLED: &str = "the disk of this node does not respond, so it does not store new messages and does not protect them. Check \
+                            the volume, or replace it";
+
+/// The message if the volume of a follower is full.
+const VOLUME_FULL: &str = "the volume of this node is full, so it does not store new messages and does not protect them. Enlarge \
+                           the volume, or delete other files on it";
+
+/// Maximum number of terms in a request. The log can have more after many elections, and a frame has a maximum length.
+const REQUESTED_TERMS: usize = 1_000;
+
+/// Work for the thread that owns the log.
+enum Work {
+    /// Send the terms of the log.
+    Terms(oneshot::Sender<LogTerms>),
+    /// Copy records from a leader.
+    Copy(NodeId, Box<ReceivedPiece>),
+    /// End the thread, and send the log.
+    End(oneshot::Sender<Log<FileDisk>>),
+}
+
+/// The log of a follower.
+pub(super) struct Follower {
+    work: mpsc::Sender<Work>,
+}
+
+impl Follower {
+    /// Starts to copy the records of every leader.
+    pub(super) fn start(log: Log<FileDisk>, node: Arc<LocalNode>) -> anyhow::Result<Self> {
+        let (link, received) = Link::new(Arc::clone(&node), log.retention());
+        let copier = Copier {
+            log: FollowerLog::new(log, node.consensus.clone()),
+            refused: link.refused.clone(),
+            node,
+        };
+        thread::Builder::new()
+            .name("log-copy".to_owned())
+            .spawn(move || {
+                // Without this thread, the node would never store a record again.
+                if catch_unwind(AssertUnwindSafe(|| copier.run(received))).is_err() {
+                    logging::abort();
+                }
+            })?;
+        let work = link.work.clone();
+        tokio::spawn(link.run());
+        Ok(Self { work })
+    }
+
+    /// Ends the copies and returns the log.
+    pub(super) async fn end(self) -> anyhow::Result<Log<FileDisk>> {
+        let (sender, log) = oneshot::channel();
+        let _ = self.work.send(Work::End(sender)).await;
+        log.await.context("the log thread has ended")
+    }
+}
+
+/// Receives records from the leader.
+#[derive(Clone)]
+struct Link {
+    work: mpsc::Sender<Work>,
+    node: Arc<LocalNode>,
+    retention: Retention<FileDisk>,
+    /// Reason why the log does not accept the records of this link.
+    refused: watch::Sender<Option<String>>,
+    /// Index of the last received record of this link.
+    received: Arc<AtomicU64>,
+}
+
+impl Link {
+    /// Returns the link, and the work for the log.
+    fn new(node: Arc<LocalNode>, retention: Retention<FileDisk>) -> (Self, mpsc::Receiver<Work>) {
+        let (work, receiver) = mpsc::channel(WAITING_PIECES);
+        let link = Self {
+            work,
+            node,
+            retention,
+            refused: watch::Sender::default(),
+            received: Arc::default(),
+        };
+        (link, receiver)
+    }
+
+    /// Copies from each leader, until this node leads.
+    async fn run(self) {
+        let mut view = self.node.consensus.view();
+        let mut failing_since = None;
+        while !self.work.is_closed() {
+            let current = *view.borrow_and_update();
+            if let Some(leader) = current.followed() {
+                let begin = Instant::now();
+                tokio::select! {
+                    Err(error) = self.copy(leader, failing_since.is_some()) => {
+                        if error.is::<NeedsFiles>() && self.copy_deleted_records(leader).await {
+                            return;
+                        }
+                        debug!(node = leader.0, error = format!("{error:#}"), "cannot copy the leader's records");
+                        sleep(self.report_failure(&error, begin, &mut failing_since)).await;
+                    }
+                    () = self.copy_without_space(leader) => return,
+                    () = self.node.leader_changed(current) => failing_since = None,
+                    () = self.node.stopped() => {}
+                    never = self.end_failure() => never,
+                    never = self.watch_disk() => never,
+                }
+            } else if view.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Reports that copies have failed for some time, and returns the time until the next one. `begin`: the begin of the
+    /// last one. `failing_since`: the time since which each one fails soon.
+    fn report_failure(
+        &self,
+        error: &anyhow::Error,
+        begin: Instant,
+        failing_since: &mut Option<Instant>,
+    ) -> Duration {
+        if begin.elapsed() >= FAILURE_TIMEOUT {
+            // The last copy worked until now.
+            *failing_since = None;
+        }
+        let since = failing_since.get_or_insert_with(Instant::now);
+        if since.elapsed() < FAILURE_TIMEOUT {
+            return RETRY_INTERVAL;
+        }
+        let message = format!(
+            "this node cannot copy new messages from the leader, so it does not protect them: {error:#}. If this does not \
+             end by itself, let another node lead with `warren-broker cluster hand-over`"
+        );
+        self.node
+            .dialer
+            .problems
+            .set(ProblemKind::CopyFailed, message);
+        RETRY_INTERVAL_MAX
+    }
+
+    /// Ends the report of a failure when a copy works. Never returns.
+    async fn end_failure(&self) -> ! {
+        sleep(FAILURE_TIMEOUT).await;
+        self.node.dialer.problems.clear(ProblemKind::CopyFailed);
+        pending().await
+    }
+
+    /// Reports a disk that does not store the received records. Never returns.
+    async fn watch_disk(&self) -> ! {
+        let progress = self.node.consensus.progress();
+        loop {
+            let before = progress.borrow().written;
+            let received = self.received.load(Ordering::Relaxed);
+            sleep(DISK_TIMEOUT).await;
+            let is_stalled = received > before.index && progress.borrow().written == before;
+            let problems = &self.node.dialer.problems;
+            if is_stalled && !progress.borrow().is_full {
+                problems.set(ProblemKind::DiskStalled, DISK_STALLED);
+            } else {
+                problems.clear(ProblemKind::DiskStalled);
+            }
+        }
+    }
+
+    /// Decides to copy the leader's log, because the leader has deleted the next records. Returns false if that is not
+    /// possible now.
+    async fn copy_deleted_records(&self, leader: NodeId) -> bool {
+        let status = self.node.leader_status(leader).await;
+        let Some(history) = status.and_then(|status| status.history) else {
+            return false;
+        };
+        self.decide_to_copy(NeedsFiles, |member| member.begin_copy(&history))
+    }
+
+    /// Returns the result of `decide`, and logs the reason if it is true. The process can start again as soon as the step
+    /// has ended, so a later line could be lost.
+    fn decide_to_copy(
+        &self,
+        reason: impl Display,
+        decide: impl FnOnce(&mut Member) -> bool,
+    ) -> bool {
+        self.node.consensus.step(|member| {
+            let has_decided = decide(member);
+            if has_decided {
+                warn!("{reason}");
+            }
+            has_decided
+        })
+    }
+
+    /// Waits until this node has to copy the leader's log, because its volume is full. See
+    /// [`Member::copy_without_space`].
+    async fn copy_without_space(&self, leader: NodeId) {
+        let mut progress = self.node.consensus.progress();
+        while progress.wait_for(|progress| progress.is_full).await.is_ok() {
+            if let Some(status) = self.node.leader_status(leader).await
+                && let Some(history) = status.history
+            {
+                let own_bytes = self.retention.segment_bytes();
+                let reason =
+                    "the volume is full, and the leader's log needs no more space; copying it";
+                let decide =
+                    |it: &mut Member| it.copy_without_space(&history, status.log_bytes, own_bytes);
+                if self.decide_to_copy(reason, decide) {
+                    return;
+                }
+            }
+            sleep(STATUS_INTERVAL).await;
+        }
+        pending().await
+    }
+
+    async fn copy(&self, leader: NodeId, is_retry: bool) -> anyhow::Result<()> {
+        let (sender, terms) = oneshot::channel();
+        self.work.send(Work::Terms(sender)).await?;
+        let terms = terms.await?;
+        // The log has refused all remaining records of the last link by now.
+        self.refused.send_replace(None);
+        self.received.store(0, Ordering::Relaxed);
+        let mut stream = self.request_records(leader, &terms).await?;
+        if !is_retry {
+            info!(node = leader.0, "copying the records of the leader");
+        }
+        self.receive(&mut stream, leader).await
+    }
+
+    /// Requests the records behind the last common one. `terms`: the terms of this node's log.
+    async fn request_records(
+        &self,
+        leader: NodeId,
+        terms: &LogTerms,
+    ) -> anyhow::Result<NodeStream> {
+        let mut skipped = 0;
+        while let Some(part) = terms.part(skipped, REQUESTED_TERMS) {
+            let purpose = if self.node.dialer.settings.borrow().compression {
+                Purpose::CompressedRecords(part)
+            } else {
+                Purpose::Records(part)
+            };
+            match self.node.open(leader, purpose).await {
+                // The common record may be in an earlier part.
+                Err(error) if error.is::<NeedsFiles>() => skipped += REQUESTED_TERMS,
+                opened => return opened,
+            }
+        }
+        Err(NeedsFiles.into())
+    }
+
+    /// Receives records and checkpoints until the link ends.
+    async fn receive(
+        &self,
+        stream: &mut (impl AsyncRead + Unpin),
+        leader: NodeId,
+    ) -> anyhow::Result<()> {
+        let mut installation: Option<AbortOnDropHandle<()>> = None;
+        let mut refused = self.refused.subscribe();
+        loop {
+            // If another branch is first, the received part of a piece is lost. So each other branch must end the link.
+            let received = tokio::select! {
+                received = wire::receive_from_leader(stream) => received?,
+                error = refusal(&mut refused) => return Err(error),
+            };
+            match received {
+                FromLeader::Piece(piece) => {
+                    self.received
+                        .store(piece.piece.last.index, Ordering::Relaxed);
+                    self.work.send(Work::Copy(leader, piece)).await?;
+                }
+                FromLeader::Checkpoint(last) => {
+                    // The next checkpoint contains one that arrives during an installation.
+                    if installation.as_ref().is_none_or(|task| task.is_finished()) {
+                        let install = self.clone().install(leader, last);
+                        installation = Some(AbortOnDropHandle::new(tokio::spawn(install)));
+                    }
+                }
+            }
+        }
+    }
+
+    async fn install(self, leader: NodeId, last: RecordId) {
+        let installed = self.node.install_checkpoint(leader, self.retention, last);
+        match installed.await {
+            Ok(()) => debug!("installed a checkpoint of the leader"),
+            Err(error) => warn!(
+                error = format!("{error:#}"),
+                "cannot install the leader's checkpoint; the log grows until the next one"
+            ),
+        }
+    }
+}
+
+/// Waits until the log refuses records, and returns the reason.
+async fn refusal(refused: &mut watch::Receiver<Option<String>>) -> anyhow::Error {
+    match refused.wait_for(Option::is_some).await {
+        Ok(reason) => anyhow!(reason.clone().unwrap_or_default()),
+        Err(error) => error.into(),
+    }
+}
+
+/// The thread that owns the log.
+struct Copier {
+    log: FollowerLog<FileDisk, Consensus>,
+    refused: watch::Sender<Option<String>>,
+    node: Arc<LocalNode>,
+}
+
+impl Copier {
+    fn run(mut self, mut received: mpsc::Receiver<Work>) {
+        // The work that had arrived at the last sync shares the next one.
+        let mut arrived: usize = 0;
+        while let Some(work) = received.blocking_recv() {
+            match work {
+                Work::Terms(reply) => drop(reply.send(self.log.log().terms().clone())),
+                Work::Copy(leader, piece) => self.copy(leader, *piece),
+                Work::End(reply) => {
+                    self.sync();
+                    return drop(reply.send(self.log.into_log()));
+                }
+            }
+            arrived = arrived.saturating_sub(1);
+            if arrived == 0 {
+                self.sync();
+                arrived = received.len();
+            }
+            if arrived == 0 {
+                let filled = self.log.log_mut().fill();
+                filled.unwrap_or_else(|error| end_process(&error));
+            }
+        }
+    }
+
+    fn sync(&mut self) {
+        self.log.sync().unwrap_or_else(|error| end_process(&error));
+    }
+
+    fn copy(&mut self, leader: NodeId, received: ReceivedPiece) {
+        let copied = self.log.copy(leader, received);
+        copied.unwrap_or_else(|error| end_process(&error));
+        if self.log.waits_for_space() {
+            self.wait_for_space();
+        }
+        if let Some(name) = self.log.take_set_aside() {
+            warn!(name, "set aside records that the leader lacks");
+        }
+        if let Some(reason) = self.log.take_refusal() {
+            debug!(reason, "refused a piece of the leader's log");
+            self.refused.send_replace(Some(reason));
+        }
+    }
+
+    fn wait_for_space(&mut self) {
+        warn!("the volume is full: this node waits for disk space");
+        // The leader may need the earlier records for the checkpoint that frees space.
+        self.sync();
+        let problems = &self.node.dialer.problems;
+        while self.log.waits_for_space() {
+            if self.node.consensus.read(Member::stays_full) {
+                problems.set(ProblemKind::VolumeFull, VOLUME_FULL);
+            }
+            thread::sleep(SPACE_RETRY);
+            let retried = self.log.retry();
+            retried.unwrap_or_else(|error| end_process(&error));
+        }
+        problems.clear(ProblemKind::VolumeFull);
+    }
+}
+
+/// Ends the process after an error of the disk, because the content of the log is unknown.
+fn end_process(error: &LogError) -> ! {
+    error!(%error, "cannot write the log; ending the process");
+    logging::abort()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use tokio::io::{AsyncWriteExt, duplex};
+    use warren_storage::{LogPoint, Piece};
+
+    use super::*;
+
+    /// The link of a node with an empty log in `folder`, and the work for its log.
+    fn link(folder: &Path) -> (Link, mpsc::Receiver<Work>) {
+        let (node, log) = LocalNode::alone(folder);
+        Link::new(node, log.retention())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn follower_reports_a_disk_that_stores_no_records() {
+        let folder = tempfile::tempdir().expect("created");
+        let (link, _work) = link(folder.path());
+        let is_reported = async || {
+            let watched = tokio::time::timeout(DISK_TIMEOUT * 3 / 2, link.watch_disk());
+            let _ = watched.await;
+            let stalled = link
+                .node
+                .dialer
+                .problems
+                .message(&[ProblemKind::DiskStalled]);
+            stalled.is_some()
+        };
+        assert!(!is_reported().await, "the leader sends nothing");
+        link.received.store(7, Ordering::Relaxed);
+        assert!(is_reported().await);
+        link.node
+            .consensus
+            .step(|member| member.written(RecordId { term: 1, index: 7 }));
+        assert!(!is_reported().await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn installation_of_a_checkpoint_does_not_interrupt_a_piece() {
+        let folder = tempfile::tempdir().expect("created");
+        let (link, mut work) = link(folder.path());
+        let piece = Piece {
+            start: LogPoint::default(),
+            previous: RecordId::default(),
+            last: RecordId { term: 1, index: 1 },
+            header: None,
+            records: vec![1; 1_000].into(),
+            members: None,
+        };
+        let mut bytes = Vec::new();
+        let sent = FromLeader::Piece(Box::new(ReceivedPiece {
+            term: 1,
+            link: 1,
+            piece: piece.clone(),
+        }));
+        let sent = wire::send_from_leader(&mut bytes, &sent, false).await;
+        sent.expect("encoded");
+        let (begin, rest) = bytes.split_at(bytes.len() / 2);
+
+        let (mut leader, mut follower) = duplex(10_000);
+        let transfer = async {
+            let checkpoint = FromLeader::Checkpoint(RecordId::default());
+            wire::send_from_leader(&mut leader, &checkpoint, false).await?;
+            leader.write_all(begin).await?;
+            // The clock advances when all tasks wait, so the installation has ended then.
+            sleep(Duration::from_secs(1)).await;
+            leader.write_all(rest).await?;
+            anyhow::Ok(work.recv().await)
+        };
+        // The leader is not connected, so the installation fails.
+        let copied = tokio::select! {
+            ended = link.receive(&mut follower, NodeId(2)) => panic!("the link ended: {ended:?}"),
+            copied = transfer => copied.expect("sent"),
+        };
+        let Some(Work::Copy(NodeId(2), copied)) = copied else {
+            panic!("no piece arrived");
+        };
+        assert_eq!(copied.piece, piece);
+    }
+}

@@ -1,0 +1,107 @@
+//! Forwards the clients of a follower to the leader.
+//!
+//! The follower copies bytes in both directions. The leader serves the connection as if the client had connected to the
+//! same port there, so it also ends the client's TLS session.
+//!
+//! If the machine of a follower fails, TCP detects the failure after minutes. The leader therefore
+//! [ends](end_abandoned) the forwarded connections of followers that do not answer heartbeats.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tracing::debug;
+use warren_replication::SharedMember;
+
+use super::LocalNode;
+use super::leader_link::LeaderConnection;
+use super::peers::set_client_options;
+use super::wire::{ForwardedClient, Purpose};
+use crate::connections::Connections;
+use crate::consensus::Consensus;
+use crate::network::client::{Client, ClientSenders};
+use crate::network::port::Service;
+use crate::network::relay::relay;
+use crate::observability::metrics::Metrics;
+
+/// Maximum time for which a client waits for a leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time for a client to receive the last bytes of a leader that has resigned, mainly `connection.close`.
+const RESIGNED_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Time without an answer after which the leader ends the connections of a follower. A follower that hears no leader ends
+/// them itself after at most 2.5 s, so no client is connected any more when another one gets its messages.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time between two checks of the followers.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Ends the connections that a follower forwards if it does not answer or is no member any more. Never returns.
+pub(super) async fn end_abandoned(consensus: Consensus, connections: Arc<Connections>) {
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        connections
+            .retain_forwarded(&consensus.read(|member| member.answering_members(ANSWER_TIMEOUT)));
+    }
+}
+
+/// Forwards clients to the leader.
+#[derive(Clone)]
+pub(crate) struct Forwarder {
+    pub(super) node: watch::Receiver<Option<Arc<LocalNode>>>,
+    /// The servers of this node's ports.
+    pub(super) clients: ClientSenders,
+    pub(super) metrics: Metrics,
+}
+
+impl Forwarder {
+    /// Starts to forward a client that has connected to a port of this node.
+    pub(crate) fn forward(&self, service: Service, client: Client) {
+        let forwarder = self.clone();
+        tokio::spawn(async move {
+            let peer = client.peer;
+            let forwarded = forwarder.metrics.forwarded_connections.clone();
+            forwarded.inc();
+            if let Err(error) = forwarder.run(service, client).await {
+                debug!(%peer, error = format!("{error:#}"), "a forwarded connection has ended");
+            }
+            forwarded.dec();
+        });
+    }
+
+    async fn run(mut self, service: Service, client: Client) -> anyhow::Result<()> {
+        let purpose = Purpose::Client(ForwardedClient {
+            service,
+            peer: client.peer,
+            local: client.local,
+        });
+        let connect = async {
+            let node = self.node.wait_for(Option::is_some).await?.clone();
+            let node = node.expect("the condition of `wait_for`");
+            let connection = node.open_to_leader(&purpose).await;
+            anyhow::Ok((node, connection))
+        };
+        let (node, connection) = timeout(LEADER_TIMEOUT, connect).await??;
+        let Some(LeaderConnection { mut stream, view }) = connection else {
+            // This node has become the leader.
+            self.clients.send(service, client).await;
+            return Ok(());
+        };
+        set_client_options(stream.socket())?;
+        let resigned = async {
+            node.leader_changed(view).await;
+            sleep(RESIGNED_TIMEOUT).await;
+        };
+        tokio::select! {
+            ended = relay(client.stream, &mut stream) => ended?,
+            () = resigned => {
+                debug!(peer = %client.peer, "closing a forwarded connection: the leader has changed");
+                // The last leader may lead again. It must not receive the client's old data after its new data.
+                stream.socket().set_zero_linger()?;
+            }
+        }
+        Ok(())
+    }
+}

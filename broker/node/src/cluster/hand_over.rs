@@ -1,0 +1,54 @@
+//! Lets another node lead.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+use warren_replication::{Member, SharedMember};
+use warren_storage::LogHandle;
+
+use super::Cluster;
+use crate::consensus::Consensus;
+
+/// Time for the next leader to take over when this node stops.
+const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Time between two checks of the disk.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+impl Cluster {
+    /// Lets the follower with the most records lead, and waits for it. Call this when the log accepts no more records.
+    pub(crate) async fn hand_over(&self) {
+        let consensus = &self.node.consensus;
+        let Some(successor) = consensus.step(Member::hand_over) else {
+            return;
+        };
+        let mut view = consensus.view();
+        let leads = view.wait_for(|view| view.leader == Some(successor));
+        match timeout(TAKE_OVER_TIMEOUT, leads).await {
+            Ok(_) => info!(node = successor.0, "another node leads the cluster now"),
+            Err(_) => warn!(
+                node = successor.0,
+                "the next leader does not answer; the other nodes will elect one"
+            ),
+        }
+    }
+}
+
+/// Hands over the leadership if the disk of this node holds up the cluster. Never returns.
+pub(super) async fn leave_slow_disk(consensus: Consensus, log: LogHandle) {
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let unsynced_for = log.unsynced_for().unwrap_or_default();
+        let is_full = log.waits_for_space();
+        let successor = consensus.step(|member| member.leave_slow_disk(unsynced_for, is_full));
+        if let Some(successor) = successor {
+            warn!(
+                ?unsynced_for,
+                is_full,
+                node = successor.0,
+                "the disk is full, or much slower than that of another node; that node takes over"
+            );
+        }
+    }
+}

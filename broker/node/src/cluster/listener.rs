@@ -1,0 +1,319 @@
+//! Accepts the connections of other nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::block_in_place;
+use tokio::time::{sleep, timeout};
+use tracing::{debug, warn};
+use warren_contract::survey::NodeState;
+use warren_replication::{
+    ConnectError, LogTerms, Member, NodeId, OfferedLog, ProcessId, RecordSender, SharedMember, Stop,
+};
+use warren_storage::{FileDisk, Retention};
+
+use super::peers::{Dialer, set_client_options, set_options};
+use super::wire::{
+    self, Answer, ForwardedClient, Hello, LeaderStatus, MessageFrame, Purpose, VERSION, Welcome,
+};
+use super::{LocalNode, sender};
+use crate::consensus::proof;
+use crate::network::client::{Client, ClientSenders, ClientSocket};
+use crate::network::node_handshakes::{NodeHandshake, NodeHandshakes};
+use crate::network::node_stream::NodeStream;
+use crate::node_log::repair::LogRepair;
+
+/// Time for a node to send its [`Hello`].
+const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Time after a failure to accept a connection, for example without a free file descriptor.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// Accepts connections. `clients`: the servers of this node's ports. Never returns.
+pub(super) async fn listen(
+    listener: Arc<TcpListener>,
+    node: Arc<LocalNode>,
+    clients: ClientSenders,
+) {
+    let handshakes = NodeHandshakes::default();
+    loop {
+        handshakes.wait_for_place().await;
+        match listener.accept().await {
+            Ok((stream, peer)) => {
+                let node = Arc::clone(&node);
+                let clients = clients.clone();
+                let handshake = handshakes.add(peer.ip());
+                tokio::spawn(async move {
+                    if let Err(error) = node.serve(stream, handshake, &clients).await {
+                        debug!(%peer, error = format!("{error:#}"), "the connection of a node has ended");
+                    }
+                });
+            }
+            Err(error) => {
+                warn!(%error, "cannot accept the connection of a node");
+                sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// Answers other nodes that this one has no data yet. They can then elect a leader without waiting for it. Never returns.
+/// `state`: the answer to a survey.
+pub(super) async fn answer_as_empty(
+    listener: &TcpListener,
+    dialer: &Arc<Dialer>,
+    state: &NodeState,
+) -> ! {
+    let handshakes = NodeHandshakes::default();
+    loop {
+        handshakes.wait_for_place().await;
+        let Ok((stream, peer)) = listener.accept().await else {
+            sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        let mut handshake = handshakes.add(peer.ip());
+        let dialer = Arc::clone(dialer);
+        let state = state.clone();
+        tokio::spawn(async move {
+            let answer = async {
+                let (mut stream, hello) = dialer.receive_hello(stream).await?;
+                let answer = match hello.purpose {
+                    Purpose::Survey => Answer::State(state),
+                    _ => Answer::Empty,
+                };
+                anyhow::Ok(wire::send(&mut stream, &answer).await?)
+            };
+            // The other node asks again after a failure.
+            tokio::select! {
+                () = handshake.ended() => {}
+                _ = timeout(HELLO_TIMEOUT, answer) => {}
+            }
+        });
+    }
+}
+
+impl Dialer {
+    async fn receive_hello(&self, stream: TcpStream) -> anyhow::Result<(NodeStream, Hello)> {
+        let mut stream = self.tls.accept(stream).await?;
+        let hello: Hello = wire::receive(&mut stream).await?;
+        Ok((stream, hello))
+    }
+}
+
+impl LocalNode {
+    async fn serve(
+        self: &Arc<Self>,
+        stream: TcpStream,
+        mut handshake: NodeHandshake,
+        clients: &ClientSenders,
+    ) -> anyhow::Result<()> {
+        set_options(&stream)?;
+        let (mut stream, hello) = tokio::select! {
+            biased;
+            () = handshake.ended() => bail!("too many connections without a Hello"),
+            received = timeout(HELLO_TIMEOUT, self.dialer.receive_hello(stream)) => received??,
+        };
+        drop(handshake);
+        let from = hello.node;
+        let is_survey = matches!(hello.purpose, Purpose::Survey);
+        if !is_survey && let Some(answer) = self.refusal(&hello) {
+            wire::send(&mut stream, &answer).await?;
+            bail!("refused node {}: {answer:?}", from.0);
+        }
+        let process = hello.process;
+        match hello.purpose {
+            Purpose::Messages => {
+                self.welcome(&mut stream).await?;
+                self.receive_messages(stream, from).await
+            }
+            Purpose::Records(log) => self.send_records(stream, from, process, &log, false).await,
+            Purpose::CompressedRecords(log) => {
+                self.send_records(stream, from, process, &log, true).await
+            }
+            Purpose::Checkpoint => {
+                let (repair, retention) = self.log()?;
+                self.welcome(&mut stream).await?;
+                sender::send_checkpoint(stream, &self.consensus, retention, repair).await
+            }
+            Purpose::Files => {
+                let (repair, retention) = self.log()?;
+                self.consensus.step(|member| member.files_requested(from));
+                self.welcome(&mut stream).await?;
+                sender::send_files(stream, &self.consensus, retention, repair).await
+            }
+            Purpose::IntactRecords(part) => {
+                let leads = self.consensus.view().borrow().leader == Some(from);
+                let found = block_in_place(|| match self.log.get() {
+                    Some((log, _)) => {
+                        OfferedLog::Readable(log.reader().clone()).records(&part, leads)
+                    }
+                    None => self.offered_log.lock().records(&part, leads),
+                })?;
+                self.welcome(&mut stream).await?;
+                sender::send_intact_records(stream, found).await
+            }
+            Purpose::Status => {
+                self.welcome(&mut stream).await?;
+                let log = self.log.get();
+                let status = LeaderStatus {
+                    last: self.consensus.last().index,
+                    log_bytes: log.map(|(_, retention)| retention.segment_bytes()),
+                    history: self.consensus.read(|member| member.node().history()),
+                    local_token: self.local_token.get().cloned(),
+                };
+                Ok(wire::send(&mut stream, &status).await?)
+            }
+            Purpose::Survey => Ok(wire::send(&mut stream, &Answer::State(self.state())).await?),
+            Purpose::Client(client) => self.serve_client(stream, from, client, clients).await,
+            Purpose::Join(nodes) => {
+                let answer = match self.add_member(from, nodes).await {
+                    Ok(()) => Answer::Welcome(self.description()),
+                    Err(reason) => Answer::Refused(reason),
+                };
+                Ok(wire::send(&mut stream, &answer).await?)
+            }
+        }
+    }
+
+    /// Passes a forwarded client to the server of the same port on this node.
+    async fn serve_client(
+        &self,
+        mut stream: NodeStream,
+        from: NodeId,
+        client: ForwardedClient,
+        clients: &ClientSenders,
+    ) -> anyhow::Result<()> {
+        let ForwardedClient {
+            service,
+            peer,
+            local,
+        } = client;
+        // A follower repeats refused connections for some seconds, and by then another node may lead.
+        if !self.consensus.view().borrow().leads || !clients.has_server(service) {
+            let reason = format!("this node serves no clients of {service:?} now");
+            return Ok(wire::send(&mut stream, &Answer::Refused(reason)).await?);
+        }
+        self.welcome(&mut stream).await?;
+        set_client_options(stream.socket())?;
+        let client = Client {
+            stream: ClientSocket::Forwarded(stream),
+            peer,
+            local,
+            via: Some(from),
+        };
+        clients.send(service, client).await;
+        Ok(())
+    }
+
+    async fn send_records(
+        &self,
+        mut stream: NodeStream,
+        from: NodeId,
+        process: ProcessId,
+        log: &LogTerms,
+        compresses: bool,
+    ) -> anyhow::Result<()> {
+        let (consensus, (repair, _)) = (&self.consensus, self.log()?);
+        let answer = match RecordSender::connect(
+            consensus.clone(),
+            repair.reader().clone(),
+            from,
+            process,
+            log,
+        ) {
+            Ok(records) => {
+                self.welcome(&mut stream).await?;
+                return sender::send_records(stream, consensus, repair, records, compresses).await;
+            }
+            Err(ConnectError::NoCommonRecord) => Answer::NeedsFiles,
+            Err(error) => Answer::Refused(error.to_string()),
+        };
+        Ok(wire::send(&mut stream, &answer).await?)
+    }
+
+    fn log(&self) -> anyhow::Result<&(LogRepair, Retention<FileDisk>)> {
+        self.log.get().context("this node has no log yet")
+    }
+
+    /// Returns the answer to a node that must not use the connection.
+    fn refusal(&self, hello: &Hello) -> Option<Answer> {
+        let own = self.dialer.identity;
+        let is_same_cluster = hello.cluster == own.cluster;
+        if is_same_cluster && hello.generation > own.generation {
+            self.consensus
+                .step(|member| member.found_generation(hello.generation));
+        }
+        let latest = match self.consensus.view().borrow().stopped {
+            Some(Stop::Superseded { generation }) => generation,
+            _ => own.generation,
+        };
+        if is_same_cluster && hello.generation < latest {
+            return Some(Answer::LaterGeneration(latest));
+        }
+        if latest > own.generation {
+            return Some(Answer::Empty);
+        }
+        // A twin has to see the rank of this node.
+        if hello.node != own.node && self.peers.is_twin(hello.process) {
+            let reason = "another running node has the same id".to_owned();
+            return Some(Answer::Refused(reason));
+        }
+        self.objection(hello).map(Answer::Refused)
+    }
+
+    /// Returns the reason why a connection cannot be used.
+    fn objection(&self, hello: &Hello) -> Option<String> {
+        let own = self.dialer.identity;
+        // A new node does not know its cluster.
+        let joins = matches!(hello.purpose, Purpose::Join(_)) && hello.cluster == 0;
+        if hello.version.abs_diff(VERSION) > 1 {
+            return Some(format!(
+                "this node has version {VERSION} of the protocol, and you have version {}: upgrade one release at a time",
+                hello.version
+            ));
+        }
+        if !joins && (hello.cluster, hello.generation) != (own.cluster, own.generation) {
+            return Some(format!(
+                "this node belongs to generation {} of cluster {:032x}, and you to generation {} of cluster {:032x}",
+                own.generation, own.cluster, hello.generation, hello.cluster
+            ));
+        }
+        None
+    }
+
+    async fn welcome(&self, stream: &mut NodeStream) -> anyhow::Result<()> {
+        Ok(wire::send(stream, &Answer::Welcome(self.description())).await?)
+    }
+
+    fn description(&self) -> Welcome {
+        let own = self.dialer.identity;
+        Welcome {
+            node: own.node,
+            process: proof::process(),
+            rank: self.consensus.read(Member::rank),
+            cluster: own.cluster,
+            generation: own.generation,
+            membership: self.consensus.membership(),
+            release: Some(env!("CARGO_PKG_VERSION").into()),
+        }
+    }
+
+    async fn receive_messages(&self, mut stream: NodeStream, from: NodeId) -> anyhow::Result<()> {
+        loop {
+            let frame: MessageFrame = wire::receive(&mut stream).await?;
+            if let Some(time) = frame.time {
+                self.clock.adopt(time);
+            }
+            if let Some(problems) = frame.problems {
+                self.peers.problems.lock().insert(from, problems);
+            }
+            if let Some(resources) = frame.resources {
+                self.peers.resources.lock().insert(from, resources);
+            }
+            self.consensus
+                .step(|member| member.receive(from, frame.message));
+        }
+    }
+}

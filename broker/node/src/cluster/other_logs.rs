@@ -1,0 +1,210 @@
+//! Asks other nodes for records and checkpoints that are damaged on this one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use bytes::Bytes;
+use tokio::io::AsyncReadExt;
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tokio::task::block_in_place;
+use tokio::time::{sleep, timeout};
+use tokio_util::io::SyncIoBridge;
+use tracing::{debug, error, info};
+use warren_config::Config;
+use warren_platform::blocking;
+use warren_replication::{
+    DamagedLog, FoundRecords, NextStep, NodeId, OfferedLog, OtherLogs, RecordId, SharedMember,
+    ask_members,
+};
+use warren_storage::{DamagedPart, FileDisk, Missing, Retention, reader_of_segments};
+
+use super::LocalNode;
+use super::copies::RECORDS_TIMEOUT;
+use super::wire::{self, Purpose};
+use crate::node_log::log;
+use crate::node_log::log_check::LogCheck;
+use crate::observability::problems::ProblemKind;
+
+/// Time between two attempts to repair the log.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Time between two attempts to replace the checkpoint of a follower. Each one transfers the whole checkpoint.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
+
+const CHECKPOINT_DAMAGED: &str = "the checkpoint of this node is damaged, so the node cannot take over from the leader. It \
+                                  requests the leader's checkpoint. Replace the volume, because it has changed stored data";
+
+/// The logs of the other members.
+#[derive(Clone)]
+pub(super) struct PeerLogs(pub(super) Arc<LocalNode>);
+
+impl OtherLogs for PeerLogs {
+    /// Do not call this from async tasks.
+    fn records(&self, part: &DamagedPart) -> FoundRecords {
+        ask_members(&self.0.consensus, part, |node, part| {
+            let answer =
+                async { timeout(RECORDS_TIMEOUT, self.0.ask_for_records(node, part)).await? };
+            match Handle::current().block_on(answer) {
+                Ok(answer) => Some(answer),
+                Err(error) => {
+                    let error = format!("{error:#}");
+                    debug!(node = node.0, error, "cannot ask for records");
+                    None
+                }
+            }
+        })
+    }
+}
+
+impl LocalNode {
+    async fn ask_for_records(
+        &self,
+        node: NodeId,
+        part: &DamagedPart,
+    ) -> anyhow::Result<Result<Bytes, Missing>> {
+        let mut stream = self.open(node, Purpose::IntactRecords(*part)).await?;
+        if let Some(missing) = wire::receive(&mut stream).await? {
+            return Ok(Err(missing));
+        }
+        Ok(Ok(wire::receive_bytes(&mut stream, part.len()).await?))
+    }
+
+    /// Repairs a log that is damaged at the start, and returns the parts that no node has any more. Returns `None` if the node
+    /// has to copy the whole log of the leader instead. `last`: the last readable record.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub(super) async fn repair_log(
+        self: &Arc<Self>,
+        config: &Config,
+        last: RecordId,
+    ) -> anyhow::Result<Option<Vec<DamagedPart>>> {
+        if !self.repair_checkpoint(config, last).await? {
+            return Ok(None);
+        }
+        let opened = block_in_place(|| {
+            let (disk, options, _) = log::volume(config, self.dialer.identity.cluster)?;
+            anyhow::Ok(DamagedLog::open(disk, options, last)?)
+        });
+        let Some(damaged) = opened?.map(Arc::new) else {
+            // Only the checkpoint may have been damaged. Otherwise the log does not open, and the node copies another one.
+            return Ok(Some(Vec::new()));
+        };
+        *self.offered_log.lock() = OfferedLog::Readable(damaged.reader());
+        let lost_parts = loop {
+            let has_leader = self.consensus.view().borrow().leader.is_some();
+            let damaged = Arc::clone(&damaged);
+            let others = PeerLogs(Arc::clone(self));
+            match blocking::run(move || damaged.repair(&others, has_leader)).await?? {
+                NextStep::Repeat => sleep(RETRY_INTERVAL).await,
+                NextStep::Copy => return Ok(None),
+                NextStep::Open => {
+                    info!("the other nodes have repaired the damaged records");
+                    break Vec::new();
+                }
+                NextStep::OpenWithout(parts) => break parts,
+            }
+        };
+        for part in &lost_parts {
+            error!(%part, "records are damaged, and all nodes have answered that they lack them; continuing without them");
+        }
+        *self.offered_log.lock() = OfferedLog::Closed;
+        Ok(Some(lost_parts))
+    }
+
+    /// Replaces a damaged checkpoint by that of any other node, because none of them may be able to lead without this one.
+    /// Returns false if no checkpoint fits this log and there is a leader, whose log this node can copy.
+    async fn repair_checkpoint(&self, config: &Config, last: RecordId) -> anyhow::Result<bool> {
+        let cluster = self.dialer.identity.cluster;
+        let (reader, installer) = block_in_place(|| {
+            let (disk, options, _) = log::volume(config, cluster)?;
+            let reader = reader_of_segments(disk, &options)?;
+            let installer = reader.checkpoint_installer(cluster, last)?;
+            anyhow::Ok((reader, installer))
+        })?;
+        let Some(installer) = installer else {
+            return Ok(true);
+        };
+        *self.offered_log.lock() = OfferedLog::Readable(reader);
+        let own = self.dialer.identity.node;
+        loop {
+            let has_leader = self.consensus.view().borrow().leader.is_some();
+            let others: Vec<NodeId> = self.consensus.members().all().collect();
+            for node in others.into_iter().filter(|node| *node != own) {
+                if let Err(error) = self.copy_checkpoint(node, installer.clone()).await {
+                    let error = format!("{error:#}");
+                    debug!(node = node.0, error, "cannot copy the checkpoint");
+                    continue;
+                }
+                info!(
+                    node = node.0,
+                    "replaced the damaged checkpoint by that of another node"
+                );
+                *self.offered_log.lock() = OfferedLog::Closed;
+                return Ok(true);
+            }
+            if has_leader {
+                return Ok(false);
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Installs the checkpoint of `node` in a log that is not open.
+    async fn copy_checkpoint(
+        &self,
+        node: NodeId,
+        installer: Retention<FileDisk>,
+    ) -> anyhow::Result<()> {
+        let address = self.peers.address(node).context("it is not connected")?;
+        let (mut stream, welcome) = self.dialer.open(&address, Purpose::Checkpoint).await?;
+        // Recovery does not read the records before the checkpoint.
+        ensure!(
+            welcome.membership.changed_by <= self.consensus.membership().changed_by,
+            "it may contain a change of the members that this node has not stored"
+        );
+        let last: RecordId = wire::receive(&mut stream).await?;
+        let len = stream.read_u64_le().await?;
+        let bytes = SyncIoBridge::new(stream);
+        blocking::run(move || installer.install(bytes, len, last)).await??;
+        Ok(())
+    }
+
+    /// Checks the log of a follower in the background, and replaces its checkpoint if that is damaged. Never returns.
+    pub(super) async fn check_log_of_follower(self: Arc<Self>, check: LogCheck) {
+        let retention = check.retention.clone();
+        let damaged_checkpoint = Notify::new();
+        let checks = check.run(|segment| {
+            // The leader removes damaged messages that no node has.
+            if segment.is_none() {
+                damaged_checkpoint.notify_one();
+            }
+        });
+        let repairs = async {
+            loop {
+                damaged_checkpoint.notified().await;
+                let problems = &self.dialer.problems;
+                problems.set(ProblemKind::CheckpointDamaged, CHECKPOINT_DAMAGED);
+                while let Err(error) = self.install_leaders_checkpoint(&retention).await {
+                    let error = format!("{error:#}");
+                    debug!(error, "cannot replace the damaged checkpoint");
+                    sleep(CHECKPOINT_INTERVAL).await;
+                }
+                problems.clear(ProblemKind::CheckpointDamaged);
+            }
+        };
+        tokio::join!(checks, repairs);
+    }
+
+    async fn install_leaders_checkpoint(
+        &self,
+        retention: &Retention<FileDisk>,
+    ) -> anyhow::Result<()> {
+        let leader = self.consensus.view().borrow().followed();
+        let leader = leader.context("there is no leader")?;
+        self.install_checkpoint(leader, retention.clone(), RecordId::default())
+            .await
+    }
+}

@@ -1,0 +1,79 @@
+//! Reports the [problems](crate::observability::problems) of a node that no other task notices.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+use tracing::debug;
+use warren_platform::blocking;
+use warren_replication::{Member, SharedMember};
+use warren_storage::{ReadOnlyFolder, set_aside_names};
+
+use super::LocalNode;
+use crate::observability::problems::{ProblemKind, Problems};
+
+/// Time between two searches for records that were set aside. A person can delete them at any time.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Time without a commit after which a leader with waiting records reports it.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+const COMMITS_STALLED: &str = "the leader confirms no messages, because no majority of the nodes stores its records. \
+                               `warren-broker cluster members` shows the problems of the followers";
+
+/// Reports that this node has stopped taking part in its cluster, which lasts as long as the process.
+pub(super) async fn report_stop(node: Arc<LocalNode>) {
+    let mut view = node.consensus.view();
+    view.mark_changed();
+    while view.changed().await.is_ok() {
+        let stopped = view.borrow_and_update().stopped;
+        if let Some(reason) = stopped {
+            let problems = &node.dialer.problems;
+            problems.set(ProblemKind::NodeStopped, reason.to_string());
+        }
+    }
+}
+
+/// Reports the records that this node has set aside in `log_dir`, until a person deletes them. Never returns.
+pub(super) async fn report_set_aside(problems: Problems, log_dir: PathBuf) {
+    loop {
+        let directory = log_dir.clone();
+        let search = move || anyhow::Ok(set_aside_names(&ReadOnlyFolder::open(directory)?)?);
+        match blocking::run(search).await {
+            Ok(Ok(names)) if names.is_empty() => problems.clear(ProblemKind::RecordsSetAside),
+            Ok(Ok(names)) => {
+                let message = format!(
+                    "confirmed messages may be lost: the other nodes elected a leader while this node was away, and that \
+                     leader lacks records of this node. They are kept in {} as {}. Read them with `warren-broker log \
+                     export <name>`, and delete these files to end this report",
+                    log_dir.display(),
+                    names.join(", ")
+                );
+                problems.set(ProblemKind::RecordsSetAside, message);
+            }
+            // A new node has no log yet.
+            Ok(Err(error)) => debug!(error = format!("{error:#}"), "cannot list the log's files"),
+            Err(_) => return,
+        }
+        sleep(SEARCH_INTERVAL).await;
+    }
+}
+
+/// Reports that this leader has synced records, which no majority stores. Never returns.
+pub(super) async fn report_missing_commits(node: Arc<LocalNode>) {
+    let problems = &node.dialer.problems;
+    let indexes = |member: &Member| (member.node().committed(), member.node().last_synced());
+    loop {
+        let (committed, synced) = node.consensus.read(indexes);
+        sleep(COMMIT_TIMEOUT).await;
+        let has_stalled = || node.consensus.read(indexes).0 == committed;
+        if synced > committed && has_stalled() {
+            problems.set(ProblemKind::CommitsStalled, COMMITS_STALLED);
+            while has_stalled() {
+                sleep(COMMIT_TIMEOUT / 10).await;
+            }
+            problems.clear(ProblemKind::CommitsStalled);
+        }
+    }
+}

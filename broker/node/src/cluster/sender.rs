@@ -1,0 +1,124 @@
+//! Sends the log to another node: records, the last checkpoint, or all files.
+
+use std::io::Read;
+
+use anyhow::{Context, bail, ensure};
+use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tokio::task::block_in_place;
+use warren_replication::{
+    LinkError, MemberAnswer, RecordSender, Repaired, SharedMember, last_for_checkpoint,
+};
+use warren_storage::segment::file_name;
+use warren_storage::{FileDisk, Retention};
+
+use super::peers::set_transfer_options;
+use super::{log_transfer, wire};
+use crate::consensus::Consensus;
+use crate::network::node_stream::NodeStream;
+use crate::node_log::repair::LogRepair;
+
+/// Maximum bytes of records that are read at once. A longer record is read alone.
+const PIECE_BYTES: u32 = 1 << 20;
+
+/// Sends all `records` until the connection ends. `compresses`: whether to compress them.
+pub(super) async fn send_records(
+    mut stream: NodeStream,
+    consensus: &Consensus,
+    log: &LogRepair,
+    mut records: RecordSender<FileDisk, Consensus>,
+    compresses: bool,
+) -> anyhow::Result<()> {
+    let mut changes = consensus.progress();
+    loop {
+        changes.mark_unchanged();
+        let next = match records.next_now(PIECE_BYTES) {
+            Ok(Some(next)) => Ok(next),
+            // This starts another thread for the tasks of this one.
+            Ok(None) => block_in_place(|| records.next(PIECE_BYTES)),
+            Err(error) => Err(error),
+        };
+        match next {
+            Ok(Some(next)) => wire::send_from_leader(&mut stream, &next, compresses).await?,
+            Ok(None) => changes.changed().await?,
+            Err(LinkError::Damaged(segment)) => {
+                let repaired = block_in_place(|| log.repair(segment))?;
+                records.repaired(segment, repaired)?;
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+/// Sends the last checkpoint, after the last record that its snapshots can contain.
+pub(super) async fn send_checkpoint(
+    mut stream: NodeStream,
+    consensus: &Consensus,
+    retention: &Retention<FileDisk>,
+    log: &LogRepair,
+) -> anyhow::Result<()> {
+    set_transfer_options(stream.socket())?;
+    let file = block_in_place(|| retention.checkpoint_file())?;
+    let last = block_in_place(|| last_for_checkpoint(consensus, log.reader()));
+    let (file, last) = file.zip(last).context("the log has no checkpoint")?;
+    wire::send(&mut stream, &last).await?;
+    stream.write_u64_le(file.used_len()).await?;
+    send_bytes(&mut stream, file).await
+}
+
+/// Sends all files of the log.
+pub(super) async fn send_files(
+    mut stream: NodeStream,
+    consensus: &Consensus,
+    retention: &Retention<FileDisk>,
+    repair: &LogRepair,
+) -> anyhow::Result<()> {
+    set_transfer_options(stream.socket())?;
+    for segment in retention.segments() {
+        // The receiver would otherwise replace its own, intact copy by a damaged one.
+        let repaired = block_in_place(|| repair.repair(segment))?;
+        ensure!(
+            repaired != Repaired::NotYet,
+            "{} is damaged, and a node that could repair it does not answer",
+            file_name(segment)
+        );
+    }
+    let can_be_opened = block_in_place(|| {
+        anyhow::Ok(retention.check_checkpoint()? && repair.reader().is_intact_behind_checkpoint()?)
+    })?;
+    if !can_be_opened {
+        repair.request_checkpoint();
+        bail!(
+            "the checkpoint or a later record is damaged, and the next checkpoint will replace them"
+        );
+    }
+    let files = block_in_place(|| retention.files())?;
+    // The files contain no later change of the members.
+    wire::send(&mut stream, &consensus.membership()).await?;
+    log_transfer::send(&mut stream, files).await
+}
+
+/// Answers a request for records that are damaged on the other node. Without an answer, that node asks again.
+pub(super) async fn send_intact_records(
+    mut stream: NodeStream,
+    answer: MemberAnswer,
+) -> anyhow::Result<()> {
+    let answer = answer.context("this node has not opened its log yet")?;
+    wire::send(&mut stream, &answer.as_ref().err()).await?;
+    stream.write_all(&answer.unwrap_or_default()).await?;
+    Ok(stream.flush().await?)
+}
+
+/// Sends the rest of a file.
+pub(super) async fn send_bytes(
+    stream: &mut (impl AsyncWrite + Unpin),
+    mut file: impl Read,
+) -> anyhow::Result<()> {
+    let mut buffer = vec![0; PIECE_BYTES as usize];
+    loop {
+        let count = block_in_place(|| file.read(&mut buffer))?;
+        if count == 0 {
+            return Ok(stream.flush().await?);
+        }
+        stream.write_all(&buffer[..count]).await?;
+    }
+}

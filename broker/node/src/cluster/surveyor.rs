@@ -1,0 +1,211 @@
+//! Asks all nodes for their data while this node has no leader, and reports a cluster that cannot get one.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::sync::watch;
+use tokio::time::sleep;
+use warren_config::ClusterConfig;
+use warren_contract::survey::{Diagnosis, LastRecord, ListedNode, LogState, NodeState, Survey};
+use warren_platform::sync::Mutex;
+use warren_replication::{Member, MemberFile, RecordId, SharedMember};
+use warren_storage::{FileDisk, last_readable_record, owner_of_log};
+
+use super::peers::Dialer;
+use super::{ClusterPorts, LocalNode};
+use crate::observability::problems::ProblemKind;
+
+/// Time between two surveys.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Time without a heartbeat after which a node does not count as having a leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Makes the surveys of this node, before and after it has joined a cluster.
+pub(crate) struct Surveyor {
+    pub(super) dialer: Arc<Dialer>,
+    /// `None`: this node is not a member yet, or opens its log.
+    node: watch::Receiver<Option<Arc<LocalNode>>>,
+    /// The state of this node until it is a member. `None`: it has started as a member.
+    pub(super) joining: Option<NodeState>,
+}
+
+impl Surveyor {
+    /// `content`: the member file in `data_dir`. Waits for the disk.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub(super) fn new(
+        settings: &watch::Receiver<ClusterConfig>,
+        ports: &ClusterPorts,
+        content: &MemberFile,
+        data_dir: &Path,
+    ) -> anyhow::Result<Self> {
+        let mut joining = None;
+        if content.cluster == 0 {
+            joining = Some(NodeState {
+                node: content.node.0,
+                generation: None,
+                has_leader: false,
+                can_vouch: false,
+                voters: Vec::new(),
+                log: log_of_new_node(&data_dir.join("log"))?,
+            });
+        }
+        Ok(Self {
+            dialer: Arc::new(Dialer::new(settings, content, ports.problems.clone())),
+            node: ports.node.subscribe(),
+            joining,
+        })
+    }
+
+    /// Returns the state of this node. `None`: it still opens its log.
+    pub(super) fn own_state(&self) -> Option<NodeState> {
+        let node = self.node.borrow().clone();
+        match node {
+            Some(node) => Some(node.state()),
+            None => self.joining.clone(),
+        }
+    }
+
+    /// Asks all listed nodes at once.
+    pub(super) async fn survey(&self) -> Survey {
+        let settings = self.dialer.settings.borrow().clone();
+        let answers = join_all(
+            settings
+                .nodes
+                .iter()
+                .map(|address| self.dialer.ask_state(address)),
+        )
+        .await;
+        let mut survey = Survey::default();
+        for (address, mut state) in settings.nodes.into_iter().zip(answers) {
+            // The name of a node can have the address of another one for a moment.
+            if let Some(new) = &state
+                && survey.states().any(|known| known.node == new.node)
+            {
+                state = None;
+            }
+            survey.nodes.push(ListedNode { address, state });
+        }
+        // The list need not contain this node.
+        let own = self.dialer.identity.node.0;
+        if survey.states().all(|state| state.node != own) {
+            survey.nodes.push(ListedNode {
+                address: settings.listen.to_string(),
+                state: self.own_state(),
+            });
+        }
+        survey
+    }
+
+    /// Reports a cluster that cannot get a leader, and keeps the survey in `last` while no node has one. Never returns.
+    pub(super) async fn watch(self: Arc<Self>, last: Arc<Mutex<Option<Survey>>>) {
+        let has_leader = || self.own_state().is_some_and(|state| state.has_leader);
+        loop {
+            sleep(INTERVAL).await;
+            let mut survey = None;
+            if !has_leader() {
+                survey = Some(self.survey().await);
+            }
+            // A leader may have appeared during the survey.
+            survey.take_if(|survey| has_leader() || survey.diagnosis() == Diagnosis::HasLeader);
+            self.report(survey.as_ref().and_then(problem));
+            *last.lock() = survey;
+        }
+    }
+
+    fn report(&self, problem: Option<(ProblemKind, String)>) {
+        let problems = &self.dialer.problems;
+        for kind in ProblemKind::WITHOUT_MAJORITY {
+            match &problem {
+                Some((found, message)) if *found == kind => {
+                    problems.set(kind, message);
+                    // Its remedy does not help.
+                    problems.clear(ProblemKind::NoLeader);
+                }
+                _ => problems.clear(kind),
+            }
+        }
+    }
+}
+
+/// Returns the problem of nodes that cannot elect a leader, with the remedy.
+fn problem(survey: &Survey) -> Option<(ProblemKind, String)> {
+    const LOST: &str = "most voters of the cluster have lost their data, so no node can lead";
+    match (survey.diagnosis(), survey.best_survivor()) {
+        (Diagnosis::HasLeader | Diagnosis::MayElect, _) => None,
+        (Diagnosis::QuorumLost, Some(best)) => Some((
+            ProblemKind::QuorumLost,
+            format!(
+                "{LOST}. To continue with the log of {}, run `warren-broker cluster recover --accept-loss` on that node. Recent \
+                 messages can be missing then. Nodes: {survey}",
+                best.address
+            ),
+        )),
+        (Diagnosis::QuorumLost, None) => Some((
+            ProblemKind::QuorumLost,
+            format!(
+                "{LOST}, and no node that answers has a whole log. Start a node that has one, or restore a backup. Nodes: {survey}"
+            ),
+        )),
+        (Diagnosis::NoCluster, _) => Some((
+            ProblemKind::NoCluster,
+            "all nodes in cluster.nodes are empty, and none has created a cluster. If their volumes were lost, restore a backup. \
+             To create a new cluster, delete the data directory of one node, and start it with cluster.bootstrap=true"
+                .to_owned(),
+        )),
+    }
+}
+
+/// Returns the state of the log of a node that is no member. It has a log if it has lost its member file.
+fn log_of_new_node(folder: &Path) -> anyhow::Result<LogState> {
+    // Opening would create the directory.
+    if !folder.exists() {
+        return Ok(LogState::Empty);
+    }
+    let disk = FileDisk::open(folder)?;
+    if owner_of_log(&disk)?.is_none() {
+        return Ok(LogState::Empty);
+    }
+    let last = last_readable_record(&disk)?;
+    Ok(LogState::WithoutMemberFile(last.map(last_record)))
+}
+
+fn last_record(RecordId { term, index }: RecordId) -> LastRecord {
+    LastRecord { term, index }
+}
+
+impl LocalNode {
+    /// Returns the state of this node for a survey.
+    pub(super) fn state(&self) -> NodeState {
+        let view = *self.consensus.view().borrow();
+        let silence = self.consensus.read(Member::silence);
+        let damage = self.consensus.read(|member| member.node().damage());
+        let has_lost_end = damage.is_some_and(|damage| damage.last.is_none());
+        let identity = self.dialer.identity;
+        let voters = self.consensus.members().voters;
+        NodeState {
+            node: identity.node.0,
+            generation: Some(identity.generation),
+            has_leader: view.leader.is_some() && silence < LEADER_TIMEOUT,
+            can_vouch: view.stopped.is_none() && !has_lost_end,
+            voters: voters.iter().map(|voter| voter.0).collect(),
+            log: self.log_state(),
+        }
+    }
+
+    fn log_state(&self) -> LogState {
+        let is_open = self.log.get().is_some();
+        self.consensus.read(|member| {
+            let node = member.node();
+            match node.damage() {
+                _ if node.pending_copy().is_some() => LogState::Incomplete,
+                Some(damage) if !is_open => LogState::Damaged(damage.last.map(last_record)),
+                _ => LogState::Open(last_record(node.log().end())),
+            }
+        })
+    }
+}

@@ -1,0 +1,296 @@
+//! Copies the leader's log until this node leads.
+
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use tokio::sync::watch;
+use tokio::task::block_in_place;
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::{info, warn};
+use warren_config::{ClusterConfig, Config};
+use warren_platform::blocking;
+use warren_replication::{
+    Damage, FirstRecord, LogAtStart, LogTerms, Membership, RecordId, SharedMember,
+    note_lost_synced_end,
+};
+use warren_storage::{
+    DamagedPart, FileDisk, Log, OpenError, last_readable_record, reader_of_segments,
+};
+
+use super::follower::{Follower, SPACE_RETRY};
+use super::joining::join_again;
+use super::other_logs::PeerLogs;
+use super::peers::{Dialer, Identity};
+use super::{
+    Cluster, ClusterPorts, LocalNode, MustRestart, StoredMember, driver, listener, problems,
+};
+use crate::consensus::{Consensus, proof};
+use crate::network::port::cannot_listen;
+use crate::node_log::log::{self, LastMembers, OpenedLog};
+use crate::node_log::log_check::LogCheck;
+use crate::node_log::repair::{LogRepair, OtherNodes};
+use crate::observability::problems::ProblemKind;
+
+/// Time for the disk to write the first record of a leader. Beyond it, another node should lead.
+const DISK_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Cluster {
+    /// Connects to the other nodes and copies their records, until this node leads. Returns the log, which
+    /// then contains all committed records.
+    ///
+    /// # Errors
+    /// The node cannot listen, its log fails, or the process has to start again ([`MustRestart`]).
+    pub(crate) async fn lead(
+        config: &Config,
+        settings: watch::Receiver<ClusterConfig>,
+        ports: ClusterPorts,
+        mut member: StoredMember,
+    ) -> anyhow::Result<(Self, OpenedLog)> {
+        let dialer = Dialer::new(&settings, &member.content, ports.problems.clone());
+        let is_alone = member.content.is_alone(settings.borrow().nodes.len());
+        block_in_place(|| check_synced_end(config, &mut member))?;
+        let found = LogAtStart::find(
+            &mut member.content,
+            |membership| open_log(config, dialer.identity, membership, is_alone, Vec::new()),
+            |error| end_of_damaged_log(config, error),
+        )?;
+        let terms = found
+            .opened()
+            .map(|opened| opened.log.terms().clone())
+            .unwrap_or_default();
+        let node = LocalNode::start(dialer, &ports, member, terms, found.damage())?;
+        let log_dir = config.data_dir.join("log");
+        tokio::spawn(problems::report_set_aside(ports.problems.clone(), log_dir));
+        let restored = async {
+            match found {
+                LogAtStart::Opened(opened) => Ok(opened),
+                LogAtStart::Damaged(last) => node.restore_log(config, Some(last)).await,
+                LogAtStart::Unreadable | LogAtStart::Replaced => {
+                    node.restore_log(config, None).await
+                }
+            }
+        };
+        let opened = tokio::select! {
+            opened = restored => opened?,
+            () = node.must_restart() => bail!(MustRestart),
+        };
+        ports.set_log(&opened);
+        let opened = node.take_over(config, opened).await?;
+        Ok((Self { node }, opened))
+    }
+}
+
+impl LocalNode {
+    /// Connects to the other nodes. `log`: the terms of this node's log. `damage`: present if it does not open.
+    fn start(
+        dialer: Dialer,
+        ports: &ClusterPorts,
+        member: StoredMember,
+        log: LogTerms,
+        damage: Option<Damage>,
+    ) -> anyhow::Result<Arc<Self>> {
+        let settings = dialer.settings.borrow().clone();
+        let identity = dialer.identity;
+        let listener = ports
+            .listen()
+            .map_err(|error| cannot_listen(settings.listen, error))?;
+        let consensus = Consensus::new(member.content, log, settings.nodes, damage);
+        proof::offer(&consensus);
+        let node = Arc::new(Self::new(consensus, dialer, ports.clock.clone()));
+        ports.node.send_replace(Some(Arc::clone(&node)));
+        let clients = ports.clients.clone();
+        tokio::spawn(listener::listen(listener, Arc::clone(&node), clients));
+        tokio::spawn(Arc::clone(&node).keep_all_connected());
+        tokio::spawn(join_again(Arc::clone(&node)));
+        tokio::spawn(problems::report_stop(Arc::clone(&node)));
+        tokio::spawn(driver::drive(Arc::clone(&node), member.stored));
+        info!(
+            node = identity.node.0,
+            cluster = format!("{:032x}", identity.cluster),
+            "this node is a member of a cluster"
+        );
+        Ok(node)
+    }
+
+    /// Opens this node's log after a repair, or a copy of the leader's log. `damaged_end`: the last record of a damaged log, or
+    /// `None` if only a copy helps.
+    async fn restore_log(
+        self: &Arc<Self>,
+        config: &Config,
+        damaged_end: Option<RecordId>,
+    ) -> anyhow::Result<OpenedLog> {
+        if let Some(last) = damaged_end
+            && let Some(lost_parts) = self.repair_log(config, last).await?
+        {
+            match self.finish_copy(config, self.consensus.membership(), lost_parts) {
+                // The log can have damage that no record repairs, such as a missing segment.
+                Err(error) if is_damage(&error) => {}
+                opened => return opened,
+            }
+        }
+        let segments = || {
+            let (disk, options, _) = log::volume(config, self.dialer.identity.cluster)?;
+            anyhow::Ok(reader_of_segments(disk, &options)?)
+        };
+        block_in_place(|| self.offered_log.lock().wait_for_copy(segments))?;
+        let folder = config.data_dir.join("log");
+        self.prepare_copy(&folder).await?;
+        let membership = self.copy_log(&folder).await;
+        let opened = self.finish_copy(config, membership, Vec::new())?;
+        self.copy.end();
+        Ok(opened)
+    }
+
+    /// Opens the repaired or copied log, and lets this node follow with it. `lost_parts`: records that no node has.
+    fn finish_copy(
+        &self,
+        config: &Config,
+        mut membership: Membership,
+        lost_parts: Vec<DamagedPart>,
+    ) -> anyhow::Result<OpenedLog> {
+        let opened = open_log(
+            config,
+            self.dialer.identity,
+            &mut membership,
+            false,
+            lost_parts,
+        )?;
+        let terms = opened.log.terms().clone();
+        self.consensus
+            .step(|member| member.open_log(terms, membership));
+        Ok(opened)
+    }
+
+    /// Copies records until this node leads, and commits the first record of its term.
+    async fn take_over(
+        self: &Arc<Self>,
+        config: &Config,
+        mut opened: OpenedLog,
+    ) -> anyhow::Result<OpenedLog> {
+        let reader = opened.log.reader();
+        let retention = opened.log.retention();
+        let others = OtherNodes(Arc::new(PeerLogs(Arc::clone(self))));
+        opened.repair = LogRepair::new(reader, Some(others));
+        let _ = self.log.set((opened.repair.clone(), retention.clone()));
+        let check = LogCheck {
+            repair: opened.repair.clone(),
+            retention,
+            bytes_per_second: config.log.check_bytes_per_second,
+        };
+        let check = Arc::clone(self).check_log_of_follower(check);
+        let _check = AbortOnDropHandle::new(tokio::spawn(check));
+        let follower = Follower::start(opened.log, Arc::clone(self))?;
+        let mut view = self.consensus.view();
+        let elected = view.wait_for(|view| view.leads || view.must_restart);
+        // Return before `follower.end()`, which can wait for disk space.
+        ensure!(elected.await?.leads, MustRestart);
+        let begun = async {
+            let log = follower.end().await?;
+            let consensus = self.consensus.clone();
+            blocking::run(move || append_first_record(log, &consensus)).await?
+        };
+        opened.log = tokio::select! {
+            log = begun => log?,
+            () = should_resign(&self.consensus) => bail!(MustRestart),
+        };
+        let committed = view.wait_for(|view| view.has_committed || view.must_restart);
+        ensure!(committed.await?.has_committed, MustRestart);
+        opened.log.retention().use_spare_segment(false);
+        if self.consensus.members().voters.len() > 1 {
+            // The node may have been alone when it opened its log.
+            opened.log.refuse_loss();
+        }
+        self.dialer.problems.clear_of_follower();
+        // If the checkpoint is still damaged, the replay fails and the node starts again.
+        self.dialer.problems.clear(ProblemKind::CheckpointDamaged);
+        Ok(opened)
+    }
+}
+
+/// Waits until this new leader has lost its leadership, or until its disk has not responded for too long and another node
+/// could lead.
+async fn should_resign(consensus: &Consensus) {
+    let mut view = consensus.view();
+    let lost = view.wait_for(|view| view.must_restart);
+    if timeout(DISK_TIMEOUT, lost).await.is_ok() {
+        return;
+    }
+    if consensus.members().voters.len() > 1 {
+        return warn!("the disk does not respond or is full, so another node should lead");
+    }
+    let _ = view.wait_for(|view| view.must_restart).await;
+}
+
+/// Saves the damage of a log that cannot show any more whether it has lost its last records.
+fn check_synced_end(config: &Config, member: &mut StoredMember) -> anyhow::Result<()> {
+    let disk = FileDisk::open(config.data_dir.join("log"))?;
+    if note_lost_synced_end(&mut member.content, &disk)? {
+        warn!(
+            "the file synced-end is missing or damaged, so the log may lack its last records; this node counts as damaged until a leader has checked its log"
+        );
+        member.stored.save(&member.content)?;
+        member.stored.write_second_copy()?;
+    }
+    Ok(())
+}
+
+fn is_damage(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(OpenError::Corrupt { .. }))
+}
+
+/// Returns the last readable record of a log that cannot be opened.
+///
+/// # Errors
+/// The `error` is another one than damage, or the disk fails.
+fn end_of_damaged_log(config: &Config, error: anyhow::Error) -> anyhow::Result<Option<RecordId>> {
+    if !is_damage(&error) {
+        return Err(error);
+    }
+    warn!(
+        error = format!("{error:#}"),
+        "the log of this node is damaged; asking the other nodes for the records"
+    );
+    let disk = FileDisk::open(config.data_dir.join("log"))?;
+    Ok(last_readable_record(&disk)?)
+}
+
+/// Opens the log of this node without a replay, and updates the members with the last change in it. `accepts_loss`: see
+/// [`MemberFile::is_alone`](warren_replication::MemberFile::is_alone).
+fn open_log(
+    config: &Config,
+    own: Identity,
+    membership: &mut Membership,
+    accepts_loss: bool,
+    lost_parts: Vec<DamagedPart>,
+) -> anyhow::Result<OpenedLog> {
+    let mut found = LastMembers::default();
+    let opened =
+        block_in_place(|| log::open(config, own.cluster, accepts_loss, lost_parts, &mut found))?;
+    membership.update(opened.log.terms(), found.0);
+    Ok(opened)
+}
+
+/// Appends the first record of this node's term.
+pub(super) fn append_first_record(
+    mut log: Log<FileDisk>,
+    consensus: &Consensus,
+) -> anyhow::Result<Log<FileDisk>> {
+    let mut first = FirstRecord::begin(&mut log, consensus).ok_or(MustRestart)?;
+    let mut is_full = false;
+    while first != FirstRecord::Synced {
+        match first.advance(&mut log, consensus) {
+            Ok(()) => continue,
+            Err(error) if error.is_final() => return Err(error.into()),
+            Err(_) if is_full => {}
+            Err(error) => {
+                warn!(%error, "the volume is full: this node waits for disk space before it serves clients");
+            }
+        }
+        is_full = true;
+        thread::sleep(SPACE_RETRY);
+    }
+    Ok(log)
+}

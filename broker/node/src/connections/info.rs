@@ -1,0 +1,275 @@
+//! Information about connections that is readable without a request to their tasks.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use tracing::info;
+use warren_config::CertificateLogin;
+use warren_core::ConnectionId;
+use warren_replication::NodeId;
+
+use crate::authentication::Authenticated;
+use crate::network::client_id::{ClientId, PodUid};
+use crate::network::tls::CertificateNames;
+
+/// A connection from its acceptance to its end.
+#[derive(Debug)]
+pub struct ConnectionInfo {
+    /// The number of the connection in this process.
+    pub id: ConnectionId,
+    /// The client's address.
+    pub peer: SocketAddr,
+    /// The node's address.
+    pub local: SocketAddr,
+    /// The follower that forwards the client's bytes. `None`: the client is connected to this node.
+    pub(crate) via: Option<NodeId>,
+    /// The time of acceptance, in milliseconds since the Unix epoch.
+    pub connected_at_ms: u64,
+    /// The result of the TLS handshake. `None` without TLS.
+    pub tls: Option<TlsInfo>,
+    /// The user of the management API on whose behalf the node opened the connection. `None` for
+    /// connections of clients.
+    pub inside: Option<Authenticated>,
+    /// The opened virtual host and the user. Set after the login.
+    pub(crate) opened: OnceLock<OpenedVhost>,
+    /// The client's pod. Set after a login with a token of a pod.
+    pub(crate) pod: OnceLock<PodUid>,
+    pub(crate) meter: Meter,
+}
+
+/// The virtual host of a connection and its user.
+#[derive(Debug)]
+pub(crate) struct OpenedVhost {
+    pub(crate) user: Arc<str>,
+    pub(crate) vhost: Arc<str>,
+}
+
+/// The result of a TLS handshake.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TlsInfo {
+    /// The TLS version in RabbitMQ's format, such as `tlsv1.3`.
+    pub version: &'static str,
+    /// The standard name of the cipher suite, such as `TLS13_AES_256_GCM_SHA384`.
+    pub cipher: String,
+    /// The names in the client certificate, if the client has sent one.
+    pub(crate) certificate: Option<Arc<CertificateNames>>,
+    /// The user that the certificate authenticates by EXTERNAL.
+    pub(crate) certified_user: Option<Arc<str>>,
+}
+
+/// Counters of one socket. Only the connection's task updates them, except for the fields about
+/// memory.
+#[derive(Debug, Default)]
+pub(crate) struct Meter {
+    received_bytes: AtomicU64,
+    received_count: AtomicU64,
+    sent_bytes: AtomicU64,
+    sent_count: AtomicU64,
+    unsent_bytes: AtomicU64,
+    /// Bytes of partly received messages and open transactions.
+    input_bytes: AtomicU64,
+    /// Bytes of output that the client has not read, on its way and unsent.
+    output_bytes: AtomicU64,
+    /// The part of them that waits for the prefetch limit of a channel.
+    deferred_bytes: AtomicU64,
+    /// Checks for unread output since the client has last read.
+    unread_checks: AtomicU32,
+    /// The connection was told to close, because it uses too much memory.
+    is_closing: AtomicBool,
+}
+
+/// The values of a `Meter` at one time.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct MeterReading {
+    /// Received bytes.
+    pub received_bytes: u64,
+    /// Number of reads.
+    pub received_count: u64,
+    /// Sent bytes.
+    pub sent_bytes: u64,
+    /// Number of writes.
+    pub sent_count: u64,
+    /// Bytes that wait until the client reads.
+    pub unsent_bytes: u64,
+}
+
+impl ConnectionInfo {
+    /// Creates the information about a new connection from `peer` to `local`.
+    pub(crate) fn new(
+        id: ConnectionId,
+        peer: SocketAddr,
+        local: SocketAddr,
+        connected_at_ms: u64,
+    ) -> Self {
+        Self {
+            id,
+            peer,
+            local,
+            via: None,
+            connected_at_ms,
+            tls: None,
+            inside: None,
+            opened: OnceLock::new(),
+            pod: OnceLock::new(),
+            meter: Meter::default(),
+        }
+    }
+
+    /// Returns the user, or an empty string before the client has opened a virtual host.
+    pub fn user(&self) -> &str {
+        self.opened.get().map_or("", |opened| &opened.user)
+    }
+
+    /// Returns the virtual host, or an empty string before the client has opened one.
+    pub fn vhost(&self) -> &str {
+        self.opened.get().map_or("", |opened| &opened.vhost)
+    }
+
+    /// Returns the client's pod, or its address if the pod is unknown.
+    pub(crate) fn client(&self) -> ClientId {
+        match self.pod.get() {
+            Some(pod) => ClientId::Pod(pod.clone()),
+            None => ClientId::Address(self.peer.ip().to_canonical()),
+        }
+    }
+
+    /// Returns whether the connection comes from this pod or address.
+    pub(crate) fn is_from(&self, client: &ClientId) -> bool {
+        match client {
+            ClientId::Pod(pod) => self.pod.get() == Some(pod),
+            ClientId::Address(address) => self.peer.ip().to_canonical() == *address,
+        }
+    }
+
+    /// Returns the connection's name in RabbitMQ's format.
+    pub fn name(&self) -> String {
+        match self.inside {
+            // The connections of shovels have no ports that would make their names differ.
+            Some(_) => format!("{} -> internal-{}", self.peer, self.id.0),
+            None => format!("{} -> {}", self.peer, self.local),
+        }
+    }
+}
+
+impl Meter {
+    /// Returns the bytes of output that wait for the prefetch limit of a channel.
+    pub(crate) fn deferred(&self) -> u64 {
+        self.deferred_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_deferred(&self, bytes: u64) {
+        self.deferred_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn received(&self, bytes: usize) {
+        add(&self.received_bytes, bytes as u64);
+        add(&self.received_count, 1);
+    }
+
+    pub(crate) fn sent(&self, bytes: usize) {
+        add(&self.sent_bytes, bytes as u64);
+        add(&self.sent_count, 1);
+        self.unread_checks.store(0, Ordering::Relaxed);
+    }
+
+    /// Returns the bytes of output that the client has not read. `OutputMemory` updates them.
+    pub(crate) fn output(&self) -> &AtomicU64 {
+        &self.output_bytes
+    }
+
+    /// Checks for unread output. Returns the number of earlier checks since the client has last read.
+    pub(crate) fn check_unread(&self) -> u32 {
+        if load(&self.output_bytes) == 0 {
+            return 0;
+        }
+        self.unread_checks.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Returns the number of checks since the client has last read.
+    pub(crate) fn unread_checks(&self) -> u32 {
+        self.unread_checks.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn leaves(&self, unsent_bytes: usize) {
+        self.unsent_bytes
+            .store(unsent_bytes as u64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_closing(&self) {
+        self.is_closing.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_closing(&self) -> bool {
+        self.is_closing.load(Ordering::Relaxed)
+    }
+
+    /// Returns the bytes of incomplete input.
+    pub(crate) fn input(&self) -> u64 {
+        load(&self.input_bytes)
+    }
+
+    /// Sets the bytes of incomplete input and returns the value before.
+    pub(crate) fn replace_input(&self, bytes: u64) -> u64 {
+        if self.input() == bytes {
+            return bytes;
+        }
+        self.input_bytes.swap(bytes, Ordering::Relaxed)
+    }
+
+    pub(crate) fn read(&self) -> MeterReading {
+        MeterReading {
+            received_bytes: load(&self.received_bytes),
+            received_count: load(&self.received_count),
+            sent_bytes: load(&self.sent_bytes),
+            sent_count: load(&self.sent_count),
+            unsent_bytes: load(&self.unsent_bytes),
+        }
+    }
+}
+
+/// Adds without an atomic read-modify-write, because only one task writes the counter.
+fn add(count: &AtomicU64, more: u64) {
+    count.store(
+        count.load(Ordering::Relaxed).wrapping_add(more),
+        Ordering::Relaxed,
+    );
+}
+
+impl TlsInfo {
+    /// Reads the result of a handshake. `None`: the handshake is not complete. `login_from`: the
+    /// part of a client certificate that is the user name, if certificates can log in.
+    pub(crate) fn of(
+        connection: &rustls::ServerConnection,
+        login_from: Option<CertificateLogin>,
+    ) -> Option<Self> {
+        let version = match connection.protocol_version()? {
+            rustls::ProtocolVersion::TLSv1_3 => "tlsv1.3",
+            _ => "tlsv1.2",
+        };
+        let cipher = format!("{:?}", connection.negotiated_cipher_suite()?.suite());
+        let certificate = CertificateNames::of(connection);
+        let user = certificate
+            .as_ref()
+            .zip(login_from)
+            .and_then(|(names, from)| {
+                names
+                    .user(from)
+                    .inspect_err(
+                        |reason| info!(%reason, "cannot log in with the client certificate"),
+                    )
+                    .ok()
+            });
+        let certified_user = user.map(Arc::from);
+        Some(Self {
+            version,
+            cipher,
+            certificate,
+            certified_user,
+        })
+    }
+}
+
+fn load(count: &AtomicU64) -> u64 {
+    count.load(Ordering::Relaxed)
+}

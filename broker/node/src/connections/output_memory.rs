@@ -1,0 +1,332 @@
+//! Limits the memory of output that clients have not read yet.
+//!
+//! Output is deliveries and direct replies on their way to a connection, deliveries that wait for the
+//! prefetch limit of a channel, and frames that a socket has not accepted.
+//!
+//! A connection may use a part of the remaining memory. The total therefore stays
+//! below the limit for any number of clients that do not read, and other clients continue with
+//! smaller buffers. Large messages wait in their queues until there is memory for them. The node then
+//! disconnects clients that do not read.
+
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use tracing::warn;
+
+#[cfg(doc)]
+use crate::limits::UNREAD_INTERVAL;
+use warren_platform::sync::Mutex;
+
+use crate::alarms::AlarmSet;
+use crate::connections::info::Meter;
+use crate::connections::{ConnectionCommand, Connections};
+use crate::limits::{FULL_READ_BYTES, UNREAD_CHECKS, UNSENT_BYTES, UNSENT_BYTES_MIN};
+
+/// Share of the memory limit that output may use.
+const SHARE: u64 = 8;
+
+/// Share of the memory limit that output may use in any case, so that consumers can free memory.
+const SHARE_MIN: u64 = 128;
+
+/// Multiple of the limit up to which small deliveries continue, at most.
+pub(crate) const EXCESS_FACTOR: u64 = 3;
+
+/// Returns the resident bytes up to which deliveries may fill `memory_limit`. The rest is for the buffers of sockets, and for growth
+/// between two measurements.
+pub(crate) fn usable_memory(memory_limit: u64) -> u64 {
+    memory_limit - memory_limit / 16
+}
+
+/// Returns the number of checks that a client may pass without a read.
+pub(crate) fn allowed_unread_checks(alarms: AlarmSet) -> u32 {
+    if alarms.is_hard_stop() {
+        1
+    } else {
+        UNREAD_CHECKS
+    }
+}
+
+/// The output of all connections in bytes.
+#[derive(Debug)]
+pub struct OutputMemory {
+    used: AtomicU64,
+    limit: AtomicU64,
+    /// The virtual host with the most output at the last check, if more than half of the limit was in use.
+    largest_vhost: Mutex<Option<String>>,
+}
+
+impl Default for OutputMemory {
+    /// Has no limit until the first measurement of memory.
+    fn default() -> Self {
+        Self {
+            used: AtomicU64::new(0),
+            limit: AtomicU64::new(u64::MAX),
+            largest_vhost: Mutex::default(),
+        }
+    }
+}
+
+impl OutputMemory {
+    /// Updates the limit after a measurement of the node's `resident` bytes. The limit is less than the share if other things
+    /// use much of the memory.
+    pub(crate) fn update_limit(&self, memory_limit: u64, resident: u64) {
+        let others = resident.saturating_sub(self.used());
+        let available = usable_memory(memory_limit).saturating_sub(others);
+        let limit =
+            (available / EXCESS_FACTOR).clamp(memory_limit / SHARE_MIN, memory_limit / SHARE);
+        self.limit.store(limit, Ordering::Relaxed);
+    }
+
+    /// Returns the bytes in use.
+    pub fn used(&self) -> u64 {
+        self.used.load(Ordering::Relaxed)
+    }
+
+    /// Returns the bytes that output may use.
+    pub(crate) fn limit(&self) -> u64 {
+        self.limit.load(Ordering::Relaxed)
+    }
+
+    /// Returns the bytes that are left.
+    pub fn room(&self) -> u64 {
+        self.limit().saturating_sub(self.used())
+    }
+
+    /// Returns whether output uses more than half of its limit.
+    pub(crate) fn is_half_full(&self) -> bool {
+        self.used() > self.limit() / 2
+    }
+
+    /// Returns whether output is so far above its limit that no further large message may be added.
+    pub(crate) fn is_exceeded(&self) -> bool {
+        self.used() > self.ceiling()
+    }
+
+    /// Returns the bytes up to which one more large message is possible in exceptional cases.
+    pub(crate) fn ceiling(&self) -> u64 {
+        self.limit().saturating_add(self.limit() / 4)
+    }
+
+    /// Returns whether a connection with `unsent` bytes may add output.
+    pub(crate) fn accepts(&self, unsent: usize) -> bool {
+        unsent < UNSENT_BYTES_MIN || unsent < UNSENT_BYTES && (unsent as u64) < self.room() / SHARE
+    }
+
+    /// Returns whether the node may read from a connection with `unsent` bytes. Its requests would add their answers.
+    pub(crate) fn accepts_requests(&self, unsent: usize) -> bool {
+        unsent == 0 || self.accepts(unsent) && !self.is_exceeded()
+    }
+
+    /// Returns the largest size of one read from a client. Small reads limit the answers that the client can leave unread.
+    /// `input`: bytes of its incomplete frames and messages.
+    pub(crate) fn read_bytes(&self, input: u64) -> usize {
+        if !self.is_exceeded() {
+            return usize::MAX;
+        }
+        // Each read copies the incomplete frame, so the reads grow with it.
+        usize::try_from(input).map_or(usize::MAX, |input| input.max(FULL_READ_BYTES))
+    }
+
+    /// Adds output of the connection with this meter.
+    pub(crate) fn add(&self, connection: &Meter, bytes: u64) {
+        if bytes > 0 {
+            connection.output().fetch_add(bytes, Ordering::Relaxed);
+            self.used.fetch_add(bytes, Ordering::Relaxed);
+        }
+    }
+
+    /// Removes output that [`Self::add`] has added.
+    pub(crate) fn remove(&self, connection: &Meter, bytes: u64) {
+        if bytes > 0 {
+            connection.output().fetch_sub(bytes, Ordering::Relaxed);
+            self.used.fetch_sub(bytes, Ordering::Relaxed);
+        }
+    }
+
+    /// Removes all output of a connection that has ended.
+    pub(crate) fn release(&self, connection: &Meter) {
+        let bytes = connection.output().swap(0, Ordering::Relaxed);
+        self.used.fetch_sub(bytes, Ordering::Relaxed);
+    }
+
+    /// Returns whether large messages of `vhost` may have to wait for the output of another virtual host.
+    pub(crate) fn is_used_most_by_another(&self, vhost: &str) -> bool {
+        let largest = self.largest_vhost.lock();
+        largest.as_ref().is_some_and(|largest| largest != vhost)
+    }
+
+    /// Makes room for large messages if they may have to wait: frees the messages behind the prefetch limits of channels,
+    /// and notes the virtual host with the most output. The caller calls this once in [`UNREAD_INTERVAL`].
+    pub(crate) fn make_room(&self, connections: &Connections) {
+        if !self.is_half_full() {
+            *self.largest_vhost.lock() = None;
+            return;
+        }
+        let all = connections.all();
+        let mut by_vhost: HashMap<&str, u64> = HashMap::new();
+        for connection in &all {
+            let bytes = connection.meter.output().load(Ordering::Relaxed);
+            *by_vhost.entry(connection.vhost()).or_default() += bytes;
+            if connection.meter.deferred() > 0 {
+                connections.command(connection.id, ConnectionCommand::ReturnDeferred);
+            }
+        }
+        let largest = by_vhost.into_iter().max_by_key(|(_, bytes)| *bytes);
+        *self.largest_vhost.lock() = largest.map(|(vhost, _)| vhost.to_owned());
+    }
+
+    /// Disconnects clients that do not read, if output uses most of its limit, or more than half during a
+    /// memory alarm. Large messages to other clients wait for that memory. Clients with the most output
+    /// come first. The caller calls this once in [`UNREAD_INTERVAL`].
+    pub(crate) fn disconnect_unread(&self, connections: &Connections, alarms: AlarmSet) {
+        let required = allowed_unread_checks(alarms);
+        let mut unread: Vec<_> = connections
+            .all()
+            .into_iter()
+            .filter(|connection| connection.meter.check_unread() >= required)
+            .map(|connection| {
+                (
+                    connection.meter.output().load(Ordering::Relaxed),
+                    connection,
+                )
+            })
+            .collect();
+        let limit = self.limit();
+        let excess = self.used().saturating_sub(limit / 2);
+        let is_needed = alarms.memory().is_some() || self.room() < limit / 8;
+        if !is_needed || excess == 0 || unread.is_empty() {
+            return;
+        }
+        unread.sort_unstable_by_key(|(bytes, _)| Reverse(*bytes));
+        let mut count = 0;
+        let mut freed = 0;
+        for (bytes, connection) in unread {
+            if freed >= excess {
+                break;
+            }
+            count += 1;
+            freed += bytes;
+            connections.command(connection.id, ConnectionCommand::DisconnectUnread);
+        }
+        warn!(
+            connections = count,
+            bytes = freed,
+            limit,
+            "disconnecting clients that do not read their messages: others need the memory"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, SocketAddr};
+    use std::sync::Arc;
+    use std::task::{Context, Poll, Waker};
+
+    use warren_core::ConnectionId;
+
+    use super::*;
+    use crate::alarms::Alarms;
+    use crate::connections::ConnectionInbox;
+    use crate::connections::info::ConnectionInfo;
+    use crate::observability::metrics::Metrics;
+
+    const MIB: u64 = 1 << 20;
+
+    fn connection(
+        connections: &Connections,
+        number: u64,
+    ) -> (Arc<ConnectionInfo>, ConnectionInbox) {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
+        let info = Arc::new(ConnectionInfo::new(
+            ConnectionId(number),
+            address,
+            address,
+            0,
+        ));
+        let inbox = connections.insert(info.id, Some(Arc::clone(&info)));
+        (info, inbox)
+    }
+
+    #[test]
+    fn clients_that_do_not_read_cannot_use_all_memory() {
+        let (memory, meter) = (OutputMemory::default(), Meter::default());
+        assert!(memory.accepts(UNSENT_BYTES - 1) && !memory.accepts(UNSENT_BYTES));
+        memory.update_limit(128 * MIB, 0);
+        assert!(memory.accepts(UNSENT_BYTES - 1), "with free memory");
+        for _ in 0..60 {
+            let mut unsent = 0;
+            while memory.accepts(unsent) {
+                unsent += 4 << 10;
+            }
+            memory.add(&meter, unsent as u64);
+        }
+        assert!(memory.used() < 17 * MIB, "{}", memory.used());
+        assert!(memory.accepts(UNSENT_BYTES_MIN - 1));
+        memory.release(&meter);
+        assert_eq!(memory.used(), 0);
+    }
+
+    #[test]
+    fn answers_that_thousands_of_clients_do_not_read_cannot_use_all_memory() {
+        let (memory, meter) = (OutputMemory::default(), Meter::default());
+        memory.update_limit(128 * MIB, 0);
+        for _ in 0..10_000 {
+            let mut unsent = 0;
+            while memory.accepts_requests(unsent) {
+                let answers = memory.read_bytes(0).min(64 << 10);
+                memory.add(&meter, answers as u64);
+                unsent += answers;
+            }
+        }
+        assert!(memory.used() < 26 * MIB, "{}", memory.used());
+    }
+
+    #[test]
+    fn limit_shrinks_with_the_free_memory_but_not_with_output() {
+        let (memory, meter) = (OutputMemory::default(), Meter::default());
+        let limit_at = |resident| {
+            memory.update_limit(128 * MIB, resident * MIB);
+            memory.limit() / MIB
+        };
+        assert_eq!([0, 72, 90, 128].map(limit_at), [16, 16, 10, 1]);
+        memory.add(&meter, 18 * MIB);
+        assert_eq!(limit_at(90), 16);
+    }
+
+    #[test]
+    fn only_clients_that_do_not_read_are_disconnected() {
+        let connections = Connections::default();
+        let memory = &connections.output_memory;
+        memory.update_limit(2 * SHARE * MIB, 0);
+        let clients = [1, 2, 3, 4].map(|number| connection(&connections, number));
+        for ((info, _), bytes) in clients.iter().zip([700_000, 100_000, 600_000, 0]) {
+            memory.add(&info.meter, bytes);
+        }
+        let disconnected = || -> Vec<u64> {
+            let context = Context::from_waker(Waker::noop());
+            let told = clients
+                .iter()
+                .filter(|(_, inbox)| matches!(inbox.commands.poll_take(&context), Poll::Ready(_)));
+            told.map(|(info, _)| info.id.0).collect()
+        };
+        let check = |memory_is_low, times| {
+            let alarms = Alarms::new(Metrics::new().expect("names differ"));
+            alarms.set_memory(memory_is_low, false);
+            for _ in 0..times {
+                clients[0].0.meter.sent(1);
+                memory.disconnect_unread(&connections, alarms.current());
+            }
+        };
+        check(true, UNREAD_CHECKS);
+        assert!(disconnected().is_empty(), "clients have time to read");
+        check(false, 1);
+        assert!(disconnected().is_empty(), "there is enough memory");
+        check(true, 1);
+        assert_eq!(disconnected(), [3], "client 1 reads");
+        memory.update_limit(SHARE * MIB, 0);
+        check(false, 1);
+        assert_eq!(disconnected(), [2, 3], "large messages wait for them");
+    }
+}

@@ -1,0 +1,66 @@
+//! A node of the broker: tasks, sockets, files and clocks around the state machines of `warren-core` and `warren-replication`.
+//!
+//! ```text
+//! listener ─▶ connection (one task each) ──▶ shard (one task each) ──▶ log thread (one)
+//!                │      ▲                        │  ▲                       │
+//!                │      └──────── events ────────┘  └────── synced ─────────┘
+//!                └─▶ metadata (one task) ─▶ topology snapshot, read by all
+//! ```
+//!
+//! The state machines implement all rules of AMQP. This crate moves their inputs and outputs.
+//!
+//! A shard never waits for a connection, because delivery credit limits the messages that it sends.
+//! A connection waits for busy shards and does not read from its client meanwhile. This slows down
+//! publishers when a queue, the disk or a socket is full.
+//!
+//! This crate knows neither the management API nor backups. `warren-admin` and `warren-backup` import it.
+//!
+//! # Order of calls
+//!
+//! 1. [`Startup::prepare`](lifecycle::Startup::prepare) binds the ports.
+//! 2. [`recover`](lifecycle::Startup::recover) replays the log. A member of a cluster stays here as a follower until it leads.
+//! 3. [`start_tasks`](lifecycle::Startup::start_tasks) returns the [`Node`](lifecycle::Node). Other crates now take the
+//!    [`Handles`](lifecycle::Handles) that they need.
+//! 4. [`serve`](lifecycle::Node::serve) accepts clients.
+//! 5. [`stop`](lifecycle::Node::stop) closes the connections and completes the log.
+//!
+//! # Modules
+//!
+//! A module imports only from the rows below its own.
+//!
+//! | modules | contain |
+//! | --- | --- |
+//! | `lifecycle` | the start and the end of a node, and the handles of each task |
+//! | `amqp_server`, `monitoring` | a task for each AMQP connection; the pages of probes and Prometheus |
+//! | `cluster`, `metadata` | connections to other nodes, and the work of a follower; the task that changes the topology |
+//! | `shard` | the tasks that own the queues, and the one that routes dead letters |
+//! | `node_log`, `paging` | replay, checkpoints, compaction and repair of the log; transient messages on disk |
+//! | `overload` | limits on incomplete messages, large messages, routes and virtual hosts |
+//! | `statistics` | the numbers of queues and connections, collected on request |
+//! | `connections` | the registry of open connections, with their unread output |
+//! | `authentication`, `consensus` | passwords and tokens; this node's role, and the commit of records |
+//! | `mailbox`, `network` | the channels between tasks; accepted sockets, TLS and the HTTP server |
+//! | `alarms` | the memory and disk alarms |
+//! | `observability`, `throttling`, `clock` | counters, problems, traces and the audit log; rate limiters and permits; the clocks and the lease |
+//! | `limits` | sizes and timeouts, with the effect of reaching each |
+
+pub mod alarms;
+pub mod amqp_server;
+pub mod authentication;
+pub mod clock;
+pub mod cluster;
+pub mod connections;
+pub mod consensus;
+pub mod lifecycle;
+pub mod limits;
+pub mod mailbox;
+mod metadata;
+pub mod monitoring;
+pub mod network;
+pub mod node_log;
+pub mod observability;
+pub mod overload;
+mod paging;
+pub mod shard;
+pub mod statistics;
+pub mod throttling;

@@ -1,0 +1,189 @@
+//! A member of a cluster, until it leads.
+
+use std::future::pending;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+
+use tokio::sync::watch;
+use tokio::task::block_in_place;
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::warn;
+use warren_config::{ClusterConfig, Config, MemoryWatermark};
+use warren_contract::local_access::LocalAccess;
+use warren_platform::sync::Mutex;
+use warren_storage::OpenError;
+
+use super::startup::{Recovered, log_ports};
+use crate::alarms::memory::resident_bytes;
+use crate::alarms::memory_limit::process_memory_limit;
+use crate::clock::Clock;
+use crate::cluster::{Cluster, ClusterPorts, LocalNode, MustRecover, MustRestart, StoredMember};
+use crate::lifecycle::ports::{Ports, PortsTls};
+use crate::limits::SAMPLE_INTERVAL;
+use crate::monitoring::MetricsRouter;
+use crate::monitoring::follower_probes::{self, FollowerPages};
+use crate::network::http::server::HttpServer;
+use crate::network::port::Service;
+use crate::node_log::log::OpenedLog;
+use crate::node_log::recovery::RecoveredState;
+use crate::observability::metrics::Metrics;
+use crate::statistics::node::NodeProbe;
+use crate::statistics::resources::NodeResources;
+
+/// A node that copies the log of the cluster's leader.
+pub(super) struct Follower<'a> {
+    pub(super) config: &'a Config,
+    /// The section `[cluster]`.
+    pub(super) settings: watch::Receiver<ClusterConfig>,
+    pub(super) metrics: &'a Metrics,
+    pub(super) tls: &'a PortsTls,
+    pub(super) started: Instant,
+    pub(super) clock: Clock,
+}
+
+/// The parts of a former follower that a leader continues to use.
+pub(super) struct FormerFollower {
+    pub(super) cluster: Cluster,
+    pub(super) pages: MetricsPorts,
+}
+
+/// The metrics ports of a follower, which stay open when it leads.
+pub(super) struct MetricsPorts {
+    pub(super) servers: Vec<HttpServer>,
+    /// Selects the pages of these servers.
+    pub(super) router: MetricsRouter,
+}
+
+impl Follower<'_> {
+    /// Serves the ports as a follower until this node leads, and replays the log into `state`.
+    ///
+    /// # Errors
+    /// The port for other nodes cannot be bound, the log is damaged, or the process has to start again
+    /// ([`MustRestart`], [`MustRecover`]).
+    pub(super) async fn lead(
+        self,
+        ports: &mut Ports,
+        state: RecoveredState,
+    ) -> anyhow::Result<Recovered> {
+        let listen = self.settings.borrow().listen;
+        let nodes = ClusterPorts::bind(
+            listen,
+            ports.clients.clone(),
+            self.metrics.problems.clone(),
+            self.started,
+            self.clock.clone(),
+        )?;
+        let pages = FollowerPages {
+            metrics: self.metrics.clone(),
+            node: nodes.node.subscribe(),
+            refusals: Arc::clone(&nodes.refusals),
+            survey: Arc::clone(&nodes.survey),
+            probe: Arc::clone(&nodes.probe),
+            goal: Mutex::default(),
+        };
+        let router = MetricsRouter::new(follower_probes::router(Arc::new(pages)));
+        let metrics_servers = ports.serve_metrics(self.tls, &router.current());
+        log_ports(
+            ports,
+            self.started,
+            "the ports are open; this node forwards clients to the leader of the cluster",
+        );
+        let local_access = keep_local_access(
+            nodes.node.subscribe(),
+            ports.addresses(Service::Management),
+            &self.config.data_dir,
+        );
+        let watermark = self.config.memory.high_watermark;
+        let reports = report_resources(nodes.node.subscribe(), nodes.probe.clone(), watermark);
+        let forwarder = nodes.forwarder(self.metrics);
+        let recovery = Arc::clone(&nodes.recovery);
+        // Signals, probes and clients do not wait for the log, which blocks its own task.
+        let copying = tokio::spawn(copy_log(self.config.clone(), self.settings, nodes, state));
+        let (cluster, opened, state) = tokio::select! {
+            led = AbortOnDropHandle::new(copying) => led??,
+            () = recovery.notified() => return Err(MustRecover.into()),
+            never = ports.forward(&forwarder) => never,
+            never = local_access => never,
+            never = reports => never,
+        };
+        Ok(Recovered {
+            state,
+            opened,
+            consensus: cluster.node.consensus.clone(),
+            follower: Some(FormerFollower {
+                cluster,
+                pages: MetricsPorts {
+                    servers: metrics_servers,
+                    router,
+                },
+            }),
+        })
+    }
+}
+
+/// Gives commands on this host access to the management API of each leader.
+async fn keep_local_access(
+    mut node: watch::Receiver<Option<Arc<LocalNode>>>,
+    addresses: Vec<SocketAddr>,
+    data_dir: &Path,
+) -> ! {
+    // The token of an earlier process is worthless.
+    LocalAccess::remove(data_dir);
+    let node = match node.wait_for(Option::is_some).await {
+        Ok(node) => node.clone(),
+        Err(_) => None,
+    };
+    if let (Some(node), Some(address)) = (node, addresses.first()) {
+        while let Some((token, view)) = node.leader_token().await {
+            LocalAccess::new(*address, token).offer(data_dir);
+            node.leader_changed(view).await;
+        }
+    }
+    pending().await
+}
+
+/// Reports memory and disk space to the leader, whose management API shows them.
+async fn report_resources(
+    node: watch::Receiver<Option<Arc<LocalNode>>>,
+    probe: Arc<OnceLock<NodeProbe>>,
+    watermark: MemoryWatermark,
+) -> ! {
+    loop {
+        sleep(SAMPLE_INTERVAL).await;
+        let (Some(node), Some(probe)) = (node.borrow().clone(), probe.get()) else {
+            continue;
+        };
+        let report = probe.read().await;
+        node.report_resources(NodeResources {
+            memory_used: resident_bytes().unwrap_or_default(),
+            memory_watermark: process_memory_limit().map_or(0, |limit| watermark.bytes(limit)),
+            ..NodeResources::of(&report)
+        });
+    }
+}
+
+/// Joins the cluster if necessary, copies the leader's log until this node leads, and replays the log into `state`.
+async fn copy_log(
+    config: Config,
+    settings: watch::Receiver<ClusterConfig>,
+    nodes: ClusterPorts,
+    mut state: RecoveredState,
+) -> anyhow::Result<(Cluster, OpenedLog, RecoveredState)> {
+    let member = StoredMember::join(&config.data_dir, &settings, &nodes).await?;
+    let (led, mut opened) = Cluster::lead(&config, settings, nodes, member).await?;
+    if let Err(error) = block_in_place(|| opened.replay(&mut state)) {
+        if !matches!(error.downcast_ref(), Some(OpenError::Corrupt { .. })) {
+            return Err(error);
+        }
+        // At its start, a node repairs its log with the others.
+        warn!(
+            error = format!("{error:#}"),
+            "this node was elected, but its log is damaged; starting again to repair it"
+        );
+        return Err(MustRestart.into());
+    }
+    Ok((led, opened, state))
+}

@@ -1,0 +1,209 @@
+//! The node's ports. The node binds them before any other step, so that it reports an unusable
+//! address at once, and serves them after recovery.
+
+use std::future::pending;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::Router;
+use futures::future::join_all;
+use tokio::net::TcpListener;
+use tokio::task::JoinHandle;
+use tracing::warn;
+use warren_config::{AcceptConfig, Config, Network};
+
+use crate::alarms::memory_limit::process_memory_limit;
+use crate::amqp_server::{self, Admission, AmqpServer};
+use crate::cluster::Forwarder;
+use crate::network::acceptor::Acceptor;
+use crate::network::client::ClientSenders;
+use crate::network::http::host;
+use crate::network::http::server::HttpServer;
+use crate::network::port::{ListeningPort, Service, bind};
+use crate::network::tls::ReloadableTls;
+use crate::observability::metrics::Metrics;
+
+/// The ports of a node. Each one waits for its server.
+pub(super) struct Ports {
+    ports: Vec<Port>,
+    addresses: Vec<(Service, SocketAddr)>,
+    /// Connects other nodes with the servers of these ports.
+    pub(super) clients: ClientSenders,
+}
+
+struct Port {
+    service: Service,
+    acceptor: Acceptor,
+}
+
+/// The TLS settings of the ports. `None` without TLS ports, which the configuration check ensures.
+#[derive(Clone, Default)]
+pub(super) struct PortsTls {
+    pub(super) amqps: Option<Arc<ReloadableTls>>,
+    pub(super) https: Option<Arc<ReloadableTls>>,
+}
+
+impl PortsTls {
+    /// Returns the settings for a port. `None`: it has no TLS.
+    fn of(&self, service: Service) -> Option<Arc<ReloadableTls>> {
+        match service {
+            Service::Amqps => self.amqps.clone(),
+            Service::MetricsHttps | Service::ManagementHttps => self.https.clone(),
+            Service::Amqp | Service::Metrics | Service::Management => None,
+        }
+    }
+}
+
+/// The tasks that serve the ports.
+#[derive(Default)]
+pub(super) struct Servers {
+    /// AMQP listeners. They end when the node stops.
+    pub(super) amqp: Vec<JoinHandle<()>>,
+    /// HTTP servers. They respond until [`HttpServer::stop`].
+    pub(super) http: Vec<HttpServer>,
+}
+
+impl Ports {
+    /// Binds all addresses of the configuration.
+    ///
+    /// # Errors
+    /// An address cannot be bound.
+    pub(super) fn bind(config: &Config, metrics: &Metrics) -> anyhow::Result<Self> {
+        if config
+            .accept
+            .proxy_sources
+            .iter()
+            .any(Network::is_everything)
+        {
+            warn!(
+                "accept.proxy_sources trusts PROXY protocol headers from all addresses, so a client that reaches the AMQP port directly can forge its address; list only the networks of your load balancers"
+            );
+        }
+        let listeners = &config.listeners;
+        let all = [
+            (Service::Amqp, listeners.amqp.clone()),
+            (Service::Amqps, config.amqps()),
+            (Service::Metrics, vec![listeners.metrics]),
+            (Service::MetricsHttps, listeners.metrics_https.clone()),
+            (Service::Management, vec![listeners.management]),
+            (Service::ManagementHttps, listeners.management_https.clone()),
+        ];
+        let mut bound = Self {
+            ports: Vec::new(),
+            addresses: Vec::new(),
+            clients: ClientSenders::default(),
+        };
+        for (service, addresses) in all {
+            for listener in bind(&addresses)? {
+                bound.add(service, listener, &config.accept, metrics)?;
+            }
+        }
+        Ok(bound)
+    }
+
+    fn add(
+        &mut self,
+        service: Service,
+        listener: TcpListener,
+        accept: &AcceptConfig,
+        metrics: &Metrics,
+    ) -> anyhow::Result<()> {
+        let is_first = !self.ports.iter().any(|port| port.service == service);
+        self.addresses.push((service, listener.local_addr()?));
+        let acceptor = match service {
+            // Kubernetes sends its probes to this port, so a flood of connections must not
+            // block them. The server always has a slot for a new connection, and a connection
+            // without TLS is cheap.
+            Service::Metrics => Acceptor::unlimited(listener, metrics.clone()),
+            Service::Amqp | Service::Amqps => {
+                Acceptor::new(listener, accept, metrics.clone()).with_proxies(&accept.proxy_sources)
+            }
+            _ => Acceptor::new(listener, accept, metrics.clone()),
+        };
+        let forwarded = (is_first && !service.is_metrics()).then(|| self.clients.add(service));
+        self.ports.push(Port {
+            service,
+            acceptor: acceptor.with_forwarded(forwarded),
+        });
+        Ok(())
+    }
+
+    /// Returns the addresses of a service with their actual port numbers.
+    pub(super) fn addresses(&self, service: Service) -> Vec<SocketAddr> {
+        self.addresses
+            .iter()
+            .filter(|(other, _)| *other == service)
+            .map(|(_, address)| *address)
+            .collect()
+    }
+
+    /// Returns all bound addresses.
+    pub(super) fn listening(&self) -> Vec<ListeningPort> {
+        self.addresses
+            .iter()
+            .map(|(service, address)| ListeningPort {
+                protocol: service.protocol(),
+                address: *address,
+            })
+            .collect()
+    }
+
+    /// Starts the servers of probes and metrics.
+    pub(super) fn serve_metrics(&mut self, tls: &PortsTls, router: &Router) -> Vec<HttpServer> {
+        let router = host::refuse_web_pages(router.clone());
+        let ports = self.ports.extract_if(.., |port| port.service.is_metrics());
+        ports
+            .map(|Port { service, acceptor }| {
+                HttpServer::start(
+                    acceptor,
+                    tls.of(service),
+                    router.clone(),
+                    None,
+                    memory_limit(),
+                )
+            })
+            .collect()
+    }
+
+    /// Forwards the clients of all other ports to the leader of the cluster. Drop the future to stop this; the ports stay
+    /// open.
+    pub(super) async fn forward(&mut self, forwarder: &Forwarder) -> ! {
+        let ports = self.ports.iter_mut();
+        join_all(ports.map(async |Port { service, acceptor }| {
+            loop {
+                forwarder.forward(*service, acceptor.accept_direct().await);
+            }
+        }))
+        .await;
+        pending().await
+    }
+
+    /// Starts the servers of all other ports.
+    pub(super) fn serve(
+        &mut self,
+        tls: &PortsTls,
+        amqp: &Arc<AmqpServer>,
+        admission: Admission,
+        management: &Router,
+    ) -> Servers {
+        let mut servers = Servers::default();
+        for Port { service, acceptor } in self.ports.drain(..) {
+            let tls = tls.of(service);
+            if matches!(service, Service::Amqp | Service::Amqps) {
+                let listening = amqp_server::listen(acceptor, tls, Arc::clone(amqp), admission);
+                servers.amqp.push(tokio::spawn(listening));
+            } else {
+                let lease = Some(amqp.lease.clone());
+                let server =
+                    HttpServer::start(acceptor, tls, management.clone(), lease, memory_limit());
+                servers.http.push(server);
+            }
+        }
+        servers
+    }
+}
+
+/// Returns the memory limit of the process. If it cannot be read, the memory monitor ends the start with the reason.
+fn memory_limit() -> u64 {
+    process_memory_limit().unwrap_or(u64::MAX)
+}

@@ -1,0 +1,127 @@
+//! Stops a node.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout, timeout_at};
+use tracing::{info, warn};
+use warren_contract::local_access::LocalAccess;
+
+use super::Node;
+use crate::cluster::permit_leading_alone;
+use crate::mailbox::inbox::ShardMessage;
+use crate::network::http::server::HttpServer;
+
+/// Time for client connections to close when another node takes over, or this one starts again.
+const TAKE_OVER_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Time for the last upload.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+async fn complete_backup(end: Instant, flush_backup: impl Future<Output = bool>) {
+    if timeout_at(end, flush_backup).await != Ok(true) {
+        warn!("the backup lacks the last records until a leader uploads them");
+    }
+}
+
+impl Node {
+    /// Closes all client connections at once, because another node may serve clients now.
+    ///
+    /// `flush_backup`: as for [`Self::stop`]. The other nodes may have stopped, so that no leader follows.
+    pub async fn abandon(&self, flush_backup: impl Future<Output = bool>) {
+        self.close_connections(TAKE_OVER_TIMEOUT).await;
+        complete_backup(Instant::now() + BACKUP_TIMEOUT, flush_backup).await;
+    }
+
+    /// Stops the node.
+    ///
+    /// `/readyz` fails at once, the node accepts no more connections, and clients receive
+    /// `connection.close` with code 320. The node then completes its log. This takes at most
+    /// `shutdown.grace`, unless the disk does not respond.
+    ///
+    /// `flush_backup` copies the last records, and returns whether it has. It has up to five seconds.
+    pub async fn stop(self, flush_backup: impl Future<Output = bool>) {
+        let patience = match &self.cluster {
+            // Clients should soon connect to the next leader.
+            Some(_) => TAKE_OVER_TIMEOUT,
+            // The log gets the other half of the time.
+            None => self.config.shutdown.grace() / 2,
+        };
+        self.stop_after(patience, flush_backup).await;
+    }
+
+    /// [Stops](Self::stop) the node to start it again at once. Clients can connect again soon.
+    pub async fn stop_to_restart(self, flush_backup: impl Future<Output = bool>) {
+        let has_no_others = self.cluster.is_none();
+        let data_dir = self.config.data_dir.clone();
+        self.stop_after(TAKE_OVER_TIMEOUT, flush_backup).await;
+        // The new configuration lists other nodes, which may not exist yet.
+        if has_no_others && let Err(error) = permit_leading_alone(&data_dir) {
+            let error = format!("{error:#}");
+            warn!(
+                error,
+                "cannot change the member file; this node waits for the others"
+            );
+        }
+    }
+
+    /// `patience`: the time for clients to close their connections.
+    async fn stop_after(self, patience: Duration, flush_backup: impl Future<Output = bool>) {
+        info!("stopping");
+        let end = Instant::now() + self.config.shutdown.grace();
+        if !self.close_connections(patience).await {
+            warn!("some connections did not close in time");
+        }
+        if timeout_at(end, self.drain()).await.is_err() {
+            warn!(
+                "timeout while writing the last acknowledgements to the log; some messages will be redelivered after the restart"
+            );
+        }
+        if let Some(traces) = &self.handles.amqp.traces {
+            traces.flush(end).await;
+        }
+        let tasks = self.servers.amqp.into_iter();
+        for task in tasks.chain(self.reloading).chain([self.following]) {
+            task.abort();
+        }
+        // The HTTP servers stop last, because probes have to see that the node is stopping.
+        join_all(self.servers.http.into_iter().map(HttpServer::stop)).await;
+        // No client can log in from here on.
+        self.handles.authentication.log_suppressed();
+        if let Some(tls) = &self.tls.amqps {
+            tls.log_suppressed();
+        }
+        LocalAccess::remove(&self.config.data_dir);
+        // Blocks for at most one sync. No other task is running.
+        self.writer.close();
+        // The log is complete now, so the next leader can have all records.
+        if let Some(cluster) = &self.cluster {
+            cluster.hand_over().await;
+        }
+        // This comes after the hand-over, so that no client waits for the store. The other nodes may be stopping, too.
+        complete_backup(end.min(Instant::now() + BACKUP_TIMEOUT), flush_backup).await;
+        info!("stopped");
+    }
+
+    /// Closes the connections of all clients. Returns false if some are still connected after `patience`.
+    async fn close_connections(&self, patience: Duration) -> bool {
+        self.handles.stopping.set();
+        self.handles.amqp.tasks.close();
+        timeout(patience, self.handles.amqp.tasks.wait())
+            .await
+            .is_ok()
+    }
+
+    /// Waits until the shards have logged the last inputs of their connections, mainly
+    /// acknowledgements.
+    async fn drain(&self) {
+        for shard in &self.handles.amqp.shards[1..] {
+            let (reply, drained) = oneshot::channel();
+            if shard.send(ShardMessage::Drain(reply)).await.is_ok() {
+                // Without an answer, the shard has stopped and logs no more entries.
+                let _ = drained.await;
+            }
+        }
+    }
+}

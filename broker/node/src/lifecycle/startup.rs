@@ -1,0 +1,326 @@
+//! Starts a node: opens its ports, recovers its state, and serves clients.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use anyhow::Context;
+use axum::Router;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::{info, warn};
+use warren_config::{AuthenticationConfig, Config, Sources};
+
+use super::Node;
+use super::follower::{Follower, FormerFollower};
+use super::tasks::{Resources, start_tasks};
+use crate::alarms::Alarms;
+use crate::alarms::memory_limit::process_memory_limit;
+use crate::amqp_server::Admission;
+use crate::authentication::Authenticator;
+use crate::clock::Clock;
+use crate::cluster::{ClusterHandle, StoredMember, check_secret, permit_leading_alone};
+use crate::consensus::Consensus;
+use crate::lifecycle::ports::{Ports, PortsTls, Servers};
+use crate::lifecycle::reload::{ConfigWatcher, ReloadedSettings};
+use crate::monitoring;
+use crate::network::port::Service;
+use crate::network::tls::TlsReloader;
+use crate::node_log::data_folder;
+use crate::node_log::log::{self, OpenedLog};
+use crate::node_log::recovery::RecoveredState;
+use crate::observability::metrics::Metrics;
+use crate::overload::vhost_quotas::QuotaMeter;
+
+/// A node whose tasks do not run yet.
+pub struct Startup {
+    config: Config,
+    started: Instant,
+    clock: Clock,
+    metrics: Metrics,
+    tls: PortsTls,
+    reloading: Option<JoinHandle<()>>,
+    settings: ReloadedSettings,
+    /// The task that reloads the configuration file.
+    following: JoinHandle<()>,
+    ports: Ports,
+}
+
+/// The state after a replay of the whole log. No other node can change it now.
+pub struct Recovered {
+    pub(super) state: RecoveredState,
+    pub(super) opened: OpenedLog,
+    pub(super) consensus: Consensus,
+    /// `None`: there are no other nodes.
+    pub(super) follower: Option<FormerFollower>,
+}
+
+impl Startup {
+    /// Loads the certificates and binds the ports.
+    ///
+    /// `config`: the settings from `sources`. The node reads the configuration file again while it runs, because some
+    /// settings may change.
+    ///
+    /// # Errors
+    /// The certificates are invalid, or an address cannot be bound.
+    pub fn prepare(sources: Sources, config: Config) -> anyhow::Result<Self> {
+        raise_file_limit();
+        let started = Instant::now();
+        let metrics = Metrics::new()?;
+        let (tls, reloading) = load_tls(&config, &metrics)?;
+        // An address that is in use ends the process before the replay of the log, which can take long.
+        let ports = Ports::bind(&config, &metrics)?;
+        let file = ConfigWatcher::new(sources, config.clone(), metrics.clone());
+        Ok(Self {
+            clock: Clock::start(&config.data_dir),
+            config,
+            started,
+            metrics,
+            tls,
+            reloading,
+            settings: file.settings(),
+            following: tokio::spawn(file.follow()),
+            ports,
+        })
+    }
+
+    /// Returns the node's metrics.
+    pub fn metrics(&self) -> &Metrics {
+        &self.metrics
+    }
+
+    /// Fills the data directory with `restoring`, unless the section `[restore]` changes before. The process then has to start
+    /// again. Meanwhile, the metrics ports serve `pages`, and the other ports are closed.
+    ///
+    /// `restoring` returns whether the node may lead without the other listed nodes.
+    ///
+    /// # Errors
+    /// `restoring` fails, or the data directory cannot be changed.
+    pub async fn restore(
+        mut self,
+        pages: &Router,
+        restoring: impl Future<Output = anyhow::Result<bool>>,
+    ) -> anyhow::Result<()> {
+        let _servers = self.ports.serve_metrics(&self.tls, pages);
+        log_ports(&self.ports, self.started, "restoring a backup");
+        // Clients would otherwise wait for a response.
+        drop(self.ports);
+        tokio::select! {
+            may_lead_alone = restoring => {
+                if may_lead_alone? {
+                    permit_leading_alone(&self.config.data_dir)?;
+                }
+            }
+            Ok(()) = self.settings.restore.changed() => {}
+        }
+        Ok(())
+    }
+
+    /// Replays the log. A member of a cluster first copies it from the leader, until this node leads. Meanwhile it
+    /// forwards clients to the leader. Drop the future to stop a follower.
+    ///
+    /// # Errors
+    /// The data directory is in use or damaged, or the process has to start again.
+    pub async fn recover(&mut self) -> anyhow::Result<Recovered> {
+        let config = &self.config;
+        data_folder::create(&config.data_dir)?;
+        let state = RecoveredState::empty(
+            &config.limits,
+            process_memory_limit()?,
+            config.cluster.is_some(),
+        )
+        .with_consumer_timeout(config.consumer_timeout());
+        let Some(cluster) = &config.cluster else {
+            return recover_alone(config, state).with_context(|| {
+                format!(
+                    "cannot open the data directory {}",
+                    config.data_dir.display()
+                )
+            });
+        };
+        check_secret(cluster)?;
+        let follower = Follower {
+            config,
+            settings: self.settings.cluster.clone(),
+            metrics: &self.metrics,
+            tls: &self.tls,
+            started: self.started,
+            clock: self.clock.clone(),
+        };
+        let _clock = AbortOnDropHandle::new(tokio::spawn(self.clock.clone().follow_wall_clock()));
+        follower.lead(&mut self.ports, state).await
+    }
+
+    /// Starts the tasks of the node. It serves no clients before [`Node::serve`].
+    ///
+    /// # Errors
+    /// A thread cannot be started, or the memory of the process cannot be measured.
+    pub async fn start_tasks(self, recovered: Recovered) -> anyhow::Result<Node> {
+        let Recovered {
+            mut state,
+            opened,
+            consensus,
+            follower,
+        } = recovered;
+        state.lead(&mut opened.bodies());
+        let (cluster, follower_pages) = match follower {
+            Some(follower) => (Some(follower.cluster), Some(follower.pages)),
+            None => (None, None),
+        };
+        let resources = Resources {
+            clock: self.clock.clone().lead(),
+            started: self.started,
+            alarms: Arc::new(Alarms::new(self.metrics.clone())),
+            metrics: self.metrics.clone(),
+            listening: self.ports.listening(),
+            cluster: ClusterHandle {
+                consensus,
+                node: cluster.as_ref().map(|cluster| Arc::clone(&cluster.node)),
+            },
+        };
+        let (handles, writer) = start_tasks(&self.config, state, opened, resources)?;
+        if let Some(cluster) = &cluster {
+            cluster.serve(writer.handle(), Arc::clone(&handles.connections));
+        }
+        // Dead letters already move, and must not grow without a limit while the definitions are applied.
+        let meter = QuotaMeter {
+            quotas: Arc::clone(&handles.quotas),
+            topology: Arc::clone(&handles.topology),
+            connections: Arc::clone(&handles.connections),
+            statistics: Arc::clone(&handles.statistics),
+        };
+        meter.start(&handles.amqp.tasks, &handles.stopping).await;
+        Ok(Node {
+            handles,
+            writer,
+            config: self.config,
+            ports: self.ports,
+            servers: Servers::default(),
+            follower_pages,
+            tls: self.tls,
+            reloading: self.reloading,
+            following: self.following,
+            settings: self.settings,
+            cluster,
+        })
+    }
+}
+
+impl Recovered {
+    /// Gives messages the time to live that they had `millis` ago.
+    pub fn postpone_expiry(&mut self, millis: u64) {
+        self.state.expiry_pause_ms = millis;
+    }
+
+    /// Returns whether the node has run before.
+    pub fn has_records(&self) -> bool {
+        !self.opened.last.is_empty()
+    }
+}
+
+impl Node {
+    /// Starts the servers of all ports. `management`: the routes of the management ports.
+    pub fn serve(&mut self, management: &Router, admission: Admission) {
+        self.offer_local_access();
+        tokio::spawn(apply_authentication(
+            self.settings.authentication.clone(),
+            Arc::clone(&self.handles.authentication),
+        ));
+        let pages = self.monitoring_router();
+        let metrics_servers = match self.follower_pages.take() {
+            Some(follower) => {
+                follower.router.replace(pages);
+                follower.servers
+            }
+            None => self.ports.serve_metrics(&self.tls, &pages),
+        };
+        let amqp = &self.handles.amqp;
+        self.servers = self.ports.serve(&self.tls, amqp, admission, management);
+        self.servers.http.extend(metrics_servers);
+        log_ports(&self.ports, amqp.started, "ready");
+    }
+
+    /// Gives commands on this host access to the management API, and on the hosts of all followers.
+    fn offer_local_access(&self) {
+        if let Some(address) = self.ports.addresses(Service::Management).first() {
+            let access = self.handles.authentication.local_access(address.port());
+            if let Some(cluster) = &self.cluster {
+                // The token does not change while the process runs.
+                let _ = cluster.node.local_token.set(access.token.clone());
+            }
+            access.offer(&self.config.data_dir);
+        }
+    }
+
+    /// Returns the routes of the metrics ports.
+    pub(super) fn monitoring_router(&self) -> Router {
+        monitoring::router(self.handles.monitoring(&self.config.metrics))
+    }
+}
+
+/// Loads the certificates, and starts to reload them.
+fn load_tls(
+    config: &Config,
+    metrics: &Metrics,
+) -> anyhow::Result<(PortsTls, Option<JoinHandle<()>>)> {
+    let Some(tls) = config.tls.clone() else {
+        return Ok((PortsTls::default(), None));
+    };
+    let reloader = TlsReloader::load(tls, metrics.clone())?;
+    let tls = PortsTls {
+        amqps: Some(reloader.amqps()),
+        https: Some(reloader.https()),
+    };
+    Ok((tls, Some(tokio::spawn(reloader.watch()))))
+}
+
+/// Applies each new section `[authentication]` until the configuration file is not read any more.
+async fn apply_authentication(
+    mut settings: watch::Receiver<AuthenticationConfig>,
+    authentication: Arc<Authenticator>,
+) {
+    while settings.changed().await.is_ok() {
+        let config = settings.borrow_and_update().clone();
+        authentication.apply_config(config);
+    }
+}
+
+/// Replays the log of a node without others into `state`.
+fn recover_alone(config: &Config, mut state: RecoveredState) -> anyhow::Result<Recovered> {
+    let member = StoredMember::open(&config.data_dir, true, false)?;
+    let mut opened = log::open(config, member.cluster_id(), true, Vec::new(), &mut state)?;
+    let consensus = member.lead_alone(&mut opened.log)?;
+    Ok(Recovered {
+        state,
+        opened,
+        consensus,
+        follower: None,
+    })
+}
+
+/// Logs `message` with the addresses of all ports.
+pub(super) fn log_ports(ports: &Ports, started: Instant, message: &str) {
+    info!(
+        amqp = ?ports.addresses(Service::Amqp),
+        amqps = ?ports.addresses(Service::Amqps),
+        metrics = ?ports.addresses(Service::Metrics),
+        metrics_https = ?ports.addresses(Service::MetricsHttps),
+        management = ?ports.addresses(Service::Management),
+        management_https = ?ports.addresses(Service::ManagementHttps),
+        elapsed = ?started.elapsed(),
+        "{message}"
+    );
+}
+
+/// Raises the limit of open files to its maximum. Each connection needs a file descriptor, and the
+/// usual limit of 1,024 is meant for programs that use `select`.
+fn raise_file_limit() {
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
+    let raised = rustix::process::Rlimit {
+        current: limit.maximum,
+        ..limit
+    };
+    if let Err(error) = rustix::process::setrlimit(rustix::process::Resource::Nofile, raised) {
+        warn!(%error, limit = ?limit.current, "cannot raise the limit of open files");
+    }
+}

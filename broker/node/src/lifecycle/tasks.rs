@@ -1,0 +1,424 @@
+//! Starts the tasks of a node.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Instant;
+
+use arc_swap::ArcSwap;
+use futures::FutureExt;
+use tokio::sync::{mpsc, watch};
+use tokio_util::task::TaskTracker;
+use tracing::error;
+use warren_config::Config;
+use warren_core::ShardId;
+use warren_core::limits::MessageLimits;
+use warren_core::topology::Topology;
+use warren_platform::logging;
+use warren_replication::RecordId;
+use warren_storage::LogWriter;
+
+use super::Handles;
+use crate::alarms::Alarms;
+use crate::alarms::memory::MemoryMonitor;
+use crate::amqp_server::AmqpServer;
+use crate::authentication::Authenticator;
+use crate::clock::Clock;
+use crate::cluster::ClusterHandle;
+use crate::connections::Connections;
+use crate::limits::{SHARDS, UNREAD_INTERVAL};
+use crate::mailbox::inbox::{InboxSender, inbox};
+use crate::mailbox::metadata::{MetadataHandle, MetadataInbox, mailbox};
+use crate::mailbox::signal::ShardSignal;
+use crate::mailbox::stopping::Stopping;
+use crate::metadata::{MetadataTask, PendingDeletions};
+use crate::network::handshakes::Handshakes;
+use crate::network::port::ListeningPort;
+use crate::node_log::backup_needs::BackupNeeds;
+use crate::node_log::checkpointer::Checkpointer;
+use crate::node_log::compaction_schedule::CompactionSchedule;
+use crate::node_log::compactor::Compactor;
+use crate::node_log::damage_report::DamageReport;
+use crate::node_log::log::{CheckpointTrigger, NodeLog, OpenedLog};
+use crate::node_log::log_check::LogCheck;
+use crate::node_log::recovery::RecoveredState;
+use crate::observability::metrics::Metrics;
+use crate::observability::traces::Traces;
+use crate::overload::input_memory::InputMemory;
+use crate::overload::publish_volume::PublishVolumes;
+use crate::overload::routing_budget::RoutingBudget;
+use crate::paging::Paging;
+use crate::shard::dead_letters::{DeadLetterHandles, DeadLetterTask};
+use crate::shard::drains::Drains;
+use crate::shard::entries::Entries;
+use crate::shard::{ShardHandles, ShardParts, ShardTask};
+use crate::statistics::node::NodeProbe;
+use crate::statistics::{self, Statistics};
+
+/// Resources that the node creates before its tasks.
+pub(super) struct Resources {
+    pub(super) started: Instant,
+    pub(super) clock: Clock,
+    pub(super) metrics: Metrics,
+    pub(super) alarms: Arc<Alarms>,
+    pub(super) listening: Vec<ListeningPort>,
+    pub(super) cluster: ClusterHandle,
+}
+
+/// The sending ends of the metadata task and the shard tasks.
+struct TaskSenders {
+    metadata: MetadataHandle,
+    /// The shards' inboxes by shard number. The first one belongs to the metadata, which does not
+    /// use it.
+    shards: Vec<InboxSender>,
+}
+
+/// Starts the log thread, the metadata task, a task for each shard, and the monitors of disk and
+/// memory.
+pub(super) fn start_tasks(
+    config: &Config,
+    state: RecoveredState,
+    opened: OpenedLog,
+    resources: Resources,
+) -> anyhow::Result<(Handles, LogWriter)> {
+    let last = opened.last.clone();
+    let metrics = resources.metrics.clone();
+    let memory = MemoryMonitor::new(resources.alarms.clone(), config.memory.high_watermark)?;
+    let (senders, signals): (Vec<_>, Vec<_>) = (0..=SHARDS.get())
+        .map(|_| mpsc::unbounded_channel())
+        .unzip();
+    let log = NodeLog::start(
+        opened,
+        resources.cluster.consensus.clone(),
+        senders,
+        resources.alarms.clone(),
+        metrics.clone(),
+    )?;
+    if state.damaged_parts > 0 {
+        // The next start then does not need the damaged part.
+        log.checkpoint.now();
+    }
+    let (metadata, deletions, mailbox) = mailbox();
+    let (senders, inboxes): (Vec<_>, Vec<_>) = (0..=SHARDS.get())
+        .map(|_| inbox(log.bounds.inbox_bytes))
+        .unzip();
+    let senders = TaskSenders {
+        metadata,
+        shards: senders,
+    };
+    let topology = Arc::new(ArcSwap::from_pointee(state.topology.clone()));
+    metrics
+        .topology_memory
+        .set(state.topology.memory_bytes() as i64);
+    let handles = create_handles(config, topology, senders, &log, resources);
+    let shard_handles = shard_handles(&handles, config);
+    shard_handles.damage.add_parts(state.damaged_parts);
+    spawn_vital("statistics", statistics::sample(handles.statistics.clone()));
+    let paging = start_memory_monitor(memory, config, &log, &handles)?;
+    spawn_vital("clock", handles.clock.clone().follow_wall_clock());
+    let dead_letters =
+        DeadLetterTask::new(dead_letter_handles(&handles), log.space.dead_letter_bytes());
+    spawn_vital("dead letters", dead_letters.run());
+    let mut signals = signals.into_iter();
+    if let Some(signals) = signals.next() {
+        let entries = entries(ShardId::METADATA, &last, &log);
+        let checkpoint = log.checkpoint.clone();
+        spawn_metadata(
+            mailbox,
+            state.topology,
+            entries,
+            signals,
+            checkpoint,
+            &handles,
+        );
+    }
+    let channels = inboxes.into_iter().skip(1).zip(signals);
+    for ((id, shard), (inputs, signals)) in state.shards.into_iter().zip(channels) {
+        let parts = ShardParts {
+            id,
+            shard,
+            entries: entries(id, &last, &log),
+            inputs,
+            signals,
+            deletions: deletions.clone(),
+            paging: Arc::clone(&paging),
+        };
+        spawn_vital("shard", ShardTask::new(parts, &log, &shard_handles).run());
+    }
+    let checked_bytes = config.log.check_bytes_per_second;
+    let backup = handles.backup_needs.clone();
+    let writer = start_log_maintenance(log, checked_bytes, handles.alarms.clone(), metrics, backup);
+    Ok((handles, writer))
+}
+
+/// Starts the task that measures memory. Returns the paging that it drives.
+fn start_memory_monitor(
+    monitor: MemoryMonitor,
+    config: &Config,
+    log: &NodeLog,
+    handles: &Handles,
+) -> anyhow::Result<Arc<Paging>> {
+    let paging = Arc::new(Paging::start(
+        config.data_dir.clone(),
+        handles.alarms.clone(),
+        log.space.clone(),
+        handles.metrics.paged_bytes.clone(),
+    )?);
+    // The first channel belongs to the metadata.
+    let shards = log.signals[1..].to_vec();
+    let driven = Arc::clone(&paging);
+    let measured = move || driven.after_measurement(&shards);
+    spawn_vital("memory", monitor.run(output_limiter(handles), measured));
+    Ok(paging)
+}
+
+/// Returns a function that adapts the limit of output to a memory limit, and disconnects clients that do not read if necessary.
+fn output_limiter(handles: &Handles) -> impl FnMut(u64) + use<> {
+    let connections = Arc::clone(&handles.connections);
+    let alarms = Arc::clone(&handles.alarms);
+    let gauge = handles.metrics.output_memory.clone();
+    let mut last_check = Instant::now();
+    move |memory_limit| {
+        let output_memory = &connections.output_memory;
+        output_memory.update_limit(memory_limit, alarms.memory().used);
+        gauge.set(output_memory.used() as i64);
+        if last_check.elapsed() >= UNREAD_INTERVAL {
+            last_check = Instant::now();
+            output_memory.make_room(&connections);
+            output_memory.disconnect_unread(&connections, alarms.current());
+        }
+    }
+}
+
+/// Connects a shard with the log. `last`: the last record of each shard.
+fn entries(shard: ShardId, last: &BTreeMap<ShardId, RecordId>, log: &NodeLog) -> Entries {
+    let last = last.get(&shard).copied().unwrap_or_default();
+    Entries::new(shard, last, log)
+}
+
+/// Creates the parts that several tasks use, and starts the tasks of authentication and traces.
+fn create_handles(
+    config: &Config,
+    topology: Arc<ArcSwap<Topology>>,
+    senders: TaskSenders,
+    log: &NodeLog,
+    resources: Resources,
+) -> Handles {
+    let Resources {
+        started,
+        clock,
+        metrics,
+        alarms,
+        listening,
+        cluster,
+    } = resources;
+    let authentication = Arc::new(Authenticator::start(
+        config,
+        Arc::clone(&topology),
+        senders.metadata.clone(),
+        metrics.clone(),
+        Arc::clone(&alarms),
+    ));
+    let connections = Arc::new(Connections::with_rate(config.limits.user_bytes_per_second));
+    let statistics = Arc::new(Statistics::new(
+        Arc::clone(&topology),
+        Arc::clone(&connections),
+        log.signals.clone(),
+        NodeProbe::new(log.retention.clone(), log.bounds.reserve_bytes, started),
+        metrics.clone(),
+    ));
+    let drains = Arc::new(Drains::new(
+        Arc::clone(&topology),
+        Arc::clone(&connections),
+        Arc::clone(&statistics),
+    ));
+    let quotas = Arc::default();
+    let stopping = Stopping::default();
+    let traces = config.telemetry.traces.clone();
+    let amqp = Arc::new(AmqpServer {
+        topology: Arc::clone(&topology),
+        shards: senders.shards,
+        metadata: senders.metadata.clone(),
+        connections: Arc::clone(&connections),
+        lease: cluster.consensus.lease(),
+        last_connection: AtomicU64::new(0),
+        handshakes: Handshakes::default(),
+        authentication: Arc::clone(&authentication),
+        requires_certificate_login: config.tls.as_ref().is_some_and(|tls| tls.login_required),
+        heartbeat_secs: config.heartbeat_seconds,
+        drains: Arc::clone(&drains),
+        tasks: TaskTracker::new(),
+        stopping: stopping.clone(),
+        started,
+        message_limits: MessageLimits {
+            body_bytes: config.max_message_bytes,
+            header_bytes: config.max_header_bytes,
+        },
+        alarms: Arc::clone(&alarms),
+        publish_volumes: PublishVolumes::new(),
+        quotas: Arc::clone(&quotas),
+        routing_budget: RoutingBudget::new(),
+        input_memory: InputMemory::default(),
+        metrics: metrics.clone(),
+        statistics: Arc::clone(&statistics),
+        traces: traces.map(|traces| Traces::start(traces, metrics.traces.clone())),
+    });
+    Handles {
+        topology,
+        metadata: senders.metadata,
+        shovel_changes: watch::Sender::new(()),
+        amqp,
+        connections,
+        authentication,
+        drains,
+        alarms,
+        quotas,
+        metrics,
+        statistics,
+        clock,
+        listening,
+        cluster,
+        log: log.retention.clone(),
+        backup_needs: BackupNeeds::new(config.backup.is_some()),
+        stopping,
+    }
+}
+
+fn shard_handles(node: &Handles, config: &Config) -> ShardHandles {
+    ShardHandles {
+        topology: Arc::clone(&node.topology),
+        metadata: node.metadata.clone(),
+        connections: Arc::clone(&node.connections),
+        alarms: Arc::clone(&node.alarms),
+        large_messages: Arc::default(),
+        clock: node.clock.clone(),
+        statistics: Arc::clone(&node.statistics),
+        metrics: node.metrics.clone(),
+        damage: DamageReport::new(Arc::clone(&node.topology), node.metrics.clone()),
+        quotas: Arc::clone(&node.quotas),
+        claim_timeout_ms: config.claim_timeout_ms,
+    }
+}
+
+fn dead_letter_handles(node: &Handles) -> DeadLetterHandles {
+    DeadLetterHandles {
+        topology: Arc::clone(&node.topology),
+        shards: node.amqp.shards.clone(),
+        connections: Arc::clone(&node.connections),
+        alarms: Arc::clone(&node.alarms),
+        quotas: Arc::clone(&node.quotas),
+        metrics: node.metrics.clone(),
+    }
+}
+
+/// Starts the tasks that make checkpoints, check the log and watch the free space of the volume.
+/// `checked_bytes`: maximum speed of the check in bytes per second.
+fn start_log_maintenance(
+    log: NodeLog,
+    checked_bytes: u64,
+    alarms: Arc<Alarms>,
+    metrics: Metrics,
+    backup: BackupNeeds,
+) -> LogWriter {
+    let NodeLog {
+        writer,
+        repair,
+        retention,
+        consensus,
+        checkpoint,
+        space,
+        signals,
+        bounds,
+        pending_links,
+        ..
+    } = log;
+    let check = LogCheck {
+        repair: repair.clone(),
+        retention: retention.clone(),
+        bytes_per_second: checked_bytes,
+    };
+    let shards = signals.clone();
+    let due = checkpoint.clone();
+    spawn_vital(
+        "log check",
+        check.run(move |damaged_segment| {
+            if let Some(segment) = damaged_segment {
+                for shard in &shards {
+                    // Shards stop only when the node stops.
+                    let _ = shard.send(ShardSignal::RemoveDamaged(segment));
+                }
+            }
+            // New nodes and restarts then do not need the damaged part.
+            due.now();
+        }),
+    );
+    let problems = metrics.problems.clone();
+    spawn_vital("repair", repair.clone().repair_awaited(problems));
+    let compactor = Compactor {
+        log: writer.handle(),
+        repair: repair.clone(),
+        shards: signals[1..].to_vec(),
+        alarms,
+        metrics: metrics.clone(),
+    };
+    let schedule = CompactionSchedule::new(compactor, bounds.compaction_bytes);
+    let checkpointer = Checkpointer {
+        due: checkpoint.clone(),
+        min_bytes: bounds.checkpoint_bytes,
+        consensus,
+        retention,
+        reader: repair.reader().clone(),
+        signals,
+        pending_links,
+        backup,
+        reserve_bytes: bounds.reserve_bytes,
+        metrics,
+    };
+    spawn_vital("checkpoint", checkpointer.run(schedule));
+    spawn_vital("space", space.run(move || checkpoint.now()));
+    writer
+}
+
+fn spawn_metadata(
+    mailbox: MetadataInbox,
+    working: Topology,
+    entries: Entries,
+    signals: mpsc::UnboundedReceiver<ShardSignal>,
+    checkpoint: CheckpointTrigger,
+    handles: &Handles,
+) {
+    let committed = working.clone();
+    let connections = Arc::clone(&handles.connections);
+    let task = MetadataTask {
+        mailbox,
+        working,
+        committed,
+        published: Arc::clone(&handles.topology),
+        connections,
+        entries,
+        signals,
+        shards: handles.amqp.shards.clone(),
+        last_delete: 0,
+        reconfigurations: VecDeque::new(),
+        pending_deletions: PendingDeletions::default(),
+        alarms: Arc::clone(&handles.alarms),
+        checkpoint,
+        metrics: handles.metrics.clone(),
+        shovel_changes: handles.shovel_changes.clone(),
+        quotas: Arc::clone(&handles.quotas),
+        statistics: Arc::clone(&handles.statistics),
+    };
+    spawn_vital("metadata", task.run());
+}
+
+/// Starts a task that the node needs. If it panics, the process ends, because other tasks would
+/// wait for it forever. A new process recovers from the log.
+fn spawn_vital(name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+    tokio::spawn(async move {
+        if AssertUnwindSafe(task).catch_unwind().await.is_err() {
+            error!(task = name, "a vital task panicked; ending the process");
+            logging::abort();
+        }
+    });
+}

@@ -1,0 +1,74 @@
+//! The channels to the metadata task.
+
+use tokio::sync::{mpsc, oneshot};
+use tracing::Span;
+use warren_core::queue::Deleted;
+use warren_core::session::{MetadataAnswer, MetadataRequest};
+use warren_core::{Exception, QueueId};
+
+#[cfg(doc)]
+use crate::limits::METADATA_REQUESTS_AT_ONCE;
+
+/// The answer to a request.
+pub type MetadataResult = Result<MetadataAnswer, Exception>;
+
+#[derive(Debug)]
+pub(crate) enum Message {
+    /// A request with the span of its sender.
+    Request(Box<MetadataRequest>, oneshot::Sender<MetadataResult>, Span),
+    /// An auto-delete queue has lost its last consumer.
+    QueueUnused(QueueId),
+}
+
+/// Sends requests to the metadata task.
+///
+/// The channel is unbounded, but its contents are limited: a connection or a request to the
+/// management API sends one request at a time. A few imports of definitions may each send
+/// twice [`METADATA_REQUESTS_AT_ONCE`].
+#[derive(Debug, Clone)]
+pub struct MetadataHandle {
+    messages: mpsc::UnboundedSender<Message>,
+}
+
+impl MetadataHandle {
+    /// Sends a request. Its answer arrives when the change is durable, or fails if the node stops.
+    pub fn request(&self, request: MetadataRequest) -> oneshot::Receiver<MetadataResult> {
+        let (reply, answer) = oneshot::channel();
+        // If the node is stopping, the reply is dropped and the receiver gets an error.
+        let _ = self
+            .messages
+            .send(Message::Request(Box::new(request), reply, Span::current()));
+        answer
+    }
+
+    pub(crate) fn queue_unused(&self, queue: QueueId) {
+        let _ = self.messages.send(Message::QueueUnused(queue));
+    }
+}
+
+/// Receives the results of queue deletions from the shards.
+#[derive(Debug, Clone)]
+pub(crate) struct Deletions(mpsc::UnboundedSender<(u64, Deleted)>);
+
+impl Deletions {
+    pub(crate) fn answer(&self, request: u64, deleted: Deleted) {
+        let _ = self.0.send((request, deleted));
+    }
+}
+
+/// The receiving ends of the task's channels. They exist before the shards, which need the sending
+/// ends.
+pub(crate) struct MetadataInbox {
+    pub(crate) messages: mpsc::UnboundedReceiver<Message>,
+    pub(crate) deleted: mpsc::UnboundedReceiver<(u64, Deleted)>,
+}
+
+pub(crate) fn mailbox() -> (MetadataHandle, Deletions, MetadataInbox) {
+    let (sender, messages) = mpsc::unbounded_channel();
+    let (answers, deleted) = mpsc::unbounded_channel();
+    (
+        MetadataHandle { messages: sender },
+        Deletions(answers),
+        MetadataInbox { messages, deleted },
+    )
+}

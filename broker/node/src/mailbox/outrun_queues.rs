@@ -1,0 +1,98 @@
+//! The queues of a shard whose publishers have to wait for the consumers.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use warren_core::QueueId;
+use warren_core::queue::ShardInput;
+use warren_platform::sync::Mutex;
+
+/// The last [`outrun_queues`](warren_core::queue::Shard::outrun_queues) of a shard.
+#[derive(Debug, Default)]
+pub(crate) struct OutrunQueues {
+    queues: Mutex<BTreeSet<QueueId>>,
+    /// False if `queues` is empty, which is the usual case.
+    exist: AtomicBool,
+}
+
+impl OutrunQueues {
+    pub(crate) fn set(&self, queues: &BTreeSet<QueueId>) {
+        if queues.is_empty() && !self.exist() {
+            return;
+        }
+        let mut known = self.queues.lock();
+        if *known != *queues {
+            known.clone_from(queues);
+            self.exist.store(!queues.is_empty(), Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn contains(&self, queue: QueueId) -> bool {
+        self.exist() && self.queues.lock().contains(&queue)
+    }
+
+    /// Returns the first of these queues to which `inputs` publish, with the size of the batch. Of each batch, only the
+    /// queues of the first message count.
+    pub(crate) fn find(&self, inputs: &[ShardInput]) -> Option<(QueueId, u32)> {
+        if !self.exist() {
+            return None;
+        }
+        let queues = self.queues.lock();
+        let batches = inputs.iter().filter_map(|input| match input {
+            ShardInput::Publish(batch) => Some(batch),
+            _ => None,
+        });
+        batches
+            .flat_map(|batch| {
+                let own = batch.first_queues().filter(|queue| !batch.is_copy(*queue));
+                own.map(|queue| (queue, batch.count))
+            })
+            .find(|(queue, _)| queues.contains(queue))
+    }
+
+    fn exist(&self) -> bool {
+        self.exist.load(Ordering::Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use warren_core::command::{Attributes, PublishHead};
+    use warren_core::queue::PublishBatch;
+
+    use super::*;
+
+    fn publish_to(queue: u32) -> ShardInput {
+        let head = PublishHead {
+            exchange_len: 0,
+            routing_key_len: 0,
+            header_len: 0,
+            body_len: 0,
+            attributes: Attributes::default(),
+        };
+        let mut commands = Vec::new();
+        head.encode([QueueId(queue)].into_iter(), &mut commands);
+        ShardInput::Publish(PublishBatch {
+            logged: false,
+            commands: commands.into(),
+            linked: Vec::new(),
+            queue_bytes: 0,
+            count: 1,
+            receipts: vec![],
+            copies: Vec::new(),
+        })
+    }
+
+    #[test]
+    fn publisher_finds_the_queue_that_it_outruns() {
+        let outrun = OutrunQueues::default();
+        assert_eq!(outrun.find(&[publish_to(1)]), None);
+        outrun.set(&[QueueId(1)].into());
+        let found = outrun.find(&[publish_to(2), publish_to(1)]);
+        assert_eq!(found, Some((QueueId(1), 1)));
+        assert_eq!(outrun.find(&[publish_to(2)]), None);
+        assert!(outrun.contains(QueueId(1)) && !outrun.contains(QueueId(2)));
+        outrun.set(&BTreeSet::new());
+        assert!(!outrun.contains(QueueId(1)));
+    }
+}

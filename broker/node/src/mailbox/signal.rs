@@ -1,0 +1,137 @@
+//! Signals to a shard, and its answers.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use warren_core::command::Moves;
+use warren_core::queue::{
+    Delivery, DrainScope, PeekRange, QueueFilter, QueueSample, QueueStatistics, Shard,
+    ShardSummary, Snapshot,
+};
+use warren_core::{ConnectionId, Location, QueueId, ShardId};
+use warren_replication::RecordId;
+use warren_storage::AppendedRecord;
+
+use crate::alarms::memory_shares::MemoryReservation;
+
+/// A message to a shard that bypasses its inbox, which may be closed. It is either a result of the
+/// log or a request that must not wait.
+#[derive(Debug)]
+pub(crate) enum ShardSignal {
+    /// One of the shard's entries is committed, or a compaction record.
+    Committed(AppendedRecord),
+    /// The log accepts entries again, after it has refused one.
+    Writable,
+    /// Send a snapshot that contains all entries that were committed before.
+    Checkpoint(UnboundedSender<Contribution>),
+    /// A checkpoint contains the shard's entries up to this one.
+    Checkpointed(RecordId),
+    /// This compaction record is on its way to the log.
+    Compact(Arc<Compaction>),
+    /// Send the shard's totals.
+    Summary(oneshot::Sender<ShardReport>),
+    /// Send the statistics of the selected queues.
+    Statistics(QueueFilter, oneshot::Sender<Vec<QueueStatistics>>),
+    /// Begin or end a drain of these connections. Send the number of messages that they hold in its queues.
+    Drain {
+        connections: Arc<[ConnectionId]>,
+        scope: Arc<dyn DrainScope>,
+        drained: bool,
+        reply: oneshot::Sender<u64>,
+    },
+    /// Send ready messages of a queue without a delivery.
+    Peek(QueueId, PeekRange, oneshot::Sender<Vec<Delivery>>),
+    /// Send the activity of each queue since the last sample.
+    Sample(oneshot::Sender<Vec<QueueSample>>),
+    /// Remove the damaged messages in this segment of the log.
+    RemoveDamaged(u32),
+    /// The message that this queue waits for is in the page cache.
+    Loaded(QueueId),
+    /// Memory is short. Page out transient messages beyond this number of bytes.
+    PageOut(u64),
+}
+
+/// A shard's part of a checkpoint.
+#[derive(Debug)]
+pub(crate) struct Contribution {
+    pub(crate) shard: ShardId,
+    /// The shard's last record in `state`.
+    pub(crate) last: RecordId,
+    pub(crate) state: ShardState,
+}
+
+/// The state of a shard after its entry `last`.
+#[derive(Debug)]
+pub(crate) enum ShardState {
+    /// The encoded topology.
+    Metadata(Bytes),
+    /// The shard's queues.
+    Queues(Snapshot),
+}
+
+/// The totals of a shard.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ShardReport {
+    pub(crate) shard: ShardId,
+    pub(crate) summary: ShardSummary,
+    pub(crate) raft: RaftReport,
+}
+
+/// Progress of a shard's records in the log.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct RaftReport {
+    /// The last committed record of the shard.
+    pub(crate) committed: RecordId,
+    /// Index of the last record in a checkpoint.
+    pub(crate) snapshot: u64,
+    /// The time from proposal to commit of the last entry.
+    pub(crate) commit_latency: Duration,
+}
+
+/// A compaction record on its way through the log. It ends when the last shard has dropped it.
+#[derive(Debug)]
+pub(crate) struct Compaction {
+    moves: Moves,
+    /// The location of the record after its commit.
+    at: OnceLock<Location>,
+    /// Receives `at` at the end.
+    applied: UnboundedSender<Location>,
+    _in_flight: OwnedSemaphorePermit,
+    _memory: MemoryReservation,
+}
+
+impl Compaction {
+    /// `in_flight` and `memory` are freed when the compaction ends.
+    pub(crate) fn new(
+        moves: Moves,
+        applied: UnboundedSender<Location>,
+        in_flight: OwnedSemaphorePermit,
+        memory: MemoryReservation,
+    ) -> Self {
+        Self {
+            moves,
+            at: OnceLock::new(),
+            applied,
+            _in_flight: in_flight,
+            _memory: memory,
+        }
+    }
+
+    /// Updates the locations in a shard after the record was committed at `at`.
+    pub(crate) fn apply(&self, at: Location, shard: &mut Shard) {
+        shard.move_messages(at, &self.moves);
+        self.at.get_or_init(|| at);
+    }
+}
+
+impl Drop for Compaction {
+    fn drop(&mut self) {
+        if let Some(at) = self.at.get() {
+            // The compactor stops with the node.
+            let _ = self.applied.send(*at);
+        }
+    }
+}

@@ -1,0 +1,544 @@
+//! The metadata task. It handles declarations, bindings and deletions one after the other and
+//! publishes the topology.
+//!
+//! The task applies a batch of requests to a working copy and logs their changes as one entry. When
+//! the entry is durable, it publishes the new snapshot and sends the answers.
+//!
+//! The task handles signals of the log while it waits for a shard. The shard may be waiting for
+//! disk space, which needs a checkpoint, and a checkpoint needs the metadata's snapshot.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use tokio::sync::{mpsc, oneshot, watch};
+use tracing::{Span, info};
+use warren_amqp::ReplyCode;
+use warren_core::limits::QUEUES_DELETED_AT_ONCE;
+use warren_core::queue::{DeleteConditions, DeleteError, Deleted, ShardInput, ShardSummary};
+use warren_core::session::{MetadataAnswer, MetadataRequest};
+use warren_core::topology::{
+    Action, Administration, AdministrationChange, Change, Identity, Outcome, QueueRecord, Topology,
+};
+use warren_core::{Exception, QueueId, ShardId};
+
+use crate::alarms::Alarms;
+use crate::connections::{Connections, DeletedOwners};
+use crate::limits::{METADATA_REQUESTS_AT_ONCE, SHARDS};
+use crate::mailbox::inbox::{InboxSender, ShardMessage};
+use crate::mailbox::metadata::{Message, MetadataInbox, MetadataResult};
+use crate::mailbox::signal::{Contribution, RaftReport, ShardReport, ShardSignal, ShardState};
+use crate::node_log::log::CheckpointTrigger;
+use crate::node_log::recovery::create;
+use crate::observability::audit_log::PendingChange;
+use crate::observability::metrics::{Metrics, Traffic};
+use crate::overload::vhost_quotas::VhostQuotas;
+use crate::shard;
+use crate::shard::entries::{Entries, WaitingEntry};
+use crate::statistics::Statistics;
+
+mod deletions;
+mod reconfiguration;
+
+pub(crate) use deletions::PendingDeletions;
+use reconfiguration::{Answers, Reconfiguration};
+
+/// The state of the metadata task.
+pub(crate) struct MetadataTask {
+    pub(crate) mailbox: MetadataInbox,
+    /// The topology with all requested changes.
+    pub(crate) working: Topology,
+    /// The topology with all committed changes.
+    pub(crate) committed: Topology,
+    /// The topology that other tasks read. A queue exists in its shard before it appears here.
+    pub(crate) published: Arc<ArcSwap<Topology>>,
+    pub(crate) connections: Arc<Connections>,
+    pub(crate) entries: Entries,
+    pub(crate) signals: mpsc::UnboundedReceiver<ShardSignal>,
+    /// The shards' inboxes by shard number. The first one belongs to the metadata, which does not
+    /// use it.
+    pub(crate) shards: Vec<InboxSender>,
+    pub(crate) last_delete: u64,
+    pub(crate) metrics: Metrics,
+    pub(crate) alarms: Arc<Alarms>,
+    /// Changes of policies whose queues do not have all new settings yet.
+    pub(crate) reconfigurations: VecDeque<Reconfiguration>,
+    pub(crate) pending_deletions: PendingDeletions,
+    pub(crate) checkpoint: CheckpointTrigger,
+    /// Changes whenever the topology may have other shovels, another migration or other global parameters.
+    pub(crate) shovel_changes: watch::Sender<()>,
+    pub(crate) quotas: Arc<VhostQuotas>,
+    /// Has the tasks that watch the topology.
+    pub(crate) statistics: Arc<Statistics>,
+}
+
+/// The results of a batch of requests.
+#[derive(Default)]
+struct Batch {
+    /// The encoded changes for the log.
+    entry: Vec<u8>,
+    /// New queues. Their shards create them before the topology is published, and receive changed
+    /// settings at the same time.
+    created: Vec<Arc<QueueRecord>>,
+    /// Deleted users and virtual hosts, whose connections have to close.
+    ended: DeletedOwners,
+    /// Answers to send when the entry is durable.
+    answers: VecDeque<(oneshot::Sender<MetadataResult>, MetadataResult)>,
+    /// Changes to write to the audit log at that time.
+    audited: Vec<PendingChange>,
+    /// A shovel, the permissions of a user, a global parameter or the migration were created, changed or deleted.
+    changes_shovels: bool,
+    /// A virtual host was created, changed or deleted.
+    changes_vhosts: bool,
+}
+
+/// The user who requested a change, and the span of the request.
+type Asker<'a> = (&'a Identity, &'a Span);
+
+/// The error if the log or a shard has stopped, which also ends this task.
+struct Stopped;
+
+impl MetadataTask {
+    /// Runs until the node stops.
+    pub(crate) async fn run(mut self) {
+        let mut messages = Vec::new();
+        while self.handle_next(&mut messages).await.is_ok() {}
+        info!("the node is stopping: the metadata task ends");
+    }
+
+    async fn handle_next(&mut self, messages: &mut Vec<Message>) -> Result<(), Stopped> {
+        self.reconfigure().await?;
+        let mut deletions = self.pending_deletions.next_step();
+        if !deletions.is_empty() {
+            self.handle_batch(&mut deletions).await?;
+        }
+        let has_more = !self.reconfigurations.is_empty() || !self.pending_deletions.is_empty();
+        tokio::select! {
+            biased;
+            signal = self.signals.recv() => self.signal(signal).map(drop),
+            count = self.mailbox.messages.recv_many(messages, METADATA_REQUESTS_AT_ONCE) => match count {
+                0 => Err(Stopped),
+                _ => {
+                    deletions::receive_behind_unused(&mut self.mailbox.messages, messages);
+                    self.handle_batch(messages).await
+                }
+            },
+            () = tokio::task::yield_now(), if has_more => Ok(()),
+        }
+    }
+
+    async fn handle_batch(&mut self, messages: &mut Vec<Message>) -> Result<(), Stopped> {
+        let mut batch = Batch::default();
+        let before = self.working.clone();
+        let mut after_policies = Answers::new();
+        let mut unused = 0;
+        for message in messages.drain(..) {
+            match message {
+                Message::Request(request, reply, span) => {
+                    let answer = self.prepare(&request, &span, &mut batch).await?;
+                    if is_partial(&answer) {
+                        self.pending_deletions.repeat(request, reply, span);
+                    } else if changes_policies(&request) {
+                        after_policies.push((reply, answer));
+                    } else {
+                        batch.answers.push_back((reply, answer));
+                    }
+                }
+                Message::QueueUnused(queue) if unused < QUEUES_DELETED_AT_ONCE => {
+                    unused += 1;
+                    self.delete_unused(queue, &mut batch).await?;
+                }
+                Message::QueueUnused(queue) => self.pending_deletions.add_unused(queue),
+            }
+        }
+        if !batch.entry.is_empty() {
+            self.log(std::mem::take(&mut batch.entry)).await?;
+        }
+        for queue in batch
+            .created
+            .iter()
+            .chain(&self.working.queues_toggled_since(&before))
+        {
+            self.create_in_shard(queue).await?;
+        }
+        // From here on, sessions route to the new queues. Their shards have created them above.
+        self.published.store(Arc::new(self.working.clone()));
+        if self.working.version() != before.version() {
+            self.statistics.notify_watchers(ShardId::METADATA);
+        }
+        self.metrics
+            .topology_memory
+            .set(self.working.memory_bytes() as i64);
+        if batch.changes_shovels {
+            self.shovel_changes.send_replace(());
+        }
+        if batch.changes_vhosts {
+            self.quotas.configure(&self.working, &self.connections);
+        }
+        // Publishers of these virtual hosts have no routes any more.
+        for vhost in &batch.ended.vhosts {
+            self.forget_publishers(vhost).await?;
+        }
+        self.connections.notify_deleted(batch.ended);
+        batch.audited.into_iter().for_each(PendingChange::log);
+        for (reply, answer) in batch.answers {
+            // The connection may have closed.
+            let _ = reply.send(answer);
+        }
+        if !after_policies.is_empty() {
+            self.plan_reconfiguration(before, after_policies);
+        }
+        Ok(())
+    }
+
+    async fn prepare(
+        &mut self,
+        request: &MetadataRequest,
+        span: &Span,
+        batch: &mut Batch,
+    ) -> Result<MetadataResult, Stopped> {
+        match request {
+            MetadataRequest::Topology(request) => {
+                if let Some(unused) = self.pending_deletions.take_declared(request, &self.working) {
+                    self.delete_unused(unused, batch).await?;
+                }
+                if let Err(exception) = self.pending_deletions.check(request) {
+                    return Ok(Err(exception));
+                }
+                let prepared = match self.working.prepare(request) {
+                    Ok(prepared) => prepared,
+                    Err(exception) => return Ok(Err(exception)),
+                };
+                if prepared.changes.iter().any(is_growth)
+                    && let Some(vhost) = self.working.vhost(&request.vhost)
+                    && let Err(reason) = self.alarms.check_topology_memory(vhost.memory_bytes())
+                {
+                    let refused = Exception::channel(ReplyCode::PreconditionFailed, reason);
+                    return Ok(Err(refused));
+                }
+                if let Outcome::Queue(_) = &prepared.outcome {
+                    self.metrics.add(&Traffic {
+                        queues_declared: 1,
+                        ..Traffic::default()
+                    });
+                }
+                if let Outcome::Released(queues) | Outcome::PartlyReleased(queues) =
+                    &prepared.outcome
+                {
+                    for queue in queues {
+                        self.delete_in_shard(queue.shard, queue.id, DeleteConditions::default())
+                            .await?
+                            .ok();
+                    }
+                }
+                self.apply(&prepared.changes, Some((&request.identity, span)), batch)
+                    .await?;
+                Ok(Ok(MetadataAnswer::Outcome(prepared.outcome)))
+            }
+            MetadataRequest::DeleteQueue {
+                connection,
+                identity,
+                vhost,
+                name,
+                conditions,
+            } => {
+                let asker = (identity, span);
+                let queue =
+                    match self
+                        .working
+                        .prepare_delete_queue(identity, vhost, name, *connection)
+                    {
+                        Ok(Some(queue)) => queue,
+                        Ok(None) => return Ok(Ok(MetadataAnswer::Deleted(0))),
+                        Err(exception) => return Ok(Err(exception)),
+                    };
+                self.delete_queue(&queue, asker, *conditions, batch).await
+            }
+        }
+    }
+
+    async fn delete_queue(
+        &mut self,
+        queue: &QueueRecord,
+        asker: Asker<'_>,
+        conditions: DeleteConditions,
+        batch: &mut Batch,
+    ) -> Result<MetadataResult, Stopped> {
+        // A queue of this batch is not in its shard yet, so it has no messages or consumers.
+        let in_shard = batch.created.iter().all(|created| created.id != queue.id);
+        let deleted = if in_shard {
+            self.delete_in_shard(queue.shard, queue.id, conditions)
+                .await?
+        } else {
+            Ok(0)
+        };
+        Ok(match deleted {
+            Ok(count) => {
+                self.apply(&self.working.prepare_removal(queue.id), Some(asker), batch)
+                    .await?;
+                Ok(MetadataAnswer::Deleted(count))
+            }
+            Err(refusal) => Err(refused(refusal, queue)),
+        })
+    }
+
+    async fn delete_unused(&mut self, id: QueueId, batch: &mut Batch) -> Result<(), Stopped> {
+        let Some(queue) = self.working.queue_by_id(id).cloned() else {
+            return Ok(());
+        };
+        // The queue stays if a client has used it since.
+        let conditions = DeleteConditions {
+            still_unused: true,
+            ..DeleteConditions::default()
+        };
+        if self
+            .delete_in_shard(queue.shard, id, conditions)
+            .await?
+            .is_ok()
+        {
+            self.apply(&self.working.prepare_removal(id), None, batch)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Applies changes to the working copy. `asker`: `None` for changes by the node itself.
+    async fn apply(
+        &mut self,
+        changes: &[Change],
+        asker: Option<Asker<'_>>,
+        batch: &mut Batch,
+    ) -> Result<(), Stopped> {
+        for change in changes {
+            if let Some((identity, span)) = asker {
+                batch
+                    .audited
+                    .extend(PendingChange::new(identity, span, change, &self.working));
+            }
+            if let Change::DeleteQueue { id, .. } = change {
+                self.end_store(*id, batch).await?;
+            }
+            if change.is_logged() {
+                change.encode(&mut batch.entry);
+            }
+            match change {
+                Change::Administration(AdministrationChange::DeleteUser { name }) => {
+                    batch.ended.users.push(Arc::clone(name));
+                }
+                Change::Administration(AdministrationChange::DeleteVhost { name }) => {
+                    batch.ended.vhosts.push(Arc::clone(name));
+                    batch.changes_shovels = true;
+                    batch.changes_vhosts = true;
+                }
+                Change::Administration(AdministrationChange::PutVhost(_)) => {
+                    batch.changes_vhosts = true;
+                }
+                Change::Administration(
+                    AdministrationChange::PutShovel(_)
+                    | AdministrationChange::DeleteShovel { .. }
+                    | AdministrationChange::PutPermissions(_)
+                    | AdministrationChange::DeletePermissions { .. }
+                    | AdministrationChange::PutGlobalParameter { .. }
+                    | AdministrationChange::DeleteGlobalParameter { .. }
+                    | AdministrationChange::SetMigration { .. },
+                ) => batch.changes_shovels = true,
+                Change::CreateQueue(queue) => {
+                    self.metrics.add(&Traffic {
+                        queues_created: 1,
+                        ..Traffic::default()
+                    });
+                    batch.created.push(queue.clone());
+                }
+                Change::DeleteQueue { id, .. } => {
+                    self.metrics.add(&Traffic {
+                        queues_deleted: 1,
+                        ..Traffic::default()
+                    });
+                    batch.created.retain(|created| created.id != *id);
+                }
+                _ => {}
+            }
+            self.working.apply(change);
+        }
+        Ok(())
+    }
+
+    /// Deletes the internal queue of a delayed exchange from its shard, because it ends with its
+    /// exchange. Other queues have already been deleted from their shards.
+    async fn end_store(&mut self, id: QueueId, batch: &Batch) -> Result<(), Stopped> {
+        let store = self
+            .working
+            .queue_by_id(id)
+            .filter(|queue| queue.delayed_exchange().is_some())
+            .cloned();
+        if let Some(store) = store
+            && batch.created.iter().all(|created| created.id != id)
+        {
+            self.delete_in_shard(store.shard, id, DeleteConditions::default())
+                .await?
+                .ok();
+        }
+        Ok(())
+    }
+
+    /// Logs an entry and waits until it is committed.
+    async fn log(&mut self, entry: Vec<u8>) -> Result<(), Stopped> {
+        if let Err(error) = self
+            .entries
+            .send(WaitingEntry::Metadata(Bytes::from(entry)))
+        {
+            shard::stop(ShardId::METADATA, &error);
+            return Err(Stopped);
+        }
+        loop {
+            let signal = self.signals.recv().await;
+            if self.signal(signal)? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Handles a signal of the log, and returns whether an entry was committed. `None`: the log has
+    /// stopped.
+    fn signal(&mut self, signal: Option<ShardSignal>) -> Result<bool, Stopped> {
+        match signal.ok_or(Stopped)? {
+            ShardSignal::Committed(record) => {
+                self.entries.commit(record.id);
+                // At most one entry is uncommitted, and it contains all changes of the working copy.
+                self.committed = self.working.clone();
+                self.checkpoint.topology_changed();
+                return Ok(true);
+            }
+            ShardSignal::Writable => self.entries.retry().map_err(|_| Stopped)?,
+            // The metadata has no messages.
+            ShardSignal::Compact(_)
+            | ShardSignal::Checkpointed(_)
+            | ShardSignal::Statistics(..)
+            | ShardSignal::Drain { .. }
+            | ShardSignal::Peek(..)
+            | ShardSignal::Sample(_)
+            | ShardSignal::Loaded(_)
+            | ShardSignal::PageOut(_)
+            | ShardSignal::RemoveDamaged(_) => {}
+            ShardSignal::Summary(reply) => {
+                let raft = RaftReport {
+                    committed: self.entries.committed(),
+                    ..RaftReport::default()
+                };
+                // The requester may have stopped waiting.
+                let _ = reply.send(ShardReport {
+                    shard: ShardId::METADATA,
+                    summary: ShardSummary::default(),
+                    raft,
+                });
+            }
+            ShardSignal::Checkpoint(reply) => {
+                let state = ShardState::Metadata(Bytes::from(self.committed.snapshot()));
+                // The checkpoint task may have ended early.
+                let _ = reply.send(Contribution {
+                    shard: ShardId::METADATA,
+                    last: self.entries.committed(),
+                    state,
+                });
+            }
+        }
+        Ok(false)
+    }
+
+    async fn create_in_shard(&mut self, queue: &QueueRecord) -> Result<(), Stopped> {
+        self.send(queue.shard, create(queue, &self.working)).await
+    }
+
+    async fn forget_publishers(&mut self, vhost: &Arc<str>) -> Result<(), Stopped> {
+        for shard in 1..=SHARDS.get() {
+            let vhost = Arc::clone(vhost);
+            self.send(ShardId(shard), ShardInput::ForgetPublishers { vhost })
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn delete_in_shard(
+        &mut self,
+        shard: ShardId,
+        queue: QueueId,
+        conditions: DeleteConditions,
+    ) -> Result<Deleted, Stopped> {
+        self.last_delete += 1;
+        let request = self.last_delete;
+        self.send(
+            shard,
+            ShardInput::Delete {
+                queue,
+                conditions,
+                request,
+            },
+        )
+        .await?;
+        loop {
+            tokio::select! {
+                answer = self.mailbox.deleted.recv() => {
+                    let (answered, deleted) = answer.ok_or(Stopped)?;
+                    if answered == request {
+                        return Ok(deleted);
+                    }
+                }
+                signal = self.signals.recv() => drop(self.signal(signal)?),
+            }
+        }
+    }
+
+    async fn send(&mut self, shard: ShardId, input: ShardInput) -> Result<(), Stopped> {
+        let sender = self
+            .shards
+            .get(usize::from(shard.0))
+            .ok_or(Stopped)?
+            .clone();
+        let sending = sender.send(ShardMessage::Inputs(vec![input]));
+        tokio::pin!(sending);
+        loop {
+            tokio::select! {
+                sent = &mut sending => return sent.map_err(|_| Stopped),
+                signal = self.signals.recv() => drop(self.signal(signal)?),
+            }
+        }
+    }
+}
+
+/// Returns whether a change needs memory until a client deletes the object.
+fn is_growth(change: &Change) -> bool {
+    matches!(
+        change,
+        Change::CreateExchange(_) | Change::CreateQueue(_) | Change::Bind(_)
+    )
+}
+
+/// Returns whether more queues have to be deleted for a request.
+fn is_partial(answer: &MetadataResult) -> bool {
+    matches!(
+        answer,
+        Ok(MetadataAnswer::Outcome(Outcome::PartlyReleased(_)))
+    )
+}
+
+/// Returns whether a request may change policies.
+fn changes_policies(request: &MetadataRequest) -> bool {
+    let MetadataRequest::Topology(request) = request else {
+        return false;
+    };
+    matches!(
+        request.action,
+        Action::Administer(Administration::PutPolicy(_) | Administration::DeletePolicy { .. })
+    )
+}
+
+/// Returns RabbitMQ's error for a `queue.delete` whose condition is not met.
+fn refused(refusal: DeleteError, queue: &QueueRecord) -> Exception {
+    let reason = match refusal {
+        DeleteError::InUse => "in use",
+        DeleteError::NotEmpty => "not empty",
+    };
+    let text = format!("queue '{}' in vhost '{}' {reason}", queue.name, queue.vhost);
+    Exception::channel(ReplyCode::PreconditionFailed, text)
+}

@@ -1,0 +1,38 @@
+//! Metrics of resources that bound one leader, each with its limit. `docs/capacity.md` explains them.
+
+use rustix::time::{ClockId, clock_gettime};
+use warren_core::limits::GLOBAL_PARAMETERS;
+use warren_core::topology::Topology;
+
+use super::text::{Family, TextWriter};
+
+const CPU_SECONDS: Family = Family::counter(
+    "process_cpu_seconds_total",
+    "CPU time of the process in seconds",
+);
+const CPUS: Family = Family::gauge(
+    "process_cpus",
+    "CPUs that the process may use; a CPU limit is rounded down, to at least 1",
+);
+const PARAMETERS: Family = Family::gauge(
+    "global_parameters",
+    "Global parameters; the operator needs at least one for each namespace",
+);
+const PARAMETERS_MAX: Family = Family::gauge(
+    "global_parameters_max",
+    "Maximum number of global parameters",
+);
+
+/// Writes the metrics in Prometheus' text format.
+pub(super) fn write(text: &mut TextWriter, topology: &Topology) {
+    let used = clock_gettime(ClockId::ProcessCPUTime);
+    let cpu_seconds = used.tv_sec as f64 + used.tv_nsec as f64 / 1e9;
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    let parameters = topology.global_parameters().count();
+    let mut own = TextWriter::new("warren_");
+    own.one(&CPU_SECONDS, &[], cpu_seconds);
+    own.one(&CPUS, &[], cpus as f64);
+    own.one(&PARAMETERS, &[], parameters as f64);
+    own.one(&PARAMETERS_MAX, &[], GLOBAL_PARAMETERS as f64);
+    text.append(&own.take());
+}

@@ -1,0 +1,676 @@
+//! The pages for Prometheus, with RabbitMQ's names. `/metrics` has totals. `/metrics/per-object`
+//! and `/metrics/detailed` have a sample for each object.
+//!
+//! The per-object pages are sent while they are written, in chunks of [`SCRAPE_PIECE_BYTES`], one
+//! shard's queues at a time. Their memory use does not depend on the number of queues.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::body::{Body, Bytes};
+use warren_contract::node::{RABBITMQ_VERSION, name};
+use warren_core::ShardId;
+use warren_core::queue::{DeadLetterReason, DeadLettering, QueueFilter, QueueKind, ShardSummary};
+use warren_core::topology::{QueueRecord, Topology};
+
+use super::clients::{CHANNELS, CONNECTIONS};
+use super::node::{self, NODE, NodeView, RAFT, RAFT_SYSTEMS};
+use super::queues::{
+    COUNTERS, DELAYED, GAUGES, GLOBAL, HEAD_TIMESTAMP, KINDS, OLDEST_AGE, ORDERING, QueueFamily,
+};
+use super::selection::Selection;
+use super::streamed_page::{self, ChunkSender, ReaderGone};
+use super::text::{Family, TextWriter};
+use super::{MonitoringHandles, capacity, cluster, vhosts};
+use crate::alarms::memory;
+use crate::authentication::MetricsAccess;
+use crate::cluster::ClusterReport;
+use crate::limits::SCRAPE_PIECE_BYTES;
+use crate::mailbox::signal::ShardReport;
+use crate::observability::metrics::Metrics;
+use crate::statistics;
+use crate::statistics::node::NodeReport;
+
+const PREFIX: &str = "rabbitmq_";
+const DETAILED_PREFIX: &str = "rabbitmq_detailed_";
+const CLUSTER_PREFIX: &str = "rabbitmq_cluster_";
+
+const IDENTITY: Family = Family::gauge("identity_info", "Node, cluster and page of these metrics");
+const BUILD: Family = Family::gauge(
+    "build_info",
+    "Version of the broker, and the RabbitMQ version that it is compatible with",
+);
+const QUEUE_INFO: Family = Family::gauge("queue_info", "Type of a queue");
+const EXCHANGE_PUBLISHED: Family = Family::counter(
+    "exchange_messages_published_total",
+    "Messages published to exchanges",
+);
+const CONFIRMED: Family = Family::counter(
+    "global_messages_dead_lettered_confirmed_total",
+    "Dead letters confirmed by their next queues, for queues with the strategy at-least-once",
+);
+const VHOST_STATUS: Family = Family::gauge("vhost_status", "1 for each virtual host");
+const EXCHANGE_NAME: Family = Family::gauge("exchange_name", "1 for each exchange");
+const EXCHANGE_BINDINGS: Family = Family::gauge(
+    "exchange_bindings",
+    "Bindings with this exchange as their source",
+);
+
+/// Dead letters by reason.
+const DEATHS: [(Family, DeadLetterReason); 4] = [
+    (
+        Family::counter(
+            "global_messages_dead_lettered_rejected_total",
+            "Messages dead-lettered because a consumer rejected them",
+        ),
+        DeadLetterReason::Rejected,
+    ),
+    (
+        Family::counter(
+            "global_messages_dead_lettered_expired_total",
+            "Messages dead-lettered because they expired",
+        ),
+        DeadLetterReason::Expired,
+    ),
+    (
+        Family::counter(
+            "global_messages_dead_lettered_maxlen_total",
+            "Messages dead-lettered because their queue was full",
+        ),
+        DeadLetterReason::MaxLength,
+    ),
+    (
+        Family::counter(
+            "global_messages_dead_lettered_delivery_limit_total",
+            "Messages dead-lettered because they reached the delivery limit",
+        ),
+        DeadLetterReason::DeliveryLimit,
+    ),
+];
+
+const STRATEGIES: [(DeadLettering, &str); 3] = [
+    (DeadLettering::None, "disabled"),
+    (DeadLettering::AtMostOnce, "at_most_once"),
+    (DeadLettering::AtLeastOnce, "at_least_once"),
+];
+
+/// Returns the page `/metrics`.
+///
+/// # Errors
+/// A metric cannot be written as text, which is a bug.
+pub(crate) async fn aggregated(
+    handles: &MonitoringHandles,
+    access: MetricsAccess,
+) -> Result<String, prometheus::Error> {
+    let view = view(handles).await;
+    let summary = statistics::sum(&view.shards);
+    let mut text = TextWriter::new(PREFIX);
+    info(&mut text, "aggregated");
+    write_node(&mut text, &view, &Selection::all());
+    for family in node::CHANNEL_SUMS {
+        text.one(&family.family, family.labels, (family.of)(&view));
+    }
+    connection_sums(&mut text, handles, &view);
+    for QueueFamily { family, total, .. } in GAUGES.iter().chain(&COUNTERS) {
+        if let Some(total) = total {
+            text.one(family, &[], total(&summary));
+        }
+    }
+    let published: u64 = handles
+        .statistics
+        .exchanges()
+        .values()
+        .map(|exchange| exchange.counters.published_in)
+        .sum();
+    text.one(&EXCHANGE_PUBLISHED, &[], published as f64);
+    write_global(&mut text, &summary, handles.metrics.dead_letters_arrived());
+    node::message_sizes(&view, &mut text);
+    write_raft(&mut text, &view.shards, false);
+    cluster::write(&mut text, &handles.cluster.report());
+    capacity::write(&mut text, &handles.topology.load());
+    if access == MetricsAccess::All {
+        vhosts::write(&mut text, handles, &Selection::all());
+    }
+    text.append(
+        &handles
+            .metrics
+            .render(view.report.log_segments, view.report.log_bytes)?,
+    );
+    Ok(text.take())
+}
+
+/// Returns the page `/metrics` of a follower. The metrics of queues and clients exist on the leader only.
+///
+/// # Errors
+/// A metric cannot be written as text, which is a bug.
+pub(crate) fn follower(
+    metrics: &Metrics,
+    report: NodeReport,
+    cluster: &ClusterReport,
+) -> Result<String, prometheus::Error> {
+    let mut text = TextWriter::new(PREFIX);
+    info(&mut text, "aggregated");
+    let view = NodeView {
+        report,
+        memory_used: memory::resident_bytes().unwrap_or_default(),
+        ..NodeView::default()
+    };
+    let of_process = NODE.iter().filter(|family| family.is_of_process());
+    for family in of_process {
+        text.one(&family.family, family.labels, (family.of)(&view));
+    }
+    cluster::write(&mut text, cluster);
+    text.append(&metrics.render(report.log_segments, report.log_bytes)?);
+    Ok(text.take())
+}
+
+/// Returns the page `/metrics/per-object`, or `/metrics/detailed` with a selection.
+pub(crate) fn objects(
+    handles: Arc<MonitoringHandles>,
+    selection: Selection,
+    permit: impl Send + 'static,
+) -> Body {
+    streamed_page::stream(permit, |pieces| async {
+        let page = if selection.is_all() {
+            PREFIX
+        } else {
+            DETAILED_PREFIX
+        };
+        PageWriter {
+            handles,
+            selection,
+            text: TextWriter::new(page),
+            pieces,
+        }
+        .write()
+        .await
+    })
+}
+
+/// Reads the values of the node's metrics.
+async fn view(handles: &MonitoringHandles) -> NodeView {
+    let report = handles.statistics.probe().read().await;
+    let shards = handles.statistics.shards().await;
+    let summary = statistics::sum(&shards);
+    let metrics = &handles.metrics;
+    let memory = handles.alarms.memory();
+    NodeView {
+        report,
+        traffic: metrics.traffic(),
+        sizes: metrics.message_sizes(),
+        shards,
+        connections_opened: metrics.connections_opened.get(),
+        connections_closed: metrics.connections_closed.get(),
+        channels: u64::try_from(metrics.channels.get()).unwrap_or_default(),
+        publishers: u64::try_from(metrics.publishers.get()).unwrap_or_default(),
+        logins_succeeded: metrics.logins.succeeded(),
+        logins_failed: metrics.logins.failed(),
+        consumers: summary.totals.consumers,
+        queues: summary.totals.queues,
+        memory_used: memory.used,
+        memory_limit: memory.watermark,
+        disk_alarm: metrics.disk_alarm.get(),
+        memory_alarm: metrics.memory_alarm.get(),
+    }
+}
+
+/// Writes the identity of the node. These metrics have the same names on every page.
+fn info(text: &mut TextWriter, endpoint: &str) {
+    let identity = [
+        ("rabbitmq_node", name()),
+        ("rabbitmq_cluster", name()),
+        ("rabbitmq_endpoint", endpoint),
+    ];
+    text.one(&IDENTITY, &identity, 1.0);
+    let build = [
+        ("rabbitmq_version", RABBITMQ_VERSION),
+        ("warren_version", env!("CARGO_PKG_VERSION")),
+    ];
+    text.one(&BUILD, &build, 1.0);
+}
+
+fn write_node(text: &mut TextWriter, view: &NodeView, selection: &Selection) {
+    for family in NODE
+        .iter()
+        .filter(|family| selection.asks_for(&[family.selected_by]))
+    {
+        text.one(&family.family, family.labels, (family.of)(view));
+    }
+}
+
+/// Writes the traffic of all connections, including closed ones.
+fn connection_sums(text: &mut TextWriter, handles: &MonitoringHandles, view: &NodeView) {
+    let mut received_bytes = view.traffic.closed_received_bytes;
+    let mut sent_bytes = view.traffic.closed_sent_bytes;
+    let mut received_count = view.traffic.closed_received_count;
+    let mut sent_count = view.traffic.closed_sent_count;
+    for connection in handles.connections.all() {
+        let meter = connection.meter.read();
+        received_bytes += meter.received_bytes;
+        sent_bytes += meter.sent_bytes;
+        received_count += meter.received_count;
+        sent_count += meter.sent_count;
+    }
+    let sums = [
+        received_bytes,
+        sent_bytes,
+        received_count,
+        sent_count,
+        view.channels,
+    ];
+    for (family, sum) in CONNECTIONS.iter().zip(sums) {
+        text.one(&family.family, &[], sum as f64);
+    }
+}
+
+/// Writes RabbitMQ's counters by protocol and queue type.
+fn write_global(text: &mut TextWriter, summary: &ShardSummary, arrived: u64) {
+    for global in GLOBAL {
+        text.family(&global.family);
+        for (kind, queue_type) in KINDS {
+            let labels = [("protocol", "amqp091"), ("queue_type", queue_type)];
+            text.sample(
+                global.family.name,
+                &labels,
+                (global.of)(&summary.by_kind[kind as usize]) as f64,
+            );
+        }
+    }
+    for (family, reason) in DEATHS {
+        text.family(&family);
+        for (kind, queue_type) in &KINDS[..2] {
+            for (strategy, strategy_name) in STRATEGIES.iter().filter(|(strategy, _)| {
+                *kind == QueueKind::Quorum || *strategy != DeadLettering::AtLeastOnce
+            }) {
+                let labels = [
+                    ("queue_type", *queue_type),
+                    ("dead_letter_strategy", *strategy_name),
+                ];
+                text.sample(
+                    family.name,
+                    &labels,
+                    summary.dead_letters.of(*kind, *strategy, reason) as f64,
+                );
+            }
+        }
+    }
+    let labels = [
+        ("queue_type", "rabbit_quorum_queue"),
+        ("dead_letter_strategy", "at_least_once"),
+    ];
+    text.one(&CONFIRMED, &labels, arrived as f64);
+}
+
+/// Writes the metrics of the Raft groups under both names. `each`: whether to write each group or
+/// the totals of both kinds.
+fn write_raft(text: &mut TextWriter, shards: &[ShardReport], each: bool) {
+    for raft in RAFT {
+        for family in [raft.old, raft.new] {
+            text.family(&family);
+            if each {
+                for shard in shards {
+                    let ((module, system), number) =
+                        (raft_system(shard), shard.shard.0.to_string());
+                    let labels = [
+                        ("module", module),
+                        ("ra_system", system),
+                        ("shard", &number),
+                    ];
+                    text.sample(family.name, &labels, (raft.of)(shard));
+                }
+                continue;
+            }
+            for (module, ra_system) in RAFT_SYSTEMS {
+                let of_system = shards
+                    .iter()
+                    .filter(|shard| raft_system(shard).1 == ra_system);
+                let values: Vec<f64> = of_system.map(raft.of).collect();
+                text.sample(
+                    family.name,
+                    &[("module", module), ("ra_system", ra_system)],
+                    (raft.total)(&values),
+                );
+            }
+        }
+    }
+}
+
+/// Writes a page while it is sent.
+struct PageWriter {
+    handles: Arc<MonitoringHandles>,
+    selection: Selection,
+    text: TextWriter,
+    pieces: ChunkSender,
+}
+
+impl PageWriter {
+    async fn write(&mut self) -> Result<(), ReaderGone> {
+        let topology = self.handles.topology.load_full();
+        let mut own = TextWriter::new(PREFIX);
+        info(
+            &mut own,
+            if self.selection.is_all() {
+                "per-object"
+            } else {
+                "detailed"
+            },
+        );
+        self.text.append(&own.take());
+        let view = view(&self.handles).await;
+        write_node(&mut self.text, &view, &self.selection);
+        if self.selection.asks_for(&["ra_metrics"]) {
+            write_raft(&mut self.text, &view.shards, true);
+        }
+        if self.selection.is_all() {
+            let summary = statistics::sum(&view.shards);
+            write_global(
+                &mut self.text,
+                &summary,
+                self.handles.metrics.dead_letters_arrived(),
+            );
+            node::message_sizes(&view, &mut self.text);
+            cluster::write(&mut self.text, &self.handles.cluster.report());
+            // `/metrics` reports the same error if one of these metrics cannot be written.
+            let own = self
+                .handles
+                .metrics
+                .render(view.report.log_segments, view.report.log_bytes);
+            self.text.append(&own.unwrap_or_default());
+        }
+        if self.selection.asks_for(&["vhost_limits"]) {
+            vhosts::write(&mut self.text, &self.handles, &self.selection);
+        }
+        self.flush_if_full().await?;
+        self.write_queues(&topology).await?;
+        self.write_clients().await?;
+        self.write_exchanges(&topology).await?;
+        self.flush().await
+    }
+
+    /// Writes all samples of a family together, as the format requires, one shard after the other.
+    async fn write_queues(&mut self, topology: &Topology) -> Result<(), ReaderGone> {
+        let families = GAUGES
+            .iter()
+            .chain(&COUNTERS)
+            .filter(|family| self.selection.asks_for(family.selected_by));
+        for family in families.collect::<Vec<_>>() {
+            self.text.family(&family.family);
+            let filter = QueueFilter {
+                head_timestamps: family.family.name == HEAD_TIMESTAMP,
+                ..QueueFilter::default()
+            };
+            self.write_queue_samples(topology, filter, |queue, text, labels| {
+                if let Some(value) = (family.of)(queue) {
+                    text.sample(family.family.name, labels, value);
+                }
+            })
+            .await?;
+        }
+        if self.selection.asks_for(&["queue_metrics"]) {
+            self.text.family(&QUEUE_INFO);
+            self.write_queue_samples(topology, QueueFilter::default(), |queue, text, labels| {
+                let kind = topology.settings(&queue.record).kind;
+                let queue_type = KINDS
+                    .iter()
+                    .find(|(known, _)| *known == kind)
+                    .map_or("", |(_, name)| name);
+                let [vhost, queue] = *labels;
+                let labels = [
+                    vhost,
+                    queue,
+                    ("queue_type", queue_type),
+                    ("membership", "leader"),
+                ];
+                text.sample(QUEUE_INFO.name, &labels, 1.0);
+            })
+            .await?;
+            self.write_oldest_ages(topology).await?;
+            self.write_ordering_keys(topology).await?;
+            self.write_delayed(topology).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes the age of each queue's oldest message. RabbitMQ does not have it, so it has Warren's prefix.
+    async fn write_oldest_ages(&mut self, topology: &Topology) -> Result<(), ReaderGone> {
+        let prefix = self.text.replace_prefix("warren_");
+        self.text.family(&OLDEST_AGE);
+        self.write_queue_samples(topology, QueueFilter::default(), |queue, text, labels| {
+            let age_ms = queue.statistics.oldest.map_or(0, |oldest| oldest.age_ms);
+            text.sample(OLDEST_AGE.name, labels, (age_ms / 1_000) as f64);
+        })
+        .await?;
+        self.text.replace_prefix(prefix);
+        Ok(())
+    }
+
+    /// Writes the metrics of queues with an ordering key. RabbitMQ does not have them, so they have Warren's prefix.
+    async fn write_ordering_keys(&mut self, topology: &Topology) -> Result<(), ReaderGone> {
+        let has_key = |queue: &Arc<QueueRecord>| topology.settings(queue).ordering_key.is_some();
+        if !topology.queues().any(has_key) {
+            return Ok(());
+        }
+        let prefix = self.text.replace_prefix("warren_");
+        for (family, of) in ORDERING {
+            self.text.family(&family);
+            self.write_queue_samples(topology, QueueFilter::default(), |queue, text, labels| {
+                if let Some(keys) = &queue.statistics.keys {
+                    text.sample(family.name, labels, of(keys) as f64);
+                }
+            })
+            .await?;
+        }
+        self.text.replace_prefix(prefix);
+        Ok(())
+    }
+
+    /// Writes the messages that wait in delayed exchanges.
+    async fn write_delayed(&mut self, topology: &Topology) -> Result<(), ReaderGone> {
+        let delayed = topology.queues().filter(|queue| {
+            queue.delayed_exchange().is_some()
+                && self.selection.takes_queue(&queue.vhost, &queue.name)
+        });
+        let filter = QueueFilter {
+            queues: Some(delayed.map(|queue| queue.id).collect()),
+            ..QueueFilter::default()
+        };
+        let queues = self.handles.statistics.queues(topology, &filter).await;
+        if queues.is_empty() {
+            return Ok(());
+        }
+        let prefix = self.text.replace_prefix("warren_");
+        for (family, of) in DELAYED {
+            self.text.family(&family);
+            for queue in &queues {
+                let exchange = queue.record.delayed_exchange().unwrap_or_default();
+                let labels = [("vhost", &*queue.record.vhost), ("exchange", exchange)];
+                self.text
+                    .sample(family.name, &labels, of(&queue.statistics) as f64);
+                self.flush_if_full().await?;
+            }
+        }
+        self.text.replace_prefix(prefix);
+        Ok(())
+    }
+
+    async fn write_queue_samples(
+        &mut self,
+        topology: &Topology,
+        mut filter: QueueFilter,
+        write: impl Fn(&statistics::QueueReport, &mut TextWriter, &[(&str, &str); 2]),
+    ) -> Result<(), ReaderGone> {
+        // A scrape of one team must not read the queues of all.
+        if !self.selection.takes_all_vhosts() {
+            let taken = topology
+                .queues()
+                .filter(|queue| self.selection.takes_vhost(&queue.vhost));
+            filter.queues = Some(taken.map(|queue| queue.id).collect());
+        }
+        for shard in self.handles.statistics.shard_ids() {
+            let queues = self
+                .handles
+                .statistics
+                .queues_of(shard, topology, &filter)
+                .await;
+            for queue in &queues {
+                let QueueRecord { vhost, name, .. } = &*queue.record;
+                // Alerts would report the queue of a delayed exchange for its lack of consumers. It has its own metrics.
+                let is_delayed = queue.record.delayed_exchange().is_some();
+                if !is_delayed && self.selection.takes_queue(vhost, name) {
+                    write(queue, &mut self.text, &[("vhost", vhost), ("queue", name)]);
+                    self.flush_if_full().await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn write_clients(&mut self) -> Result<(), ReaderGone> {
+        let selection = &self.selection;
+        let connection_families: Vec<_> = CONNECTIONS
+            .iter()
+            .filter(|family| selection.asks_for(&[family.selected_by]))
+            .collect();
+        let channel_families: Vec<_> = CHANNELS
+            .iter()
+            .filter(|family| selection.asks_for(&[family.selected_by]))
+            .collect();
+        if connection_families.is_empty() && channel_families.is_empty() {
+            return Ok(());
+        }
+        let connections = self.handles.statistics.connections(|_| true).await;
+        for family in connection_families {
+            self.text.family(&family.family);
+            for connection in &connections {
+                let name = connection.facts.name();
+                self.text.sample(
+                    family.family.name,
+                    &[("connection", &name)],
+                    (family.of)(connection),
+                );
+                self.flush_if_full().await?;
+            }
+        }
+        let channels = self.handles.statistics.channels(&connections);
+        for family in channel_families {
+            self.text.family(&family.family);
+            for channel in &channels {
+                let name = format!("{} ({})", channel.connection.name(), channel.channel.number);
+                self.text.sample(
+                    family.family.name,
+                    &[("channel", &name)],
+                    (family.of)(channel),
+                );
+                self.flush_if_full().await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn write_exchanges(&mut self, topology: &Topology) -> Result<(), ReaderGone> {
+        if self.selection.asks_for(&["exchange_metrics"]) {
+            let exchanges: BTreeMap<_, _> =
+                self.handles.statistics.exchanges().into_iter().collect();
+            self.text.family(&EXCHANGE_PUBLISHED);
+            for ((vhost, exchange), report) in &exchanges {
+                if self.selection.takes_vhost(vhost) {
+                    let labels = [("vhost", &**vhost), ("exchange", exchange)];
+                    self.text.sample(
+                        EXCHANGE_PUBLISHED.name,
+                        &labels,
+                        report.counters.published_in as f64,
+                    );
+                    self.flush_if_full().await?;
+                }
+            }
+        }
+        if self.selection.is_all() {
+            return Ok(());
+        }
+        // These metrics have a different prefix, and are not on the page `/metrics/per-object`.
+        let mut text = TextWriter::new(CLUSTER_PREFIX);
+        if self.selection.asks_for(&["vhost_status"]) {
+            text.family(&VHOST_STATUS);
+            for vhost in topology
+                .vhosts()
+                .filter(|vhost| self.selection.takes_vhost(vhost.name()))
+            {
+                text.sample(VHOST_STATUS.name, &[("vhost", vhost.name())], 1.0);
+            }
+        }
+        for (selected_by, family) in [
+            ("exchange_names", EXCHANGE_NAME),
+            ("exchange_bindings", EXCHANGE_BINDINGS),
+        ] {
+            if self.selection.asks_for(&[selected_by]) {
+                text.family(&family);
+                self.write_exchange_samples(topology, &family, &mut text)
+                    .await?;
+            }
+        }
+        self.text.append(&text.take());
+        Ok(())
+    }
+
+    async fn write_exchange_samples(
+        &mut self,
+        topology: &Topology,
+        family: &Family,
+        text: &mut TextWriter,
+    ) -> Result<(), ReaderGone> {
+        let vhosts: Vec<_> = topology
+            .vhosts()
+            .filter(|vhost| self.selection.takes_vhost(vhost.name()))
+            .collect();
+        for vhost in vhosts {
+            let mut bindings: BTreeMap<Arc<str>, u64> = BTreeMap::new();
+            vhost
+                .bindings()
+                .for_each(|binding| *bindings.entry(binding.source).or_default() += 1);
+            for exchange in vhost
+                .exchanges()
+                .filter(|exchange| !exchange.name.is_empty())
+            {
+                let labels = [
+                    ("vhost", &**vhost.name()),
+                    ("exchange", &exchange.name),
+                    ("type", exchange.type_name()),
+                ];
+                let count = bindings.get(&exchange.name).copied().unwrap_or_default();
+                text.sample(
+                    family.name,
+                    &labels,
+                    if family.name == EXCHANGE_NAME.name {
+                        1.0
+                    } else {
+                        count as f64
+                    },
+                );
+                if text.len() >= SCRAPE_PIECE_BYTES {
+                    self.text.append(&text.take());
+                    self.flush_if_full().await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends the written text if it fills a chunk.
+    async fn flush_if_full(&mut self) -> Result<(), ReaderGone> {
+        if self.text.len() < SCRAPE_PIECE_BYTES {
+            Ok(())
+        } else {
+            self.flush().await
+        }
+    }
+
+    async fn flush(&mut self) -> Result<(), ReaderGone> {
+        let piece = Bytes::from(self.text.take());
+        self.pieces.send(piece).await
+    }
+}
+
+/// Returns RabbitMQ's labels `module` and `ra_system` for a shard.
+fn raft_system(shard: &ShardReport) -> (&'static str, &'static str) {
+    RAFT_SYSTEMS[usize::from(shard.shard != ShardId::METADATA)]
+}

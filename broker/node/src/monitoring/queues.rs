@@ -1,0 +1,191 @@
+//! Metrics of queues, for each queue and as totals.
+
+use warren_core::queue::{KeyStatistics, QueueCounters, QueueKind, QueueStatistics, ShardSummary};
+
+use super::text::Family;
+use crate::statistics::QueueReport;
+
+/// A metric of queues.
+pub(super) struct QueueFamily {
+    pub(super) family: Family,
+    /// The values of `family=` that select it, which are RabbitMQ's names.
+    pub(super) selected_by: &'static [&'static str],
+    /// The value for a queue. `None`: the queue has no sample.
+    pub(super) of: fn(&QueueReport) -> Option<f64>,
+    /// The total over all queues. `None`: a total would be meaningless.
+    pub(super) total: Option<fn(&ShardSummary) -> f64>,
+}
+
+const COARSE: &[&str] = &["queue_coarse_metrics"];
+const METRICS: &[&str] = &["queue_metrics"];
+const CONSUMERS: &[&str] = &["queue_consumer_count", "queue_metrics"];
+const DELIVERY: &[&str] = &["queue_delivery_metrics"];
+
+macro_rules! gauges {
+    ($($name:expr, $selected_by:expr, $help:literal, $of:expr, $total:expr;)*) => {
+        [$(QueueFamily { family: Family::gauge($name, $help), selected_by: $selected_by, of: $of, total: $total },)*]
+    };
+}
+
+macro_rules! counters {
+    ($($field:ident: $name:literal, $selected_by:expr, $help:literal;)*) => {
+        [$(QueueFamily {
+            family: Family::counter($name, $help),
+            selected_by: $selected_by,
+            of: |queue| Some(queue.statistics.counters.$field as f64),
+            total: Some(|all| all.by_kind.iter().map(|counters| counters.$field).sum::<u64>() as f64),
+        },)*]
+    };
+}
+
+/// Name of the only family for which shards read messages.
+pub(super) const HEAD_TIMESTAMP: &str = "queue_head_message_timestamp";
+
+/// Current contents of queues.
+pub(super) const GAUGES: [QueueFamily; 17] = gauges! {
+    "queue_messages_ready", COARSE, "Messages ready for delivery; for a stream, all messages",
+        |queue| Some(queue.statistics.ready as f64), Some(|all| all.totals.ready as f64);
+    "queue_messages_unacked", COARSE, "Messages delivered to clients and not yet acknowledged",
+        |queue| Some(queue.statistics.unacked as f64), Some(|all| all.totals.unacked as f64);
+    "queue_messages", COARSE, "Ready and unacknowledged messages",
+        |queue| Some((queue.statistics.ready + queue.statistics.unacked) as f64),
+        Some(|all| (all.totals.ready + all.totals.unacked) as f64);
+    "queue_consumers", CONSUMERS, "Consumers of queues",
+        |queue| Some(queue.statistics.consumer_count as f64), Some(|all| all.totals.consumers as f64);
+    "queue_consumer_capacity", METRICS, "Fraction of the last five seconds in which consumers could have received more messages",
+        |queue| Some(queue.consumer_capacity), None;
+    "queue_consumer_utilisation", METRICS, "Same as queue_consumer_capacity",
+        |queue| Some(queue.consumer_capacity), None;
+    "queue_process_memory_bytes", METRICS, "Approximate memory use of queues in bytes, including messages that are only in memory",
+        |queue| Some(queue.statistics.memory as f64), None;
+    "queue_messages_ram", METRICS, "Messages that are only in memory",
+        |queue| Some(queue.statistics.memory_messages as f64), Some(|all| all.memory_messages as f64);
+    "queue_messages_ram_bytes", METRICS, "Size of the messages that are only in memory, in bytes",
+        |queue| Some(queue.statistics.memory_bytes as f64), Some(|all| all.memory_bytes as f64);
+    "queue_messages_paged_out", METRICS, "Transient messages on disk",
+        |queue| Some(queue.statistics.paged_messages as f64), Some(|all| all.paged_messages as f64);
+    "queue_messages_paged_out_bytes", METRICS, "Size of the transient messages on disk, in bytes",
+        |queue| Some(queue.statistics.paged_bytes as f64), Some(|all| all.paged_bytes as f64);
+    "queue_messages_persistent", METRICS, "Messages in the log",
+        |queue| Some(queue.persistent_messages() as f64),
+        Some(|all| (all.totals.ready + all.totals.unacked).saturating_sub(all.memory_messages + all.paged_messages) as f64);
+    "queue_messages_persistent_bytes", METRICS, "Size of the messages in the log, in bytes",
+        |queue| Some(queue.statistics.bytes.saturating_sub(queue.statistics.memory_bytes + queue.statistics.paged_bytes) as f64),
+        Some(|all| all.bytes.saturating_sub(all.memory_bytes + all.paged_bytes) as f64);
+    "queue_messages_bytes", METRICS, "Size of all messages in queues, in bytes",
+        |queue| Some(queue.statistics.bytes as f64), Some(|all| all.bytes as f64);
+    "queue_messages_ready_bytes", METRICS, "Size of the ready messages, in bytes",
+        |queue| Some(queue.statistics.ready_bytes as f64), Some(|all| all.ready_bytes as f64);
+    "queue_messages_unacked_bytes", METRICS, "Size of the unacknowledged messages, in bytes",
+        |queue| Some(queue.statistics.bytes.saturating_sub(queue.statistics.ready_bytes) as f64),
+        Some(|all| all.bytes.saturating_sub(all.ready_bytes) as f64);
+    HEAD_TIMESTAMP, METRICS, "Timestamp property of the oldest ready or unacknowledged message in the queue, in seconds since 1970",
+        |queue| queue.statistics.head_timestamp.map(|seconds| seconds as f64), None;
+};
+
+/// Activity of queues.
+pub(super) const COUNTERS: [QueueFamily; 8] = counters! {
+    published: "queue_messages_published_total", DELIVERY, "Messages routed to queues";
+    got: "queue_get_ack_total", DELIVERY, "Messages fetched by basic.get with manual acknowledgement";
+    got_no_ack: "queue_get_total", DELIVERY, "Messages fetched by basic.get with automatic acknowledgement";
+    get_empty: "queue_get_empty_total", DELIVERY, "basic.get requests that found no message";
+    delivered: "queue_messages_delivered_ack_total", DELIVERY, "Messages delivered to consumers with manual acknowledgement";
+    delivered_no_ack: "queue_messages_delivered_total", DELIVERY, "Messages delivered to consumers with automatic acknowledgement";
+    redelivered: "queue_messages_redelivered_total", DELIVERY, "Redelivered messages";
+    acknowledged: "queue_messages_acked_total", DELIVERY, "Messages acknowledged by clients";
+};
+
+/// Age of the oldest message of a queue.
+pub(super) const OLDEST_AGE: Family = Family::gauge(
+    "queue_oldest_message_age_seconds",
+    "Time since the oldest ready or unacknowledged message arrived in seconds, by queue; 0 without messages",
+);
+
+/// A metric of queues with an ordering key.
+type KeyFamily = (Family, fn(&KeyStatistics) -> u64);
+
+/// Ordering keys of a queue.
+pub(super) const ORDERING: [KeyFamily; 3] = [
+    (
+        Family::gauge(
+            "queue_busy_keys",
+            "Ordering keys with a message that a consumer holds or gets next, by queue",
+        ),
+        |keys| keys.busy,
+    ),
+    (
+        Family::gauge(
+            "queue_messages_behind_keys",
+            "Messages that wait for an earlier message with the same ordering key, by queue",
+        ),
+        |keys| keys.behind,
+    ),
+    (
+        Family::gauge(
+            "queue_messages_behind_busiest_key",
+            "Messages that wait behind the ordering key with the most of them, by queue",
+        ),
+        |keys| keys.busiest.first().map_or(0, |(_, messages)| *messages),
+    ),
+];
+
+/// A metric of the queue of a delayed exchange.
+type DelayedFamily = (Family, fn(&QueueStatistics) -> u64);
+
+/// Messages that wait in a delayed exchange.
+pub(super) const DELAYED: [DelayedFamily; 2] = [
+    (
+        Family::gauge(
+            "exchange_messages_delayed",
+            "Messages that wait in a delayed exchange, by exchange",
+        ),
+        |queue| queue.ready + queue.waiting,
+    ),
+    (
+        Family::gauge(
+            "exchange_messages_delayed_bytes",
+            "Size of the messages that wait in a delayed exchange in bytes, by exchange",
+        ),
+        |queue| queue.stored_bytes,
+    ),
+];
+
+/// A metric by queue type, which RabbitMQ calls a global counter.
+pub(super) struct GlobalFamily {
+    pub(super) family: Family,
+    pub(super) of: fn(&QueueCounters) -> u64,
+}
+
+/// The queue types that clients can declare, with RabbitMQ's labels.
+pub(super) const KINDS: [(QueueKind, &str); 3] = [
+    (QueueKind::Classic, "rabbit_classic_queue"),
+    (QueueKind::Quorum, "rabbit_quorum_queue"),
+    (QueueKind::Stream, "rabbit_stream_queue"),
+];
+
+macro_rules! global {
+    ($($name:literal, $of:expr, $help:literal;)*) => {
+        [$(GlobalFamily { family: Family::counter($name, $help), of: $of },)*]
+    };
+}
+
+/// Counters by protocol and queue type.
+pub(super) const GLOBAL: [GlobalFamily; 8] = global! {
+    "global_messages_delivered_total",
+        |it| it.delivered + it.delivered_no_ack + it.got + it.got_no_ack,
+        "Messages delivered to consumers or fetched by basic.get";
+    "global_messages_delivered_consume_manual_ack_total", |it| it.delivered,
+        "Messages delivered to consumers with manual acknowledgement";
+    "global_messages_delivered_consume_auto_ack_total", |it| it.delivered_no_ack,
+        "Messages delivered to consumers with automatic acknowledgement";
+    "global_messages_delivered_get_manual_ack_total", |it| it.got,
+        "Messages fetched by basic.get with manual acknowledgement";
+    "global_messages_delivered_get_auto_ack_total", |it| it.got_no_ack,
+        "Messages fetched by basic.get with automatic acknowledgement";
+    "global_messages_get_empty_total", |it| it.get_empty,
+        "basic.get requests that found no message";
+    "global_messages_redelivered_total", |it| it.redelivered,
+        "Redelivered messages";
+    "global_messages_acknowledged_total", |it| it.acknowledged,
+        "Messages acknowledged by clients";
+};

@@ -1,0 +1,152 @@
+//! Connections of clients, which come directly or through another node of the cluster.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::sync::mpsc;
+use warren_replication::NodeId;
+
+use super::client_stream::ClientStream;
+use super::client_tcp::ClientTcp;
+use super::port::Service;
+use crate::network::node_stream::NodeStream;
+
+/// Forwarded connections that may wait for the server of a port.
+const WAITING_CLIENTS: usize = 64;
+
+/// An accepted connection.
+pub(crate) struct Client {
+    pub(crate) stream: ClientSocket,
+    /// The client's address.
+    pub(crate) peer: SocketAddr,
+    /// The address that the client connected to.
+    pub(crate) local: SocketAddr,
+    /// The follower that forwards the client's bytes. `None`: the client is connected to this node.
+    pub(crate) via: Option<NodeId>,
+}
+
+/// The stream of an accepted connection.
+pub(crate) enum ClientSocket {
+    /// The client is connected to this node.
+    Direct(ClientTcp),
+    /// The client is connected to another node, which forwards its bytes.
+    Forwarded(NodeStream),
+}
+
+impl Client {
+    /// # Errors
+    /// The client has closed the connection.
+    pub(super) fn direct(stream: TcpStream, peer: SocketAddr) -> io::Result<Self> {
+        stream.set_nodelay(true)?;
+        // A port on `[::]` also accepts IPv4 clients, as `::ffff:192.0.2.1`.
+        let canonical = |address: SocketAddr| (address.ip().to_canonical(), address.port()).into();
+        Ok(Self {
+            peer: canonical(peer),
+            local: canonical(stream.local_addr()?),
+            stream: ClientSocket::Direct(ClientTcp::new(stream)),
+            via: None,
+        })
+    }
+}
+
+/// Passes forwarded connections to the servers of this node's ports.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ClientSenders(Vec<(Service, mpsc::Sender<Client>)>);
+
+impl ClientSenders {
+    /// Adds a service, and returns the receiver for its server.
+    pub(crate) fn add(&mut self, service: Service) -> mpsc::Receiver<Client> {
+        let (sender, receiver) = mpsc::channel(WAITING_CLIENTS);
+        self.0.push((service, sender));
+        receiver
+    }
+
+    /// Waits until the server accepts the connection. Without a server, the connection ends.
+    pub(crate) async fn send(&self, service: Service, client: Client) {
+        if let Some(server) = self.server(service) {
+            let _ = server.send(client).await;
+        }
+    }
+
+    /// Returns whether this node has a port for the service and is not stopping.
+    pub(crate) fn has_server(&self, service: Service) -> bool {
+        self.server(service)
+            .is_some_and(|server| !server.is_closed())
+    }
+
+    fn server(&self, service: Service) -> Option<&mpsc::Sender<Client>> {
+        let mut servers = self.0.iter();
+        let (_, server) = servers.find(|(other, _)| *other == service)?;
+        Some(server)
+    }
+}
+
+macro_rules! delegate {
+    ($self:ident, $method:ident $(, $argument:expr)*) => {
+        match $self.get_mut() {
+            ClientSocket::Direct(stream) => Pin::new(stream).$method($($argument),*),
+            ClientSocket::Forwarded(stream) => stream.as_mut().$method($($argument),*),
+        }
+    };
+}
+
+impl AsyncRead for ClientSocket {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        delegate!(self, poll_read, context, buffer)
+    }
+}
+
+impl AsyncWrite for ClientSocket {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        delegate!(self, poll_write, context, bytes)
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        delegate!(self, poll_write_vectored, context, bytes)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        match self {
+            Self::Direct(stream) => stream.is_write_vectored(),
+            Self::Forwarded(stream) => stream.is_write_vectored(),
+        }
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        delegate!(self, poll_flush, context)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        delegate!(self, poll_shutdown, context)
+    }
+}
+
+impl ClientStream for ClientSocket {
+    fn tcp(&self) -> Option<&TcpStream> {
+        match self {
+            Self::Direct(stream) => Some(stream.get_ref()),
+            // The other node closes its side after the client.
+            Self::Forwarded(stream) => Some(stream.socket()),
+        }
+    }
+
+    fn is_forwarded(&self) -> bool {
+        matches!(self, Self::Forwarded(_))
+    }
+}

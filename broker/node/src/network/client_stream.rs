@@ -1,0 +1,122 @@
+//! The streams of AMQP clients: TCP, TLS, and pipes inside the node.
+
+use std::io;
+
+use futures::FutureExt;
+use rustix::net::sockopt;
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, Interest};
+use tokio::net::TcpStream;
+use tokio_rustls::server::TlsStream;
+
+use super::handshakes::HandshakeStream;
+use crate::limits::{PROBE_INTERVAL, PROBE_TIMEOUT_MILLIS};
+
+/// A stream that can tell whether its client is alive without reading from it.
+pub(crate) trait ClientStream: AsyncRead + AsyncWrite + Unpin {
+    /// Returns the socket below the stream. `None`: the node itself is the client.
+    fn tcp(&self) -> Option<&TcpStream>;
+
+    /// Returns whether the socket leads to a follower that forwards the client.
+    fn is_forwarded(&self) -> bool {
+        false
+    }
+
+    /// Returns whether the client has closed its side, even if the node has not read all data.
+    ///
+    /// The end of a stream is behind its data. A node that does not read during an alarm would keep the
+    /// connections of clients that have left.
+    fn is_closed_by_client(&self) -> bool {
+        // `READABLE` would be ready because of the unread data.
+        let ready = self
+            .tcp()
+            .and_then(|tcp| tcp.ready(Interest::PRIORITY).now_or_never());
+        ready.is_some_and(|ready| ready.is_ok_and(|ready| ready.is_read_closed()))
+    }
+
+    /// Returns the received bytes that wait in the socket.
+    fn unread_bytes(&self) -> u64 {
+        self.tcp()
+            .map_or(0, |tcp| rustix::io::ioctl_fionread(tcp).unwrap_or(0))
+    }
+
+    /// Starts or ends TCP keepalive. While it is on, the socket fails if the client's host is silent for
+    /// [`PROBE_TIMEOUT_MILLIS`]. Connections between nodes keep their own settings.
+    ///
+    /// `limits_sending`: the same time applies to data that the host does not accept. That would also end a client that is
+    /// only too busy to read.
+    fn set_keepalive(&self, is_on: bool, limits_sending: bool) -> io::Result<()> {
+        let Some(tcp) = self.tcp() else {
+            return Ok(());
+        };
+        if self.is_forwarded() {
+            return Ok(());
+        }
+        sockopt::set_tcp_keepidle(tcp, PROBE_INTERVAL)?;
+        sockopt::set_tcp_keepintvl(tcp, PROBE_INTERVAL)?;
+        sockopt::set_tcp_keepcnt(
+            tcp,
+            PROBE_TIMEOUT_MILLIS / PROBE_INTERVAL.as_millis() as u32,
+        )?;
+        let is_limited = is_on && limits_sending;
+        sockopt::set_tcp_user_timeout(tcp, if is_limited { PROBE_TIMEOUT_MILLIS } else { 0 })?;
+        Ok(sockopt::set_socket_keepalive(tcp, is_on)?)
+    }
+}
+
+impl ClientStream for TcpStream {
+    fn tcp(&self) -> Option<&TcpStream> {
+        Some(self)
+    }
+}
+
+impl<S: ClientStream> ClientStream for HandshakeStream<S> {
+    fn tcp(&self) -> Option<&TcpStream> {
+        self.get_ref().tcp()
+    }
+
+    fn is_forwarded(&self) -> bool {
+        self.get_ref().is_forwarded()
+    }
+}
+
+impl<S: ClientStream> ClientStream for Box<TlsStream<S>> {
+    fn tcp(&self) -> Option<&TcpStream> {
+        self.get_ref().0.tcp()
+    }
+
+    fn is_forwarded(&self) -> bool {
+        self.get_ref().0.is_forwarded()
+    }
+}
+
+impl ClientStream for DuplexStream {
+    fn tcp(&self) -> Option<&TcpStream> {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use tokio::io::AsyncWriteExt;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn closed_client_is_noticed_before_its_data_is_read() {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
+        let listener = listener.expect("a free port");
+        let address = listener.local_addr().expect("bound");
+        let mut client = TcpStream::connect(address).await.expect("connected");
+        let (stream, _) = listener.accept().await.expect("accepted");
+        client.write_all(b"unread").await.expect("sent");
+        stream.readable().await.expect("the data has arrived");
+        assert!(!stream.is_closed_by_client());
+        drop(client);
+        let closed = stream.ready(Interest::PRIORITY).await;
+        assert!(closed.expect("the socket works").is_read_closed());
+        assert!(stream.is_closed_by_client());
+    }
+}

@@ -1,0 +1,407 @@
+//! Limits connections before login: their number, the bytes that each may send, and the time that each may take.
+//!
+//! Together they hold at most [`HANDSHAKES`] times [`HANDSHAKE_BYTES`], which is below 64 MiB. A
+//! connection beyond the limit replaces the oldest one after that one has had [`HANDSHAKE_TURN`].
+//! Until then, new connections wait to be accepted.
+
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::io;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, MutexGuard};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::task::AtomicWaker;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::Notify;
+use tokio::time::{Instant, Sleep, sleep, timeout_at};
+use warren_core::ConnectionId;
+use warren_platform::sync::Mutex;
+
+use crate::limits::{
+    HANDSHAKE_BYTES, HANDSHAKE_BYTES_PER_SECOND, HANDSHAKE_GRACE, HANDSHAKE_TURN, HANDSHAKES,
+};
+use crate::network::client::ClientSocket;
+use crate::observability::metrics::Metrics;
+
+const _: () = assert!(
+    HANDSHAKES * HANDSHAKE_BYTES <= 64 << 20,
+    "memory of all connections before their login"
+);
+
+/// The connections of all ports that have not opened a virtual host.
+#[derive(Debug, Default)]
+pub(crate) struct Handshakes {
+    /// Ordered by age.
+    connections: Mutex<BTreeMap<ConnectionId, Arc<Handshake>>>,
+    /// Notified when a connection has logged in or closed.
+    ended: Notify,
+}
+
+/// The state of one handshake, shared by its [`Handshakes`] entry and its stream.
+#[derive(Debug)]
+pub(crate) struct Handshake {
+    began: Instant,
+    state: AtomicU8,
+    /// The connection's task. It may wait for the stream or for the result of the login.
+    task: AtomicWaker,
+}
+
+/// The client has not logged in.
+const UNDER_WAY: u8 = 0;
+/// The client has logged in, and its stream is like any other.
+const OVER: u8 = 1;
+/// Another connection has taken its slot.
+const SHED: u8 = 2;
+
+impl Handshakes {
+    /// Registers a connection. Waits until a slot is free or the oldest connection may be replaced.
+    pub(crate) async fn begin(
+        &self,
+        connection: ConnectionId,
+        metrics: &Metrics,
+    ) -> Arc<Handshake> {
+        loop {
+            match self.try_begin(connection, metrics) {
+                Ok(handshake) => return handshake,
+                // The next try finds out whether a slot is free or the turn has ended.
+                Err(turn_ends) => {
+                    let _ = timeout_at(turn_ends, self.ended.notified()).await;
+                }
+            }
+        }
+    }
+
+    /// Registers a connection, or returns the time at which the oldest one may be replaced.
+    fn try_begin(
+        &self,
+        connection: ConnectionId,
+        metrics: &Metrics,
+    ) -> Result<Arc<Handshake>, Instant> {
+        let handshake = Arc::new(Handshake::new());
+        let mut connections = self.connections();
+        if connections.len() >= HANDSHAKES
+            && let Some(oldest) = connections.first_entry()
+        {
+            let turn_ends = oldest.get().began + HANDSHAKE_TURN;
+            if turn_ends > handshake.began {
+                return Err(turn_ends);
+            }
+            metrics.accepting.shed.inc();
+            oldest.remove().set_state(SHED);
+        }
+        connections.insert(connection, Arc::clone(&handshake));
+        Ok(handshake)
+    }
+
+    /// Frees the slot of a connection that has logged in or closed.
+    pub(crate) fn end(&self, connection: ConnectionId, handshake: &Handshake) {
+        if self.connections().remove(&connection).is_some() {
+            self.ended.notify_one();
+        }
+        handshake.set_state(OVER);
+    }
+
+    fn connections(&self) -> MutexGuard<'_, BTreeMap<ConnectionId, Arc<Handshake>>> {
+        self.connections.lock()
+    }
+}
+
+impl Handshake {
+    fn new() -> Self {
+        Self {
+            began: Instant::now(),
+            state: AtomicU8::new(UNDER_WAY),
+            task: AtomicWaker::new(),
+        }
+    }
+
+    fn set_state(&self, state: u8) {
+        self.state.store(state, Ordering::Release);
+        self.task.wake();
+    }
+
+    /// Ready when another connection has taken the slot. A connection that waits for its login does
+    /// not read its stream, so it polls this method.
+    pub(crate) fn poll_shed(&self, context: &Context<'_>) -> Poll<()> {
+        self.task.register(context.waker());
+        if self.state.load(Ordering::Acquire) == SHED {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
+    }
+}
+
+/// A client's socket. Until its client has logged in, it limits the bytes received and the time spent waiting.
+#[derive(Debug)]
+pub(crate) struct HandshakeStream<S = ClientSocket> {
+    stream: S,
+    /// `None` after the login.
+    limits: Option<Box<HandshakeLimits>>,
+}
+
+/// The part of its limits that a client has used.
+#[derive(Debug)]
+struct HandshakeLimits {
+    handshake: Arc<Handshake>,
+    received: usize,
+    /// The total time that the node has waited for the client, without the current wait.
+    waited: Duration,
+    waits_since: Option<Instant>,
+    timer: Pin<Box<Sleep>>,
+}
+
+impl<S> HandshakeStream<S> {
+    pub(crate) fn new(stream: S, handshake: Arc<Handshake>) -> Self {
+        let timer = Box::pin(sleep(HANDSHAKE_GRACE));
+        let limits = HandshakeLimits {
+            handshake,
+            received: 0,
+            waited: Duration::ZERO,
+            waits_since: None,
+            timer,
+        };
+        Self {
+            stream,
+            limits: Some(Box::new(limits)),
+        }
+    }
+
+    pub(super) fn get_ref(&self) -> &S {
+        &self.stream
+    }
+}
+
+impl HandshakeLimits {
+    /// Reads at most the client's remaining bytes. Fails if the client has sent too much or too
+    /// slowly.
+    fn poll_read(
+        &mut self,
+        stream: &mut (impl AsyncRead + Unpin),
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let room = buffer.remaining().min(HANDSHAKE_BYTES - self.received);
+        if room == 0 && buffer.remaining() > 0 {
+            let text = format!("the client has sent {HANDSHAKE_BYTES} bytes without logging in");
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::QuotaExceeded, text)));
+        }
+        let mut part = ReadBuf::new(buffer.initialize_unfilled_to(room));
+        let result = Pin::new(stream).poll_read(context, &mut part);
+        let len = part.filled().len();
+        buffer.advance(len);
+        self.received += len;
+        if result.is_pending() && self.poll_waiting_time(context).is_ready() {
+            let text = "timeout: the client sends too slowly and has not logged in";
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, text)));
+        }
+        if result.is_ready() {
+            self.waited += self
+                .waits_since
+                .take()
+                .map(|since| since.elapsed())
+                .unwrap_or_default();
+        }
+        result
+    }
+
+    /// Ready when the client has used up its waiting time, which grows with each received byte.
+    fn poll_waiting_time(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let received = u32::try_from(self.received).unwrap_or(u32::MAX);
+        let allowed =
+            HANDSHAKE_GRACE + Duration::from_secs(1) * received / HANDSHAKE_BYTES_PER_SECOND;
+        let since = *self.waits_since.get_or_insert_with(Instant::now);
+        let end = since + allowed.saturating_sub(self.waited);
+        if self.timer.deadline() != end {
+            self.timer.as_mut().reset(end);
+        }
+        self.timer.as_mut().poll(context)
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for HandshakeStream<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let Self { stream, limits } = &mut *self;
+        let Some(watch) = limits else {
+            return Pin::new(stream).poll_read(context, buffer);
+        };
+        watch.handshake.task.register(context.waker());
+        match watch.handshake.state.load(Ordering::Acquire) {
+            UNDER_WAY => watch.poll_read(stream, context, buffer),
+            SHED => Poll::Ready(Err(io::Error::new(
+                io::ErrorKind::ConnectionAborted,
+                "too many connections before login; a new connection needs the slot",
+            ))),
+            _ => {
+                *limits = None;
+                Pin::new(stream).poll_read(context, buffer)
+            }
+        }
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for HandshakeStream<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(context, bytes)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+    use std::pin::pin;
+
+    use futures::FutureExt;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::time::timeout;
+
+    use super::*;
+
+    fn is_shed(handshake: &Handshake) -> bool {
+        poll_fn(|context| handshake.poll_shed(context))
+            .now_or_never()
+            .is_some()
+    }
+
+    /// Returns a full set of handshakes with the ids from 0.
+    async fn full() -> (Handshakes, Metrics, Vec<Arc<Handshake>>) {
+        let (handshakes, metrics) = (Handshakes::default(), Metrics::new().expect("metrics"));
+        let mut all = Vec::new();
+        for id in 0..HANDSHAKES as u64 {
+            all.push(handshakes.begin(ConnectionId(id), &metrics).await);
+        }
+        (handshakes, metrics, all)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn oldest_connection_before_login_is_replaced_without_reading_its_stream() {
+        let (handshakes, metrics, all) = full().await;
+        assert!(
+            !all.iter().any(|handshake| is_shed(handshake)),
+            "all of them have a slot"
+        );
+        handshakes.end(ConnectionId(0), &all[0]);
+        let first = handshakes.begin(ConnectionId(1_000_000), &metrics).await;
+        let second = handshakes.begin(ConnectionId(1_000_001), &metrics).await;
+        assert!(!is_shed(&all[0]), "it has logged in");
+        assert!(is_shed(&all[1]), "it is the oldest");
+        assert!(
+            ![&first, &second]
+                .into_iter()
+                .chain(&all[2..])
+                .any(|handshake| is_shed(handshake))
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn connection_is_not_replaced_before_its_turn_ends() {
+        let (handshakes, metrics, all) = full().await;
+        let begin = Instant::now();
+        handshakes.begin(ConnectionId(1_000_000), &metrics).await;
+        assert_eq!(
+            begin.elapsed(),
+            HANDSHAKE_TURN,
+            "no connection is replaced before"
+        );
+        assert!(is_shed(&all[0]), "it is the oldest");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waiting_connection_gets_the_slot_of_the_first_login() {
+        let (handshakes, metrics, all) = full().await;
+        let begin = Instant::now();
+        let mut next = pin!(handshakes.begin(ConnectionId(1_000_000), &metrics));
+        assert!(
+            next.as_mut().now_or_never().is_none(),
+            "all slots are taken"
+        );
+        handshakes.end(ConnectionId(7), &all[7]);
+        next.await;
+        assert_eq!(
+            begin.elapsed(),
+            Duration::ZERO,
+            "it does not wait any longer"
+        );
+        assert!(
+            !all.iter().any(|handshake| is_shed(handshake)),
+            "no connection is replaced"
+        );
+    }
+
+    /// Time after which the node drops a client that sends `piece` bytes before each pause of a
+    /// second, `pieces` times.
+    async fn time_until_dropped(piece: usize, pieces: u32) -> Duration {
+        let (mut client, server) = tokio::io::duplex(HANDSHAKE_BYTES);
+        let mut server = HandshakeStream::new(server, Arc::new(Handshake::new()));
+        let begin = Instant::now();
+        let sending = async {
+            for _ in 0..pieces {
+                client.write_all(&vec![0; piece]).await.expect("room");
+                sleep(Duration::from_secs(1)).await;
+            }
+        };
+        let mut received = Vec::new();
+        let reading = timeout(Duration::from_secs(60), server.read_to_end(&mut received));
+        let (_, dropped) = tokio::join!(sending, reading);
+        let error = dropped.expect("dropped").expect_err("no login");
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        begin.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn client_that_sends_too_much_before_its_login_is_dropped() {
+        let (mut client, server) = tokio::io::duplex(HANDSHAKE_BYTES + 1);
+        let mut server = HandshakeStream::new(server, Arc::new(Handshake::new()));
+        let sent = vec![0; HANDSHAKE_BYTES + 1];
+        client.write_all(&sent).await.expect("room");
+        let mut received = vec![0; HANDSHAKE_BYTES];
+        server.read_exact(&mut received).await.expect("allowed");
+        let error = server.read_u8().await.expect_err("one byte too many");
+        assert_eq!(error.kind(), io::ErrorKind::QuotaExceeded);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn all_pauses_of_a_client_count_towards_its_login_timeout() {
+        assert_eq!(time_until_dropped(0, 0).await, HANDSHAKE_GRACE);
+        let bytes = Duration::from_secs(96) / HANDSHAKE_BYTES_PER_SECOND;
+        assert_eq!(time_until_dropped(32, 3).await, HANDSHAKE_GRACE + bytes);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn faster_sender_has_more_time_for_its_login() {
+        let second = HANDSHAKE_BYTES_PER_SECOND as usize;
+        let expected = HANDSHAKE_GRACE + Duration::from_secs(3);
+        assert_eq!(time_until_dropped(second, 3).await, expected);
+    }
+}

@@ -1,0 +1,15 @@
+//! Sockets before a protocol serves them: accepted clients, their handshakes, TLS, and the HTTP server.
+
+pub(crate) mod acceptor;
+pub(crate) mod client;
+pub mod client_id;
+pub(crate) mod client_stream;
+mod client_tcp;
+pub(crate) mod handshakes;
+pub mod http;
+pub(crate) mod node_handshakes;
+pub(crate) mod node_stream;
+pub mod port;
+mod proxy_protocol;
+pub(crate) mod relay;
+pub mod tls;

@@ -1,0 +1,137 @@
+//! Limits the connections whose node is not known yet.
+//!
+//! Every program that reaches the port between nodes can open them. The node knows the other end after the TLS handshake and the
+//! first frame.
+
+use std::collections::{BTreeMap, HashMap};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use tokio::sync::{Notify, oneshot};
+use warren_platform::sync::Mutex;
+
+use crate::limits::NODE_HANDSHAKES;
+use crate::throttling::source_network;
+
+/// The connections of each source that wait. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct NodeHandshakes(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    sources: Mutex<Sources>,
+    /// Notified when a connection frees its place.
+    freed: Notify,
+}
+
+#[derive(Default)]
+struct Sources {
+    /// The connections by age. Dropping a sender ends its connection.
+    connections: HashMap<IpAddr, BTreeMap<u64, oneshot::Sender<()>>>,
+    /// Number of taken places.
+    count: usize,
+    last: u64,
+}
+
+/// A connection that waits. Dropping it frees its place.
+pub(crate) struct NodeHandshake {
+    all: NodeHandshakes,
+    source: IpAddr,
+    number: u64,
+    ended: oneshot::Receiver<()>,
+}
+
+impl NodeHandshakes {
+    /// Waits for a free place. If there is none, the source with the most connections loses its oldest one, so that an unauthenticated client
+    /// cannot keep other nodes away.
+    pub(crate) async fn wait_for_place(&self) {
+        while self.0.sources.lock().must_wait() {
+            self.0.freed.notified().await;
+        }
+    }
+
+    /// Adds a connection.
+    pub(crate) fn add(&self, peer: IpAddr) -> NodeHandshake {
+        let source = source_network(peer);
+        let (sender, ended) = oneshot::channel();
+        let mut sources = self.0.sources.lock();
+        sources.last += 1;
+        sources.count += 1;
+        let number = sources.last;
+        let connections = sources.connections.entry(source).or_default();
+        connections.insert(number, sender);
+        NodeHandshake {
+            all: self.clone(),
+            source,
+            number,
+            ended,
+        }
+    }
+}
+
+impl Sources {
+    /// Returns whether all places are taken, and ends a connection if so.
+    fn must_wait(&mut self) -> bool {
+        let must_wait = self.count >= NODE_HANDSHAKES;
+        if must_wait {
+            let most = self.connections.iter().max_by_key(|(_, all)| all.len());
+            let oldest = most.and_then(|(source, all)| Some((*source, *all.first_key_value()?.0)));
+            if let Some((source, number)) = oldest {
+                self.remove(source, number);
+            }
+        }
+        must_wait
+    }
+
+    fn remove(&mut self, source: IpAddr, number: u64) {
+        if let Some(connections) = self.connections.get_mut(&source) {
+            connections.remove(&number);
+            if connections.is_empty() {
+                self.connections.remove(&source);
+            }
+        }
+    }
+}
+
+impl NodeHandshake {
+    /// Returns when another connection needs the place of this one.
+    pub(crate) async fn ended(&mut self) {
+        let _ = (&mut self.ended).await;
+    }
+}
+
+impl Drop for NodeHandshake {
+    fn drop(&mut self) {
+        let mut sources = self.all.0.sources.lock();
+        sources.remove(self.source, self.number);
+        sources.count -= 1;
+        self.all.0.freed.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn source_with_the_most_connections_loses_its_oldest() {
+        let all = NodeHandshakes::default();
+        let (node, stranger) = ([192, 0, 2, 1].into(), [192, 0, 2, 2].into());
+        let mut of_node = all.add(node);
+        let mut others: Vec<_> = (1..NODE_HANDSHAKES).map(|_| all.add(stranger)).collect();
+        let mut next = pin!(all.wait_for_place());
+        assert!(next.as_mut().now_or_never().is_none(), "no place is free");
+        assert!(others[0].ended().now_or_never().is_some(), "the oldest");
+        assert!(others[1].ended().now_or_never().is_none());
+        assert!(of_node.ended().now_or_never().is_none(), "another source");
+        others.remove(0);
+        next.await;
+        drop((of_node, others));
+        let sources = all.0.sources.lock();
+        assert!(sources.count == 0 && sources.connections.is_empty());
+    }
+}

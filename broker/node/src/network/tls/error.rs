@@ -1,0 +1,171 @@
+//! Errors in TLS files.
+
+use std::path::PathBuf;
+
+use super::version_1::RENEWAL;
+use crate::limits::TLS_FILE_BYTES;
+
+/// The reason why the TLS files cannot be used. `setting`: the configuration key that names the
+/// file.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TlsError {
+    /// A file cannot be read.
+    #[error(
+        "cannot read {path}, which is {setting}: {reason}; configure a file that exists and that this process may read"
+    )]
+    Read {
+        /// The file.
+        path: PathBuf,
+        /// The configuration key.
+        setting: &'static str,
+        /// The cause.
+        reason: String,
+    },
+    /// A file is not valid PEM.
+    #[error(
+        "{path}, which is {setting}, is not a PEM file: {reason}; it needs lines -----BEGIN …----- and -----END …----- with base64 between them"
+    )]
+    Pem {
+        /// The file.
+        path: PathBuf,
+        /// The configuration key.
+        setting: &'static str,
+        /// The cause.
+        reason: &'static str,
+    },
+    /// A file lacks a required item.
+    #[error(
+        "{path}, which is {setting}, has no {what}: the file needs a section that begins with -----BEGIN {label}-----"
+    )]
+    Missing {
+        /// The file.
+        path: PathBuf,
+        /// The configuration key.
+        setting: &'static str,
+        /// The missing item.
+        what: &'static str,
+        /// The PEM label of the missing item.
+        label: &'static str,
+    },
+    /// A certificate cannot be read.
+    #[error("{path}, which is {setting}, is invalid: {reason}; issue a new one")]
+    Certificate {
+        /// The file.
+        path: PathBuf,
+        /// The configuration key.
+        setting: &'static str,
+        /// The cause.
+        reason: String,
+    },
+    /// The key cannot be read.
+    #[error(
+        "{path}, which is tls.key, has an invalid private key: {reason}; use an RSA, ECDSA \
+         or Ed25519 key without a password"
+    )]
+    Key {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        reason: String,
+    },
+    /// Certificate and key do not match.
+    #[error(
+        "the private key in {key}, which is tls.key, does not match the first certificate in {certificate}, which is \
+         tls.certificate; configure a matching pair"
+    )]
+    Mismatch {
+        /// The certificate's file.
+        certificate: PathBuf,
+        /// The key's file.
+        key: PathBuf,
+    },
+    /// A file exceeds the size limit.
+    #[error(
+        "{path}, which is {setting}, is longer than the limit of {TLS_FILE_BYTES} bytes; check that the setting names the right file"
+    )]
+    TooLong {
+        /// The file.
+        path: PathBuf,
+        /// The configuration key.
+        setting: &'static str,
+    },
+    /// The server certificate has expired or is not yet valid.
+    #[error(
+        "the first certificate in {path}, which is tls.certificate, has expired or is not yet valid; it is valid {period}; issue a new one"
+    )]
+    OutOfTime {
+        /// The file.
+        path: PathBuf,
+        /// The period of validity.
+        period: String,
+    },
+    /// The server certificate has X.509 version 1, which the settings do not allow.
+    #[error(
+        "the first certificate in {path}, which is tls.certificate, has X.509 version 1; {RENEWAL}"
+    )]
+    Version1 {
+        /// The file.
+        path: PathBuf,
+    },
+    /// No other certificate in the file has signed the first one.
+    #[error(
+        "the first certificate in {path}, which is tls.certificate, is not signed by the certificates behind it: {reason}; add the \
+         intermediate certificates between it and its CA, or none"
+    )]
+    Chain {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        reason: String,
+    },
+    /// A certificate in `tls.ca` is not a CA certificate.
+    #[error(
+        "{path}, which is tls.ca, has the certificate of {subject}, which is not a CA: it may not sign certificates, \
+         and is not self-signed; configure the file with the CAs that sign client certificates"
+    )]
+    NoAuthority {
+        /// The file.
+        path: PathBuf,
+        /// The subject of the certificate.
+        subject: String,
+    },
+    /// No CA certificate is valid now.
+    #[error("no CA certificate in {path}, which is tls.ca, is valid now; issue new ones")]
+    OldAuthorities {
+        /// The file.
+        path: PathBuf,
+    },
+    /// A certificate revocation list has expired.
+    #[error(
+        "a certificate revocation list in {path}, which is tls.crl, has expired at {next_update}; install the current list"
+    )]
+    OldList {
+        /// The file.
+        path: PathBuf,
+        /// The time at which the list expired.
+        next_update: String,
+    },
+    /// TLS cannot be configured for another reason.
+    #[error("cannot configure TLS: {0}")]
+    Other(String),
+}
+
+impl TlsError {
+    /// Returns the configuration key that names the file.
+    pub fn setting(&self) -> &'static str {
+        match self {
+            Self::Read { setting, .. }
+            | Self::Pem { setting, .. }
+            | Self::Missing { setting, .. }
+            | Self::Certificate { setting, .. }
+            | Self::TooLong { setting, .. } => setting,
+            Self::Key { .. } | Self::Mismatch { .. } => "tls.key",
+            Self::OutOfTime { .. } | Self::Version1 { .. } | Self::Chain { .. } => {
+                "tls.certificate"
+            }
+            Self::NoAuthority { .. } | Self::OldAuthorities { .. } => "tls.ca",
+            Self::OldList { .. } => "tls.crl",
+            Self::Other(_) => "tls",
+        }
+    }
+}

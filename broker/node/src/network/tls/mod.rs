@@ -1,0 +1,18 @@
+//! TLS for AMQP and HTTP: server certificates, client certificates and users' names in them.
+//!
+//! The server supports TLS 1.2 and 1.3 with ephemeral keys and authenticated ciphers. It has no
+//! compression, no renegotiation, and no way to disable a check. `reload` applies changed files
+//! while the node runs.
+
+mod certificate_names;
+mod error;
+mod material;
+mod reload;
+#[cfg(test)]
+mod tests;
+mod validity;
+mod version_1;
+
+pub(crate) use certificate_names::CertificateNames;
+pub use material::check_files;
+pub(crate) use reload::{ReloadableTls, TlsReloader};

@@ -1,0 +1,290 @@
+//! Reloads certificates, keys and revocation lists while the node runs.
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use arc_swap::ArcSwap;
+use rustls::{CertificateError, InvalidMessage, ServerConfig};
+use tokio::time::{Instant, MissedTickBehavior, interval, interval_at};
+use tokio_rustls::TlsAcceptor;
+use tracing::{error, info, warn};
+use warren_config::{CertificateLogin, TlsConfig};
+use warren_platform::wall_clock::rfc3339;
+
+use super::error::TlsError;
+use super::material::{Material, ServerConfigs};
+use super::version_1::RENEWAL;
+use crate::limits::{LOG_SAMPLE_INTERVAL, LOGGED_FAILURES, TLS_POLL_INTERVAL};
+use crate::observability::metrics::Metrics;
+use crate::throttling::log_sampling::LogSampler;
+use crate::throttling::source_network;
+
+/// The server configuration of one kind of port. New connections use the current one, and existing
+/// connections keep theirs.
+#[derive(Debug)]
+pub(crate) struct ReloadableTls {
+    current: ArcSwap<ServerConfig>,
+    login_from: Option<CertificateLogin>,
+    /// Samples log lines about failed handshakes, by source address.
+    failed: Arc<LogSampler<IpAddr>>,
+}
+
+impl ReloadableTls {
+    fn new(
+        config: &Arc<ServerConfig>,
+        login_from: Option<CertificateLogin>,
+        failed: &Arc<LogSampler<IpAddr>>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            current: ArcSwap::new(Arc::clone(config)),
+            login_from,
+            failed: Arc::clone(failed),
+        })
+    }
+
+    /// Returns an acceptor with the current configuration.
+    pub(crate) fn acceptor(&self) -> TlsAcceptor {
+        TlsAcceptor::from(self.current.load_full())
+    }
+
+    /// Returns the part of a client certificate that is the user name. `None`: certificates cannot
+    /// log in.
+    pub(crate) fn login_from(&self) -> Option<CertificateLogin> {
+        self.login_from
+    }
+
+    /// Logs a failed TLS handshake, sampled by source address. `error`: `None` for a timeout.
+    pub(crate) fn log_failure(&self, peer: IpAddr, error: Option<&io::Error>) {
+        if !self
+            .failed
+            .should_log(source_network(peer), LOGGED_FAILURES)
+        {
+            return;
+        }
+        match error {
+            Some(error) if is_plain_text(error) => info!(
+                "the client does not speak TLS, which this port requires; check the client's port, and that its URL begins \
+                 with amqps: or https:"
+            ),
+            Some(error) if has_old_certificate(error) => {
+                info!("the client's certificate has X.509 version 1; {RENEWAL}");
+            }
+            Some(error) => info!(%error, "the TLS handshake failed"),
+            None => info!("the client did not finish its TLS handshake in time"),
+        }
+    }
+
+    /// Logs the number of failed handshakes without a log line of their own.
+    pub(crate) fn log_suppressed(&self) {
+        for suppressed in self.failed.take_suppressed() {
+            let source = suppressed.cause.map(tracing::field::display);
+            info!(
+                source,
+                count = suppressed.count,
+                "more TLS handshakes failed"
+            );
+        }
+    }
+}
+
+/// Returns whether a handshake failed because the client does not speak TLS.
+fn is_plain_text(error: &io::Error) -> bool {
+    let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
+    matches!(
+        inner,
+        Some(rustls::Error::InvalidMessage(
+            InvalidMessage::InvalidContentType
+        ))
+    )
+}
+
+/// Returns whether a handshake failed because the client's certificate is older than X.509 version 3.
+fn has_old_certificate(error: &io::Error) -> bool {
+    let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
+    let Some(rustls::Error::InvalidCertificate(CertificateError::Other(other))) = inner else {
+        return false;
+    };
+    matches!(
+        other.0.downcast_ref(),
+        Some(webpki::Error::UnsupportedCertVersion)
+    )
+}
+
+/// Reloads the TLS files when their contents change.
+///
+/// It reads them every [`TLS_POLL_INTERVAL`] and compares digests, because Kubernetes replaces a
+/// mounted Secret through a link that changes no modification time. If a file is invalid, the
+/// reloader keeps the old files and tries again after the next interval.
+pub(crate) struct TlsReloader {
+    config: Arc<TlsConfig>,
+    amqps: Arc<ReloadableTls>,
+    https: Arc<ReloadableTls>,
+    digest: [u8; 32],
+    rejected: Option<RejectedFiles>,
+    metrics: Metrics,
+}
+
+/// The files that were rejected last. The reloader logs each rejection once.
+#[derive(Debug, PartialEq, Eq)]
+struct RejectedFiles {
+    /// `None`: the files could not be read.
+    digest: Option<[u8; 32]>,
+    error: TlsError,
+}
+
+impl TlsReloader {
+    /// Loads the files at startup. Expired certificates only cause a warning, because there are no
+    /// better ones yet and clients without TLS can still connect.
+    ///
+    /// # Errors
+    /// A file cannot be read or has invalid contents.
+    pub(crate) fn load(config: TlsConfig, metrics: Metrics) -> Result<Self, TlsError> {
+        let material = Material::read(&config)?;
+        let (server_configs, rejected) = match material
+            .server_configs(&config, Some(SystemTime::now()))
+        {
+            Ok(server_configs) => (server_configs, None),
+            Err(error) => {
+                let server_configs = material.server_configs(&config, None)?;
+                warn!(%error, "the TLS files are not valid now; clients that verify the certificate will refuse to connect");
+                (
+                    server_configs,
+                    Some(RejectedFiles {
+                        digest: Some(material.digest()),
+                        error,
+                    }),
+                )
+            }
+        };
+        let failed = Arc::new(LogSampler::new());
+        let files = Self {
+            amqps: ReloadableTls::new(&server_configs.amqps, config.login_from, &failed),
+            // HTTP clients cannot log in with a certificate.
+            https: ReloadableTls::new(&server_configs.https, None, &failed),
+            config: Arc::new(config),
+            digest: material.digest(),
+            rejected,
+            metrics,
+        };
+        files.report(&server_configs);
+        Ok(files)
+    }
+
+    /// Returns the TLS configuration of AMQP ports.
+    pub(crate) fn amqps(&self) -> Arc<ReloadableTls> {
+        Arc::clone(&self.amqps)
+    }
+
+    /// Returns the TLS configuration of HTTP ports.
+    pub(crate) fn https(&self) -> Arc<ReloadableTls> {
+        Arc::clone(&self.https)
+    }
+
+    /// Reloads changed files and logs the counts of failed handshakes. Never returns.
+    pub(crate) async fn watch(mut self) {
+        let mut polls = interval(TLS_POLL_INTERVAL);
+        // `interval` ticks at once, but there are no counts to log yet.
+        let mut summaries = interval_at(Instant::now() + LOG_SAMPLE_INTERVAL, LOG_SAMPLE_INTERVAL);
+        polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                _ = polls.tick() => self.reload().await,
+                _ = summaries.tick() => self.amqps.log_suppressed(),
+            }
+        }
+    }
+
+    async fn reload(&mut self) {
+        let config = Arc::clone(&self.config);
+        let digest = self.digest;
+        // Disks and network volumes may block.
+        match warren_platform::blocking::run(move || read_files(&config, &digest)).await {
+            Ok(ReloadOutcome::Same) => self.accept_unchanged(),
+            Ok(ReloadOutcome::New(digest, server_configs)) => self.apply(digest, &server_configs),
+            Ok(ReloadOutcome::RejectedFiles(rejected)) => self.reject(rejected),
+            Err(error) => error!(%error, "cannot check the TLS files for changes"),
+        }
+    }
+
+    /// Clears an earlier rejection: the files are again those in use.
+    fn accept_unchanged(&mut self) {
+        if self
+            .rejected
+            .as_ref()
+            .is_some_and(|rejected| rejected.digest != Some(self.digest))
+        {
+            self.rejected = None;
+            self.metrics.tls.material_refused.set(0);
+            info!("the rejected TLS files have been replaced by the ones in use");
+        }
+    }
+
+    fn apply(&mut self, digest: [u8; 32], server_configs: &ServerConfigs) {
+        self.amqps.current.store(server_configs.amqps.clone());
+        self.https.current.store(server_configs.https.clone());
+        self.digest = digest;
+        self.rejected = None;
+        self.metrics.tls.reloads_taken.inc();
+        self.report(server_configs);
+        info!(
+            not_after = rfc3339(
+                u64::try_from(server_configs.not_after)
+                    .unwrap_or_default()
+                    .saturating_mul(1_000)
+            ),
+            "reloaded the TLS files; new connections use them"
+        );
+    }
+
+    fn reject(&mut self, rejected: RejectedFiles) {
+        if self.rejected.as_ref() == Some(&rejected) {
+            return;
+        }
+        let error = &rejected.error;
+        error!(%error, "the changed TLS files are invalid; the node keeps using the old ones");
+        self.metrics.tls.reloads_refused.inc();
+        self.metrics.tls.material_refused.set(1);
+        self.rejected = Some(rejected);
+    }
+
+    fn report(&self, server_configs: &ServerConfigs) {
+        let metrics = &self.metrics.tls;
+        metrics.material_refused.set(self.rejected.is_some().into());
+        metrics.certificate_not_after.set(server_configs.not_after);
+        metrics
+            .crl_next_update
+            .set(server_configs.next_update.unwrap_or_default());
+    }
+}
+
+/// The result of checking the files for changes.
+enum ReloadOutcome {
+    Same,
+    New([u8; 32], ServerConfigs),
+    RejectedFiles(RejectedFiles),
+}
+
+fn read_files(config: &TlsConfig, current: &[u8; 32]) -> ReloadOutcome {
+    let material = match Material::read(config) {
+        Ok(material) => material,
+        Err(error) => {
+            return ReloadOutcome::RejectedFiles(RejectedFiles {
+                digest: None,
+                error,
+            });
+        }
+    };
+    let digest = material.digest();
+    if digest == *current {
+        return ReloadOutcome::Same;
+    }
+    match material.server_configs(config, Some(SystemTime::now())) {
+        Ok(server_configs) => ReloadOutcome::New(digest, server_configs),
+        Err(error) => ReloadOutcome::RejectedFiles(RejectedFiles {
+            digest: Some(digest),
+            error,
+        }),
+    }
+}

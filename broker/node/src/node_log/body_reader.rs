@@ -1,0 +1,420 @@
+//! Reads messages that are no longer in memory back from the log.
+
+use std::cmp::Ordering::{Equal, Greater, Less};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Poll;
+
+use bytes::Bytes;
+use tokio::sync::mpsc::WeakUnboundedSender;
+use tokio::task::block_in_place;
+use tracing::error;
+use warren_core::{BodyReader, Location, MemoryPurpose, Message, Place, QueueId};
+use warren_platform::logging;
+use warren_storage::{FileDisk, LogPoint, LogReader, ReadError, StampedRange};
+
+use crate::limits::{READ_AHEAD_BYTES, READ_AHEAD_GAP, READ_AHEADS, SHARED_READS_SHARE};
+use crate::mailbox::signal::ShardSignal;
+use crate::node_log::loader::Loader;
+use crate::node_log::log::position;
+use crate::node_log::repair::{LogRepair, StoredCommand};
+use crate::overload::large_messages::Reservations;
+
+/// Bytes that the kernel reads from the disk at least.
+const KERNEL_PAGE_BYTES: u32 = 4 << 10;
+
+/// The end of the synced part of the log, as last reported by the log thread. Bytes behind it may
+/// still change.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SyncedEnd(Arc<AtomicU64>);
+
+impl SyncedEnd {
+    pub(crate) fn set(&self, end: LogPoint) {
+        self.0.store(
+            u64::from(end.segment) << 32 | u64::from(end.offset),
+            Ordering::Release,
+        );
+    }
+
+    fn get(&self) -> LogPoint {
+        let end = self.0.load(Ordering::Acquire);
+        LogPoint {
+            segment: (end >> 32) as u32,
+            offset: end as u32,
+        }
+    }
+}
+
+/// Reads message bodies for one shard.
+///
+/// A backlog lies in the log mostly in the order of delivery. A read that continues an earlier one
+/// therefore reads ahead, and later reads return slices of it. The reader caches its last few
+/// reads, because a shard delivers several backlogs at a time.
+///
+/// The disk should not read such guesses. A cold queue names its next messages to the [`Loader`] instead, and
+/// its reads end with the page of their message.
+///
+/// A slice keeps its whole read in memory until the message has been sent. Clients that do not read
+/// would each keep another one, so all shards together have a limit of shared reads.
+pub(crate) struct LogBodyReader {
+    reader: LogReader<FileDisk>,
+    repair: LogRepair,
+    synced: SyncedEnd,
+    /// The most recently used read first, at most [`READ_AHEADS`].
+    reads: Vec<CachedRead>,
+    shared_reads: SharedReads,
+    /// The records around the last message. A leader removes no records, so their stamp does not change.
+    stamped: Option<StampedRange>,
+    /// The last message that was damaged, if another node may still have it.
+    awaited: Option<Location>,
+    /// The loader with the signals of the shard. `None`: all reads wait for the disk.
+    loader: Option<(Loader, WeakUnboundedSender<ShardSignal>)>,
+    /// `None` during the recovery, which sends no messages.
+    reservations: Option<Reservations>,
+}
+
+/// The way in which a message is read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ReadMode {
+    /// From the page cache, with the following bytes if the read continues an earlier one.
+    Warm,
+    /// From the page cache, up to the end of the page.
+    Cold,
+    /// Like [`Self::Cold`], but from the disk if necessary.
+    Waiting,
+}
+
+/// Counts the reads whose bytes are in memory, because they are cached or messages share them. Clones
+/// have the same count.
+#[derive(Debug, Clone)]
+pub(crate) struct SharedReads(Arc<ReadLimit>);
+
+#[derive(Debug)]
+struct ReadLimit {
+    /// Has a reference for each read, and one more.
+    reads: Arc<()>,
+    limit: usize,
+}
+
+/// The bytes of a read, with its part in the count.
+struct CountedRead {
+    bytes: Bytes,
+    _counted: Arc<()>,
+}
+
+impl AsRef<[u8]> for CountedRead {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl SharedReads {
+    /// Creates a count with a limit for a node with `memory_limit` bytes.
+    pub(crate) fn new(memory_limit: u64) -> Self {
+        let limit = memory_limit / SHARED_READS_SHARE / u64::from(READ_AHEAD_BYTES);
+        Self(Arc::new(ReadLimit {
+            reads: Arc::default(),
+            limit: usize::try_from(limit).unwrap_or(usize::MAX),
+        }))
+    }
+
+    fn count(&self, bytes: Bytes) -> Bytes {
+        Bytes::from_owner(CountedRead {
+            bytes,
+            _counted: Arc::clone(&self.0.reads),
+        })
+    }
+
+    /// Returns whether too many reads are in memory.
+    fn is_full(&self) -> bool {
+        Arc::strong_count(&self.0.reads) > self.0.limit
+    }
+
+    /// Returns a message that is part of a read, as its own copy if too many reads are in memory.
+    fn message(&self, part: Bytes) -> Bytes {
+        if self.is_full() {
+            Bytes::copy_from_slice(&part)
+        } else {
+            part
+        }
+    }
+}
+
+/// The bytes of an earlier read.
+struct CachedRead {
+    at: Location,
+    bytes: Bytes,
+    /// False if messages get their own copies, because [`SharedReads`] does not count the read.
+    is_shared: bool,
+}
+
+impl CachedRead {
+    /// Returns the bytes at `at` if this read contains them.
+    fn slice(&self, at: Location) -> Option<Bytes> {
+        let start = at.offset.checked_sub(self.at.offset)? as usize;
+        let inside = at.segment == self.at.segment && start + at.len as usize <= self.bytes.len();
+        inside.then(|| self.bytes.slice(start..start + at.len as usize))
+    }
+
+    /// Returns whether `at` begins shortly behind this read.
+    fn is_continued_by(&self, at: Location) -> bool {
+        let behind = at
+            .offset
+            .checked_sub(self.at.offset)
+            .and_then(|gap| gap.checked_sub(self.at.len));
+        at.segment == self.at.segment && behind.is_some_and(|gap| gap < READ_AHEAD_GAP)
+    }
+}
+
+impl LogBodyReader {
+    pub(crate) fn new(repair: LogRepair, synced: SyncedEnd, shared_reads: SharedReads) -> Self {
+        Self {
+            reader: repair.reader().clone(),
+            repair,
+            synced,
+            reads: Vec::new(),
+            shared_reads,
+            stamped: None,
+            awaited: None,
+            loader: None,
+            reservations: None,
+        }
+    }
+
+    /// Lets consumers wait for the disk without blocking their shard. `signals`: those of the shard.
+    pub(crate) fn with_loader(
+        self,
+        loader: Loader,
+        signals: WeakUnboundedSender<ShardSignal>,
+    ) -> Self {
+        Self {
+            loader: Some((loader, signals)),
+            ..self
+        }
+    }
+
+    /// Makes large messages wait for their memory.
+    pub(crate) fn with_reservations(self, reservations: Reservations) -> Self {
+        Self {
+            reservations: Some(reservations),
+            ..self
+        }
+    }
+
+    /// Frees the cached reads. Otherwise only later reads displace them.
+    pub(crate) fn forget_reads(&mut self) {
+        self.reads.clear();
+    }
+
+    /// See [`Reservations::end_turn`].
+    pub(crate) fn end_turn(&mut self, in_flight: u64) {
+        if let Some(reservations) = &mut self.reservations {
+            reservations.end_turn(in_flight);
+        }
+    }
+
+    /// Returns the place of the message at `at`. `None`: the log has lost its record.
+    fn place(&mut self, at: Location) -> Option<Place> {
+        let part = position(at);
+        if !self.stamped.is_some_and(|range| range.contains(part)) {
+            self.stamped = self.reader.stamp(part);
+        }
+        Some(at.stamped(self.stamped?.stamp))
+    }
+
+    /// Returns the number of bytes to read at `at`: `wanted`, but at least the message, and nothing else behind the end of the
+    /// synced log.
+    fn read_len(&self, at: Location, wanted: u32) -> Result<u32, ReadError> {
+        if wanted <= at.len {
+            return Ok(at.len);
+        }
+        let synced = self.synced.get();
+        let end = match synced.segment.cmp(&at.segment) {
+            // The log thread has reported `at`, but not yet the end of the synced log.
+            Less => return Ok(at.len),
+            Equal => synced.offset,
+            Greater => self.reader.segment_len(at.segment)?,
+        };
+        Ok(at.len.max(wanted.min(end.saturating_sub(at.offset))))
+    }
+
+    /// Returns the bytes of a message from an earlier read.
+    fn cached(&mut self, at: Location) -> Option<Bytes> {
+        let mut reads = self.reads.iter().enumerate();
+        let (index, bytes) = reads.find_map(|(index, read)| Some((index, read.slice(at)?)))?;
+        self.reads[..=index].rotate_right(1);
+        if self.reads[0].is_shared {
+            Some(self.shared_reads.message(bytes))
+        } else {
+            Some(Bytes::copy_from_slice(&bytes))
+        }
+    }
+
+    /// Returns the bytes of a message. `None`: they are not in the page cache, and `mode` does not wait.
+    fn bytes(&mut self, at: Location, mode: ReadMode) -> Result<Option<Bytes>, ReadError> {
+        if let Some(bytes) = self.cached(at) {
+            return Ok(Some(bytes));
+        }
+        let continued = self.reads.iter().position(|read| read.is_continued_by(at));
+        let wanted = match mode {
+            // Messages that lie apart are read one by one, because a larger read would keep their neighbours in memory.
+            _ if continued.is_none() => at.len,
+            ReadMode::Warm => READ_AHEAD_BYTES,
+            ReadMode::Cold | ReadMode::Waiting => len_with_rest_of_page(at),
+        };
+        let len = self.read_len(at, wanted)?;
+        let range = Location { len, ..at };
+        let mut bytes = match self.reader.read_part_now(position(range))? {
+            Some(bytes) => bytes,
+            // The runtime moves other tasks off this thread while it waits.
+            None if mode == ReadMode::Waiting => {
+                block_in_place(|| self.reader.read_part(position(range)))?
+            }
+            // Only the guess may be missing, such as the unused end of a segment.
+            None if mode == ReadMode::Warm && len > at.len => {
+                return self.bytes(at, ReadMode::Cold);
+            }
+            None => return Ok(None),
+        };
+        let is_shared = mode == ReadMode::Warm;
+        let requested = if len == at.len {
+            bytes.clone()
+        } else if is_shared {
+            bytes = self.shared_reads.count(bytes);
+            self.shared_reads.message(bytes.slice(..at.len as usize))
+        } else {
+            Bytes::copy_from_slice(&bytes[..at.len as usize])
+        };
+        match continued {
+            Some(index) => _ = self.reads.remove(index),
+            None if self.shared_reads.is_full() => self.reads.clear(),
+            None => self.reads.truncate(READ_AHEADS - 1),
+        }
+        // A large message is not cached, because its neighbours may never be requested.
+        if len > READ_AHEAD_BYTES {
+            bytes = Bytes::new();
+        }
+        let read = CachedRead {
+            at: range,
+            bytes,
+            is_shared,
+        };
+        self.reads.insert(0, read);
+        Ok(Some(requested))
+    }
+
+    /// Returns the message at `at` after a read has failed. `None`: no node has supplied an intact copy.
+    fn repaired(&mut self, at: Location) -> Option<Message> {
+        self.reads.clear();
+        self.awaited = None;
+        match block_in_place(|| self.repair.publish_command(at)) {
+            // A message with an invalid name was damaged before it had a checksum.
+            Ok(StoredCommand::Intact(command)) => {
+                Message::from_log(&command.bytes, command.place).ok()
+            }
+            Ok(StoredCommand::Awaited) => {
+                self.awaited = Some(at);
+                None
+            }
+            Ok(StoredCommand::Lost) => None,
+            Err(error) => {
+                error!(
+                    error = format!("{error:#}"),
+                    ?at,
+                    "cannot read a queued message from the log; ending the process"
+                );
+                logging::abort();
+            }
+        }
+    }
+}
+
+impl BodyReader for LogBodyReader {
+    fn read(&mut self, at: Location) -> Option<Message> {
+        if let Some(place) = self.place(at)
+            && let Ok(Some(bytes)) = self.bytes(at, ReadMode::Waiting)
+            && let Ok(message) = Message::from_log(&bytes, place)
+        {
+            return Some(message);
+        }
+        self.repaired(at)
+    }
+
+    fn awaits_repair(&self, at: Location) -> bool {
+        self.awaited == Some(at)
+    }
+
+    fn read_now(&mut self, at: Location, is_cold: bool) -> Poll<Option<Message>> {
+        let mode = if is_cold {
+            ReadMode::Cold
+        } else {
+            ReadMode::Warm
+        };
+        let (Some(place), Ok(bytes)) = (self.place(at), self.bytes(at, mode)) else {
+            return Poll::Ready(self.repaired(at));
+        };
+        if let Some(bytes) = bytes {
+            let message = Message::from_log(&bytes, place).ok();
+            return Poll::Ready(message.or_else(|| self.repaired(at)));
+        }
+        let Some((loader, _)) = &self.loader else {
+            return Poll::Ready(self.read(at));
+        };
+        loader.count_miss();
+        Poll::Pending
+    }
+
+    fn read_start(&mut self, part: Location, may_wait: bool) -> Option<Bytes> {
+        // This bypasses `self.reads`, so that statistics do not displace the reads of consumers.
+        if may_wait {
+            return block_in_place(|| self.reader.read_part(position(part))).ok();
+        }
+        self.reader.read_part_now(position(part)).ok()?
+    }
+
+    fn reserve(&mut self, bytes: u32, purpose: MemoryPurpose) -> bool {
+        let reservations = self.reservations.as_mut();
+        reservations.is_none_or(|reservations| reservations.reserve(bytes, purpose))
+    }
+
+    fn load(&mut self, queue: QueueId, at: Location) {
+        if let Some((loader, signals)) = &self.loader {
+            loader.load(queue, at, signals.clone());
+        }
+    }
+
+    fn read_ahead(&mut self, messages: Vec<Location>) {
+        if let Some((loader, _)) = &self.loader {
+            loader.read_ahead(messages);
+        }
+    }
+}
+
+/// Returns the length of a read that gets further small messages without another request to the disk.
+fn len_with_rest_of_page(at: Location) -> u32 {
+    if at.len >= KERNEL_PAGE_BYTES {
+        return at.len;
+    }
+    (at.offset % KERNEL_PAGE_BYTES + at.len).next_multiple_of(KERNEL_PAGE_BYTES)
+        - at.offset % KERNEL_PAGE_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_of_all_shards_keep_only_a_few_reads_in_memory() {
+        let reads = SharedReads::new(128 << 20);
+        let shards = vec![reads.clone(); 32];
+        let messages: Vec<_> = (0..1_000)
+            .map(|number| &shards[number % shards.len()])
+            .map(|reads| reads.message(reads.count(Bytes::from(vec![7; 1_000])).slice(..10)))
+            .collect();
+        assert!(messages.iter().all(|message| **message == [7; 10]));
+        let kept = Arc::strong_count(&reads.0.reads) * READ_AHEAD_BYTES as usize;
+        assert!(kept <= 16 << 20, "{kept}");
+        drop((messages, shards));
+        assert_eq!(Arc::strong_count(&reads.0.reads), 1);
+    }
+}

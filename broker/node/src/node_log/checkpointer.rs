@@ -1,0 +1,369 @@
+//! Checkpoints, which keep the log short.
+//!
+//! For a checkpoint, every shard takes a snapshot of its state. After a restart, the node reads the
+//! snapshots and replays only the log behind them. Older segments are needed only for the bodies of
+//! queued messages. The checkpoint deletes segments without such bodies. The same snapshots select the
+//! messages for a [compaction](super::compaction_schedule), which runs beside later checkpoints.
+//!
+//! ```text
+//! due, or quiet ─▶ shard snapshots ─▶ plan ─▶ checkpoint file ─▶ delete segments ─▶ compact ─▶ (next: delete segments)
+//! ```
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use tokio::sync::mpsc::{self, UnboundedSender};
+use tokio::time::sleep;
+use tracing::{debug, error, warn};
+use warren_core::command::PendingLinks;
+use warren_core::queue::{Snapshot, live_bytes};
+use warren_platform::sync::Mutex;
+use warren_platform::{blocking, logging};
+use warren_replication::{Member, SharedMember};
+use warren_storage::{CheckpointPlan, FileDisk, LogEnd, LogError, LogReader, Retained, Retention};
+
+use crate::consensus::Consensus;
+use crate::mailbox::signal::{Contribution, ShardSignal, ShardState};
+use crate::node_log::backup_needs::BackupNeeds;
+use crate::node_log::compaction_schedule::{CompactionSchedule, LogUsage, Occasion, ReservedPlan};
+use crate::node_log::log::CheckpointTrigger;
+use crate::observability::metrics::Metrics;
+
+/// The task that makes checkpoints.
+pub(crate) struct Checkpointer {
+    pub(crate) due: CheckpointTrigger,
+    /// The minimum number of log bytes between two checkpoints.
+    pub(crate) min_bytes: u64,
+    pub(crate) consensus: Consensus,
+    pub(crate) retention: Retention<FileDisk>,
+    pub(crate) reader: LogReader<FileDisk>,
+    /// The channels to the shards, by shard number. The first one belongs to the metadata.
+    pub(crate) signals: Vec<UnboundedSender<ShardSignal>>,
+    pub(crate) pending_links: Arc<Mutex<PendingLinks>>,
+    pub(crate) backup: BackupNeeds,
+    /// Free space in bytes below which the disk alarm blocks publishers.
+    pub(crate) reserve_bytes: u64,
+    pub(crate) metrics: Metrics,
+}
+
+/// The state that a checkpoint stores.
+struct Content {
+    /// The time of the request for snapshots.
+    begun: Instant,
+    replay_from: LogEnd,
+    members: warren_storage::Snapshot,
+    contributions: Vec<Contribution>,
+    /// Bytes of messages whose links may follow the snapshots, by segment.
+    pending: BTreeMap<u32, u64>,
+}
+
+/// The result of a checkpoint.
+struct WrittenCheckpoint {
+    bytes: u64,
+    plan: Option<ReservedPlan>,
+}
+
+/// The state of the task between two rounds of snapshots.
+struct Progress {
+    schedule: CompactionSchedule,
+    /// Bytes that the last checkpoint has written.
+    checkpoint_bytes: u64,
+    /// The time that the log has to be quiet before the next round.
+    quiet_time: Duration,
+}
+
+impl Progress {
+    /// Returns the bytes of new records after which a checkpoint is at most a fifth of all written bytes.
+    fn worthwhile_bytes(&self) -> u64 {
+        4 * self.checkpoint_bytes
+    }
+}
+
+/// The minimum time for which a log is quiet before compaction uses it.
+const QUIET_TIME: Duration = Duration::from_secs(1);
+
+/// A log is quiet while it grows by fewer bytes a second.
+const QUIET_BYTES_PER_SECOND: u64 = 1 << 20;
+
+/// A quiet log gets a round of snapshots after this share of the bytes between two checkpoints.
+const QUIET_GROWTH_SHARE: u64 = 16;
+
+/// Share of the time that rounds without a checkpoint may take. They take long if the queues have millions of messages.
+const QUIET_TIME_SHARE: u32 = 20;
+
+impl Checkpointer {
+    /// Runs until the node stops.
+    pub(crate) async fn run(self, schedule: CompactionSchedule) {
+        let this = Arc::new(self);
+        let mut progress = Progress {
+            schedule,
+            checkpoint_bytes: 0,
+            quiet_time: QUIET_TIME,
+        };
+        loop {
+            // This future outlasts rounds in a quiet log, because it may contain the timer of a changed topology.
+            let mut due = pin!(this.due.wait(this.consensus.read(Member::has_others)));
+            let mut is_due = false;
+            while !is_due {
+                // Snapshots can wait for a full log, which waits for a due checkpoint.
+                let quiet = tokio::select! {
+                    biased;
+                    () = &mut due => None,
+                    Some(content) = this.collect_when_quiet(&mut progress) => Some(content),
+                };
+                is_due = quiet.is_none();
+                let next = match quiet {
+                    Some(content) => {
+                        Some(this.round(progress, content, Occasion::Quiet, true).await)
+                    }
+                    None => this.due_round(progress).await,
+                };
+                let Some(next) = next else {
+                    return;
+                };
+                progress = next;
+            }
+        }
+    }
+
+    /// Waits until the log is quiet, has no running compaction and may have scattered messages. Then collects snapshots.
+    async fn collect_when_quiet(&self, progress: &mut Progress) -> Option<Content> {
+        let min_growth = (self.min_bytes / QUIET_GROWTH_SHARE).max(progress.worthwhile_bytes());
+        let quiet_bytes = QUIET_BYTES_PER_SECOND * progress.quiet_time.as_secs();
+        loop {
+            let before = self.due.total();
+            sleep(progress.quiet_time).await;
+            let written = self.due.total();
+            let is_quiet = written - before < quiet_bytes;
+            if is_quiet && progress.schedule.may_have_work(written, min_growth) {
+                return self.collect().await;
+            }
+        }
+    }
+
+    /// Collects snapshots for a due checkpoint, and makes it. Returns `None` if the node stops.
+    async fn due_round(self: &Arc<Self>, mut progress: Progress) -> Option<Progress> {
+        let has_others = self.consensus.read(Member::has_others);
+        // On a full volume, the log and this checkpoint would otherwise wait for each other.
+        if has_others {
+            self.retention.use_spare_segment(true);
+        }
+        self.due.begin();
+        // This comes before the snapshots, which must not be older than the end of the last compaction.
+        let may_compact = progress.schedule.is_idle();
+        let content = self.collect().await?;
+        let progress = self
+            .round(progress, content, Occasion::Due, may_compact)
+            .await;
+        if has_others {
+            self.retention.use_spare_segment(false);
+        }
+        Some(progress)
+    }
+
+    /// Makes a checkpoint and starts a compaction, if the occasion calls for them.
+    async fn round(
+        self: &Arc<Self>,
+        mut progress: Progress,
+        content: Content,
+        occasion: Occasion,
+        may_compact: bool,
+    ) -> Progress {
+        let begun = content.begun;
+        let this = Arc::clone(self);
+        let written = blocking::run(move || {
+            let written = this.write(content, may_compact.then_some(&mut progress), occasion);
+            (progress, written)
+        })
+        .await;
+        let (mut progress, written) = written.unwrap_or_else(|panic| end_process(&panic.into()));
+        match written {
+            Ok(Some(written)) => self.finish(written, &mut progress, begun),
+            Ok(None) => progress.quiet_time = QUIET_TIME.max(QUIET_TIME_SHARE * begun.elapsed()),
+            Err(error) => handle_failure(&error),
+        }
+        progress
+    }
+
+    /// Reports a checkpoint, schedules the next one, and starts the compaction.
+    fn finish(&self, written: WrittenCheckpoint, progress: &mut Progress, begun: Instant) {
+        debug!(elapsed = ?begun.elapsed(), bytes = written.bytes, "checkpoint");
+        self.metrics.checkpoint_made();
+        progress.quiet_time = QUIET_TIME;
+        let oldest = self.retention.oldest();
+        self.consensus.step(|member| member.add_checkpoint(oldest));
+        // A node without others writes each checkpoint twice.
+        let has_others = self.consensus.read(Member::has_others);
+        let copies = if has_others { 1 } else { 2 };
+        progress.checkpoint_bytes = copies * written.bytes;
+        self.due
+            .set_enough(self.min_bytes.max(progress.worthwhile_bytes()));
+        if let Some(plan) = written.plan {
+            progress.schedule.start(plan);
+        }
+    }
+
+    /// Requests a snapshot from every shard. A shard handles the request after all earlier records,
+    /// so a restart can replay the log from the end that was committed at the time of the request.
+    async fn collect(&self) -> Option<Content> {
+        let begun = Instant::now();
+        let (sender, mut answers) = mpsc::unbounded_channel();
+        let (replay_from, members) = self
+            .consensus
+            .read(|member| (member.committed_end(), member.members_snapshot()));
+        let pending = self.pending_links.lock().live();
+        for signals in &self.signals {
+            signals.send(ShardSignal::Checkpoint(sender.clone())).ok()?;
+        }
+        drop(sender);
+        let mut contributions = Vec::with_capacity(self.signals.len());
+        while let Some(contribution) = answers.recv().await {
+            contributions.push(contribution);
+        }
+        (contributions.len() == self.signals.len()).then_some(Content {
+            begun,
+            replay_from,
+            members,
+            contributions,
+            pending,
+        })
+    }
+
+    /// Keeps the records that followers or the backup lack, up to a limit. A follower that lacks more copies the whole log,
+    /// and the backup continues with a new base.
+    fn keep_segments_of_followers(&self) {
+        if let Ok(space) = self.retention.space() {
+            let oldest = self.retention.oldest();
+            let (mut last, limit) = self
+                .consensus
+                .read(|member| (member.last_of_followers(oldest), member.kept_bytes(space)));
+            // The backup must not cause the disk alarm.
+            if space.available > 2 * self.reserve_bytes {
+                last.extend(self.backup.needed_after(oldest.index));
+            }
+            self.retention.keep_after(&last, limit);
+        }
+    }
+
+    /// Plans a compaction if `progress` is present, writes the checkpoint, and deletes obsolete segments. Returns `None` if a
+    /// quiet log needs no checkpoint. Waits for the disk.
+    fn write(
+        &self,
+        content: Content,
+        progress: Option<&mut Progress>,
+        occasion: Occasion,
+    ) -> anyhow::Result<Option<WrittenCheckpoint>> {
+        let queues = content.queues();
+        let mut live = live_bytes(queues.iter().copied());
+        for (segment, bytes) in &content.pending {
+            *live.entry(*segment).or_default() += bytes;
+        }
+        let plan = progress.and_then(|progress| {
+            let usage = self.usage(&live, content.replay_from, progress.checkpoint_bytes);
+            progress.schedule.plan(&queues, usage, occasion)
+        });
+        if occasion == Occasion::Quiet {
+            if plan.is_none() {
+                return Ok(None);
+            }
+            self.due.begin();
+        }
+        // Followers may need segments that the checkpoint would delete.
+        self.keep_segments_of_followers();
+        let contributions = content.contributions.iter();
+        let last: Vec<_> = contributions.map(|it| (it.shard, it.last)).collect();
+        let checkpoint = content.encode(live);
+        let snapshots = checkpoint.snapshots.iter();
+        let bytes = snapshots.map(|it| it.payload.len() as u64).sum();
+        self.retention.checkpoint(checkpoint)?;
+        for (shard, last) in last {
+            // Shards stop only when the node stops.
+            let _ = self.signals[usize::from(shard.0)].send(ShardSignal::Checkpointed(last));
+        }
+        Ok(Some(WrittenCheckpoint { bytes, plan }))
+    }
+
+    fn usage<'a>(
+        &self,
+        live: &'a BTreeMap<u32, u64>,
+        replay_from: LogEnd,
+        checkpoint_bytes: u64,
+    ) -> LogUsage<'a> {
+        let older = live.range(..replay_from.point.segment);
+        let retained = older.filter_map(|(segment, live)| {
+            Some(Retained {
+                segment: *segment,
+                len: self.reader.segment_len(*segment).ok()?,
+                live: *live,
+            })
+        });
+        let available = self.retention.space().map_or(0, |space| space.available);
+        LogUsage {
+            live,
+            retained: retained.collect(),
+            written: self.due.total(),
+            spare_space: available.saturating_sub(2 * self.reserve_bytes),
+            checkpoint_bytes,
+        }
+    }
+}
+
+impl Content {
+    /// Returns the snapshots of the shards with queues.
+    fn queues(&self) -> Vec<&Snapshot> {
+        let states = self.contributions.iter().map(|it| &it.state);
+        let snapshots = states.filter_map(|state| match state {
+            ShardState::Metadata(_) => None,
+            ShardState::Queues(snapshot) => Some(snapshot),
+        });
+        snapshots.collect()
+    }
+
+    fn encode(self, live: BTreeMap<u32, u64>) -> CheckpointPlan {
+        let mut snapshots = Vec::with_capacity(self.contributions.len() + 1);
+        // Each snapshot is dropped as soon as it is encoded, because a shard copies what it changes while
+        // they share it.
+        for Contribution { shard, last, state } in self.contributions {
+            let payload = match state {
+                ShardState::Metadata(bytes) => bytes,
+                ShardState::Queues(snapshot) => Bytes::from(snapshot.encode()),
+            };
+            snapshots.push(warren_storage::Snapshot {
+                shard: shard.0,
+                last,
+                payload,
+            });
+        }
+        snapshots.push(self.members);
+        CheckpointPlan {
+            replay_from: self.replay_from,
+            snapshots,
+            live,
+        }
+    }
+}
+
+/// Logs the failure. A checkpoint that failed for lack of space is retried later. After any other
+/// error the disk cannot be trusted, so the process ends.
+fn handle_failure(error: &anyhow::Error) {
+    match error.downcast_ref::<LogError>() {
+        Some(log) if !log.is_final() => {
+            warn!(
+                error = format!("{error:#}"),
+                "cannot write a checkpoint for lack of disk space; the log grows until one succeeds"
+            )
+        }
+        _ => end_process(error),
+    }
+}
+
+fn end_process(error: &anyhow::Error) -> ! {
+    error!(
+        error = format!("{error:#}"),
+        "a checkpoint failed; ending the process"
+    );
+    logging::abort()
+}

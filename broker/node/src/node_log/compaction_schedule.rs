@@ -1,0 +1,214 @@
+//! Decides when compaction runs, and how much it may write.
+//!
+//! Compaction empties segments while the log is much longer than its live messages. It also gathers scattered messages of
+//! waiting queues, which is optional and has a budget: all gathered bytes together are at most those that clients have added
+//! to the log. While the log is busy, they are at most a quarter. The rest follows when the log is quiet.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Instant;
+
+use tokio::sync::oneshot;
+use tokio::sync::oneshot::error::TryRecvError;
+use tracing::error;
+use warren_core::Location;
+use warren_core::queue::{
+    CompactionLimits, CompactionPlan, CompactionPlanner, RunLimits, Snapshot,
+};
+use warren_storage::Retained;
+
+use crate::alarms::Alarms;
+use crate::alarms::memory_shares::MemoryReservation;
+use crate::limits::{COMPACTION_MEMORY_SHARE, COMPACTION_REFERENCES, COMPACTION_REFERENCES_MIN};
+use crate::node_log::compactor::Compactor;
+
+/// Compaction empties segments while the log is longer than `SIZE_PER_LIVE` times its live bytes plus `SPARE_SEGMENTS` segments.
+const SIZE_PER_LIVE: u64 = 2;
+const SPARE_SEGMENTS: u64 = 4;
+
+/// Bytes that clients add to a busy log for each gathered byte.
+const GROWTH_PER_GATHERED: u64 = 4;
+
+/// Minimum number of scattered messages that are worth an additional checkpoint.
+const QUIET_MESSAGES: u64 = 256;
+
+/// Bytes of an additional checkpoint that one scattered message is worth. Its read would keep the disk busy for longer.
+const CHECKPOINT_BYTES_PER_MESSAGE: u64 = 8 << 10;
+
+/// The reason for snapshots.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Occasion {
+    /// A checkpoint is due.
+    Due,
+    /// The log is quiet. A checkpoint follows only if compaction has work.
+    Quiet,
+}
+
+/// The state of the log at the time of the snapshots.
+pub(crate) struct LogUsage<'a> {
+    /// Live bytes by segment.
+    pub(crate) live: &'a BTreeMap<u32, u64>,
+    /// The segments with live messages before the replay position.
+    pub(crate) retained: Vec<Retained>,
+    /// Bytes that the log has written, see [`CheckpointTrigger::total`](super::log::CheckpointTrigger::total).
+    pub(crate) written: u64,
+    /// Free bytes of the volume above twice the level of the disk alarm.
+    pub(crate) spare_space: u64,
+    /// Bytes that the last checkpoint has written.
+    pub(crate) checkpoint_bytes: u64,
+}
+
+/// A plan with the memory that it uses.
+pub(crate) struct ReservedPlan {
+    plan: CompactionPlan,
+    memory: Option<MemoryReservation>,
+}
+
+/// The compactions of one leader.
+pub(crate) struct CompactionSchedule {
+    planner: CompactionPlanner,
+    compactor: Compactor,
+    /// Maximum bytes of messages that are rewritten after one checkpoint.
+    max_bytes: u64,
+    began: Instant,
+    /// Receives the records of the running compaction at its end.
+    running: Option<oneshot::Receiver<Vec<Location>>>,
+    /// Bytes of the log that are no new growth: those before the last plan, and later compaction records.
+    counted: u64,
+    /// Bytes that compaction may still gather.
+    budget: u64,
+    /// True if the last plan may have left scattered messages.
+    may_have_more: bool,
+}
+
+impl CompactionSchedule {
+    pub(crate) fn new(compactor: Compactor, max_bytes: u64) -> Self {
+        Self {
+            planner: CompactionPlanner::default(),
+            compactor,
+            max_bytes,
+            began: Instant::now(),
+            running: None,
+            counted: 0,
+            budget: 0,
+            may_have_more: false,
+        }
+    }
+
+    /// Returns whether all shards have applied all compaction records. Only snapshots that begin then are fit for a plan.
+    pub(crate) fn is_idle(&mut self) -> bool {
+        let Some(running) = &mut self.running else {
+            return true;
+        };
+        let records = match running.try_recv() {
+            Ok(records) => records,
+            Err(TryRecvError::Empty) => return false,
+            Err(TryRecvError::Closed) => {
+                error!("a compaction has ended early; the next checkpoint plans another one");
+                Vec::new()
+            }
+        };
+        // Another plan would select the same messages, which are damaged or need too much memory.
+        if records.is_empty() {
+            self.may_have_more = false;
+        }
+        for at in records {
+            self.planner.add_record(at);
+            self.counted += u64::from(at.len);
+        }
+        self.running = None;
+        true
+    }
+
+    /// Returns whether a quiet log may have new work. `min_growth`: the bytes of new records that are worth a look.
+    pub(crate) fn may_have_work(&mut self, written: u64, min_growth: u64) -> bool {
+        self.is_idle() && (self.may_have_more || written.saturating_sub(self.counted) >= min_growth)
+    }
+
+    /// Selects the messages to compact. `None`: there are none, or too few for this occasion.
+    pub(crate) fn plan(
+        &mut self,
+        snapshots: &[&Snapshot],
+        usage: LogUsage<'_>,
+        occasion: Occasion,
+    ) -> Option<ReservedPlan> {
+        let growth = usage.written.saturating_sub(self.counted);
+        self.counted = usage.written;
+        let live: u64 = usage.live.values().sum();
+        // The budget ends with the messages that have earned it, so it cannot pile up for years.
+        self.budget = live.min(self.budget + growth);
+        let (segments, emptied_bytes) = segments_to_empty(usage.retained, self.max_bytes);
+        let allowed = match occasion {
+            // Old copies stay until their segments are deleted, so gathering can double the log.
+            _ if usage.spare_space < live => 0,
+            Occasion::Due => growth / GROWTH_PER_GATHERED,
+            Occasion::Quiet => u64::MAX,
+        };
+        let (references, memory) = reserve_references(&self.compactor.alarms);
+        let limits = CompactionLimits {
+            segments,
+            gathered_bytes: allowed.min(self.budget).min(self.max_bytes - emptied_bytes),
+            references,
+            runs: RunLimits::default(),
+        };
+        self.planner.forget_dead_segments(usage.live);
+        let now_ms = self.began.elapsed().as_millis() as u64;
+        let plan = self.planner.plan(snapshots, &limits, now_ms);
+        let enough = QUIET_MESSAGES.max(usage.checkpoint_bytes / CHECKPOINT_BYTES_PER_MESSAGE);
+        let has_work = match occasion {
+            Occasion::Due => !plan.is_empty(),
+            Occasion::Quiet => plan.gathered_messages >= enough,
+        };
+        // A queue that was skipped for its fast consumers needs another look, because they may stop.
+        self.may_have_more =
+            occasion == Occasion::Due || has_work || plan.longest_skipped >= enough;
+        has_work.then_some(ReservedPlan { plan, memory })
+    }
+
+    /// Starts a compaction, after a checkpoint has stored the snapshots of its plan. A replay without a damaged entry numbers
+    /// later messages differently, so references must not depend on entries behind the checkpoint.
+    pub(crate) fn start(&mut self, ReservedPlan { plan, memory }: ReservedPlan) {
+        self.budget = self.budget.saturating_sub(plan.gathered_bytes);
+        let (sender, receiver) = oneshot::channel();
+        self.running = Some(receiver);
+        let compactor = self.compactor.clone();
+        tokio::spawn(async move {
+            let records = compactor.run(plan).await;
+            drop(memory);
+            // The checkpoint task stops with the node.
+            let _ = sender.send(records);
+        });
+    }
+}
+
+/// Returns the number of references that a plan may have, with their memory. The minimum needs no reservation.
+fn reserve_references(alarms: &Arc<Alarms>) -> (usize, Option<MemoryReservation>) {
+    let each = CompactionPlan::REFERENCE_MEMORY as u64;
+    let fitting = alarms.memory().limit / COMPACTION_MEMORY_SHARE / each;
+    let references = fitting.clamp(COMPACTION_REFERENCES_MIN, COMPACTION_REFERENCES);
+    match alarms.try_reserve_response(references * each) {
+        Some(memory) => (references as usize, Some(memory)),
+        None => (COMPACTION_REFERENCES_MIN as usize, None),
+    }
+}
+
+/// Selects the segments with the fewest live bytes, until the log is short enough. Returns them with their live bytes.
+fn segments_to_empty(mut retained: Vec<Retained>, max_bytes: u64) -> (BTreeSet<u32>, u64) {
+    // Segments with few live bytes free the most space for each byte that is written again.
+    retained.sort_unstable_by_key(|segment| segment.live);
+    let live: u64 = retained.iter().map(|segment| segment.live).sum();
+    let mut size: u64 = retained.iter().map(|segment| u64::from(segment.len)).sum();
+    let longest = retained.iter().map(|segment| segment.len).max();
+    let spare = u64::from(longest.unwrap_or_default()) * SPARE_SEGMENTS;
+    let mut compacted = 0;
+    let mut chosen = BTreeSet::new();
+    for segment in retained {
+        if size <= SIZE_PER_LIVE * live + spare || compacted + segment.live > max_bytes {
+            break;
+        }
+        size -= u64::from(segment.len);
+        compacted += segment.live;
+        chosen.insert(segment.segment);
+    }
+    (chosen, compacted)
+}

@@ -1,0 +1,98 @@
+//! Reports messages that have changed on the disk and that no node has any more.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use tracing::error;
+use warren_core::QueueId;
+use warren_core::topology::Topology;
+use warren_platform::sync::Mutex;
+
+use crate::observability::metrics::Metrics;
+use crate::observability::problems::ProblemKind;
+
+/// Maximum number of queues that the report names.
+const QUEUES_MAX: usize = 20;
+
+/// The messages that were lost since the process started. Clones share them.
+#[derive(Clone)]
+pub(crate) struct DamageReport {
+    topology: Arc<ArcSwap<Topology>>,
+    metrics: Metrics,
+    lost: Arc<Mutex<LostMessages>>,
+}
+
+#[derive(Default)]
+struct LostMessages {
+    /// Number of removed messages by queue.
+    queues: BTreeMap<String, u64>,
+    /// Number of unreadable parts of the log. Each can have contained several messages of any queue.
+    parts: u64,
+}
+
+impl DamageReport {
+    pub(crate) fn new(topology: Arc<ArcSwap<Topology>>, metrics: Metrics) -> Self {
+        Self {
+            topology,
+            metrics,
+            lost: Arc::default(),
+        }
+    }
+
+    /// Reports a message that its queue has removed.
+    pub(crate) fn add(&self, queue: QueueId) {
+        let topology = self.topology.load();
+        let queue = match topology.queue_by_id(queue) {
+            Some(queue) => format!(
+                "queue \"{}\" in virtual host \"{}\"",
+                queue.name, queue.vhost
+            ),
+            None => "deleted queues".to_owned(),
+        };
+        error!(
+            queue,
+            "removed a message, because its bytes have changed on the disk"
+        );
+        let mut lost = self.lost.lock();
+        if lost.queues.len() < QUEUES_MAX || lost.queues.contains_key(&queue) {
+            *lost.queues.entry(queue).or_default() += 1;
+        }
+        self.metrics.message_damaged();
+        self.metrics
+            .problems
+            .set(ProblemKind::MessagesDamaged, lost.description());
+    }
+
+    /// Reports parts of the log without which the node has started.
+    pub(crate) fn add_parts(&self, parts: u64) {
+        if parts == 0 {
+            return;
+        }
+        let mut lost = self.lost.lock();
+        lost.parts += parts;
+        self.metrics.log_parts_lost(parts);
+        self.metrics
+            .problems
+            .set(ProblemKind::MessagesDamaged, lost.description());
+    }
+}
+
+impl LostMessages {
+    /// Returns the text of the problem. It stays until the process ends.
+    fn description(&self) -> String {
+        let mut text =
+            String::from("the disk has changed stored data, and this is the only copy. ");
+        if self.parts > 0 {
+            text += &format!("{} parts of the log are unreadable. ", self.parts);
+        }
+        let queues = self.queues.iter();
+        let queues: Vec<String> = queues
+            .map(|(queue, messages)| format!("{messages} of {queue}"))
+            .collect();
+        if !queues.is_empty() {
+            text += &format!("Removed messages: {}. ", queues.join(", "));
+        }
+        text + "Publish the messages again if possible, and replace the volume"
+    }
+}

@@ -1,0 +1,92 @@
+//! The data directory, which contains the log and the member file.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{anyhow, ensure};
+use rustix::fs::{Access, access};
+use rustix::process::geteuid;
+
+/// The program of the container image that creates the data directory in a volume of another user.
+const VOLUME_PROGRAM: &str = "/warren-volume";
+
+/// Creates the data directory if it is missing.
+///
+/// # Errors
+/// The directory cannot be created, or this process cannot write to it. The error names both users and the remedy.
+/// The directory belongs to another user, and all users can write to it.
+pub fn create(folder: &Path) -> anyhow::Result<()> {
+    let mut created = create_writable(folder);
+    let is_denied = |error: &io::Error| error.kind() == ErrorKind::PermissionDenied;
+    // Docker creates a missing directory of `-v` for root.
+    if created.as_ref().is_err_and(is_denied) && run_volume_program(folder) {
+        created = create_writable(folder);
+    }
+    created.map_err(|error| {
+        if is_denied(&error) {
+            return anyhow!(ownership_advice(folder));
+        }
+        let text = format!("cannot create the data directory {}", folder.display());
+        anyhow::Error::new(error).context(text)
+    })?;
+    let found = fs::metadata(folder)?;
+    let user = geteuid().as_raw();
+    ensure!(
+        !is_foreign_and_open(found.uid(), found.mode(), user),
+        "the data directory {path} belongs to user {owner}, and all users can write to it, so they could replace the \
+         broker's files. Run `chown {user} {path}` and `chmod 700 {path}`",
+        path = folder.display(),
+        owner = found.uid(),
+    );
+    Ok(())
+}
+
+/// Returns whether all users can write to a directory of another user. Directories of root do not count, because Kubernetes
+/// creates many kinds of volumes that way, and the broker cannot change their mode.
+fn is_foreign_and_open(owner: u32, mode: u32, user: u32) -> bool {
+    const OTHERS_WRITE: u32 = 0o002;
+    owner != user && owner != 0 && mode & OTHERS_WRITE != 0
+}
+
+/// Creates the directory, and checks that this process can write to it.
+fn create_writable(folder: &Path) -> io::Result<()> {
+    fs::create_dir_all(folder)?;
+    Ok(access(folder, Access::WRITE_OK | Access::EXEC_OK)?)
+}
+
+/// Returns whether the program exists and has created the directory.
+fn run_volume_program(folder: &Path) -> bool {
+    let status = Command::new(VOLUME_PROGRAM).arg(folder).status();
+    status.is_ok_and(|status| status.success())
+}
+
+fn ownership_advice(folder: &Path) -> String {
+    let user = geteuid().as_raw();
+    let mut existing = folder.ancestors().map(|path| (path, fs::metadata(path)));
+    let owner = existing.find_map(|(path, metadata)| Some((path, metadata.ok()?.uid())));
+    let (path, owner) = owner.unwrap_or((folder, 0));
+    format!(
+        "the broker runs as user {user} and cannot write to the data directory {}, because {} belongs to user {owner}. \
+         For a directory of the host, run `chown -R {user} DIRECTORY`. \
+         For a named volume, run `docker run --rm -v VOLUME:/data busybox chown -R {user} /data`",
+        folder.display(),
+        path.display(),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directory_of_another_user_is_refused_if_all_can_write_to_it() {
+        assert!(is_foreign_and_open(1_000, 0o777, 65_532));
+        assert!(is_foreign_and_open(1_000, 0o1777, 0));
+        assert!(!is_foreign_and_open(1_000, 0o2775, 65_532), "fsGroup");
+        assert!(!is_foreign_and_open(0, 0o777, 65_532), "a volume of a pod");
+        assert!(!is_foreign_and_open(65_532, 0o777, 65_532));
+    }
+}

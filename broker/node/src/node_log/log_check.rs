@@ -1,0 +1,104 @@
+//! The background check of the log.
+//!
+//! Messages can wait in the log for weeks, and damage to them is noticed only when they are read. This
+//! task reads all segments again and again, so that damage is repaired while other nodes still have the
+//! records.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use tokio::time::sleep;
+use tracing::{error, warn};
+use warren_platform::{blocking, logging};
+use warren_replication::Repaired;
+use warren_storage::{FileDisk, LogError, Retention};
+
+use crate::node_log::repair::LogRepair;
+
+/// Pause after all segments were checked.
+const PAUSE: Duration = Duration::from_mins(1);
+
+/// Bytes that are read between two pauses of a limited check.
+const STEP: u32 = 1 << 20;
+
+/// Checks the log of this node.
+pub(crate) struct LogCheck {
+    pub(crate) repair: LogRepair,
+    pub(crate) retention: Retention<FileDisk>,
+    /// Maximum number of bytes that are read each second. 0: no check.
+    pub(crate) bytes_per_second: u64,
+}
+
+impl LogCheck {
+    /// Runs until the node stops. `report` gets the segments whose damaged records no node has, and `None` if the
+    /// checkpoint is damaged.
+    pub(crate) async fn run(self, report: impl Fn(Option<u32>)) {
+        if self.bytes_per_second == 0 {
+            return;
+        }
+        loop {
+            sleep(PAUSE).await;
+            for segment in self.retention.segments() {
+                let repair = self.repair.clone();
+                let pace = Pace::new(self.bytes_per_second);
+                let checked = blocking::run(move || check(&repair, segment, pace)).await;
+                match checked {
+                    Ok(Ok(Repaired::Partly)) => report(Some(segment)),
+                    Ok(Ok(Repaired::NotYet)) => warn!(
+                        segment,
+                        "records of the log are damaged; the next check asks the other nodes for them again"
+                    ),
+                    Ok(Ok(Repaired::Completely)) | Err(_) => {}
+                    Ok(Err(error)) => return end_process(&error),
+                }
+            }
+            let retention = self.retention.clone();
+            match blocking::run(move || retention.check_checkpoint()).await {
+                Ok(Ok(false)) => report(None),
+                Ok(Err(error)) => return end_process(&error),
+                Ok(Ok(true)) | Err(_) => {}
+            }
+        }
+    }
+}
+
+fn check(repair: &LogRepair, segment: u32, mut pace: Pace) -> Result<Repaired, LogError> {
+    repair.check(segment, |bytes| pace.count(bytes))
+}
+
+fn end_process(error: &LogError) {
+    error!(%error, "cannot check the log; ending the process");
+    logging::abort();
+}
+
+/// Limits the speed of a check.
+struct Pace {
+    bytes_per_second: u64,
+    began: Instant,
+    bytes: u64,
+    /// Bytes since the last pause.
+    since_pause: u32,
+}
+
+impl Pace {
+    fn new(bytes_per_second: u64) -> Self {
+        Self {
+            bytes_per_second,
+            began: Instant::now(),
+            bytes: 0,
+            since_pause: 0,
+        }
+    }
+
+    /// Counts bytes that were read, and waits if the check is too fast.
+    fn count(&mut self, bytes: u32) {
+        self.bytes += u64::from(bytes);
+        self.since_pause += bytes;
+        if self.since_pause < STEP {
+            return;
+        }
+        self.since_pause = 0;
+        let due = Duration::from_millis(self.bytes * 1_000 / self.bytes_per_second);
+        thread::sleep(due.saturating_sub(self.began.elapsed()));
+    }
+}

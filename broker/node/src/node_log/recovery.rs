@@ -1,0 +1,181 @@
+//! Rebuilds topology and shards from the log.
+
+use std::collections::BTreeMap;
+
+use anyhow::Context;
+use tracing::error;
+use warren_config::LimitsConfig;
+use warren_core::command::Moves;
+use warren_core::limits::TopologyLimits;
+use warren_core::queue::{DeleteConditions, Shard, ShardInput, ShardOutput};
+use warren_core::topology::{QueueRecord, Topology};
+use warren_core::{BodyReader, Location, Place, ShardId};
+
+use crate::limits::SHARDS;
+use crate::node_log::log::LogReplay;
+
+/// The topology and the shards as recorded in the log.
+pub struct RecoveredState {
+    /// Virtual hosts, users, exchanges, queues and bindings.
+    pub topology: Topology,
+    /// The messages of all queues.
+    pub shards: BTreeMap<ShardId, Shard>,
+    /// Number of damaged parts of the log, without which the replay has continued.
+    pub(crate) damaged_parts: u64,
+    /// True if a change of the topology is lost, such as the declaration of a queue.
+    has_lost_changes: bool,
+    /// Milliseconds by which [`Self::lead`] postpones the expiry of messages.
+    pub(crate) expiry_pause_ms: u64,
+}
+
+impl RecoveredState {
+    /// Creates the state of an empty node. `memory_limit`: that of the process, in bytes.
+    /// `has_others`: whether other nodes can lead the cluster.
+    pub fn empty(limits: &LimitsConfig, memory_limit: u64, has_others: bool) -> Self {
+        let mut topology = Topology::new(SHARDS, topology_limits(limits, memory_limit));
+        if has_others {
+            topology = topology.with_all_messages_logged();
+        }
+        Self {
+            topology,
+            shards: (1..=SHARDS.get())
+                .map(|id| (ShardId(id), Shard::new()))
+                .collect(),
+            damaged_parts: 0,
+            has_lost_changes: false,
+            expiry_pause_ms: 0,
+        }
+    }
+
+    /// Sets the default consumer timeout in milliseconds. [`Self::lead`] applies it to the queues in the log, too.
+    pub(crate) fn with_consumer_timeout(self, millis: Option<u64>) -> Self {
+        Self {
+            topology: self.topology.with_consumer_timeout(millis),
+            ..self
+        }
+    }
+
+    fn shard(&mut self, shard: ShardId) -> anyhow::Result<&mut Shard> {
+        self.shards.get_mut(&shard).with_context(|| {
+            format!(
+                "unknown shard {}: the data was written with more than {SHARDS} shards",
+                shard.0
+            )
+        })
+    }
+
+    /// Ends the replay and reconciles the shards with the topology. A crash may have happened after
+    /// a queue was recorded in the topology and before it was created in its shard.
+    pub(crate) fn lead(&mut self, bodies: &mut dyn BodyReader) {
+        let mut output = ShardOutput::default();
+        for (id, shard) in &mut self.shards {
+            shard.become_leader();
+            if self.expiry_pause_ms > 0 {
+                shard.postpone_expiry(self.expiry_pause_ms);
+            }
+            let orphans = shard.queue_ids().filter(|queue| {
+                self.topology
+                    .queue_by_id(*queue)
+                    .is_none_or(|record| record.shard != *id)
+            });
+            for queue in orphans.collect::<Vec<_>>() {
+                if self.has_lost_changes
+                    && let Some(kind) = shard.queue_kind(queue)
+                {
+                    self.topology.restore_queue(queue, *id, kind);
+                    continue;
+                }
+                let delete = ShardInput::Delete {
+                    queue,
+                    conditions: DeleteConditions::default(),
+                    request: 0,
+                };
+                shard.handle(delete, bodies, &mut output);
+            }
+        }
+        for queue in self.topology.queues() {
+            if let Some(shard) = self.shards.get_mut(&queue.shard) {
+                shard.handle(create(queue, &self.topology), bodies, &mut output);
+            }
+        }
+    }
+}
+
+impl LogReplay for RecoveredState {
+    fn snapshot(&mut self, shard: ShardId, bytes: &[u8]) -> anyhow::Result<()> {
+        if shard == ShardId::METADATA {
+            return Ok(self.topology.replay(bytes)?);
+        }
+        *self.shard(shard)? = Shard::restore(bytes)?;
+        Ok(())
+    }
+
+    fn entry(&mut self, shard: ShardId, at: Place, bytes: &[u8]) -> anyhow::Result<()> {
+        if shard == ShardId::METADATA {
+            return Ok(self.topology.replay(bytes)?);
+        }
+        Ok(self.shard(shard)?.replay(at, bytes)?)
+    }
+
+    fn compaction(&mut self, at: Location, bytes: &[u8]) -> anyhow::Result<()> {
+        let moves = Moves::decode(bytes)?;
+        for shard in self.shards.values_mut() {
+            shard.move_messages(at, &moves);
+        }
+        Ok(())
+    }
+
+    fn damaged(&mut self, shard: Option<ShardId>, place: Place, bytes: &[u8]) {
+        error!(
+            at = ?place.at,
+            "a part of the log is damaged, and no other node has a copy; continuing without it"
+        );
+        self.damaged_parts += 1;
+        self.has_lost_changes |= shard.is_none_or(|shard| shard == ShardId::METADATA);
+        for (id, state) in &mut self.shards {
+            if shard.is_none_or(|shard| shard == *id) {
+                state.salvage(place, bytes, 0);
+            }
+        }
+    }
+}
+
+/// Returns the input that creates a queue in its shard.
+pub(crate) fn create(queue: &QueueRecord, topology: &Topology) -> ShardInput {
+    ShardInput::Create {
+        queue: queue.id,
+        settings: topology.settings(queue),
+    }
+}
+
+/// Returns the limits that the topology checks. `memory_limit`: memory limit of the process in bytes.
+fn topology_limits(config: &LimitsConfig, memory_limit: u64) -> TopologyLimits {
+    TopologyLimits {
+        memory_bytes: config.topology_bytes.unwrap_or(memory_limit / 4),
+        queues: config.vhost_queues,
+        exchanges: config.vhost_exchanges,
+        bindings: config.vhost_bindings,
+        matching_bindings: config.exchange_bindings,
+        vhosts: config.vhosts,
+        users: config.users,
+        permissions: config.permissions,
+        policies: config.vhost_policies,
+        user_connections: config.user_connections,
+        user_channels: config.user_channels,
+        vhost_connections: config.vhost_connections,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn default_settings_are_the_default_limits_of_the_topology() {
+        let expected = TopologyLimits {
+            memory_bytes: 100,
+            ..TopologyLimits::default()
+        };
+        assert_eq!(topology_limits(&LimitsConfig::default(), 400), expected);
+    }
+}

@@ -1,0 +1,232 @@
+//! Repairs damaged records of the log with those of other nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use tokio::sync::Notify;
+use tokio::time::sleep;
+use tracing::{error, info, warn};
+use warren_core::command::Publish;
+use warren_core::{Location, Place};
+use warren_platform::sync::Mutex;
+use warren_platform::{blocking, logging};
+use warren_replication::{FoundRecords, OtherLogs, Repaired, repair_segment};
+use warren_storage::segment::file_name;
+use warren_storage::{DamagedPart, FileDisk, LogError, LogReader, ReadError, is_bad_sector};
+
+use crate::node_log::log::{CheckpointTrigger, position};
+use crate::observability::problems::{ProblemKind, Problems};
+
+/// Time between two repairs of a segment with records that no node has. Each damaged message would otherwise read the whole
+/// segment.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Time before the next attempt if a node that could have the records does not answer. It doubles each time, because each
+/// attempt reads the whole segment.
+const FIRST_PAUSE: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// A publish command that matches its checksum at its place.
+pub(crate) struct PlacedCommand {
+    pub(crate) bytes: Bytes,
+    pub(crate) place: Place,
+}
+
+/// A publish command that was read from the log.
+pub(crate) enum StoredCommand {
+    Intact(PlacedCommand),
+    /// It is damaged, and a node that could have it does not answer.
+    Awaited,
+    /// No node has it any more.
+    Lost,
+}
+
+/// The logs of the other nodes. `cluster` has the connections to them.
+#[derive(Clone)]
+pub(crate) struct OtherNodes(pub(crate) Arc<dyn OtherLogs + Send + Sync>);
+
+impl OtherLogs for OtherNodes {
+    fn records(&self, part: &DamagedPart) -> FoundRecords {
+        self.0.records(part)
+    }
+}
+
+/// Repairs segments of this node's log. Clones share their state.
+#[derive(Clone)]
+pub(crate) struct LogRepair {
+    reader: LogReader<FileDisk>,
+    /// `None`: the node has no section `[cluster]`.
+    others: Option<OtherNodes>,
+    /// Locked during a repair. Several shards can find the same damage at once.
+    running: Arc<Mutex<()>>,
+    /// Segments with records that no node has, and the time of their last repair.
+    lossy: Arc<Mutex<BTreeMap<u32, Instant>>>,
+    /// Segments with damaged messages that queues wait for.
+    awaited: Arc<Mutex<BTreeSet<u32>>>,
+    /// Notified when a segment is added to `awaited`.
+    has_awaited: Arc<Notify>,
+    /// Set when the node serves clients.
+    checkpoint: Arc<OnceLock<CheckpointTrigger>>,
+}
+
+impl LogRepair {
+    pub(crate) fn new(reader: LogReader<FileDisk>, others: Option<OtherNodes>) -> Self {
+        Self {
+            reader,
+            others,
+            running: Arc::default(),
+            lossy: Arc::default(),
+            awaited: Arc::default(),
+            has_awaited: Arc::default(),
+            checkpoint: Arc::default(),
+        }
+    }
+
+    pub(crate) fn reader(&self) -> &LogReader<FileDisk> {
+        &self.reader
+    }
+
+    /// Lets [`Self::request_checkpoint`] use this trigger.
+    pub(crate) fn set_checkpoint_trigger(&self, trigger: CheckpointTrigger) {
+        let _ = self.checkpoint.set(trigger);
+    }
+
+    /// Requests a checkpoint, after which the log does not need its damaged parts. Has no effect unless this node serves clients.
+    pub(crate) fn request_checkpoint(&self) {
+        if let Some(trigger) = self.checkpoint.get() {
+            trigger.now();
+        }
+    }
+
+    /// Returns the publish command at `at`, after a repair if it does not match its checksum. Waits for the disk, and asks the
+    /// other nodes once, so do not call this from async tasks.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub(crate) fn publish_command(&self, at: Location) -> anyhow::Result<StoredCommand> {
+        // This comes first, because the repair may end right after the read.
+        let is_awaited = self.awaited.lock().contains(&at.segment);
+        if let Some(command) = self.read(at)? {
+            return Ok(StoredCommand::Intact(command));
+        }
+        if is_awaited {
+            return Ok(StoredCommand::Awaited);
+        }
+        let last_repair = self.lossy.lock().get(&at.segment).copied();
+        if last_repair.is_some_and(|last| last.elapsed() < REPAIR_INTERVAL) {
+            return Ok(StoredCommand::Lost);
+        }
+        warn!(
+            ?at,
+            "a message has changed on the disk; repairing its segment of the log"
+        );
+        let repaired = self.repair(at.segment)?;
+        if repaired == Repaired::Partly {
+            self.lossy.lock().insert(at.segment, Instant::now());
+        }
+        if let Some(command) = self.read(at)? {
+            return Ok(StoredCommand::Intact(command));
+        }
+        if repaired != Repaired::NotYet {
+            return Ok(StoredCommand::Lost);
+        }
+        self.awaited.lock().insert(at.segment);
+        self.has_awaited.notify_one();
+        Ok(StoredCommand::Awaited)
+    }
+
+    /// Repairs the segments that queues wait for, as soon as the other nodes answer. Runs until the node stops.
+    pub(crate) async fn repair_awaited(self, problems: Problems) {
+        let mut pause = FIRST_PAUSE;
+        loop {
+            let segments = self.awaited.lock().clone();
+            if segments.is_empty() {
+                problems.clear(ProblemKind::MessageUnavailable);
+                pause = FIRST_PAUSE;
+                self.has_awaited.notified().await;
+                continue;
+            }
+            problems.set(ProblemKind::MessageUnavailable, unavailable(&segments));
+            sleep(pause).await;
+            pause = PAUSE_MAX.min(2 * pause);
+            for segment in segments {
+                let repair = self.clone();
+                match blocking::run(move || repair.repair(segment)).await {
+                    Ok(Ok(Repaired::NotYet)) | Err(_) => {}
+                    Ok(Ok(Repaired::Completely | Repaired::Partly)) => {
+                        self.awaited.lock().remove(&segment);
+                    }
+                    Ok(Err(error)) => {
+                        error!(%error, "cannot repair the log; ending the process");
+                        logging::abort();
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns the publish command at `at`, or `None` if it is damaged or belongs to another place. Waits for the disk.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub(crate) fn read(&self, at: Location) -> Result<Option<PlacedCommand>, ReadError> {
+        let Some(range) = self.reader.stamp(position(at)) else {
+            return Ok(None);
+        };
+        let place = at.stamped(range.stamp);
+        match self.reader.read_part(position(at)) {
+            Ok(bytes) => {
+                let checked = Publish::decode(&bytes).and_then(|publish| publish.check_at(place));
+                Ok(checked.is_ok().then_some(PlacedCommand { bytes, place }))
+            }
+            Err(ReadError::Io { source, position }) if !is_bad_sector(&source) => {
+                Err(ReadError::Io { source, position })
+            }
+            // The segment was lost, or the disk cannot read this part of it.
+            Err(_) => Ok(None),
+        }
+    }
+
+    /// Verifies all records of a segment, and replaces damaged ones. Waits for the disk and for other nodes, so do not
+    /// call this from async tasks.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub(crate) fn repair(&self, segment: u32) -> Result<Repaired, LogError> {
+        self.check(segment, |_| ())
+    }
+
+    /// As [`Self::repair`], but calls `pause` with the length of each record in bytes.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub(crate) fn check(&self, segment: u32, pause: impl FnMut(u32)) -> Result<Repaired, LogError> {
+        let parts = self.reader.check_slowly(segment, pause)?;
+        if parts.is_empty() {
+            return Ok(Repaired::Completely);
+        }
+        // Another thread may have repaired them meanwhile.
+        let _running = self.running.lock();
+        let repaired = repair_segment(&self.reader, segment, &self.others)?;
+        if self.others.is_some() {
+            info!(
+                segment,
+                ?repaired,
+                "asked the other nodes for damaged records of the log"
+            );
+        }
+        Ok(repaired)
+    }
+}
+
+/// Describes the problem that queues wait for messages in these segments.
+fn unavailable(segments: &BTreeSet<u32>) -> String {
+    let files: Vec<String> = segments.iter().copied().map(file_name).collect();
+    format!(
+        "messages in {} are damaged on the disk of the leader, and a node that could have them does not answer. Their queues \
+         deliver no further messages until all nodes have answered. Start the missing node, or remove it from the cluster",
+        files.join(", ")
+    )
+}

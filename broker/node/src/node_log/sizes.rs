@@ -1,0 +1,106 @@
+//! Sizes of the log for a volume and a memory limit.
+
+use warren_config::LogConfig;
+
+use crate::limits::SHARDS;
+
+/// Sizes of the log's parts in bytes. They grow with the volume and the memory limit
+/// up to a maximum.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct LogSizes {
+    /// Length of a segment: 1/64 of the volume, from 1 MiB to 64 MiB, a power of two.
+    pub(crate) segment_bytes: u32,
+    /// Minimum bytes of log between two checkpoints: 1/16 of the volume, at most 64 MiB.
+    pub(crate) checkpoint_bytes: u64,
+    /// Disk space that publishers must leave free for acknowledgements, compaction and checkpoints:
+    /// 1/8 of the volume, at most 512 MiB.
+    pub(crate) reserve_bytes: u64,
+    /// Maximum bytes of records that wait for the log thread: 1/8 of the reserve, 1/16 of the
+    /// memory limit, at most 64 MiB.
+    pub(crate) queue_bytes: usize,
+    /// Maximum bytes of commands that wait in one shard: its part of 1/4 of the reserve, 1/256 of the
+    /// memory limit.
+    pub(crate) waiting_bytes: usize,
+    /// Maximum bytes of messages that are rewritten after one checkpoint: 1/8 of the reserve.
+    pub(crate) compaction_bytes: u64,
+    /// Maximum bytes in the inbox of one shard: its part of 1/8 of the reserve, 1/1024 of the memory
+    /// limit, at most 256 KiB.
+    pub(crate) inbox_bytes: usize,
+}
+
+const MIB: u64 = 1 << 20;
+
+impl LogSizes {
+    /// Returns the sizes for a volume of `volume` bytes and a memory limit. The configuration takes
+    /// precedence.
+    pub(crate) fn new(config: &LogConfig, volume: u64, memory_limit: u64) -> Self {
+        let segment = (volume / 64).clamp(MIB, 64 * MIB);
+        // Both values fit into u32, because they are at most 64 MiB.
+        let power = 1_u64 << segment.ilog2();
+        let reserve_bytes = (volume / 8).clamp(4 * MIB, 512 * MIB);
+        // Messages that were accepted before the disk alarm are written after it, into one more
+        // segment. The sizes below leave enough of the reserve for dead letters, which would
+        // otherwise never continue.
+        let shards = u64::from(SHARDS.get());
+        Self {
+            segment_bytes: config.segment_bytes.unwrap_or(power as u32),
+            checkpoint_bytes: config
+                .checkpoint_bytes
+                .unwrap_or_else(|| (volume / 16).clamp(MIB, 64 * MIB)),
+            reserve_bytes,
+            queue_bytes: (reserve_bytes / 8).min(memory_limit / 16).min(64 * MIB) as usize,
+            waiting_bytes: (reserve_bytes / 4 / shards).min(memory_limit / 256) as usize,
+            compaction_bytes: reserve_bytes / 8,
+            inbox_bytes: (reserve_bytes / 8 / shards)
+                .min(memory_limit / 1024)
+                .min(MIB / 4) as usize,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_have_a_maximum_on_large_volumes() {
+        let bounds = LogSizes::new(&LogConfig::default(), 1 << 40, u64::MAX);
+        assert_eq!(
+            (bounds.segment_bytes, bounds.checkpoint_bytes),
+            (64 << 20, 64 << 20)
+        );
+        assert_eq!(
+            (bounds.reserve_bytes, bounds.queue_bytes),
+            (512 << 20, 64 << 20)
+        );
+        assert_eq!(
+            (bounds.waiting_bytes, bounds.inbox_bytes),
+            (4 << 20, 256 << 10)
+        );
+    }
+
+    #[test]
+    fn waiting_messages_fit_into_a_small_memory_limit() {
+        for power in 27..40 {
+            let (config, memory_limit) = (LogConfig::default(), 1 << power);
+            let sizes = LogSizes::new(&config, 1 << 40, memory_limit);
+            let shards = usize::from(SHARDS.get()) * sizes.waiting_bytes;
+            let waiting = (sizes.queue_bytes + shards) as u64;
+            assert!(waiting <= memory_limit / 4, "{sizes:?}");
+        }
+    }
+
+    #[test]
+    fn configuration_overrides_computed_sizes() {
+        let config = LogConfig {
+            segment_bytes: Some(1 << 20),
+            checkpoint_bytes: Some(3 << 20),
+            ..LogConfig::default()
+        };
+        let bounds = LogSizes::new(&config, 1 << 40, u64::MAX);
+        assert_eq!(
+            (bounds.segment_bytes, bounds.checkpoint_bytes),
+            (1 << 20, 3 << 20)
+        );
+    }
+}

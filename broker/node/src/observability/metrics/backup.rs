@@ -1,0 +1,75 @@
+//! Metrics of the backup. Those of the archiver are 0 on followers and without a backup.
+
+use prometheus::{IntCounter, IntGauge, Registry};
+
+use super::{counter, gauge};
+
+/// Metrics of the backup and of a standby.
+#[derive(Debug, Clone)]
+pub struct BackupMetrics {
+    /// Age of the oldest committed record that the backup lacks.
+    pub lag_seconds: IntGauge,
+    /// Earliest moment that the backup can restore, in seconds since 1970.
+    pub earliest: IntGauge,
+    /// Latest moment that the backup can restore, in seconds since 1970.
+    pub latest: IntGauge,
+    /// Time of the last successful verification, in seconds since 1970.
+    pub verified: IntGauge,
+    /// Latest moment that a standby has downloaded, in seconds since 1970.
+    pub restored: IntGauge,
+    /// Size of all objects of the backup.
+    pub bytes: IntGauge,
+    /// Failed attempts to write the backup.
+    pub failures: IntCounter,
+    /// Periods that cannot be restored.
+    pub gaps: IntCounter,
+    uploaded_objects: IntCounter,
+    uploaded_bytes: IntCounter,
+}
+
+impl BackupMetrics {
+    pub(super) fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
+        let gauge = |name, help| gauge(registry, &format!("warren_backup_{name}"), help);
+        let counter = |name, help| counter(registry, &format!("warren_backup_{name}"), help);
+        Ok(Self {
+            lag_seconds: gauge(
+                "lag_seconds",
+                "Age of the oldest committed record that the backup lacks",
+            )?,
+            earliest: gauge(
+                "earliest_timestamp_seconds",
+                "Earliest moment that the backup can restore, in seconds since 1970",
+            )?,
+            latest: gauge(
+                "latest_timestamp_seconds",
+                "Latest moment that the backup can restore, in seconds since 1970",
+            )?,
+            verified: gauge(
+                "verified_timestamp_seconds",
+                "Time of the last successful verification of the backup, in seconds since 1970",
+            )?,
+            restored: gauge(
+                "standby_timestamp_seconds",
+                "Latest moment that this standby has downloaded, in seconds since 1970",
+            )?,
+            bytes: gauge("size_bytes", "Size of all objects of the backup")?,
+            failures: counter("failures_total", "Failed attempts to write the backup")?,
+            gaps: counter(
+                "gaps_total",
+                "Periods that cannot be restored, because the log deleted their records before the upload",
+            )?,
+            uploaded_objects: counter("uploaded_objects_total", "Objects written to the backup")?,
+            uploaded_bytes: counter(
+                "uploaded_bytes_total",
+                "Bytes written to the backup, after compression",
+            )?,
+        })
+    }
+
+    /// Counts an object of this length.
+    pub fn uploaded(&self, bytes: u64) {
+        self.uploaded_objects.inc();
+        self.uploaded_bytes.inc_by(bytes);
+        self.bytes.add(bytes as i64);
+    }
+}

@@ -1,0 +1,529 @@
+//! Registration of the broker's metrics. They have RabbitMQ's names where it has an equivalent, and
+//! the prefix `warren_` otherwise.
+
+mod backup;
+mod log;
+mod traffic;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use prometheus::{
+    Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
+};
+use tokio::sync::Semaphore;
+use warren_core::dead_letter::RouterCounts;
+use warren_core::session::{Counts, MESSAGE_SIZES};
+use warren_platform::logging;
+use warren_storage::Batch;
+
+use crate::limits::SCRAPES;
+use crate::observability::problems::Problems;
+use log::LogMetrics;
+use traffic::SharedTraffic;
+
+pub use backup::BackupMetrics;
+pub(crate) use traffic::Traffic;
+
+/// Histogram bounds for sync times in seconds, from a fast local disk to a stalled one.
+const SYNC_SECONDS: [f64; 12] = [
+    0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.5, 2.5,
+];
+
+/// The node's counters and gauges that tasks update directly. Clones share them.
+#[derive(Debug, Clone)]
+pub struct Metrics {
+    /// Metrics without an equivalent in RabbitMQ.
+    registry: Registry,
+    traffic: Arc<SharedTraffic>,
+    forwarded: IntCounter,
+    dead_letters_arrived: IntCounter,
+    forwarded_dropped: IntCounter,
+    log: LogMetrics,
+    confirm_seconds: Histogram,
+    /// Limits the pages with per-object metrics that are written at once. `/metrics` needs no
+    /// permit.
+    pub(crate) scrapes: Arc<Semaphore>,
+    /// Accepted connections.
+    pub connections_opened: IntCounter,
+    /// Closed connections.
+    pub connections_closed: IntCounter,
+    /// Logins by protocol.
+    pub logins: Logins,
+    /// Failed requests for the keys of token issuers.
+    pub(crate) issuer_refresh_failures: IntCounter,
+    /// The time at which the current keys were fetched, in seconds since 1970, by token issuer.
+    issuer_keys: IntGaugeVec,
+    /// Open channels.
+    pub(crate) channels: IntGauge,
+    /// Consumers of all connections.
+    pub(crate) consumers: IntGauge,
+    /// Open channels that have published.
+    pub(crate) publishers: IntGauge,
+    /// 1 during a memory alarm.
+    pub(crate) memory_alarm: IntGauge,
+    /// Estimated memory of exchanges, queues and bindings.
+    pub(crate) topology_memory: IntGauge,
+    /// Memory of partly received messages and open transactions.
+    pub input_memory: IntGauge,
+    /// Memory of output that clients have not read.
+    pub output_memory: IntGauge,
+    /// Bytes by which consumers can increase the memory of ready messages. The memory alarm counts them.
+    pub(crate) backlog_reserve: IntGauge,
+    /// Disk space of transient messages.
+    pub paged_bytes: IntGauge,
+    /// 1 during a disk alarm.
+    pub(crate) disk_alarm: IntGauge,
+    /// Reloads of the TLS files.
+    pub tls: TlsMetrics,
+    /// Reloads of the configuration file.
+    pub(crate) config: ConfigMetrics,
+    /// Connections that were dropped before their login.
+    pub(crate) accepting: AcceptMetrics,
+    /// Exported and dropped trace spans.
+    pub traces: TraceMetrics,
+    /// Clients that this node forwards to the leader.
+    pub(crate) forwarded_connections: IntGauge,
+    /// The backup, and the progress of a standby.
+    pub backup: BackupMetrics,
+    /// Problems that an administrator has to solve.
+    pub problems: Problems,
+}
+
+/// The protocol of a login.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LoginProtocol {
+    /// An AMQP connection, which logs in once.
+    Amqp,
+    /// The management API, where each request logs in.
+    Http,
+}
+
+/// Logins by protocol.
+#[derive(Debug, Clone)]
+pub struct Logins {
+    amqp: Attempts,
+    http: Attempts,
+}
+
+/// Successful and failed logins.
+#[derive(Debug, Clone)]
+pub struct Attempts {
+    /// Accepted logins.
+    pub succeeded: IntCounter,
+    /// Refused logins.
+    pub failed: IntCounter,
+}
+
+impl Logins {
+    /// Returns the counters of a protocol.
+    pub fn of(&self, protocol: LoginProtocol) -> &Attempts {
+        match protocol {
+            LoginProtocol::Amqp => &self.amqp,
+            LoginProtocol::Http => &self.http,
+        }
+    }
+
+    pub(crate) fn succeeded(&self) -> u64 {
+        self.amqp.succeeded.get() + self.http.succeeded.get()
+    }
+
+    pub(crate) fn failed(&self) -> u64 {
+        self.amqp.failed.get() + self.http.failed.get()
+    }
+}
+
+impl Attempts {
+    fn new() -> Result<Self, prometheus::Error> {
+        Ok(Self {
+            succeeded: IntCounter::new("succeeded", "see node.rs")?,
+            failed: IntCounter::new("failed", "see node.rs")?,
+        })
+    }
+}
+
+/// Connections that were dropped before their login.
+#[derive(Debug, Clone)]
+pub(crate) struct AcceptMetrics {
+    /// Connections of source addresses that exceed their rate.
+    pub(crate) refused_by_rate: IntCounter,
+    /// Connections that were replaced by newer ones before their login.
+    pub(crate) shed: IntCounter,
+    /// Connections of proxies without a valid header of the PROXY protocol.
+    pub(crate) without_proxy_header: IntCounter,
+    /// The setting `accept.per_second`.
+    pub(crate) per_second: IntGauge,
+}
+
+/// Exported and dropped trace spans.
+#[derive(Debug, Clone)]
+pub struct TraceMetrics {
+    /// Spans that the collector has accepted.
+    pub(crate) exported: IntCounter,
+    /// Spans that were dropped because the queue was full.
+    pub(crate) dropped_full: IntCounter,
+    /// Spans that were dropped because their connection had too many unfinished ones.
+    pub(crate) dropped_under_way: IntCounter,
+    /// Spans that the collector has not accepted.
+    pub(crate) dropped_refused: IntCounter,
+}
+
+/// Reloads of the TLS files.
+#[derive(Debug, Clone)]
+pub struct TlsMetrics {
+    /// Applied changes.
+    pub(crate) reloads_taken: IntCounter,
+    /// Rejected changes.
+    pub(crate) reloads_refused: IntCounter,
+    /// 1 while the files contain a rejected change.
+    pub(crate) material_refused: IntGauge,
+    /// End of the server certificate's validity, in seconds since 1970.
+    pub certificate_not_after: IntGauge,
+    /// Time at which the first revocation list expires, in seconds since 1970. 0: no list.
+    pub(crate) crl_next_update: IntGauge,
+}
+
+/// Reloads of the configuration file while the node runs.
+#[derive(Debug, Clone)]
+pub(crate) struct ConfigMetrics {
+    /// Applied changes.
+    pub(crate) reloads_taken: IntCounter,
+    /// Rejected changes.
+    pub(crate) reloads_refused: IntCounter,
+    /// 1 while the file contains a rejected change.
+    pub(crate) refused: IntGauge,
+}
+
+impl Metrics {
+    /// Registers all metrics.
+    ///
+    /// # Errors
+    /// Two metrics have the same name, which is a bug.
+    pub(crate) fn new() -> Result<Self, prometheus::Error> {
+        let registry = Registry::new();
+        registry.register(Box::new(logging::dropped_lines()))?;
+        Ok(Self {
+            traffic: Arc::default(),
+            forwarded: counter(
+                &registry,
+                "warren_messages_forwarded_total",
+                "Dead letters and delayed messages accepted by their next queues",
+            )?,
+            dead_letters_arrived: IntCounter::new("unregistered_arrived", "see scrape.rs")?,
+            forwarded_dropped: counter(
+                &registry,
+                "warren_messages_forwarded_dropped_total",
+                "Dead letters and delayed messages dropped because no queue accepted them",
+            )?,
+            log: LogMetrics::new(&registry)?,
+            confirm_seconds: histogram(
+                &registry,
+                "warren_confirm_duration_seconds",
+                "Time from a publish to its confirm, measured for one publish of each connection at a time",
+                &SYNC_SECONDS,
+            )?,
+            scrapes: Arc::new(Semaphore::new(SCRAPES)),
+            connections_opened: IntCounter::new("connections_opened", "see node.rs")?,
+            connections_closed: IntCounter::new("connections_closed", "see node.rs")?,
+            logins: Logins {
+                amqp: Attempts::new()?,
+                http: Attempts::new()?,
+            },
+            channels: IntGauge::new("channels", "see node.rs")?,
+            consumers: IntGauge::new("consumers", "see node.rs")?,
+            publishers: IntGauge::new("publishers", "see node.rs")?,
+            memory_alarm: IntGauge::new("memory_alarm", "see node.rs")?,
+            topology_memory: gauge(
+                &registry,
+                "warren_topology_memory_bytes",
+                "Estimated memory of exchanges, queues and bindings in bytes",
+            )?,
+            input_memory: gauge(
+                &registry,
+                "warren_incomplete_input_memory_bytes",
+                "Memory of partly received messages and open transactions in bytes",
+            )?,
+            output_memory: gauge(
+                &registry,
+                "warren_unread_output_memory_bytes",
+                "Memory of messages and replies that clients have not read yet in bytes",
+            )?,
+            backlog_reserve: gauge(
+                &registry,
+                "warren_backlog_reserve_bytes",
+                "Memory that ready messages can still need when consumers take, return or reject them, in bytes",
+            )?,
+            paged_bytes: gauge(
+                &registry,
+                "warren_paged_bytes",
+                "Disk space of transient messages that did not fit into memory, in bytes",
+            )?,
+            disk_alarm: IntGauge::new("disk_alarm", "see node.rs")?,
+            issuer_keys: issuer_keys(&registry)?,
+            issuer_refresh_failures: counter(
+                &registry,
+                "warren_issuer_refresh_failures_total",
+                "Failed requests for the keys of token issuers",
+            )?,
+            tls: TlsMetrics::new(&registry)?,
+            config: ConfigMetrics::new(&registry)?,
+            accepting: AcceptMetrics::new(&registry)?,
+            traces: TraceMetrics::new(&registry)?,
+            forwarded_connections: gauge(
+                &registry,
+                "warren_cluster_forwarded_connections",
+                "Client connections that this node forwards to the leader",
+            )?,
+            backup: BackupMetrics::new(&registry)?,
+            problems: Problems::new(&registry)?,
+            registry,
+        })
+    }
+
+    /// Records a completed sync of the log.
+    pub(crate) fn log_synced(&self, batch: &Batch<'_>) {
+        self.log.synced(batch);
+    }
+
+    /// Records the commit latency of an entry.
+    pub(crate) fn entry_committed(&self, latency: Duration) {
+        self.log.committed(latency);
+    }
+
+    /// Records the confirm latency of a publish.
+    pub(crate) fn confirmed(&self, latency: Duration) {
+        self.confirm_seconds.observe(latency.as_secs_f64());
+    }
+
+    /// Counts a message that was damaged on the disk.
+    pub(crate) fn message_damaged(&self) {
+        self.log.damaged_messages.inc();
+    }
+
+    /// Counts damaged parts of the log, without which the node has started.
+    pub(crate) fn log_parts_lost(&self, count: u64) {
+        self.log.lost_parts.inc_by(count);
+    }
+
+    /// Counts a message that was not in the page cache.
+    pub(crate) fn log_read_missed(&self) {
+        self.log.read_misses.inc();
+    }
+
+    /// Counts bytes that a queue has requested from the disk before their delivery.
+    pub(crate) fn log_read_ahead(&self, bytes: u64) {
+        self.log.read_ahead_bytes.inc_by(bytes);
+    }
+
+    /// Counts the bytes of a compaction record that all shards have applied.
+    pub(crate) fn log_compacted(&self, bytes: u64) {
+        self.log.compacted_bytes.inc_by(bytes);
+    }
+
+    /// Records a completed checkpoint.
+    pub(crate) fn checkpoint_made(&self) {
+        self.log.checkpoint_made();
+    }
+
+    /// Returns the gauge for the time at which an issuer's keys were fetched. Its initial value is
+    /// 0.
+    pub(crate) fn issuer_keys(&self, issuer: &str) -> IntGauge {
+        self.issuer_keys.with_label_values(&[issuer])
+    }
+
+    /// Removes the metrics of an issuer that is no longer configured.
+    pub(crate) fn forget_issuer(&self, issuer: &str) {
+        // Fails if the issuer had no metrics.
+        let _ = self.issuer_keys.remove_label_values(&[issuer]);
+    }
+
+    /// Adds the counts of a session.
+    pub(crate) fn count(&self, counts: &Counts) {
+        if *counts != Counts::default() {
+            self.traffic.count(counts);
+        }
+    }
+
+    /// Adds changes of queues.
+    pub(crate) fn add(&self, traffic: &Traffic) {
+        self.traffic.add(traffic);
+    }
+
+    /// Counts a closed connection. `traffic`: the totals of its socket.
+    pub(crate) fn connection_ended(&self, traffic: &Traffic) {
+        self.connections_closed.inc();
+        self.traffic.add(traffic);
+    }
+
+    /// Returns the traffic since the process started.
+    pub fn traffic(&self) -> Traffic {
+        self.traffic.read()
+    }
+
+    pub(crate) fn message_sizes(&self) -> [u64; MESSAGE_SIZES.len() + 1] {
+        self.traffic.sizes()
+    }
+
+    /// Adds the counts of dead letters and delayed messages.
+    pub(crate) fn count_dead_letters(&self, counts: &RouterCounts) {
+        self.forwarded.inc_by(counts.confirmed);
+        self.dead_letters_arrived.inc_by(counts.at_least_once);
+        self.forwarded_dropped.inc_by(counts.dropped);
+    }
+
+    /// Returns the number of dead letters confirmed by their next queues, for queues with the
+    /// strategy at-least-once.
+    pub(crate) fn dead_letters_arrived(&self) -> u64 {
+        self.dead_letters_arrived.get()
+    }
+
+    /// Returns the registered metrics in Prometheus' text format. `segments` and `bytes`: number
+    /// and size of the log files.
+    ///
+    /// # Errors
+    /// A metric cannot be written as text, which is a bug.
+    pub fn render(&self, segments: u64, bytes: u64) -> Result<String, prometheus::Error> {
+        self.log.set_size(segments, bytes);
+        prometheus::TextEncoder::new().encode_to_string(&self.registry.gather())
+    }
+}
+
+impl AcceptMetrics {
+    fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
+        let dropped = IntCounterVec::new(
+            Opts::new(
+                "warren_connections_dropped_total",
+                "Connections dropped before login, by reason",
+            ),
+            &["reason"],
+        )?;
+        registry.register(Box::new(dropped.clone()))?;
+        Ok(Self {
+            refused_by_rate: dropped.with_label_values(&["source_rate"]),
+            shed: dropped.with_label_values(&["half_open"]),
+            without_proxy_header: dropped.with_label_values(&["proxy_header"]),
+            per_second: gauge(
+                registry,
+                "warren_accept_connections_per_second",
+                "Limit of new connections per second on a port",
+            )?,
+        })
+    }
+}
+
+impl TraceMetrics {
+    fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
+        let dropped = IntCounterVec::new(
+            Opts::new(
+                "warren_trace_spans_dropped_total",
+                "Trace spans dropped, by reason",
+            ),
+            &["reason"],
+        )?;
+        registry.register(Box::new(dropped.clone()))?;
+        Ok(Self {
+            exported: counter(
+                registry,
+                "warren_trace_spans_exported_total",
+                "Trace spans accepted by the collector",
+            )?,
+            dropped_full: dropped.with_label_values(&["queue_full"]),
+            dropped_under_way: dropped.with_label_values(&["under_way"]),
+            dropped_refused: dropped.with_label_values(&["collector"]),
+        })
+    }
+}
+
+impl TlsMetrics {
+    fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
+        let [reloads_taken, reloads_refused] = reloads(
+            registry,
+            "warren_tls_reloads_total",
+            "Changes of the TLS files, by result",
+        )?;
+        Ok(Self {
+            reloads_taken,
+            reloads_refused,
+            material_refused: gauge(
+                registry,
+                "warren_tls_material_refused",
+                "1 while the TLS files contain a change that was rejected",
+            )?,
+            certificate_not_after: gauge(
+                registry,
+                "warren_tls_certificate_not_after_seconds",
+                "Expiry of the server certificate in use, in seconds since 1970",
+            )?,
+            crl_next_update: gauge(
+                registry,
+                "warren_tls_crl_next_update_seconds",
+                "Expiry of the first certificate revocation list, in seconds since 1970",
+            )?,
+        })
+    }
+}
+
+/// Registers a counter of applied and rejected changes.
+fn reloads(
+    registry: &Registry,
+    name: &str,
+    help: &str,
+) -> Result<[IntCounter; 2], prometheus::Error> {
+    let reloads = IntCounterVec::new(Opts::new(name, help), &["result"])?;
+    registry.register(Box::new(reloads.clone()))?;
+    Ok(["taken", "refused"].map(|result| reloads.with_label_values(&[result])))
+}
+
+impl ConfigMetrics {
+    fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
+        let [reloads_taken, reloads_refused] = reloads(
+            registry,
+            "warren_config_reloads_total",
+            "Changes of the configuration file while the broker runs, by result",
+        )?;
+        Ok(Self {
+            reloads_taken,
+            reloads_refused,
+            refused: gauge(
+                registry,
+                "warren_config_refused",
+                "1 while the configuration file contains a change that was rejected",
+            )?,
+        })
+    }
+}
+
+fn issuer_keys(registry: &Registry) -> Result<IntGaugeVec, prometheus::Error> {
+    let fetched = IntGaugeVec::new(
+        Opts::new(
+            "warren_issuer_keys_timestamp_seconds",
+            "Time at which the keys of a token issuer were fetched, in seconds since 1970; 0: not since the process started",
+        ),
+        &["issuer"],
+    )?;
+    registry.register(Box::new(fetched.clone()))?;
+    Ok(fetched)
+}
+
+fn histogram(
+    registry: &Registry,
+    name: &str,
+    help: &str,
+    bounds: &[f64],
+) -> Result<Histogram, prometheus::Error> {
+    let histogram = Histogram::with_opts(HistogramOpts::new(name, help).buckets(bounds.to_vec()))?;
+    registry.register(Box::new(histogram.clone()))?;
+    Ok(histogram)
+}
+
+fn counter(registry: &Registry, name: &str, help: &str) -> Result<IntCounter, prometheus::Error> {
+    let counter = IntCounter::with_opts(Opts::new(name, help))?;
+    registry.register(Box::new(counter.clone()))?;
+    Ok(counter)
+}
+
+fn gauge(registry: &Registry, name: &str, help: &str) -> Result<IntGauge, prometheus::Error> {
+    let gauge = IntGauge::with_opts(Opts::new(name, help))?;
+    registry.register(Box::new(gauge.clone()))?;
+    Ok(gauge)
+}

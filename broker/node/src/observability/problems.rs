@@ -1,0 +1,239 @@
+//! Problems of this node that an administrator has to solve.
+//!
+//! Any task can [set](Problems::set) and [clear](Problems::clear) a problem. The broker logs each problem once, and shows it
+//! in `warren_problem`, `GET /api/warren/problems` and `warren-broker status`. The leader of a cluster also receives
+//! the problems of its followers. The operator copies all of them to the conditions of the MessageQueue.
+
+use std::collections::BTreeMap;
+
+use prometheus::{IntGaugeVec, Opts, Registry};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tracing::{info, warn};
+use warren_platform::wall_clock::unix_seconds;
+
+/// Maximum length of a message in bytes. The rest is removed, because a node sends all its problems in one frame.
+const MESSAGE_BYTES_MAX: usize = 2 << 10;
+
+/// The kinds of problems. A node has at most one problem of each kind.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ProblemKind {
+    /// A member of a cluster has had no leader for some time.
+    NoLeader,
+    /// Most voters of a cluster have lost their data, so it cannot elect a leader.
+    QuorumLost,
+    /// All nodes of a cluster are empty, and none creates the cluster.
+    NoCluster,
+    /// A follower cannot copy the leader's log.
+    CopyFailed,
+    /// A follower has no disk space for the leader's records.
+    VolumeFull,
+    /// The disk of a follower does not store the leader's records.
+    DiskStalled,
+    /// A node takes no part in its cluster: the leader lacks confirmed records, or the cluster has continued without it.
+    NodeStopped,
+    /// A node keeps records that the leader lacks, and that may be confirmed.
+    RecordsSetAside,
+    /// No majority stores the leader's records.
+    CommitsStalled,
+    /// Messages have changed on the disk, and no node has them any more.
+    MessagesDamaged,
+    /// A message is damaged on the leader, and a node that could have it does not answer.
+    MessageUnavailable,
+    /// The checkpoint of a follower is damaged.
+    CheckpointDamaged,
+    /// The backup lacks old records, or its destination belongs to another log.
+    BackupFailed,
+    /// The last scheduled verification of the backup has failed.
+    BackupUnverified,
+    /// The backup lacks a manifest of its window, or has moments in the future.
+    BackupWindowBroken,
+    /// A node cannot fill its data directory from a backup.
+    RestoreFailed,
+    /// A shovel has been unable to move messages for some time.
+    ShovelFailed,
+}
+
+impl ProblemKind {
+    const ALL: [Self; 17] = [
+        Self::NodeStopped,
+        Self::RecordsSetAside,
+        Self::CommitsStalled,
+        Self::NoLeader,
+        Self::QuorumLost,
+        Self::NoCluster,
+        Self::CopyFailed,
+        Self::VolumeFull,
+        Self::DiskStalled,
+        Self::MessagesDamaged,
+        Self::MessageUnavailable,
+        Self::CheckpointDamaged,
+        Self::BackupFailed,
+        Self::BackupUnverified,
+        Self::BackupWindowBroken,
+        Self::RestoreFailed,
+        Self::ShovelFailed,
+    ];
+
+    /// Problems of a follower that does not store new messages. They end when it leads.
+    const OF_FOLLOWERS: [Self; 7] = [
+        Self::NodeStopped,
+        Self::NoLeader,
+        Self::QuorumLost,
+        Self::NoCluster,
+        Self::CopyFailed,
+        Self::VolumeFull,
+        Self::DiskStalled,
+    ];
+
+    /// Problems of a cluster that gets no leader without an administrator.
+    pub(crate) const WITHOUT_MAJORITY: [Self; 2] = [Self::QuorumLost, Self::NoCluster];
+
+    /// Returns the name in metrics and in the management API.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::NoLeader => "no_leader",
+            Self::QuorumLost => "quorum_lost",
+            Self::NoCluster => "no_cluster",
+            Self::CopyFailed => "copy_failed",
+            Self::VolumeFull => "volume_full",
+            Self::DiskStalled => "disk_stalled",
+            Self::NodeStopped => "node_stopped",
+            Self::RecordsSetAside => "records_set_aside",
+            Self::CommitsStalled => "commits_stalled",
+            Self::MessagesDamaged => "messages_damaged",
+            Self::MessageUnavailable => "message_unavailable",
+            Self::CheckpointDamaged => "checkpoint_damaged",
+            Self::BackupFailed => "backup_failed",
+            Self::BackupUnverified => "backup_unverified",
+            Self::BackupWindowBroken => "backup_window_broken",
+            Self::RestoreFailed => "restore_failed",
+            Self::ShovelFailed => "shovel_failed",
+        }
+    }
+}
+
+/// A problem of a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Problem {
+    /// Name of the [`ProblemKind`]. Other releases may have other kinds.
+    pub(crate) kind: String,
+    /// A sentence with the affected object, the reason and the remedy.
+    pub(crate) message: String,
+    /// Time at which the problem began, in seconds since 1970.
+    pub(crate) since: i64,
+    /// True if the node does not store new messages meanwhile. No other node should stop then.
+    #[serde(default)]
+    pub(crate) lacks_messages: bool,
+}
+
+/// The current problems of this node. Clones share them.
+#[derive(Debug, Clone)]
+pub struct Problems {
+    current: watch::Sender<BTreeMap<ProblemKind, Problem>>,
+    gauges: IntGaugeVec,
+}
+
+impl Problems {
+    /// Registers the metric `warren_problem`.
+    ///
+    /// # Errors
+    /// Another metric has this name, which is a bug.
+    pub(super) fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
+        let help = "1 while the node has a problem that an administrator has to solve, by kind";
+        let gauges = IntGaugeVec::new(Opts::new("warren_problem", help), &["kind"])?;
+        registry.register(Box::new(gauges.clone()))?;
+        for kind in ProblemKind::ALL {
+            gauges.with_label_values(&[kind.name()]).set(0);
+        }
+        Ok(Self {
+            current: watch::Sender::default(),
+            gauges,
+        })
+    }
+
+    /// Reports a problem, or replaces its message. `message`: a sentence with the affected object, the reason and the
+    /// remedy. Each new message is logged, so it must not contain a number that changes by itself.
+    pub fn set(&self, kind: ProblemKind, message: impl Into<String>) {
+        let mut message = message.into();
+        message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
+        let is_new = self.current.send_if_modified(|current| {
+            let before = current.get(&kind);
+            if before.is_some_and(|before| before.message == message) {
+                return false;
+            }
+            let problem = Problem {
+                kind: kind.name().to_owned(),
+                message: message.clone(),
+                since: before.map_or_else(unix_seconds, |before| before.since),
+                lacks_messages: ProblemKind::OF_FOLLOWERS.contains(&kind),
+            };
+            current.insert(kind, problem);
+            true
+        });
+        if is_new {
+            self.gauges.with_label_values(&[kind.name()]).set(1);
+            warn!(kind = kind.name(), "{message}");
+        }
+    }
+
+    /// Reports that a problem is solved. Has no effect without this problem.
+    pub fn clear(&self, kind: ProblemKind) {
+        let is_solved = self
+            .current
+            .send_if_modified(|current| current.remove(&kind).is_some());
+        if is_solved {
+            self.gauges.with_label_values(&[kind.name()]).set(0);
+            info!(kind = kind.name(), "a problem of this node is solved");
+        }
+    }
+
+    /// Ends the problems that only followers have, because this node leads.
+    pub(crate) fn clear_of_follower(&self) {
+        for kind in ProblemKind::OF_FOLLOWERS {
+            self.clear(kind);
+        }
+    }
+
+    /// Returns all problems.
+    pub fn list(&self) -> Vec<Problem> {
+        self.current.borrow().values().cloned().collect()
+    }
+
+    /// Returns the message of the first of these problems that the node has.
+    pub fn message(&self, kinds: &[ProblemKind]) -> Option<String> {
+        let current = self.current.borrow();
+        let mut found = kinds.iter().filter_map(|kind| current.get(kind));
+        found.next().map(|problem| problem.message.clone())
+    }
+
+    /// Returns a receiver that notices changes.
+    pub fn subscribe(&self) -> watch::Receiver<BTreeMap<ProblemKind, Problem>> {
+        self.current.subscribe()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn problem_keeps_its_begin_until_it_is_solved() {
+        let problems = Problems::new(&Registry::new()).expect("one metric");
+        problems.set(ProblemKind::CopyFailed, "first");
+        let mut changes = problems.subscribe();
+        problems.set(ProblemKind::CopyFailed, "first");
+        assert!(!changes.has_changed().expect("open"), "nothing is new");
+        problems.set(ProblemKind::CopyFailed, "é".repeat(MESSAGE_BYTES_MAX));
+        assert!(changes.has_changed().expect("open"));
+        changes.mark_unchanged();
+        let [problem] = &problems.list()[..] else {
+            panic!("{problems:?}");
+        };
+        assert_eq!(problem.message.len(), MESSAGE_BYTES_MAX);
+        let message = problems.message(&[ProblemKind::NoLeader, ProblemKind::CopyFailed]);
+        assert_eq!(message.as_ref(), Some(&problem.message));
+        problems.clear_of_follower();
+        assert!(changes.has_changed().expect("open") && problems.list().is_empty());
+    }
+}

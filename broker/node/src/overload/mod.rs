@@ -1,0 +1,13 @@
+//! Limits on the messages of all connections together.
+//!
+//! - Publishers with a small `publish_volume` continue during a memory alarm.
+//! - [`input_memory`] limits incomplete messages, `large_messages` those that leave their queues, and `routing_budget`
+//!   expensive routes.
+//! - [`vhost_quotas`] limit the stored and published bytes of single virtual hosts.
+
+pub mod input_memory;
+pub(crate) mod large_messages;
+pub(crate) mod publish_volume;
+pub(crate) mod routing_budget;
+mod stored_bytes;
+pub mod vhost_quotas;

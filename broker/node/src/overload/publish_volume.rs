@@ -1,0 +1,143 @@
+//! Measures how much each user publishes, so that the memory alarm does not block users who publish
+//! little.
+//!
+//! Publishers at a low rate cannot fill the memory between the watermark and the hard stop. The alarm
+//! then blocks only users with many publishes.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+
+use warren_core::session::Counts;
+use warren_platform::sync::Mutex;
+
+use crate::limits::{LIGHT_BYTES_PER_SECOND, PUBLISHING_USERS};
+use crate::throttling::lru_cache::LruCache;
+
+/// Memory of a message in each of its queues.
+const COPY_BYTES: u64 = 64;
+
+/// Microseconds at [`LIGHT_BYTES_PER_SECOND`] that a user may publish at once.
+const BURST_MICROS: u64 = 4_000_000;
+
+/// Maximum microseconds for which earlier publishes count.
+const MAX_DEBT_MICROS: u64 = 600_000_000;
+
+/// The publishes of all users.
+#[derive(Debug)]
+pub(crate) struct PublishVolumes {
+    by_user: Mutex<LruCache<Arc<str>, Arc<PublishVolume>>>,
+}
+
+/// The publishes of one user on all connections, or those of one connection.
+#[derive(Debug)]
+pub(crate) struct PublishVolume {
+    began: Instant,
+    /// Microseconds after `began` until which the user has used its rate.
+    used_until: AtomicU64,
+}
+
+impl PublishVolumes {
+    pub(crate) fn new() -> Self {
+        Self {
+            by_user: Mutex::new(LruCache::new(PUBLISHING_USERS)),
+        }
+    }
+
+    /// Returns the volume that all connections of a user share. It remains after they have closed.
+    pub(crate) fn of_user(&self, user: &str, now: Instant) -> Arc<PublishVolume> {
+        let user = Arc::from(user);
+        let mut by_user = self.by_user.lock();
+        if let Some(volume) = by_user.get(&user) {
+            return Arc::clone(volume);
+        }
+        let volume = Arc::new(PublishVolume::new(now));
+        by_user.insert(user, Arc::clone(&volume));
+        volume
+    }
+}
+
+impl PublishVolume {
+    pub(crate) fn new(now: Instant) -> Self {
+        Self {
+            began: now,
+            used_until: AtomicU64::new(0),
+        }
+    }
+
+    /// Adds the publishes in `counts`.
+    pub(crate) fn add(&self, counts: &Counts, now: Instant) {
+        if counts.received == 0 {
+            return;
+        }
+        let bytes = counts.received_bytes + counts.received_head_bytes + counts.routed * COPY_BYTES;
+        let now = self.micros(now);
+        let used_until = self.used_until.load(Ordering::Relaxed).max(now)
+            + bytes * 1_000_000 / LIGHT_BYTES_PER_SECOND;
+        // If two connections publish at the same moment, one of them may not count.
+        self.used_until
+            .store(used_until.min(now + MAX_DEBT_MICROS), Ordering::Relaxed);
+    }
+
+    /// Returns whether the user publishes at most [`LIGHT_BYTES_PER_SECOND`].
+    pub(crate) fn is_light(&self, now: Instant) -> bool {
+        self.used_until.load(Ordering::Relaxed) <= self.micros(now) + BURST_MICROS
+    }
+
+    fn micros(&self, now: Instant) -> u64 {
+        // The node does not run for 500,000 years.
+        now.saturating_duration_since(self.began).as_micros() as u64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn publishes(received: u64, body: u64) -> Counts {
+        Counts {
+            received,
+            received_bytes: received * body,
+            routed: received,
+            ..Counts::default()
+        }
+    }
+
+    #[test]
+    fn user_with_few_publishes_stays_light() {
+        let begin = Instant::now();
+        let volume = PublishVolumes::new().of_user("bob", begin);
+        for second in 0..100 {
+            let now = begin + Duration::from_secs(second);
+            volume.add(&publishes(1_000, 16), now);
+            assert!(volume.is_light(now), "after {second} s");
+        }
+    }
+
+    #[test]
+    fn large_headers_fill_the_memory_too() {
+        let begin = Instant::now();
+        let volume = PublishVolumes::new().of_user("bob", begin);
+        let with_stack_traces = Counts {
+            received_head_bytes: 1_000 * 60_000,
+            ..publishes(1_000, 0)
+        };
+        volume.add(&with_stack_traces, begin);
+        assert!(!volume.is_light(begin + Duration::from_secs(1)));
+    }
+
+    #[test]
+    fn user_who_fills_the_memory_is_not_light_after_a_reconnect() {
+        let (volumes, begin) = (PublishVolumes::new(), Instant::now());
+        volumes
+            .of_user("bob", begin)
+            .add(&publishes(1_000, 60_000), begin);
+        let later = begin + Duration::from_secs(60);
+        assert!(!volumes.of_user("bob", later).is_light(later));
+        assert!(volumes.of_user("carol", later).is_light(later));
+        let much_later = begin + Duration::from_secs(600);
+        assert!(volumes.of_user("bob", much_later).is_light(much_later));
+    }
+}

@@ -1,0 +1,458 @@
+//! Limits of stored and published bytes in a virtual host. Only the publishers of this virtual host wait.
+//!
+//! The connections of a virtual host share one rate limiter. For stored bytes, a task asks the shards for the size
+//! of the queues. It does so every second, and earlier when publishers have sent half of the bytes that were free.
+//! A full virtual host has a reserve for the publishes and dead letters that help to empty it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use arc_swap::ArcSwap;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout_at};
+use tokio_util::task::TaskTracker;
+use tracing::{info, warn};
+use warren_core::QueueId;
+use warren_core::queue::QueueFilter;
+use warren_core::session::Counts;
+use warren_core::topology::{Route, SubscriberCopies, Topology, Vhost, VhostLimits};
+use warren_platform::sync::{Mutex, RwLock};
+
+use super::stored_bytes::{Claim, StoredBytes, UNKNOWN};
+use crate::connections::Connections;
+use crate::limits::{QUOTA_INTERVAL, QUOTA_PAUSE, SHORT_QUEUE_BYTES};
+use crate::mailbox::stopping::Stopping;
+use crate::statistics::Statistics;
+use crate::throttling::rate_limiter::ByteRateLimiter;
+
+/// The reason in `connection.blocked` while the queues of a virtual host are too large.
+pub(crate) const FULL: &str = "the virtual host has reached max-stored-bytes";
+
+/// The reason in `connection.blocked` if a virtual host may publish 0 bytes per second.
+const NO_RATE: &str = "max-published-bytes-per-second of the virtual host is 0";
+
+/// The quotas of all virtual hosts that limit their bytes.
+#[derive(Debug, Default)]
+pub struct VhostQuotas {
+    by_vhost: RwLock<BTreeMap<Arc<str>, Arc<VhostQuota>>>,
+    /// Requests a measurement of the quotas that are due.
+    due: Arc<Notify>,
+    /// Number of copies that subscribers did not get, by their virtual host.
+    dropped_copies: Mutex<BTreeMap<Arc<str>, u64>>,
+}
+
+/// The limits of one virtual host, and their use. Other limits get a new value.
+#[derive(Debug)]
+pub struct VhostQuota {
+    pub(crate) limits: VhostLimits,
+    rate: Option<ByteRateLimiter>,
+    stored: Mutex<StoredBytes>,
+    /// A copy of [`StoredBytes::is_full`], which connections read often.
+    is_full: AtomicBool,
+    queues: RwLock<MeasuredQueues>,
+    /// Bytes that clients have published since the limits were set.
+    published: AtomicU64,
+    /// See [`VhostQuotas::due`].
+    due: Arc<Notify>,
+}
+
+/// The state of the queues at the last measurement.
+#[derive(Debug, Default)]
+struct MeasuredQueues {
+    /// Queues with more than [`SHORT_QUEUE_BYTES`].
+    long: BTreeSet<QueueId>,
+    with_consumers: BTreeSet<QueueId>,
+}
+
+/// Space in a virtual host for bytes on their way to queues. The holder drops it when they have gone there.
+#[derive(Debug)]
+pub(crate) struct Reservation {
+    quota: Arc<VhostQuota>,
+    bytes: u64,
+}
+
+impl Reservation {
+    /// Returns false if the limits have changed between the two reservations.
+    pub(crate) fn has_quota_of(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.quota, &other.quota)
+    }
+
+    /// Takes over the bytes of a reservation with the same quota.
+    pub(crate) fn absorb(&mut self, mut other: Self) {
+        self.bytes += std::mem::take(&mut other.bytes);
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        let mut stored = self.quota.stored.lock();
+        stored.release(self.bytes);
+        if stored.is_due() {
+            self.quota.due.notify_one();
+        }
+    }
+}
+
+impl VhostQuotas {
+    /// Returns the quota of a virtual host. `None`: it has no limits of bytes.
+    pub fn get(&self, vhost: &str) -> Option<Arc<VhostQuota>> {
+        self.by_vhost.read().get(vhost).cloned()
+    }
+
+    /// Returns whether a subscriber gets its copies of a message with `bytes`. A full virtual host gets none, because the
+    /// publisher belongs to another one and must not wait.
+    pub(crate) fn admit_copies(&self, copies: SubscriberCopies<'_>, bytes: u64) -> bool {
+        let quota = self.get(copies.vhost);
+        if copies.are_too_expensive || quota.as_ref().is_some_and(|quota| quota.is_full()) {
+            self.record_dropped_copies(copies.vhost, copies.count);
+            return false;
+        }
+        if let Some(quota) = quota {
+            let mut stored = quota.stored.lock();
+            stored.add_routed(bytes * copies.count);
+            if stored.is_due() {
+                self.due.notify_one();
+            }
+        }
+        true
+    }
+
+    /// Counts copies that a subscriber did not get.
+    pub(crate) fn record_dropped_copies(&self, vhost: &Arc<str>, count: u64) {
+        *self
+            .dropped_copies
+            .lock()
+            .entry(Arc::clone(vhost))
+            .or_default() += count;
+    }
+
+    /// Returns the number of copies that a subscriber did not get since this node leads.
+    pub fn dropped_copies(&self, vhost: &str) -> u64 {
+        self.dropped_copies.lock().get(vhost).copied().unwrap_or(0)
+    }
+
+    /// Returns all quotas by the name of their virtual host.
+    pub(crate) fn all(&self) -> BTreeMap<Arc<str>, Arc<VhostQuota>> {
+        self.by_vhost.read().clone()
+    }
+
+    /// Applies the limits of the topology, and notifies the connections whose limits have changed.
+    pub(crate) fn configure(&self, topology: &Topology, connections: &Connections) {
+        let mut before = self.all();
+        let (mut quotas, mut changed) = (BTreeMap::new(), Vec::new());
+        for record in topology.vhosts().map(Vhost::record) {
+            if !record.limits.limits_bytes() {
+                continue;
+            }
+            let quota = match before.remove(&record.name) {
+                Some(quota) if quota.limits == record.limits => quota,
+                other => {
+                    changed.push(Arc::clone(&record.name));
+                    Arc::new(VhostQuota::new(
+                        record.limits,
+                        other.as_deref(),
+                        Arc::clone(&self.due),
+                    ))
+                }
+            };
+            quotas.insert(Arc::clone(&record.name), quota);
+        }
+        *self.by_vhost.write() = quotas;
+        self.dropped_copies
+            .lock()
+            .retain(|vhost, _| topology.vhost(vhost).is_some());
+        for vhost in changed.iter().chain(before.keys()) {
+            connections.notify_quota(vhost);
+        }
+        self.due.notify_one();
+    }
+}
+
+impl VhostQuota {
+    /// `before`: the quota with the previous limits.
+    fn new(limits: VhostLimits, before: Option<&Self>, due: Arc<Notify>) -> Self {
+        let per_second = limits.max_published_bytes_per_second;
+        let mut stored = StoredBytes::new(
+            limits.max_stored_bytes,
+            before.map_or(0, Self::stored_bytes),
+        );
+        let measured = before.filter(|before| before.limits.max_stored_bytes.is_some());
+        stored.add_routed(measured.map_or(UNKNOWN, |before| before.stored.lock().unmeasured()));
+        Self {
+            limits,
+            rate: per_second
+                .filter(|per_second| *per_second > 0)
+                .map(|per_second| ByteRateLimiter::new(per_second, Instant::now())),
+            is_full: AtomicBool::new(stored.is_full()),
+            stored: Mutex::new(stored),
+            queues: RwLock::default(),
+            published: AtomicU64::new(before.map_or(0, Self::published_bytes)),
+            due,
+        }
+    }
+
+    /// Returns the limiter of published bytes.
+    pub(crate) fn rate(&self) -> Option<&ByteRateLimiter> {
+        self.rate.as_ref()
+    }
+
+    /// Returns the reason for which publishers are blocked, or `None` if all of them may publish.
+    pub fn alarm(&self) -> Option<&'static str> {
+        self.rate_alarm().or_else(|| self.is_full().then_some(FULL))
+    }
+
+    /// Returns the reason for `connection.blocked` if no client may publish at all.
+    pub(crate) fn rate_alarm(&self) -> Option<&'static str> {
+        (self.limits.max_published_bytes_per_second == Some(0)).then_some(NO_RATE)
+    }
+
+    /// Returns whether each message needs a reservation.
+    pub(crate) fn is_full(&self) -> bool {
+        self.is_full.load(Ordering::Relaxed)
+    }
+
+    /// Counts the publishes of a client, and requests a measurement if they may fill the virtual host.
+    /// `are_granted`: they have a reservation.
+    pub(crate) fn record_publishes(&self, counts: &Counts, are_granted: bool) {
+        if counts.received == 0 {
+            return;
+        }
+        let bytes = counts.received_bytes + counts.received_head_bytes;
+        self.published.fetch_add(bytes, Ordering::Relaxed);
+        let mut stored = self.stored.lock();
+        stored.add_routed(counts.routed_bytes);
+        if are_granted {
+            stored.add_granted(counts.routed_bytes, counts.routed);
+        }
+        if stored.is_due() {
+            self.due.notify_one();
+        }
+    }
+
+    /// Reserves space for a message of a client. Only a light publisher may add to a long queue.
+    pub(crate) fn reserve_message(
+        self: &Arc<Self>,
+        bytes: u64,
+        queues: &[Route],
+        is_light: bool,
+    ) -> Option<Reservation> {
+        let has_long_queue = {
+            let long = &self.queues.read().long;
+            queues.iter().any(|route| long.contains(&route.queue))
+        };
+        // A large message makes a short queue long.
+        if !has_long_queue && bytes <= SHORT_QUEUE_BYTES * queues.len().max(1) as u64 {
+            self.reserve(bytes, bytes, Claim::Transit)
+        } else if is_light {
+            self.reserve(bytes, bytes, Claim::Backlog)
+        } else {
+            None
+        }
+    }
+
+    /// Reserves space for the publishes of a transaction. One that also `settles` messages may exceed the reserve, because
+    /// it may be the only way to free space.
+    pub(crate) fn reserve_commit(
+        self: &Arc<Self>,
+        bytes: u64,
+        settles: bool,
+    ) -> Option<Reservation> {
+        let required = if settles { 1 } else { bytes };
+        self.reserve(bytes, required, Claim::Backlog)
+    }
+
+    /// Reserves space for a transaction whose messages [`Self::reserve_message`] has admitted.
+    pub(crate) fn reserve_admitted(self: &Arc<Self>, bytes: u64) -> Option<Reservation> {
+        self.reserve(bytes, bytes, Claim::Transit)
+    }
+
+    /// Reserves space for the growth of a dead letter.
+    pub(crate) fn reserve_growth(
+        self: &Arc<Self>,
+        bytes: u64,
+        targets: &[Route],
+    ) -> Option<Reservation> {
+        let is_consumed = {
+            let with_consumers = &self.queues.read().with_consumers;
+            targets
+                .iter()
+                .all(|route| with_consumers.contains(&route.queue))
+        };
+        if is_consumed {
+            // The last message may exceed the reserve. Otherwise a large one would never reach its consumers.
+            self.reserve(bytes, 1, Claim::Transit)
+        } else {
+            self.reserve(bytes, bytes, Claim::Backlog)
+        }
+    }
+
+    /// Reserves `bytes` if at least `required` bytes are free.
+    fn reserve(self: &Arc<Self>, bytes: u64, required: u64, claim: Claim) -> Option<Reservation> {
+        let mut stored = self.stored.lock();
+        if stored.free(claim) < required {
+            return None;
+        }
+        stored.reserve(bytes);
+        Some(Reservation {
+            quota: Arc::clone(self),
+            bytes,
+        })
+    }
+
+    /// Returns the size of all messages at the last measurement, in bytes.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        self.stored.lock().measured()
+    }
+
+    /// Returns the bytes that clients have published since the virtual host has a quota on this node.
+    pub(crate) fn published_bytes(&self) -> u64 {
+        self.published.load(Ordering::Relaxed)
+    }
+
+    fn is_due(&self) -> bool {
+        self.stored.lock().is_due()
+    }
+
+    /// Records a measurement, see [`StoredBytes::set_measured`].
+    fn set_stored(&self, bytes: u64, covered: u64) -> bool {
+        let mut stored = self.stored.lock();
+        let has_changed = stored.set_measured(bytes, covered);
+        self.is_full.store(stored.is_full(), Ordering::Relaxed);
+        has_changed
+    }
+}
+
+/// Measures the queues of virtual hosts that have quotas.
+pub(crate) struct QuotaMeter {
+    pub(crate) quotas: Arc<VhostQuotas>,
+    pub(crate) topology: Arc<ArcSwap<Topology>>,
+    pub(crate) connections: Arc<Connections>,
+    pub(crate) statistics: Arc<Statistics>,
+}
+
+impl QuotaMeter {
+    /// Applies the limits of the topology, and measures the queues now and until the node stops.
+    pub(crate) async fn start(self, tasks: &TaskTracker, stopping: &Stopping) {
+        self.quotas
+            .configure(&self.topology.load(), &self.connections);
+        self.measure(|_| true).await;
+        let mut stopping = stopping.subscribe();
+        tasks.spawn(async move {
+            tokio::select! {
+                () = self.keep_measuring() => {}
+                _ = stopping.wait_for(|is_stopping| *is_stopping) => {}
+            }
+        });
+    }
+
+    async fn keep_measuring(&self) {
+        let mut all_at = Instant::now() + QUOTA_INTERVAL;
+        loop {
+            let due = self.quotas.due.notified();
+            if self.quotas.by_vhost.read().is_empty() {
+                due.await;
+            } else {
+                let _ = timeout_at(all_at, due).await;
+            }
+            let begin = Instant::now();
+            if begin >= all_at {
+                all_at = begin + QUOTA_INTERVAL;
+                self.measure(|_| true).await;
+            } else {
+                self.measure(VhostQuota::is_due).await;
+            }
+            // A virtual host with many queues must not keep the shards busy with its measurements.
+            sleep((begin.elapsed() * 4).clamp(QUOTA_PAUSE, QUOTA_INTERVAL)).await;
+        }
+    }
+
+    /// Measures the queues of the selected virtual hosts, and blocks or unblocks their publishers.
+    async fn measure(&self, is_selected: fn(&VhostQuota) -> bool) {
+        let topology = self.topology.load_full();
+        for (name, quota) in self.quotas.all() {
+            if !is_selected(&quota) {
+                continue;
+            }
+            let Some(vhost) = topology.vhost(&name) else {
+                continue;
+            };
+            let covered = quota.stored.lock().begin_measurement(Instant::now());
+            let filter = QueueFilter {
+                queues: Some(vhost.queues().map(|queue| queue.id).collect()),
+                ..QueueFilter::default()
+            };
+            let queues = self.statistics.queues(&topology, &filter).await;
+            let mut measured = MeasuredQueues::default();
+            let mut stored_bytes = 0;
+            for queue in queues.iter().map(|queue| &queue.statistics) {
+                stored_bytes += queue.stored_bytes;
+                if queue.stored_bytes > SHORT_QUEUE_BYTES {
+                    measured.long.insert(queue.queue);
+                }
+                if queue.consumer_count > 0 {
+                    measured.with_consumers.insert(queue.queue);
+                }
+            }
+            *quota.queues.write() = measured;
+            if quota.set_stored(stored_bytes, covered) {
+                log_change(&name, &quota);
+                self.connections.notify_quota(&name);
+            }
+        }
+    }
+}
+
+fn log_change(vhost: &str, quota: &VhostQuota) {
+    let (stored_bytes, limit) = (quota.stored_bytes(), quota.limits.max_stored_bytes);
+    if quota.is_full() {
+        warn!(
+            vhost,
+            stored_bytes,
+            limit,
+            "the virtual host has reached max-stored-bytes; publishers that add to its backlog are blocked until messages are consumed or purged, or the limit is raised"
+        );
+    } else {
+        info!(
+            vhost,
+            stored_bytes,
+            limit,
+            "the virtual host is below max-stored-bytes; its publishers are unblocked"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn quota(stored: Option<u64>, per_second: Option<u64>) -> VhostQuota {
+        VhostQuota::new(
+            VhostLimits::from_values([None, None, stored, per_second]),
+            None,
+            Arc::default(),
+        )
+    }
+
+    #[test]
+    fn limit_of_zero_blocks_all_publishers() {
+        assert_eq!(quota(Some(0), None).alarm(), Some(FULL));
+        assert_eq!(quota(None, Some(0)).alarm(), Some(NO_RATE));
+        assert_eq!(quota(Some(1), Some(1)).alarm(), None);
+    }
+
+    #[test]
+    fn other_limits_apply_to_the_known_size_at_once() {
+        let before = quota(Some(1_000), None);
+        before.set_stored(1_500, 0);
+        let with = |limit| VhostLimits::from_values([None, None, Some(limit), None]);
+        assert_eq!(
+            VhostQuota::new(with(1_200), Some(&before), Arc::default()).alarm(),
+            Some(FULL)
+        );
+        assert_eq!(
+            VhostQuota::new(with(2_000), Some(&before), Arc::default()).alarm(),
+            None
+        );
+    }
+}

@@ -1,0 +1,186 @@
+//! Drained pods and addresses. Their consumers get no new jobs, so that a pod can stop without returning
+//! messages.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use tokio::time::{Instant, sleep_until};
+use tokio_util::task::AbortOnDropHandle;
+use tracing::info;
+use warren_core::queue::DrainScope;
+use warren_core::topology::{QueueSelector, Topology};
+use warren_core::{ConnectionId, QueueId};
+use warren_platform::sync::Mutex;
+
+use crate::connections::Connections;
+use crate::limits::DRAINS;
+use crate::network::client_id::ClientId;
+use crate::statistics::Statistics;
+
+/// The drained clients. A connection is drained if its pod or its address is.
+///
+/// A client has one drain for each selection of queues. The operator and a `preStop` hook can therefore drain the same pod,
+/// and neither replaces the queues of the other.
+pub struct Drains {
+    /// The shards are notified while this lock is held, so that they see all changes in the same order.
+    by_client: Mutex<BTreeMap<ClientId, Vec<Drain>>>,
+    topology: Arc<ArcSwap<Topology>>,
+    connections: Arc<Connections>,
+    /// Has the channels to the shards.
+    statistics: Arc<Statistics>,
+}
+
+struct Drain {
+    queues: Arc<DrainedQueues>,
+    until: Instant,
+    /// Connections for which shards have been notified. Some may have closed.
+    connections: BTreeSet<ConnectionId>,
+    /// Ends the drain when its time is over.
+    _end: AbortOnDropHandle<()>,
+}
+
+#[derive(Debug)]
+struct DrainedQueues {
+    /// `None`: all queues except temporary ones. A job can need its reply queue to end.
+    selectors: Option<Vec<QueueSelector>>,
+    topology: Arc<ArcSwap<Topology>>,
+}
+
+impl DrainScope for DrainedQueues {
+    fn contains(&self, queue: QueueId) -> bool {
+        // A client can consume only from a queue of the published topology, also if the queue is newer than the drain.
+        let topology = self.topology.load();
+        let Some(queue) = topology.queue_by_id(queue) else {
+            return false;
+        };
+        match &self.selectors {
+            Some(selectors) => selectors.iter().any(|selector| selector.matches(queue)),
+            None => !queue.is_temporary(),
+        }
+    }
+}
+
+/// The error if the maximum number of drains exists.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TooManyDrains;
+
+impl Drains {
+    pub(crate) fn new(
+        topology: Arc<ArcSwap<Topology>>,
+        connections: Arc<Connections>,
+        statistics: Arc<Statistics>,
+    ) -> Self {
+        Self {
+            by_client: Mutex::default(),
+            topology,
+            connections,
+            statistics,
+        }
+    }
+
+    /// Drains the consumers that `client` has on the selected queues, or without `selectors` on all queues except temporary
+    /// ones. `time` replaces that of an earlier drain of the same queues.
+    ///
+    /// Returns the client's unacknowledged messages of these queues. Once that number is 0, it stays 0.
+    ///
+    /// # Errors
+    /// [`DRAINS`] other drains exist.
+    pub async fn begin(
+        self: &Arc<Self>,
+        client: &ClientId,
+        selectors: Option<Vec<QueueSelector>>,
+        time: Duration,
+    ) -> Result<u64, TooManyDrains> {
+        let until = Instant::now() + time;
+        let held = {
+            let mut drains = self.by_client.lock();
+            let earlier = drains.get_mut(client).and_then(|drains| {
+                let mut same = drains.extract_if(.., |drain| drain.queues.selectors == selectors);
+                same.next()
+            });
+            let (queues, mut connections) = match earlier {
+                Some(drain) => (drain.queues, drain.connections),
+                None if drains.values().map(Vec::len).sum::<usize>() >= DRAINS => {
+                    return Err(TooManyDrains);
+                }
+                None => {
+                    info!(%client, seconds = time.as_secs(), "consumers are drained");
+                    let queues = DrainedQueues {
+                        selectors,
+                        topology: Arc::clone(&self.topology),
+                    };
+                    (Arc::new(queues), BTreeSet::new())
+                }
+            };
+            // `joined` handles later connections.
+            let connected = self.connections.of_client(client);
+            connections.extend(&connected);
+            let held = self
+                .statistics
+                .drain(connected.into(), queues.clone(), true);
+            drains.entry(client.clone()).or_default().push(Drain {
+                queues,
+                until,
+                connections,
+                _end: self.end_at(client.clone(), until),
+            });
+            held
+        };
+        Ok(held.sum().await)
+    }
+
+    /// Starts the task that ends the expired drains of a client at `until`.
+    fn end_at(self: &Arc<Self>, client: ClientId, until: Instant) -> AbortOnDropHandle<()> {
+        let drains = Arc::downgrade(self);
+        AbortOnDropHandle::new(tokio::spawn(async move {
+            sleep_until(until).await;
+            if let Some(drains) = drains.upgrade() {
+                drains.end_if(&client, |drain| drain.until <= until);
+            }
+        }))
+    }
+
+    /// Ends all drains of a client. Returns false if it was not drained.
+    pub fn end(&self, client: &ClientId) -> bool {
+        self.end_if(client, |_| true)
+    }
+
+    fn end_if(&self, client: &ClientId, ends: impl Fn(&Drain) -> bool) -> bool {
+        let mut drains = self.by_client.lock();
+        let Some(of_client) = drains.get_mut(client) else {
+            return false;
+        };
+        for drain in of_client.extract_if(.., |drain| ends(drain)) {
+            let connections = drain.connections.into_iter().collect();
+            self.statistics.drain(connections, drain.queues, false);
+        }
+        if of_client.is_empty() {
+            drains.remove(client);
+            info!(%client, "consumers are served again");
+        }
+        true
+    }
+
+    /// Adds a new connection to the drains of its address or pod. Must be called before the
+    /// connection sends anything to a shard.
+    pub(crate) fn joined(&self, connection: ConnectionId, client: &ClientId) {
+        for drain in self.by_client.lock().get_mut(client).into_iter().flatten() {
+            drain.connections.insert(connection);
+            self.statistics
+                .drain(Arc::new([connection]), drain.queues.clone(), true);
+        }
+    }
+
+    /// Returns the drained clients with the remaining time of their last drain.
+    pub fn all(&self) -> Vec<(ClientId, Duration)> {
+        let now = Instant::now();
+        let mut all = Vec::new();
+        for (client, drains) in &*self.by_client.lock() {
+            let until = drains.iter().map(|drain| drain.until).max().unwrap_or(now);
+            all.push((client.clone(), until.saturating_duration_since(now)));
+        }
+        all
+    }
+}

@@ -1,0 +1,454 @@
+//! The task of a shard. It passes inputs to the shard's state machine, entries to the log, and
+//! events to connections.
+
+pub(crate) mod dead_letters;
+pub mod drains;
+pub(crate) mod entries;
+
+use std::collections::VecDeque;
+use std::mem;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
+use tracing::{error, info};
+use warren_core::ShardId;
+use warren_core::queue::{Shard, ShardInput, ShardOutput};
+use warren_core::topology::Topology;
+use warren_platform::logging;
+use warren_platform::timer::Timer;
+use warren_replication::{Member, SharedMember};
+use warren_storage::{AppendedRecord, Kind};
+
+use crate::alarms::{AlarmSet, Alarms};
+use crate::clock::Clock;
+use crate::connections::Connections;
+use crate::consensus::Consensus;
+use crate::limits::{
+    LONGEST_SLEEP, MEMORY_PER_WAITING_DEAD_LETTER, PAGING_WAIT, SETTLE_DELAY, SHARD_BATCHES_AT_ONCE,
+};
+use crate::mailbox::inbox::{Inbox, ShardMessage};
+use crate::mailbox::metadata::{Deletions, MetadataHandle};
+use crate::mailbox::signal::{
+    Compaction, Contribution, RaftReport, ShardReport, ShardSignal, ShardState,
+};
+use crate::node_log::body_reader::LogBodyReader;
+use crate::node_log::damage_report::DamageReport;
+use crate::node_log::log::{NodeLog, location};
+use crate::observability::metrics::Metrics;
+use crate::overload::large_messages::{LargeMessages, Reservations};
+use crate::overload::vhost_quotas::VhostQuotas;
+use crate::paging::{Paging, PagingState};
+use crate::shard::entries::{Entries, SendError, WaitingEntry};
+use crate::statistics::Statistics;
+
+/// A shard with its log, its channels and its timers.
+pub(crate) struct ShardTask {
+    id: ShardId,
+    shard: Shard,
+    entries: Entries,
+    bodies: LogBodyReader,
+    inputs: Inbox,
+    signals: mpsc::UnboundedReceiver<ShardSignal>,
+    clock: Clock,
+    connections: Arc<Connections>,
+    metadata: MetadataHandle,
+    deletions: Deletions,
+    statistics: Arc<Statistics>,
+    metrics: Metrics,
+    /// Maximum bytes that may wait for the log. Beyond it, the task receives no inputs.
+    waiting_bytes: usize,
+    /// During a disk alarm, the task receives all inputs, because they include acknowledgements
+    /// that free disk space.
+    alarms: watch::Receiver<AlarmSet>,
+    /// Requesters that wait until the log contains all earlier inputs.
+    draining: Vec<oneshot::Sender<()>>,
+    /// Compactions that are being written, oldest first.
+    compactions: VecDeque<Arc<Compaction>>,
+    /// The time at which waiting settlements are logged, even without an urgent command.
+    settle_at: Option<Instant>,
+    timer: Timer,
+    /// The times at which uncommitted entries were proposed, oldest first.
+    proposed: VecDeque<Instant>,
+    /// The time from proposal to commit of the last entry.
+    commit_latency: Duration,
+    /// Index of the last record in a checkpoint.
+    snapshot: u64,
+    /// Snapshots whose content is not committed yet, oldest first.
+    snapshots: VecDeque<(mpsc::UnboundedSender<Contribution>, Contribution)>,
+    consensus: Consensus,
+    damage: DamageReport,
+    topology: Arc<ArcSwap<Topology>>,
+    quotas: Arc<VhostQuotas>,
+    paging: Arc<Paging>,
+    paging_state: PagingState,
+    /// This shard's part of [`Metrics::backlog_reserve`].
+    backlog_reserve: u64,
+}
+
+/// The parts of a shard task that belong to this shard alone.
+pub(crate) struct ShardParts {
+    pub(crate) id: ShardId,
+    pub(crate) shard: Shard,
+    pub(crate) entries: Entries,
+    pub(crate) inputs: Inbox,
+    pub(crate) signals: mpsc::UnboundedReceiver<ShardSignal>,
+    /// Passes the results of queue deletions to the metadata task.
+    pub(crate) deletions: Deletions,
+    pub(crate) paging: Arc<Paging>,
+}
+
+/// The parts of the node that all shard tasks use.
+pub(crate) struct ShardHandles {
+    pub(crate) topology: Arc<ArcSwap<Topology>>,
+    pub(crate) metadata: MetadataHandle,
+    pub(crate) connections: Arc<Connections>,
+    pub(crate) alarms: Arc<Alarms>,
+    /// Memory of large messages that leave their queues.
+    pub(crate) large_messages: Arc<LargeMessages>,
+    pub(crate) clock: Clock,
+    pub(crate) statistics: Arc<Statistics>,
+    pub(crate) metrics: Metrics,
+    pub(crate) damage: DamageReport,
+    /// Counts the copies that queues of subscribers reject.
+    pub(crate) quotas: Arc<VhostQuotas>,
+    /// The setting `claim_timeout_ms`.
+    pub(crate) claim_timeout_ms: u64,
+}
+
+impl ShardTask {
+    pub(crate) fn new(parts: ShardParts, log: &NodeLog, handles: &ShardHandles) -> Self {
+        let ShardParts {
+            id,
+            mut shard,
+            entries,
+            inputs,
+            signals,
+            deletions,
+            paging,
+        } = parts;
+        let waiting = handles.alarms.memory().limit / MEMORY_PER_WAITING_DEAD_LETTER;
+        shard.set_waiting_dead_letters(usize::try_from(waiting).unwrap_or(usize::MAX));
+        shard.set_claim_timeout(handles.claim_timeout_ms);
+        Self {
+            id,
+            shard,
+            entries,
+            bodies: log.bodies(id).with_reservations(Reservations::new(
+                handles.large_messages.clone(),
+                handles.connections.clone(),
+                handles.alarms.clone(),
+                handles.topology.clone(),
+            )),
+            inputs,
+            signals,
+            clock: handles.clock.clone(),
+            connections: handles.connections.clone(),
+            metadata: handles.metadata.clone(),
+            deletions,
+            statistics: handles.statistics.clone(),
+            metrics: handles.metrics.clone(),
+            waiting_bytes: log.bounds.waiting_bytes,
+            alarms: handles.alarms.subscribe(),
+            draining: Vec::new(),
+            compactions: VecDeque::new(),
+            settle_at: None,
+            timer: Timer::new(),
+            proposed: VecDeque::new(),
+            commit_latency: Duration::ZERO,
+            snapshot: 0,
+            snapshots: VecDeque::new(),
+            consensus: log.consensus.clone(),
+            damage: handles.damage.clone(),
+            topology: handles.topology.clone(),
+            quotas: handles.quotas.clone(),
+            paging,
+            paging_state: PagingState::Idle,
+            backlog_reserve: 0,
+        }
+    }
+
+    /// Runs until the node drops the sending ends or the log stops.
+    pub(crate) async fn run(mut self) {
+        let mut output = ShardOutput::default();
+        let mut messages = Vec::with_capacity(SHARD_BATCHES_AT_ONCE);
+        // Messages may have expired while the node was down.
+        self.tick(&mut output);
+        self.send_output(&mut output);
+        loop {
+            let accepts_inputs = self.accepts_inputs();
+            let wake_at = self.wake_at();
+            tokio::select! {
+                // Results of the log come first: they confirm messages and make room for the next
+                // entry.
+                biased;
+                signal = self.signals.recv() => match signal.map(|signal| self.handle_signal(signal, &mut output)) {
+                    Some(Ok(())) => {}
+                    Some(Err(error)) => return stop(self.id, &error),
+                    None => return,
+                },
+                count = self.inputs.recv_many(&mut messages, SHARD_BATCHES_AT_ONCE), if accepts_inputs => match count {
+                    0 => return,
+                    _ => self.handle_messages(&mut messages, &mut output),
+                },
+                _ = self.alarms.changed(), if !accepts_inputs => {}
+                () = self.timer.wait_until(wake_at) => self.tick(&mut output),
+            }
+            self.send_output(&mut output);
+            self.inputs.outrun.set(self.shard.outrun_queues());
+            if let Err(error) = self.propose() {
+                return stop(self.id, &error);
+            }
+            self.page_out();
+            if self.shard.is_flushed() {
+                // The requester may have stopped waiting.
+                for reply in self.draining.drain(..) {
+                    let _ = reply.send(());
+                }
+            }
+        }
+    }
+
+    fn accepts_inputs(&self) -> bool {
+        let is_behind = self.shard.waiting_bytes() >= self.waiting_bytes
+            || self.paging_state == PagingState::WaitsForDisk;
+        !is_behind || self.alarms.borrow().disk().is_some()
+    }
+
+    /// Updates the node's sum, which the memory alarm reads.
+    fn report_backlog_reserve(&mut self) {
+        let reserve = self.shard.backlog_reserve();
+        let before = mem::replace(&mut self.backlog_reserve, reserve);
+        if reserve != before {
+            let change = reserve.cast_signed() - before.cast_signed();
+            self.metrics.backlog_reserve.add(change);
+        }
+    }
+
+    /// Moves transient messages to disk if memory is short.
+    fn page_out(&mut self) {
+        self.paging_state = match self.paging.allowance() {
+            Some(allowance) => self.paging.page_out(&mut self.shard, allowance),
+            None => PagingState::Idle,
+        };
+    }
+
+    /// Returns the time of the next timer: the log delay of settlements, a deadline in a queue, or more paging.
+    /// An idle shard has none and sleeps.
+    fn wake_at(&self) -> Option<Instant> {
+        let due = self.shard.next_deadline().map(|at_ms| {
+            let wait = Duration::from_millis(at_ms.saturating_sub(self.clock.unix_millis()));
+            Instant::now() + wait.min(LONGEST_SLEEP)
+        });
+        let paging = match self.paging_state {
+            PagingState::Idle => None,
+            PagingState::Unfinished => Some(Instant::now()),
+            PagingState::WaitsForDisk => Some(Instant::now() + PAGING_WAIT),
+        };
+        self.settle_at.into_iter().chain(due).chain(paging).min()
+    }
+
+    fn tick(&mut self, output: &mut ShardOutput) {
+        let output_memory = &self.connections.output_memory;
+        self.shard.set_delivery_room(output_memory.room());
+        let has_memory_alarm = self.alarms.borrow().memory().is_some();
+        self.shard.set_memory_alarm(has_memory_alarm);
+        self.shard
+            .tick(self.clock.unix_millis(), &mut self.bodies, output);
+    }
+
+    fn handle_messages(&mut self, messages: &mut Vec<ShardMessage>, output: &mut ShardOutput) {
+        self.statistics.set_busy(self.id);
+        self.tick(output);
+        for message in messages.drain(..) {
+            match message {
+                ShardMessage::Inputs(inputs) => {
+                    for input in inputs {
+                        self.shard.handle(input, &mut self.bodies, output);
+                    }
+                }
+                ShardMessage::Drain(reply) => self.draining.push(reply),
+            }
+        }
+        self.statistics.notify_watchers(self.id);
+    }
+
+    fn handle_signal(
+        &mut self,
+        signal: ShardSignal,
+        output: &mut ShardOutput,
+    ) -> Result<(), SendError> {
+        match signal {
+            ShardSignal::Compact(compaction) => self.compactions.push_back(compaction),
+            // The requester may have stopped waiting.
+            ShardSignal::Summary(reply) => drop(reply.send(self.report())),
+            ShardSignal::Statistics(filter, reply) => {
+                self.tick(output);
+                let mut statistics = self.shard.statistics(&filter);
+                if filter.head_timestamps {
+                    self.shard
+                        .add_head_timestamps(&mut statistics, &mut self.bodies);
+                }
+                drop(reply.send(statistics));
+            }
+            ShardSignal::Drain {
+                connections,
+                scope,
+                drained,
+                reply,
+            } => {
+                self.tick(output);
+                let held =
+                    self.shard
+                        .drain(&connections, &scope, drained, &mut self.bodies, output);
+                let _ = reply.send(held);
+            }
+            ShardSignal::Peek(queue, range, reply) => {
+                self.tick(output);
+                drop(reply.send(self.shard.peek(queue, range, &mut self.bodies)));
+            }
+            ShardSignal::Sample(reply) => {
+                self.tick(output);
+                drop(reply.send(self.shard.sample()));
+            }
+            ShardSignal::Committed(record) if record.tag.kind == Kind::Compaction => {
+                if let Some(compaction) = self.compactions.pop_front() {
+                    compaction.apply(location(record.position), &mut self.shard);
+                }
+                self.entries.note_applied(record.id);
+            }
+            ShardSignal::Committed(record) => self.apply_entry(&record, output),
+            ShardSignal::PageOut(allowance) => {
+                // An idle shard learns of a memory alarm only here.
+                self.tick(output);
+                self.paging.page_out(&mut self.shard, allowance);
+            }
+            ShardSignal::Writable => self.entries.retry()?,
+            ShardSignal::RemoveDamaged(segment) => {
+                self.tick(output);
+                self.shard.remove_damaged(segment, &mut self.bodies, output);
+            }
+            ShardSignal::Loaded(queue) => {
+                self.statistics.set_busy(self.id);
+                self.tick(output);
+                self.shard.loaded(queue, &mut self.bodies, output);
+                self.statistics.notify_watchers(self.id);
+            }
+            ShardSignal::Checkpointed(last) => self.snapshot = last.index,
+            ShardSignal::Checkpoint(reply) => {
+                let (state, last) = (self.shard.snapshot(), self.entries.committed());
+                let contribution = Contribution {
+                    shard: self.id,
+                    last,
+                    state: ShardState::Queues(state),
+                };
+                if self.consensus.read(Member::has_others) {
+                    // The snapshot can contain settlements that are not committed. Another leader would not
+                    // have them.
+                    self.snapshots.push_back((reply, contribution));
+                    self.shard
+                        .handle(ShardInput::Mark, &mut self.bodies, output);
+                } else {
+                    // The checkpoint task may have ended early.
+                    let _ = reply.send(contribution);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn apply_entry(&mut self, record: &AppendedRecord, output: &mut ShardOutput) {
+        self.statistics.set_busy(self.id);
+        self.entries.commit(record.id);
+        self.tick(output);
+        if let Some(proposed) = self.proposed.pop_front() {
+            self.commit_latency = proposed.elapsed();
+            self.metrics.entry_committed(self.commit_latency);
+        }
+        self.shard
+            .committed(location(record.position), &mut self.bodies, output);
+        self.statistics.notify_watchers(self.id);
+    }
+
+    fn report(&self) -> ShardReport {
+        let raft = RaftReport {
+            committed: self.entries.committed(),
+            snapshot: self.snapshot,
+            commit_latency: self.commit_latency,
+        };
+        ShardReport {
+            shard: self.id,
+            summary: self.shard.summary(),
+            raft,
+        }
+    }
+
+    /// Proposes waiting commands to the log. No client waits for settlements, so they are delayed
+    /// and share the next entry.
+    fn propose(&mut self) -> Result<(), SendError> {
+        let mut due =
+            self.settle_at.is_some_and(|at| at <= Instant::now()) || !self.draining.is_empty();
+        while self.entries.has_room() && (due || self.shard.has_urgent()) {
+            let Some(entry) = self.shard.take_entry(self.clock.unix_millis()) else {
+                break;
+            };
+            self.entries.send(WaitingEntry::Queues(entry))?;
+            self.proposed.push_back(Instant::now());
+            due = due && self.shard.waiting_bytes() > 0;
+        }
+        self.settle_at = match self.settle_at {
+            _ if self.shard.waiting_bytes() == 0 => None,
+            Some(at) if at > Instant::now() => Some(at),
+            _ => Some(Instant::now() + SETTLE_DELAY),
+        };
+        Ok(())
+    }
+
+    fn send_output(&mut self, output: &mut ShardOutput) {
+        // This comes before the events: a client that has left a queue may declare it again at once.
+        for queue in output.unused.drain(..) {
+            self.metadata.queue_unused(queue);
+        }
+        // So does this: the count is complete when the publisher has its confirm.
+        while let Some((queue, count)) = output.dropped_copies.pop_first() {
+            if let Some(queue) = self.topology.load().queue_by_id(queue) {
+                self.quotas.record_dropped_copies(&queue.vhost, count);
+            }
+        }
+        for (connection, events) in output.take_events() {
+            self.connections.send_events(self.id, connection, events);
+        }
+        self.bodies.end_turn(self.shard.dead_letter_bytes());
+        self.report_backlog_reserve();
+        if !output.deleted.is_empty() {
+            self.bodies.forget_reads();
+        }
+        for queue in output.damaged.drain(..) {
+            self.damage.add(queue);
+        }
+        for (request, deleted) in output.deleted.drain(..) {
+            self.deletions.answer(request, deleted);
+        }
+        for (reply, contribution) in self.snapshots.drain(..mem::take(&mut output.marks)) {
+            // The checkpoint task may have ended early.
+            let _ = reply.send(contribution);
+        }
+    }
+}
+
+/// Logs why the shard cannot write entries. If the log has stopped, the node is stopping. Other
+/// errors are bugs, and the process ends, because clients would otherwise wait for confirms
+/// forever.
+pub(crate) fn stop(shard: ShardId, error: &SendError) {
+    match error {
+        SendError::Stopped => {
+            info!(shard = shard.0, "the log has stopped; stopping the shard")
+        }
+        SendError::Unfit(_) => {
+            error!(shard = shard.0, %error, "cannot write an entry to the log; ending the process");
+            logging::abort();
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! The use of a node's resources, as the management API shows it. Followers send it to their leader.
+
+use serde::{Deserialize, Serialize};
+
+use super::node::NodeReport;
+
+/// The resources of one node. Sizes are in bytes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeResources {
+    /// Resident memory of the process.
+    pub memory_used: u64,
+    /// A leader blocks publishers above this value.
+    pub memory_watermark: u64,
+    /// Free space on the volume.
+    pub disk_free: u64,
+    /// A leader blocks publishers below this value.
+    pub disk_limit: u64,
+    /// Open files and sockets.
+    pub files_open: u64,
+    /// Maximum number of open files and sockets.
+    pub files_max: u64,
+    /// Time since the process started, in milliseconds.
+    pub uptime_ms: u64,
+    /// CPUs that the process may use.
+    pub processors: usize,
+    /// Tasks of the runtime.
+    pub tasks: usize,
+    /// Tasks that wait for a thread.
+    pub waiting_tasks: usize,
+}
+
+impl NodeResources {
+    /// Returns the resources of this process. The caller adds its memory.
+    pub fn of(report: &NodeReport) -> Self {
+        let runtime = tokio::runtime::Handle::current().metrics();
+        Self {
+            memory_used: 0,
+            memory_watermark: 0,
+            disk_free: report.disk_free,
+            disk_limit: report.disk_limit,
+            files_open: report.files_open,
+            files_max: report.files_max,
+            uptime_ms: u64::try_from(report.uptime.as_millis()).unwrap_or(u64::MAX),
+            processors: std::thread::available_parallelism().map_or(1, usize::from),
+            tasks: runtime.num_alive_tasks(),
+            waiting_tasks: runtime.global_queue_depth(),
+        }
+    }
+}

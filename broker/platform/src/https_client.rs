@@ -1,0 +1,460 @@
+//! An HTTPS client for rare requests, such as fetching the keys of a token issuer.
+//!
+//! Each request has a connection of its own. The client follows no redirects, so it only contacts configured servers.
+
+use std::io;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::uri::Scheme;
+use http::{Request, Response, StatusCode, Uri, header};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use rustls::crypto::aws_lc_rs;
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+
+use crate::blocking;
+use crate::limits::{ANSWER_BYTES, ANSWER_HEAD_BYTES, ANSWER_TIMEOUT};
+
+/// The files in which operating systems keep their trusted CA certificates.
+const SYSTEM_AUTHORITIES: [&str; 3] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/cert.pem",
+];
+
+/// Limits threads that read CA certificates, which block if the volume does not respond.
+pub static AUTHORITY_READS: Semaphore = Semaphore::const_new(4);
+
+/// An HTTPS client with its trusted CAs and limits.
+#[derive(Debug, Clone)]
+pub struct HttpsClient {
+    /// The CAs that may have signed a server's certificate.
+    pub authorities: Authorities,
+    /// True if URLs may begin with `http://`.
+    pub plain_http: PlainHttp,
+    /// The time for a whole request, from connecting to the last byte of the response.
+    pub timeout: Duration,
+    /// The maximum size of a response body.
+    pub max_response_bytes: usize,
+}
+
+/// Trusted CA certificates.
+#[derive(Debug, Clone)]
+pub enum Authorities {
+    /// Those of the operating system.
+    System,
+    /// Those of a PEM file, which is read for each request.
+    File(PathBuf),
+    /// Those of a text in PEM.
+    Text(Arc<str>),
+}
+
+/// The servers to which a client may speak HTTP without TLS.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PlainHttp {
+    /// No server.
+    Forbidden,
+    /// Loopback addresses.
+    LoopbackOnly,
+    /// All servers.
+    Allowed,
+}
+
+/// The reason why a URL cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum UrlError {
+    /// The text is not a URL with a host, or it has a user name.
+    #[error("it is not a URL such as https://login.example.com/path")]
+    Malformed,
+    /// The URL has another scheme, or plain HTTP is not allowed there.
+    #[error("it does not begin with https://")]
+    NotHttps,
+}
+
+/// The reason why a request has failed. No variant contains text from the server.
+#[derive(Debug, thiserror::Error)]
+pub enum HttpsError {
+    /// The URL cannot be used.
+    #[error(transparent)]
+    Url(#[from] UrlError),
+    /// The file with trusted CA certificates cannot be used.
+    #[error("cannot read the CA certificates in {path}: {reason}")]
+    Authorities {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        reason: String,
+    },
+    /// The operating system has no trusted CA certificates.
+    #[error("the operating system has no file with CA certificates; configure one with `ca`")]
+    NoAuthorities,
+    /// TLS cannot be configured.
+    #[error("cannot configure TLS: {0}")]
+    Tls(#[from] rustls::Error),
+    /// The TCP connection has failed.
+    #[error("cannot connect: {0}")]
+    Connect(io::Error),
+    /// The TLS handshake has failed.
+    #[error("cannot connect: {0}")]
+    Handshake(io::Error),
+    /// The server does not speak HTTP, or closed the connection.
+    #[error("the response is not HTTP: {0}")]
+    Http(#[from] hyper::Error),
+    /// The status is not 2xx.
+    #[error("the server responded with status {0}")]
+    Status(StatusCode),
+    /// The response body is too long or incomplete.
+    #[error("the response is longer than {0} bytes, or incomplete")]
+    Body(usize),
+    /// The request took too long.
+    #[error("no response within {} s", .0.as_secs())]
+    Timeout(Duration),
+}
+
+/// The parts of a URL that is allowed.
+struct Target {
+    uri: Uri,
+    host: String,
+    port: u16,
+    has_tls: bool,
+}
+
+impl Target {
+    fn parse(url: &str, plain_http: PlainHttp) -> Result<Self, UrlError> {
+        let uri: Uri = url.parse().map_err(|_| UrlError::Malformed)?;
+        let authority = uri.authority().ok_or(UrlError::Malformed)?;
+        if authority.as_str().contains('@') {
+            return Err(UrlError::Malformed);
+        }
+        let host = authority
+            .host()
+            .trim_start_matches('[')
+            .trim_end_matches(']')
+            .to_owned();
+        let is_loopback =
+            host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        let has_tls = uri.scheme() == Some(&Scheme::HTTPS);
+        let is_allowed_http = uri.scheme() == Some(&Scheme::HTTP)
+            && match plain_http {
+                PlainHttp::Forbidden => false,
+                PlainHttp::LoopbackOnly => is_loopback,
+                PlainHttp::Allowed => true,
+            };
+        if !has_tls && !is_allowed_http {
+            return Err(UrlError::NotHttps);
+        }
+        let port = match authority.port_u16() {
+            Some(port) => port,
+            // An invalid port must not become the default one.
+            None if authority.as_str() != authority.host() => return Err(UrlError::Malformed),
+            None if has_tls => 443,
+            None => 80,
+        };
+        Ok(Self {
+            host,
+            port,
+            has_tls,
+            uri,
+        })
+    }
+}
+
+/// Returns an error if a client could not use the URL.
+pub fn check_url(url: &str, plain_http: PlainHttp) -> Result<(), UrlError> {
+    Target::parse(url, plain_http).map(drop)
+}
+
+impl HttpsClient {
+    /// Creates a client for requests of the node itself. `ca`: a PEM file; `None` for the CAs of the operating system.
+    pub fn new(ca: Option<PathBuf>, plain_http: PlainHttp) -> Self {
+        Self {
+            authorities: ca.map_or(Authorities::System, Authorities::File),
+            plain_http,
+            timeout: ANSWER_TIMEOUT,
+            max_response_bytes: ANSWER_BYTES,
+        }
+    }
+
+    /// Returns the document at a URL.
+    pub async fn get(&self, url: &str) -> Result<Bytes, HttpsError> {
+        self.send_successfully(url, Request::get("/").body(Full::default()))
+            .await
+    }
+
+    /// Posts a JSON document and returns the response body. `bearer`: the token that authorizes the request.
+    pub async fn post_json(
+        &self,
+        url: &str,
+        bearer: Option<&str>,
+        document: Vec<u8>,
+    ) -> Result<Bytes, HttpsError> {
+        let mut request = Request::post("/").header(header::CONTENT_TYPE, "application/json");
+        if let Some(token) = bearer {
+            request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
+        }
+        self.send_successfully(url, request.body(Full::from(document)))
+            .await
+    }
+
+    async fn send_successfully(
+        &self,
+        url: &str,
+        request: Result<Request<Full<Bytes>>, http::Error>,
+    ) -> Result<Bytes, HttpsError> {
+        let response = self
+            .send(url, request.map_err(|_| UrlError::Malformed)?)
+            .await?;
+        if !response.status().is_success() {
+            return Err(HttpsError::Status(response.status()));
+        }
+        Ok(response.into_body())
+    }
+
+    /// Sends a request to `url` and returns the response with any status. `url` replaces the URI of
+    /// the request.
+    ///
+    /// # Errors
+    /// See [`HttpsError`].
+    pub async fn send(
+        &self,
+        url: &str,
+        mut request: Request<Full<Bytes>>,
+    ) -> Result<Response<Bytes>, HttpsError> {
+        let target = Target::parse(url, self.plain_http)?;
+        let path = target
+            .uri
+            .path_and_query()
+            .map_or("/", |path| path.as_str());
+        *request.uri_mut() = path.parse().unwrap_or_default();
+        let host = target.uri.authority().map_or("", |host| host.as_str());
+        let host = host.parse().map_err(|_| UrlError::Malformed)?;
+        request.headers_mut().insert(header::HOST, host);
+        let json = header::HeaderValue::from_static("application/json");
+        request.headers_mut().insert(header::ACCEPT, json);
+        timeout(self.timeout, self.exchange(&target, request))
+            .await
+            .map_err(|_| HttpsError::Timeout(self.timeout))?
+    }
+
+    async fn exchange(
+        &self,
+        target: &Target,
+        request: Request<Full<Bytes>>,
+    ) -> Result<Response<Bytes>, HttpsError> {
+        let stream = TcpStream::connect((target.host.as_str(), target.port))
+            .await
+            .map_err(HttpsError::Connect)?;
+        if !target.has_tls {
+            return self.exchange_over(stream, request).await;
+        }
+        let stream = start_tls(stream, &target.host, self.authorities.clone()).await?;
+        self.exchange_over(stream, request).await
+    }
+
+    async fn exchange_over<S>(
+        &self,
+        stream: S,
+        request: Request<Full<Bytes>>,
+    ) -> Result<Response<Bytes>, HttpsError>
+    where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        let (mut sender, connection) = http1::Builder::new()
+            .max_buf_size(ANSWER_HEAD_BYTES)
+            .handshake(TokioIo::new(stream))
+            .await?;
+        let response = async {
+            let (head, body) = sender.send_request(request).await?.into_parts();
+            let body = Limited::new(body, self.max_response_bytes).collect().await;
+            let body = body.map_err(|_| HttpsError::Body(self.max_response_bytes))?;
+            Ok(Response::from_parts(head, body.to_bytes()))
+        };
+        tokio::pin!(response);
+        tokio::select! {
+            response = &mut response => response,
+            // The server may close the connection before the client has read the response.
+            ended = connection => {
+                ended?;
+                response.await
+            }
+        }
+    }
+}
+
+/// Performs the TLS handshake with the server `host`.
+///
+/// # Errors
+/// The CA certificates are unusable, or the handshake fails.
+pub async fn start_tls(
+    stream: TcpStream,
+    host: &str,
+    authorities: Authorities,
+) -> Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<>, HttpsError> {
+    let name = ServerName::try_from(host.to_owned()).map_err(|_| UrlError::Malformed)?;
+    // The file may be large and its volume slow.
+    let permit = AUTHORITY_READS.acquire().await;
+    let config = blocking::run_with_permit(permit, move || tls_config(&authorities)).await;
+    let config = config.map_err(|error| HttpsError::Connect(io::Error::other(error)))??;
+    TlsConnector::from(config)
+        .connect(name, stream)
+        .await
+        .map_err(HttpsError::Handshake)
+}
+
+/// Returns the settings of a TLS client that trusts these CAs.
+pub fn tls_config(authorities: &Authorities) -> Result<Arc<ClientConfig>, HttpsError> {
+    let config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(trusted_roots(authorities)?)
+        .with_no_client_auth();
+    Ok(Arc::new(config))
+}
+
+/// Reads the certificates of these CAs. Blocks the thread.
+///
+/// # Errors
+/// There are none, or a configured one is invalid.
+pub fn trusted_roots(authorities: &Authorities) -> Result<RootCertStore, HttpsError> {
+    Ok(match authorities {
+        Authorities::File(path) => configured_authorities(path)?,
+        Authorities::Text(text) => {
+            let certificates = CertificateDer::pem_slice_iter(text.as_bytes());
+            valid_authorities(Path::new("the settings"), certificates)?
+        }
+        Authorities::System => {
+            let mut paths = SYSTEM_AUTHORITIES.iter().map(Path::new);
+            let path = paths
+                .find(|path| path.is_file())
+                .ok_or(HttpsError::NoAuthorities)?;
+            system_authorities(path)?
+        }
+    })
+}
+
+/// Maximum size of a file with CA certificates. That of Debian has 220 KB.
+const AUTHORITIES_BYTES: u64 = 4 << 20;
+
+/// Returns an error if a configured file has no CA certificates.
+pub fn check_authorities(path: &Path) -> Result<(), HttpsError> {
+    configured_authorities(path).map(drop)
+}
+
+/// Reads a configured file, in which each certificate has to be valid.
+fn configured_authorities(path: &Path) -> Result<RootCertStore, HttpsError> {
+    // A device or a pipe may never end.
+    let size =
+        std::fs::metadata(path).map(|file| if file.is_file() { file.len() } else { u64::MAX });
+    match size {
+        Ok(size) if size > AUTHORITIES_BYTES => {
+            let reason = format!("it is not a file of at most {AUTHORITIES_BYTES} bytes");
+            return Err(unusable_authorities(path, reason));
+        }
+        _ => {}
+    }
+    let certificates =
+        CertificateDer::pem_file_iter(path).map_err(|error| unusable_authorities(path, error))?;
+    valid_authorities(path, certificates)
+}
+
+/// Returns these certificates, which all have to be valid. `path`: where they come from.
+fn valid_authorities(
+    path: &Path,
+    certificates: impl Iterator<Item = Result<CertificateDer<'static>, pem::Error>>,
+) -> Result<RootCertStore, HttpsError> {
+    let mut roots = RootCertStore::empty();
+    for certificate in certificates {
+        let certificate = certificate.map_err(|error| unusable_authorities(path, error))?;
+        roots
+            .add(certificate)
+            .map_err(|_| unusable_authorities(path, "it has an invalid certificate"))?;
+    }
+    if roots.is_empty() {
+        return Err(unusable_authorities(path, "there is no certificate in it"));
+    }
+    Ok(roots)
+}
+
+/// Reads a file of the operating system and skips invalid certificates, which an administrator of the broker cannot repair.
+fn system_authorities(path: &Path) -> Result<RootCertStore, HttpsError> {
+    let mut roots = RootCertStore::empty();
+    let certificates =
+        CertificateDer::pem_file_iter(path).map_err(|error| unusable_authorities(path, error))?;
+    roots.add_parsable_certificates(certificates.filter_map(Result::ok));
+    Ok(roots)
+}
+
+fn unusable_authorities(path: &Path, reason: impl ToString) -> HttpsError {
+    HttpsError::Authorities {
+        path: path.to_path_buf(),
+        reason: reason.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plain_http_is_refused_except_to_allowed_loopback_addresses() {
+        for (address, strictly, with_loopback) in [
+            ("https://login.example.com/a?b", true, true),
+            ("https://[::1]:8443", true, true),
+            ("http://127.0.0.1:1/x", false, true),
+            ("http://localhost/x", false, true),
+            ("http://[::1]/x", false, true),
+            ("http://login.example.com", false, false),
+            ("http://127.0.0.1.example.com", false, false),
+            ("http://localhost@example.com/", false, false),
+            ("https://user@example.com/", false, false),
+            ("https://login.example.com:65535/", true, true),
+            ("https://login.example.com:65536/", false, false),
+            ("ftp://127.0.0.1/", false, false),
+            ("file:///etc/passwd", false, false),
+            ("/relative", false, false),
+            ("", false, false),
+        ] {
+            let is_allowed = |plain_http| check_url(address, plain_http).is_ok();
+            assert_eq!(is_allowed(PlainHttp::Forbidden), strictly, "{address}");
+            assert_eq!(
+                is_allowed(PlainHttp::LoopbackOnly),
+                with_loopback,
+                "{address}"
+            );
+        }
+    }
+
+    #[test]
+    fn invalid_certificate_is_an_error_in_a_configured_file_and_skipped_in_a_system_file() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let path = folder.path().join("authorities.pem");
+        let key = rcgen::KeyPair::generate().expect("a key");
+        let good = rcgen::CertificateParams::default()
+            .self_signed(&key)
+            .expect("a certificate")
+            .pem();
+        let broken = "-----BEGIN CERTIFICATE-----\nMAAA\n-----END CERTIFICATE-----\n";
+        for (text, ours, systems) in [
+            (good.clone(), Some(1), 1),
+            (format!("{broken}{good}"), None, 1),
+            (String::new(), None, 0),
+        ] {
+            std::fs::write(&path, text).expect("written");
+            let configured = configured_authorities(&path).ok();
+            assert_eq!(configured.map(|roots| roots.len()), ours);
+            let roots = system_authorities(&path).expect("a readable file");
+            assert_eq!(roots.len(), systems);
+        }
+    }
+}

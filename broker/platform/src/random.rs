@@ -1,0 +1,18 @@
+//! Random numbers for the state machines, which have no source of their own.
+
+use tracing::error;
+
+use crate::logging;
+
+/// Returns 128 random bits from the operating system. Ends the process if there are none, because
+/// names made from them must not be predictable.
+pub fn random() -> u128 {
+    let mut bits = [0; 16];
+    match getrandom::fill(&mut bits) {
+        Ok(()) => u128::from_le_bytes(bits),
+        Err(error) => {
+            error!(%error, "the operating system returns no random numbers; ending the process");
+            logging::abort();
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Twins: two running nodes with the same id, because the volume of one is a copy of the other's.
+//!
+//! Each of them could vote in the same term. So the one with fewer records gives up the id, and joins as a new node.
+
+use serde::{Deserialize, Serialize};
+use warren_consensus::{NodeId, OldRecords, ProcessId, RecordId, is_later_era};
+
+use super::Member;
+
+/// The claim of a process to its node's id. The higher one wins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Rank {
+    /// The last record that the node has, or had before its log was damaged.
+    last: RecordId,
+    is_proven: bool,
+    process: ProcessId,
+}
+
+impl Member {
+    /// Returns the claim of this process to its id.
+    pub fn rank(&self) -> Rank {
+        let before_damage = self.node.damage().and_then(|damage| damage.last);
+        Rank {
+            last: self.node.log().end().max(before_damage.unwrap_or_default()),
+            is_proven: self.node.is_proven(),
+            process: self.node.process(),
+        }
+    }
+
+    /// Reports the rank of another node that has answered. See [`Node::found_log`](warren_consensus::Node::found_log).
+    pub fn found_rank(&mut self, node: NodeId, rank: Rank) {
+        self.node.found_log(self.now, node, rank.last);
+    }
+
+    /// Reports another running process with the id of this node. Returns whether this node gives up the id. It then has to
+    /// start again.
+    pub fn found_twin(&mut self, twin: Rank) -> bool {
+        let own = self.rank();
+        if twin.process == own.process || own >= twin {
+            return false;
+        }
+        // The twin may be an old copy that has helped to elect a leader while this node was away.
+        let old_records = if is_later_era(twin.last.term, own.last.term) {
+            OldRecords::SetAside
+        } else {
+            OldRecords::Delete
+        };
+        self.node.give_up_id(old_records);
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use warren_consensus::{Membership, NodeId};
+
+    use super::*;
+    use crate::member::tests::{member, save};
+
+    #[test]
+    fn twin_with_fewer_records_gives_up_the_id() {
+        let mut member = member(&[2, 3], &[]);
+        let own = member.rank();
+        assert!(!member.found_twin(own), "two addresses lead to this node");
+        let copy = Rank {
+            is_proven: false,
+            process: ProcessId(9),
+            ..own
+        };
+        assert!(!member.found_twin(copy));
+        let last = RecordId { term: 1, index: 1 };
+        assert!(member.found_twin(Rank { last, ..copy }));
+        assert!(!member.view().must_restart, "the decision is not saved");
+        save(&mut member);
+        assert!(member.view().must_restart);
+    }
+
+    #[test]
+    fn twin_sets_its_log_aside_if_the_other_one_is_in_a_later_era() {
+        for (term, fate) in [(7, OldRecords::Delete), (1 << 40, OldRecords::SetAside)] {
+            let mut member = member(&[2, 3], &[]);
+            assert!(member.found_twin(Rank {
+                last: RecordId { term, index: 1 },
+                is_proven: true,
+                process: ProcessId(9),
+            }));
+            let mut files = Vec::new();
+            let Ok(()) = member.save_with(|file| {
+                files.push(file.with_new_id(NodeId(4)));
+                Ok::<_, std::convert::Infallible>(())
+            });
+            let mut file = files.pop().expect("it saves the decision");
+            file.join(1, 0, Membership::default());
+            assert_eq!(file.pending_copy, Some(fate));
+        }
+    }
+}

@@ -1,8 +1,0 @@
-//! The frames that a sidecar sends to its program and to the broker.
-
-mod arbitrary;
-mod closing;
-mod memory;
-mod outage;
-mod restoration;
-mod script;

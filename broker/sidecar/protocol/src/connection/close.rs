@@ -1,0 +1,326 @@
+//! Opening and closing of channels, and the end of connections, by either side.
+
+use alloc::vec::Vec;
+
+use warren_amqp::{Frame, ReplyCode, ToClient, ToServer, channel, connection};
+
+use super::broker::BrokerState;
+use super::program::ProgramState;
+use super::{Connection, Output};
+use crate::channel::{Answer, Channel, ChannelState, Mode, open_frame};
+use crate::error::{REGULAR_CLOSE, Refusal};
+use crate::limits::{DECLARED_MILLIS, HANDSHAKE_MILLIS};
+
+impl Connection {
+    /// Handles `connection.close`. The answer waits until all publishes are confirmed and all settlements committed.
+    pub(super) fn program_closes(&mut self, out: &mut Output) {
+        self.program = ProgramState::Closing;
+        self.stop_consuming();
+        self.close_broker_if_settled(out);
+    }
+
+    /// Answers `connection.close`.
+    pub(super) fn finish_program_close(&mut self, out: &mut Output) {
+        ToClient::ConnectionCloseOk(connection::CloseOk).encode(0, out.program.end());
+        self.program = ProgramState::Closed;
+    }
+
+    /// Waits for `connection.close-ok` and ignores all other frames.
+    pub(super) fn refused_frame(&mut self, frame: Frame<'_>) {
+        if let Frame::Method {
+            channel: 0,
+            payload,
+        } = frame
+            && let Ok(ToServer::ConnectionCloseOk(_) | ToServer::ConnectionClose(_)) =
+                ToServer::decode(payload)
+        {
+            self.program = ProgramState::Closed;
+        }
+    }
+
+    /// Closes the program's connection with a reason.
+    pub(super) fn refuse_program(&mut self, refusal: &Refusal, out: &mut Output) {
+        out.notices.push(alloc::format!(
+            "closing the connection of the application: {}",
+            refusal.text
+        ));
+        let text = refusal.reply_text();
+        ToClient::ConnectionClose(refusal.connection_close(&text)).encode(0, out.program.end());
+        self.program = ProgramState::Refused;
+        self.deadline = Some(self.now.saturating_add(HANDSHAKE_MILLIS));
+        for channel in core::mem::take(&mut self.channels).into_values() {
+            self.buffered -= channel.size();
+        }
+        self.close_broker_if_settled(out);
+    }
+
+    /// Closes the connection to the broker if the program has ended and all publishes are
+    /// confirmed.
+    pub(super) fn close_broker_if_settled(&mut self, out: &mut Output) {
+        if self.needs_broker() {
+            return;
+        }
+        match self.broker {
+            BrokerState::Disconnected if self.program == ProgramState::Closing => {
+                self.finish_program_close(out);
+            }
+            BrokerState::Disconnected | BrokerState::Closing => {}
+            BrokerState::Open => {
+                let close = connection::Close {
+                    reply_code: ReplyCode::ReplySuccess.code(),
+                    reply_text: "the application has closed its connection",
+                    class_id: 0,
+                    method_id: 0,
+                };
+                ToServer::ConnectionClose(close).encode(0, out.broker.end());
+                self.broker = BrokerState::Closing;
+            }
+            BrokerState::Start | BrokerState::Tune | BrokerState::OpenOk => {
+                out.close_broker = Some("the application has left".into());
+            }
+        }
+    }
+
+    /// Handles `connection.close`. The program only learns of errors that it has caused.
+    pub(super) fn broker_closes(&mut self, close: &connection::Close<'_>, out: &mut Output) {
+        ToServer::ConnectionCloseOk(connection::CloseOk).encode(0, out.broker.end());
+        let code = ReplyCode::from_code(close.reply_code).unwrap_or(ReplyCode::InternalError);
+        let text = without_code(close.reply_text);
+        out.close_broker = Some(close.reply_text.into());
+        let is_open = self.broker.is_open();
+        self.broker = BrokerState::Closing;
+        // The broker also closes connections when its memory is low. No method has caused that.
+        let is_temporary = code == ReplyCode::ConnectionForced
+            || code == ReplyCode::ResourceError && close.class_id == 0;
+        let refusal = Refusal::new(code, text).caused_by((close.class_id, close.method_id));
+        match self.program {
+            _ if !is_open => self.broker_refuses(code, text, out),
+            _ if is_temporary => {}
+            ProgramState::Running => self.refuse_program(&refusal, out),
+            _ => self.drop_publishes(&refusal, out),
+        }
+    }
+
+    /// Drops the last publishes of a program that has ended, because the broker does not accept them.
+    pub(super) fn drop_publishes(&mut self, refusal: &Refusal, out: &mut Output) {
+        out.notices.push(alloc::format!(
+            "the broker refuses the last publishes of an application: {}",
+            refusal.text
+        ));
+        for channel in core::mem::take(&mut self.channels).into_values() {
+            self.buffered -= channel.size();
+        }
+    }
+
+    pub(super) fn open_channel(&mut self, number: u16, out: &mut Output) -> Result<(), Refusal> {
+        if number > self.tune.channel_max {
+            let text = alloc::format!(
+                "number of channels opened ({number}) has reached the negotiated channel_max ({})",
+                self.tune.channel_max
+            );
+            return Err(Refusal::new(ReplyCode::NotAllowed, text));
+        }
+        let publisher = self.unique();
+        let mut channel = Channel::new(publisher);
+        match self.remove_channel(number) {
+            None => {}
+            // The broker closes the channel of the restoration before it opens this one.
+            Some(restoring) if restoring.state == ChannelState::Restoring => {
+                channel.requests = restoring.requests;
+            }
+            Some(_) => {
+                let text = "second 'channel.open' seen";
+                return Err(Refusal::new(ReplyCode::ChannelError, text));
+            }
+        }
+        self.channels.insert(number, channel);
+        let frame = open_frame(number, publisher, 1);
+        self.request_frame(number, frame, Answer::Forward, out);
+        Ok(())
+    }
+
+    pub(super) fn channel_close_ok(&mut self, number: u16, out: &mut Output) {
+        if let Some(ChannelState::Refused { broker_waits }) =
+            self.channels.get(&number).map(|channel| channel.state)
+        {
+            self.remove_channel(number);
+            if broker_waits {
+                let close_ok = ToServer::ChannelCloseOk(channel::CloseOk);
+                self.send(number, &close_ok, out);
+            }
+        }
+    }
+
+    pub(super) fn close_channel(&mut self, number: u16, out: &mut Output) {
+        let Some(channel) = self.channels.get_mut(&number) else {
+            return;
+        };
+        match channel.state {
+            ChannelState::Opening | ChannelState::Open => self.end_channel(number, out),
+            // The sidecar is closing the channel because of an error. The program's own request
+            // makes the error pointless.
+            ChannelState::Closing => channel.refusal = None,
+            ChannelState::Restoring | ChannelState::Refused { .. } => {
+                let close_ok = ToClient::ChannelCloseOk(channel::CloseOk);
+                close_ok.encode(number, out.program.end());
+            }
+        }
+    }
+
+    /// Begins to close a channel, see [`Self::close_channel_if_settled`].
+    pub(super) fn end_channel(&mut self, number: u16, out: &mut Output) {
+        let Some(channel) = self.channels.get_mut(&number) else {
+            return;
+        };
+        channel.state = ChannelState::Closing;
+        channel.publish = None;
+        let consumers = core::mem::take(&mut channel.consumers);
+        channel.claims.abandon_unsettled();
+        for consumer in consumers.values() {
+            if let Some(token) = consumer.token {
+                channel.claims.abandon(token, consumer.queue.clone());
+            }
+        }
+        self.close_channel_if_settled(number, out);
+        self.forget_ended_queues(consumers.into_values());
+    }
+
+    /// Closes a channel at the broker if the program has closed it, and no publish or settlement can be lost with it.
+    pub(super) fn close_channel_if_settled(&mut self, number: u16, out: &mut Output) {
+        let Some(channel) = self.channels.get_mut(&number) else {
+            return;
+        };
+        let is_due = channel.state == ChannelState::Closing && !channel.is_close_requested;
+        if !is_due || channel.has_unconfirmed() {
+            return;
+        }
+        channel.is_close_requested = true;
+        channel.claims.forget_returned();
+        let close = ToServer::ChannelClose(REGULAR_CLOSE);
+        self.request(number, &close, Answer::Forward, out);
+    }
+
+    /// Closes a channel of the program with a reason. `broker_waits`: the broker has closed it.
+    pub(super) fn refuse_channel(
+        &mut self,
+        number: u16,
+        close: &channel::Close<'_>,
+        broker_waits: bool,
+        out: &mut Output,
+    ) {
+        let Some(channel) = self.channels.get_mut(&number) else {
+            return;
+        };
+        self.buffered -= channel.clear();
+        let refused = ChannelState::Refused { broker_waits };
+        let before = core::mem::replace(&mut channel.state, refused);
+        ToClient::ChannelClose(*close).encode(number, out.program.end());
+        if before == ChannelState::Closing && channel.refusal.take().is_none() {
+            // Both sides close the channel, so the program gets an answer, too.
+            ToClient::ChannelCloseOk(channel::CloseOk).encode(number, out.program.end());
+        }
+        self.unblock(out);
+    }
+
+    /// Handles `channel.close` of the broker.
+    pub(super) fn broker_closes_channel(
+        &mut self,
+        number: u16,
+        close: &channel::Close<'_>,
+        out: &mut Output,
+    ) {
+        let Some(channel) = self.channels.get(&number) else {
+            return;
+        };
+        let (state, is_restoring) = (channel.state, channel.is_restoring());
+        if state == ChannelState::Closing && channel.is_close_requested {
+            return self.both_close_channel(number, out);
+        }
+        let code = ReplyCode::from_code(close.reply_code).unwrap_or(ReplyCode::InternalError);
+        let text = without_code(close.reply_text);
+        if is_restoring && self.may_succeed_later(code) {
+            self.record_refusal(Refusal::new(code, text));
+            out.close_broker = Some(close.reply_text.into());
+        } else if state == ChannelState::Restoring {
+            let text = alloc::format!(
+                "cannot restore the queues of this connection after an outage: {text}"
+            );
+            self.refuse_program(&Refusal::new(code, text), out);
+        } else {
+            self.refuse_channel(number, close, true, out);
+            self.check_restored(out);
+            self.close_broker_if_settled(out);
+        }
+    }
+
+    /// Returns true if the restoration of a channel can succeed with the next connection.
+    fn may_succeed_later(&self, code: ReplyCode) -> bool {
+        match code {
+            // The broker may not have noticed yet that the old connection is gone, which still owns
+            // exclusive queues and consumers.
+            ReplyCode::ResourceLocked | ReplyCode::AccessRefused => !self.is_time_over(),
+            // The program that declared the queue or exchange may not be connected again yet.
+            ReplyCode::NotFound => self
+                .refused_since
+                .is_none_or(|since| self.now < since.saturating_add(DECLARED_MILLIS)),
+            _ => false,
+        }
+    }
+
+    /// Handles `channel.close` of the broker after the program's own was sent. The broker answers that
+    /// one, too, so the program gets a single answer.
+    fn both_close_channel(&mut self, number: u16, out: &mut Output) {
+        if let Some(channel) = self.channels.get_mut(&number) {
+            let close = channel.requests.pop_back();
+            self.buffered -= channel.clear();
+            channel.requests.extend(close);
+        }
+        let close_ok = ToServer::ChannelCloseOk(channel::CloseOk);
+        self.send(number, &close_ok, out);
+        self.check_restored(out);
+    }
+
+    /// Handles `channel.close-ok`. The program gets it, or the error that has closed the channel.
+    pub(super) fn channel_closed(&mut self, number: u16, raw: &[u8], out: &mut Output) {
+        let channel = self.channels.get_mut(&number);
+        let Some(refusal) = channel.and_then(|channel| channel.refusal.clone()) else {
+            self.remove_channel(number);
+            out.program.end().extend_from_slice(raw);
+            return;
+        };
+        let text = refusal.reply_text();
+        self.refuse_channel(number, &refusal.channel_close(&text), false, out);
+    }
+
+    /// Closes channels with transactions, whose outcome is unknown without the broker.
+    pub(super) fn end_transactions(&mut self, out: &mut Output) {
+        let ended: Vec<u16> = self
+            .channels
+            .iter()
+            .filter(|(_, channel)| channel.mode == Mode::Transactions && channel.is_usable())
+            .map(|(number, _)| *number)
+            .collect();
+        let refusal = Refusal::new(
+            ReplyCode::PreconditionFailed,
+            "the connection to the broker was lost during a transaction; open a new channel and repeat it",
+        );
+        let text = refusal.reply_text();
+        for number in ended {
+            self.refuse_channel(number, &refusal.channel_close(&text), false, out);
+        }
+    }
+}
+
+/// Removes the name of the reply code, which [`Refusal::reply_text`] adds again.
+fn without_code(text: &str) -> &str {
+    match text.split_once(" - ") {
+        Some((code, rest))
+            if code
+                .bytes()
+                .all(|byte| byte.is_ascii_uppercase() || byte == b'_') =>
+        {
+            rest
+        }
+        _ => text,
+    }
+}

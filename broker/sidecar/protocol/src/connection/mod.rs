@@ -1,0 +1,418 @@
+//! State and inputs of a connection.
+
+mod broker;
+mod close;
+mod deliver;
+mod handshake;
+mod memory;
+mod program;
+mod publish;
+mod request;
+mod restore;
+mod settle;
+mod timeouts;
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use warren_amqp::{ReplyCode, ToClient, ToServer, connection};
+
+use crate::channel::{Channel, ChannelState};
+use crate::declarations::Declarations;
+use crate::error::Refusal;
+use crate::limits::{
+    ACCEPT_MILLIS, CLAIMABLE_DELIVERIES, FRAME_MAX, HANDSHAKE_MILLIS, HELD_OUTPUT_BYTES,
+    MESSAGE_BYTES, OUTPUT_BYTES,
+};
+use crate::send_queue::SendQueue;
+use broker::BrokerState;
+use handshake::Capabilities;
+use program::ProgramState;
+use settle::Sync;
+
+pub use memory::UsedMemory;
+
+/// Settings of all connections of a sidecar.
+#[derive(Debug, Clone)]
+pub struct Settings {
+    /// User name at the broker. Empty for a token, which names its user.
+    pub user: String,
+    /// Virtual host of programs that open the default `/`.
+    pub vhost: String,
+    /// Maximum size of a message body in bytes.
+    pub message_bytes: u64,
+    /// Time in milliseconds for the broker to accept a connection before the program gets an error.
+    ///
+    /// A program waits this long for the first connection. If the broker refuses a connection, for
+    /// example because the operator has not created the user yet, the time starts again. Once the
+    /// broker has accepted the program, an unreachable broker is awaited without a limit.
+    pub accept_millis: u64,
+    /// Message for the program and the log when the broker refuses the token.
+    pub login_refused: String,
+    /// Texts for `client-properties` that a program does not have itself, such as `connection_name`.
+    pub properties: Vec<(String, String)>,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            user: String::new(),
+            vhost: "/".into(),
+            message_bytes: MESSAGE_BYTES,
+            accept_millis: ACCEPT_MILLIS,
+            login_refused: "the broker has refused the login".into(),
+            properties: Vec::new(),
+        }
+    }
+}
+
+/// Outputs of a connection. The caller sends the bytes and removes them.
+#[derive(Debug, Default)]
+pub struct Output {
+    /// Bytes for the program.
+    pub program: SendQueue,
+    /// Bytes for the broker.
+    pub broker: SendQueue,
+    /// Reason to close the connection to the broker. Call [`Connection::broker_lost`] afterwards.
+    pub close_broker: Option<String>,
+    /// Events for the log.
+    pub notices: Vec<String>,
+}
+
+/// A connection of a program, which outlives its connections to the broker.
+///
+/// All times are milliseconds since the same arbitrary moment.
+#[derive(Debug)]
+pub struct Connection {
+    settings: Arc<Settings>,
+    program: ProgramState,
+    broker: BrokerState,
+    capabilities: Capabilities,
+    /// Set if the broker knows the class `claim`. One of an earlier release does not.
+    broker_has_claims: bool,
+    /// Number of further deliveries that the channels may keep for their claims.
+    claim_room: usize,
+    sync: Sync,
+    /// Response of the mechanism PLAIN, until the broker asks for it.
+    sasl_response: Vec<u8>,
+    /// Encoded `client-properties` for the broker.
+    client_properties: Vec<u8>,
+    tune: connection::TuneOk,
+    vhost: String,
+    channels: BTreeMap<u16, Channel>,
+    declarations: Declarations,
+    /// Unpredictable number, from which names and publisher IDs derive.
+    seed: u128,
+    names: u64,
+    /// Number of requests and publishes so far.
+    order: u64,
+    /// Channel of the last publish. No other channel can have reached its limit.
+    publishing: u16,
+    /// Bytes of publishes and requests without an answer.
+    buffered: usize,
+    /// Received bytes of incomplete frames.
+    program_partial: usize,
+    broker_partial: usize,
+    /// Number of complete messages in both directions.
+    messages: u64,
+    /// Set while all connections together have too many bytes of publishes and requests.
+    is_buffer_full: bool,
+    /// Set while all connections together have too many bytes of deliveries.
+    are_deliveries_full: bool,
+    /// [`Self::messages`] when this connection began to finish its messages although memory is full.
+    turn: Option<u64>,
+    /// The last time at which the program sent bytes, or had to wait.
+    turn_progress: u64,
+    /// Set after `connection.blocked` of the sidecar itself.
+    is_blocked: bool,
+    /// Set after `connection.blocked` of the broker.
+    broker_blocks: bool,
+    /// Set when the process ends. Programs get no more messages.
+    is_stopping: bool,
+    deadline: Option<u64>,
+    /// The time of the last input or tick.
+    now: u64,
+    /// The time since which the broker has not accepted a connection.
+    waiting_since: Option<u64>,
+    /// The time of the first refusal since then.
+    refused_since: Option<u64>,
+    /// Set when the broker has accepted the program for the first time.
+    is_accepted: bool,
+    /// The last reason why the broker was not reached or refused the connection.
+    failure: Option<Refusal>,
+    program_heartbeat: u64,
+    program_read: u64,
+    broker_heartbeat: u64,
+    broker_read: u64,
+}
+
+impl Connection {
+    /// Creates the state for a program that connected at `now`. `seed` is unpredictable.
+    pub fn new(settings: Arc<Settings>, seed: u128, now: u64) -> Self {
+        Self {
+            settings,
+            program: ProgramState::Header,
+            broker: BrokerState::Disconnected,
+            capabilities: Capabilities::default(),
+            broker_has_claims: false,
+            claim_room: 0,
+            sync: Sync::Idle,
+            sasl_response: Vec::new(),
+            client_properties: Vec::new(),
+            tune: connection::TuneOk {
+                channel_max: 0,
+                frame_max: FRAME_MAX,
+                heartbeat: 0,
+            },
+            vhost: String::new(),
+            channels: BTreeMap::new(),
+            declarations: Declarations::default(),
+            seed,
+            names: 0,
+            order: 0,
+            publishing: 0,
+            buffered: 0,
+            program_partial: 0,
+            broker_partial: 0,
+            messages: 0,
+            is_buffer_full: false,
+            are_deliveries_full: false,
+            turn: None,
+            turn_progress: now,
+            is_blocked: false,
+            broker_blocks: false,
+            is_stopping: false,
+            deadline: Some(now.saturating_add(HANDSHAKE_MILLIS)),
+            now,
+            waiting_since: None,
+            refused_since: None,
+            is_accepted: false,
+            failure: None,
+            program_heartbeat: now,
+            program_read: now,
+            broker_heartbeat: now,
+            broker_read: now,
+        }
+    }
+
+    /// Handles bytes from the program. Returns the number of consumed bytes; the caller passes the
+    /// others again, together with later ones.
+    pub fn read_program(&mut self, bytes: &[u8], now: u64, out: &mut Output) -> usize {
+        (self.now, self.program_read, self.turn_progress) = (now, now, now);
+        let mut consumed = 0;
+        while self.reads_program(out) {
+            match self.program_input(&bytes[consumed..], out) {
+                Ok(0) => break,
+                Ok(len) => consumed += len,
+                Err(refusal) => {
+                    // The frames behind an invalid one cannot be found.
+                    consumed = bytes.len();
+                    if self.program == ProgramState::Refused {
+                        self.program = ProgramState::Closed;
+                    } else {
+                        self.refuse_program(&refusal, out);
+                    }
+                }
+            }
+        }
+        self.program_partial = bytes.len() - consumed;
+        self.sync_if_due(out);
+        consumed
+    }
+
+    /// Handles bytes from the broker, see [`Self::read_program`].
+    pub fn read_broker(&mut self, bytes: &[u8], now: u64, out: &mut Output) -> usize {
+        (self.now, self.broker_read) = (now, now);
+        let claimable: usize = self.channels.values().map(|it| it.claims.len()).sum();
+        self.claim_room = CLAIMABLE_DELIVERIES.saturating_sub(claimable);
+        let mut consumed = 0;
+        while self.broker != BrokerState::Disconnected && out.close_broker.is_none() {
+            match self.broker_input(&bytes[consumed..], out) {
+                Ok(0) => break,
+                Ok(len) => consumed += len,
+                Err(refusal) => {
+                    out.close_broker = Some(alloc::format!(
+                        "the broker sent an invalid frame: {}",
+                        refusal.text
+                    ));
+                }
+            }
+        }
+        self.broker_partial = bytes.len() - consumed;
+        self.sync_if_due(out);
+        consumed
+    }
+
+    /// Returns true if the caller should read from the program.
+    pub fn reads_program(&self, out: &Output) -> bool {
+        match self.program {
+            ProgramState::Running => self.may_publish() && out.broker.len() < OUTPUT_BYTES,
+            // A program that left in the middle of a frame is not refused, because its complete
+            // publishes still go to the broker.
+            ProgramState::Opening
+            | ProgramState::Closing
+            | ProgramState::Closed
+            | ProgramState::Left => false,
+            _ => true,
+        }
+    }
+
+    /// Returns true if the caller should read from the broker.
+    pub fn reads_broker(&self, out: &Output) -> bool {
+        if self.are_deliveries_full && self.turn.is_none() {
+            // A confirm may come next, which frees memory.
+            return !self.broker.is_open() || out.program.is_empty() && !self.is_delivering();
+        }
+        // A program that waits for confirms may not read deliveries, and the confirms are behind them.
+        let limit = if self.is_full() {
+            HELD_OUTPUT_BYTES
+        } else {
+            OUTPUT_BYTES
+        };
+        !self.broker.is_open() || out.program.len() < limit
+    }
+
+    /// Returns true if the connection needs a connection to the broker.
+    pub fn needs_broker(&self) -> bool {
+        match self.program {
+            ProgramState::Opening | ProgramState::Running => true,
+            ProgramState::Closing | ProgramState::Left => self.has_unconfirmed(),
+            _ => false,
+        }
+    }
+
+    /// Returns true if the socket of the program can be closed after the output was sent.
+    pub fn is_program_closed(&self) -> bool {
+        matches!(self.program, ProgramState::Closed | ProgramState::Left)
+    }
+
+    /// Returns true if the program has closed its socket or sends no heartbeats. The caller should
+    /// close the socket.
+    pub fn has_program_left(&self) -> bool {
+        self.program == ProgramState::Left
+    }
+
+    /// Returns true if both sides are closed.
+    pub fn is_finished(&self) -> bool {
+        self.is_program_closed() && self.broker == BrokerState::Disconnected && !self.needs_broker()
+    }
+
+    /// Starts the handshake on a new connection to the broker. `password` may be a token.
+    pub fn broker_connected(&mut self, password: &[u8], now: u64, out: &mut Output) {
+        out.broker.clear();
+        (self.broker_read, self.broker_heartbeat) = (now, now);
+        self.begin_broker_handshake(password, out);
+    }
+
+    /// Records that the broker could not be reached.
+    pub fn connect_failed(&mut self, reason: &str, now: u64) {
+        self.waiting_since.get_or_insert(now);
+        self.failure = Some(Refusal::new(ReplyCode::ConnectionForced, reason));
+    }
+
+    /// Handles the end of the connection to the broker.
+    pub fn broker_lost(&mut self, now: u64, out: &mut Output) {
+        out.broker.clear();
+        out.close_broker = None;
+        self.broker = BrokerState::Disconnected;
+        self.broker_partial = 0;
+        self.sync = Sync::Idle;
+        if self.program == ProgramState::Closing && !self.has_unconfirmed() {
+            self.finish_program_close(out);
+        }
+        if self.needs_broker() {
+            self.waiting_since.get_or_insert(now);
+        }
+        self.channels
+            .retain(|_, channel| channel.state != ChannelState::Restoring);
+        for channel in self.channels.values_mut() {
+            channel.broker_lost();
+        }
+        if matches!(self.program, ProgramState::Closing | ProgramState::Left) {
+            self.stop_consuming();
+        }
+        self.end_transactions(out);
+        // A new connection to the broker is not blocked at first.
+        if core::mem::take(&mut self.broker_blocks) && self.program == ProgramState::Running {
+            ToClient::ConnectionUnblocked(connection::Unblocked).encode(0, out.program.end());
+        }
+        self.block_if_full(out);
+    }
+
+    /// Handles the end of the program's socket. Its publishes and settlements are still delivered.
+    pub fn program_left(&mut self, out: &mut Output) {
+        if self.program == ProgramState::Left {
+            return;
+        }
+        self.program = ProgramState::Left;
+        self.program_partial = 0;
+        for channel in self.channels.values_mut() {
+            channel.publish = None;
+        }
+        self.stop_consuming();
+        self.sync_if_due(out);
+        self.close_broker_if_settled(out);
+    }
+
+    /// Sends a renewed token to the broker before the old one expires.
+    pub fn renew_token(&mut self, token: &[u8], out: &mut Output) {
+        if self.broker.is_open() {
+            let secret = connection::UpdateSecret {
+                new_secret: token,
+                reason: "renewed",
+            };
+            ToServer::ConnectionUpdateSecret(secret).encode(0, out.broker.end());
+        }
+    }
+
+    /// Returns true if the broker refuses the connection or a part of its restoration. The caller then
+    /// tries less often, because each attempt can deliver messages that return to their queues.
+    pub fn is_refused(&self) -> bool {
+        self.failure
+            .as_ref()
+            .is_some_and(|failure| failure.code != ReplyCode::ConnectionForced)
+    }
+
+    /// Returns true if the broker has accepted the connection and answered the restoration.
+    pub fn is_restored(&self) -> bool {
+        self.broker.is_open() && self.waiting_since.is_none()
+    }
+
+    /// Stops deliveries, because the process ends. Acknowledgements and publishes still pass.
+    pub fn stop(&mut self) {
+        self.is_stopping = true;
+    }
+
+    /// Ends the outage when the broker has answered all requests of the restoration.
+    fn check_restored(&mut self, out: &mut Output) {
+        if self.waiting_since.is_some() && !self.channels.values().any(Channel::is_restoring) {
+            (self.waiting_since, self.refused_since) = (None, None);
+            self.failure = None;
+            self.close_broker_if_settled(out);
+        }
+    }
+
+    /// Returns a number that was not used before.
+    fn unique(&mut self) -> u128 {
+        self.names += 1;
+        self.seed.wrapping_add(u128::from(self.names))
+    }
+
+    fn next_order(&mut self) -> u64 {
+        self.order += 1;
+        self.order
+    }
+
+    fn has_unconfirmed(&self) -> bool {
+        self.channels.values().any(Channel::has_unconfirmed)
+    }
+
+    /// Removes a channel with its publishes and requests.
+    fn remove_channel(&mut self, number: u16) -> Option<Channel> {
+        let channel = self.channels.remove(&number)?;
+        self.buffered -= channel.size();
+        Some(channel)
+    }
+}

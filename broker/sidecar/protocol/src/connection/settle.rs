@@ -1,0 +1,132 @@
+//! Settlements of the program, which the sidecar keeps until the broker has committed them.
+
+use alloc::vec::Vec;
+
+use warren_amqp::{ToServer, claim};
+
+use super::program::ProgramState;
+use super::{Connection, Output};
+use crate::channel::{ChannelState, Mode};
+use crate::claims::Settlement;
+use crate::limits::{SYNC_MILLIS, SYNC_SETTLEMENTS};
+
+/// Progress of `claim.sync`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sync {
+    /// The broker has reported the commit of all sent settlements.
+    Idle,
+    /// The sidecar collects settlements until this time.
+    DueAt(u64),
+    /// The broker has not answered yet.
+    Sent,
+}
+
+impl Connection {
+    /// Handles `basic.ack`, `basic.nack` and `basic.reject`.
+    pub(super) fn settle(
+        &mut self,
+        number: u16,
+        tag: u64,
+        multiple: bool,
+        settlement: Settlement,
+        out: &mut Output,
+    ) {
+        let Some(channel) = self.channels.get_mut(&number) else {
+            return;
+        };
+        // With `multiple`, 0 means all deliveries that the program has received.
+        let last = if tag == 0 && multiple {
+            channel.last_tag
+        } else {
+            tag
+        };
+        let first = if multiple { 0 } else { last };
+        let lost_tags = channel.lost_tags;
+        let in_transaction = channel.mode == Mode::Transactions;
+        let claims = &mut channel.claims;
+        for claimed in claims.settle(first, last, settlement, lost_tags, in_transaction) {
+            self.send(number, &settlement.method(claimed, false), out);
+        }
+        if last > lost_tags {
+            self.send(number, &settlement.method(last - lost_tags, multiple), out);
+        }
+    }
+
+    /// Handles `claim.request-ok`, and sends the settlements that have waited for it.
+    pub(super) fn claimed(&mut self, number: u16, answer: &claim::RequestOk<'_>, out: &mut Output) {
+        let Some(channel) = self.channels.get_mut(&number) else {
+            return;
+        };
+        let granted = channel.claims.granted(answer);
+        for (tag, settlement) in granted.settlements {
+            self.send(number, &settlement.method(tag, false), out);
+        }
+        if granted.refused > 0 {
+            out.notices.push(alloc::format!(
+                "the broker has not kept {} messages that the application still processes; consumers can get them again",
+                granted.refused
+            ));
+        }
+        self.close_channel_if_settled(number, out);
+    }
+
+    /// Asks the broker to report the commit of the sent settlements, if enough have gathered or the program waits for that.
+    pub(super) fn sync_if_due(&mut self, out: &mut Output) {
+        if self.sync == Sync::Sent || !self.broker.is_open() {
+            return;
+        }
+        let mut count = 0;
+        let mut is_awaited = self.program != ProgramState::Running;
+        for channel in self.channels.values() {
+            let unsynced = channel.claims.unsynced();
+            count += unsynced;
+            is_awaited |= unsynced > 0 && channel.state == ChannelState::Closing;
+        }
+        let due_at = match self.sync {
+            Sync::DueAt(at) => at,
+            Sync::Idle | Sync::Sent => self.now.saturating_add(SYNC_MILLIS),
+        };
+        if count == 0 {
+            self.sync = Sync::Idle;
+        } else if !is_awaited && count < SYNC_SETTLEMENTS && self.now < due_at {
+            self.sync = Sync::DueAt(due_at);
+        } else {
+            self.sync = Sync::Sent;
+            for channel in self.channels.values_mut() {
+                channel.claims.begin_sync();
+            }
+            self.send(0, &ToServer::ClaimSync(claim::Sync), out);
+        }
+    }
+
+    /// Returns the time at which [`Self::sync_if_due`] sends its request.
+    pub(super) fn sync_deadline(&self) -> Option<u64> {
+        match self.sync {
+            Sync::DueAt(at) if self.broker.is_open() => Some(at),
+            _ => None,
+        }
+    }
+
+    /// Handles `claim.sync-ok`.
+    pub(super) fn synced(&mut self, out: &mut Output) {
+        self.sync = Sync::Idle;
+        for channel in self.channels.values_mut() {
+            channel.claims.end_sync();
+        }
+        self.close_settled_channels(out);
+        self.close_broker_if_settled(out);
+    }
+
+    /// Closes the channels at the broker that have only waited for their settlements.
+    pub(super) fn close_settled_channels(&mut self, out: &mut Output) {
+        let closing: Vec<u16> = self
+            .channels
+            .iter()
+            .filter(|(_, channel)| channel.state == ChannelState::Closing)
+            .map(|(number, _)| *number)
+            .collect();
+        for number in closing {
+            self.close_channel_if_settled(number, out);
+        }
+    }
+}

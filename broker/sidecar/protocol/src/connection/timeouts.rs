@@ -1,0 +1,167 @@
+//! Heartbeats, and the time in which program and broker have to answer.
+
+use warren_amqp::ReplyCode;
+use warren_amqp::frame::HEARTBEAT;
+
+use super::broker::BrokerState;
+use super::program::ProgramState;
+use super::{Connection, Output};
+use crate::error::Refusal;
+use crate::limits::{BROKER_HEARTBEAT_SECS, OPEN_MILLIS};
+
+/// Milliseconds between heartbeats of the broker.
+const BROKER_HEARTBEAT: u64 = BROKER_HEARTBEAT_SECS as u64 * 1_000;
+
+impl Connection {
+    /// Returns the time of the next [`Self::tick`].
+    pub fn next_deadline(&self) -> Option<u64> {
+        let heartbeats = [
+            (self.program_interval() > 0)
+                .then(|| self.program_heartbeat + self.program_interval() / 2),
+            (self.broker != BrokerState::Disconnected)
+                .then(|| self.broker_heartbeat + BROKER_HEARTBEAT / 2),
+            self.open_deadline(),
+            self.accept_deadline().filter(|_| self.gives_up()),
+            self.deadline,
+            self.turn_deadline(),
+            self.sync_deadline(),
+        ];
+        heartbeats.into_iter().flatten().min()
+    }
+
+    /// Sends heartbeats that are due and ends connections whose time has passed.
+    pub fn tick(&mut self, now: u64, out: &mut Output) {
+        self.now = now;
+        if self.deadline.is_some_and(|deadline| deadline <= now) {
+            self.deadline = None;
+            out.notices
+                .push("the application has not answered in time".into());
+            self.program = ProgramState::Closed;
+        }
+        if self.open_deadline().is_some_and(|deadline| deadline <= now) {
+            self.open_program(out);
+        }
+        if self.is_time_over() && self.gives_up() {
+            self.refuse_after_waiting(out);
+        }
+        if self.turn_deadline().is_some_and(|deadline| deadline <= now) {
+            out.notices.push(
+                "the application has not finished a message in time, and others wait for its memory"
+                    .into(),
+            );
+            self.program_left(out);
+        }
+        self.sync_if_due(out);
+        self.program_heartbeats(out);
+        self.broker_heartbeats(out);
+    }
+
+    /// Returns true if the program gets an error when the broker does not accept it in time.
+    fn gives_up(&self) -> bool {
+        match self.program {
+            ProgramState::Running | ProgramState::Closing => !self.is_accepted || self.is_refused(),
+            // The last publishes wait until the broker is reachable.
+            ProgramState::Left => self.is_refused(),
+            _ => false,
+        }
+    }
+
+    fn refuse_after_waiting(&mut self, out: &mut Output) {
+        let reason = self.failure.take().map_or_else(
+            || "the broker does not answer".into(),
+            |failure| failure.text,
+        );
+        let text = alloc::format!(
+            "no connection to the broker within {} s: {reason}",
+            self.settings.accept_millis / 1_000
+        );
+        let refusal = Refusal::new(ReplyCode::NotAllowed, text);
+        if self.program == ProgramState::Left {
+            self.drop_publishes(&refusal, out);
+        } else {
+            self.refuse_program(&refusal, out);
+        }
+    }
+
+    /// Milliseconds between heartbeats of the program, or 0 without heartbeats.
+    fn program_interval(&self) -> u64 {
+        match self.program {
+            ProgramState::Opening | ProgramState::Running | ProgramState::Closing => {
+                u64::from(self.tune.heartbeat) * 1_000
+            }
+            _ => 0,
+        }
+    }
+
+    fn program_heartbeats(&mut self, out: &mut Output) {
+        let interval = self.program_interval();
+        if interval == 0 {
+            return;
+        }
+        if self.now >= self.program_heartbeat + interval / 2 {
+            self.program_heartbeat = self.now;
+            if out.program.is_empty() {
+                out.program.end().extend_from_slice(&HEARTBEAT);
+            }
+        }
+        // A program that neither reads nor can be read ends like one without heartbeats.
+        if !self.reads_program(out) && (self.reads_broker(out) || out.program.is_empty()) {
+            self.program_read = self.now;
+        }
+        if self.now.saturating_sub(self.program_read) > 3 * interval {
+            out.notices
+                .push("the application has sent no heartbeat in time".into());
+            self.program_left(out);
+        }
+    }
+
+    fn broker_heartbeats(&mut self, out: &mut Output) {
+        if self.broker == BrokerState::Disconnected {
+            return;
+        }
+        if self.now >= self.broker_heartbeat + BROKER_HEARTBEAT / 2 {
+            self.broker_heartbeat = self.now;
+            if out.broker.is_empty() && self.broker.is_open() {
+                out.broker.end().extend_from_slice(&HEARTBEAT);
+            }
+        }
+        if !self.reads_broker(out) {
+            self.broker_read = self.now;
+        }
+        if self.now.saturating_sub(self.broker_read) > 2 * BROKER_HEARTBEAT {
+            out.close_broker = Some("the broker has sent no heartbeat in time".into());
+        }
+    }
+
+    /// Starts the time in which the broker has to accept the program.
+    pub(super) fn begin_opening(&mut self) {
+        self.program = ProgramState::Opening;
+        self.deadline = None;
+        self.waiting_since = Some(self.now);
+    }
+
+    /// Keeps the reason why the broker refuses the connection. The first refusal starts the time
+    /// limit again.
+    pub(super) fn record_refusal(&mut self, refusal: Refusal) {
+        self.refused_since.get_or_insert(self.now);
+        self.failure = Some(refusal);
+    }
+
+    /// Returns the time at which the program gets `connection.open-ok`, also without a broker.
+    fn open_deadline(&self) -> Option<u64> {
+        let since = self.waiting_since?;
+        (self.program == ProgramState::Opening).then(|| since.saturating_add(OPEN_MILLIS))
+    }
+
+    /// Returns true if the broker has not accepted the connection in time.
+    pub(super) fn is_time_over(&self) -> bool {
+        self.accept_deadline()
+            .is_some_and(|deadline| deadline <= self.now)
+    }
+
+    /// Returns the time until which the broker has to accept the connection.
+    fn accept_deadline(&self) -> Option<u64> {
+        let since = self.refused_since.or(self.waiting_since)?;
+        Some(since.saturating_add(self.settings.accept_millis))
+    }
+}

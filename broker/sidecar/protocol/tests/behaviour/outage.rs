@@ -1,0 +1,275 @@
+//! Programs while the broker is not reachable, or refuses them.
+
+use warren_amqp::{ToClient, ToServer, channel, connection, tx};
+use warren_sidecar_protocol::{Output, Settings, limits};
+
+use super::script::Script;
+
+fn refused(reply_code: u16, reply_text: &str) -> ToClient<'_> {
+    ToClient::ConnectionClose(connection::Close {
+        reply_code,
+        reply_text,
+        class_id: 0,
+        method_id: 0,
+    })
+}
+
+#[test]
+fn program_is_connected_before_the_broker_and_gets_the_reason_after_a_minute() {
+    let mut script = Script::opening(Settings::default());
+    script
+        .connection
+        .connect_failed("cannot connect", script.now);
+    script.wait(limits::OPEN_MILLIS - 1);
+    assert!(script.sent_to_program().is_empty());
+    script.wait(1);
+    assert_eq!(script.sent_to_program(), ["connection.open-ok"]);
+    script.wait(limits::ACCEPT_MILLIS - limits::OPEN_MILLIS - 1);
+    assert!(
+        script
+            .sent_to_program()
+            .iter()
+            .all(|method| method == "heartbeat")
+    );
+    script.wait(1);
+    let expected =
+        "connection.close NOT_ALLOWED - no connection to the broker within 60 s: cannot connect";
+    assert_eq!(script.sent_to_program(), [expected]);
+    assert!(!script.connection.needs_broker());
+    script.wait(1);
+    let is_closed = script.connection.is_program_closed();
+    assert!(!is_closed, "the application has time for its answer");
+}
+
+#[test]
+fn requests_before_the_first_connection_reach_the_broker() {
+    let mut script = Script::opening(Settings::default());
+    script.wait(limits::OPEN_MILLIS);
+    script.program(1, &ToServer::ChannelOpen(channel::Open { out_of_band: "" }));
+    assert_eq!(script.sent_to_program(), ["connection.open-ok"]);
+    script.connect();
+    assert_eq!(script.sent_to_broker(), ["channel.open"]);
+    script.broker(1, &ToClient::ChannelOpenOk(channel::OpenOk));
+    assert_eq!(script.sent_to_program(), ["channel.open-ok"]);
+    script.wait(limits::ACCEPT_MILLIS);
+    assert!(script.connection.needs_broker());
+}
+
+/// The broker refuses tokens with 403 if the MessageQueue declares no account, and with 530 if it
+/// declares others.
+#[test]
+fn refused_login_names_the_remedy() {
+    let settings = Settings {
+        login_refused: "add the account".into(),
+        ..Settings::default()
+    };
+    for (code, text, reason) in [
+        (403, "ACCESS_REFUSED - Login was refused", "add the account"),
+        (
+            530,
+            "NOT_ALLOWED - access to vhost '/' refused for user 'system:serviceaccount:shop:worker'",
+            "add the account, with a permission for the virtual host /",
+        ),
+        (530, "NOT_ALLOWED - vhost / not found", "vhost / not found"),
+    ] {
+        let mut script = Script::opening(settings.clone());
+        for _ in 0..2 {
+            script
+                .connection
+                .broker_connected(b"token", script.now, &mut script.output);
+            script.broker(0, &refused(code, text));
+            assert!(script.output.close_broker.is_some());
+            script.disconnect();
+        }
+        let notice = format!("the broker refuses the connection: {reason}");
+        assert_eq!(script.output.notices, [notice]);
+        assert!(
+            script.connection.needs_broker(),
+            "the account may be added in a moment"
+        );
+        script.wait(limits::ACCEPT_MILLIS);
+        let closed = script.sent_to_program().concat();
+        assert!(
+            closed.ends_with(&format!("within 60 s: {reason}")),
+            "{closed}"
+        );
+    }
+}
+
+#[test]
+fn unreachable_broker_is_awaited_without_limit_and_refusal_is_not() {
+    let mut script = Script::with_channel(Settings::default());
+    script.disconnect();
+    script
+        .connection
+        .connect_failed("cannot connect", script.now);
+    for _ in 0..200 {
+        script.wait(limits::ACCEPT_MILLIS / 2);
+        script.program_bytes(&warren_amqp::frame::HEARTBEAT);
+    }
+    assert!(
+        script
+            .sent_to_program()
+            .iter()
+            .all(|method| method == "heartbeat")
+    );
+    script
+        .connection
+        .broker_connected(b"token", script.now, &mut script.output);
+    script.broker(0, &refused(530, "NOT_ALLOWED - vhost / not found"));
+    script.disconnect();
+    // The operator of the cluster creates a lost virtual host again.
+    script.wait(limits::ACCEPT_MILLIS - 1);
+    let kept = script.sent_to_program().concat();
+    assert!(!kept.contains("connection.close"), "{kept}");
+    script.wait(1);
+    let closed = script.sent_to_program().concat();
+    assert!(closed.contains("vhost / not found"), "{closed}");
+}
+
+/// A broker that starts slowly accepts logins a moment before the operator has created the users.
+#[test]
+fn first_refusal_starts_the_time_limit_again() {
+    let settings = Settings {
+        accept_millis: 10_000,
+        ..Settings::default()
+    };
+    let mut script = Script::opening(settings);
+    script.connection.connect_failed("cannot connect", 0);
+    script.wait(9_999);
+    for _ in 0..2 {
+        script
+            .connection
+            .broker_connected(b"token", script.now, &mut script.output);
+        script.broker(0, &refused(403, "ACCESS_REFUSED - Login was refused"));
+        script.disconnect();
+        script.wait(5_000);
+    }
+    let closed = script.sent_to_program().concat();
+    assert!(
+        closed.contains("within 10 s: the broker has refused"),
+        "{closed}"
+    );
+}
+
+#[test]
+fn full_buffer_blocks_the_program_until_the_broker_is_back() {
+    let mut script = Script::with_channel(Settings::default());
+    script.select_confirms();
+    script.disconnect();
+    script.sent_to_program();
+    script.publish(&[0; 900]);
+    assert!(script.connection.buffered() > 900);
+    script.connection.set_buffer_full(true, &mut script.output);
+    assert!(!script.connection.reads_program(&script.output));
+    assert_eq!(script.sent_to_program(), ["connection.blocked"]);
+    script.connect();
+    assert!(
+        script
+            .sent_to_broker()
+            .contains(&"basic.publish".to_owned())
+    );
+    for answer in [
+        ToClient::ChannelOpenOk(channel::OpenOk),
+        ToClient::ConfirmSelectOk(warren_amqp::confirm::SelectOk),
+    ] {
+        script.broker(1, &answer);
+    }
+    script.confirm(1);
+    assert_eq!(script.connection.buffered(), 0);
+    script.connection.set_buffer_full(false, &mut script.output);
+    assert_eq!(
+        script.sent_to_program(),
+        ["basic.ack 1", "connection.unblocked"]
+    );
+    assert!(script.connection.reads_program(&script.output));
+}
+
+/// The sidecar closes the connection of a program without heartbeats, but keeps its publishes.
+#[test]
+fn publishes_of_a_silent_program_reach_the_broker_after_a_long_outage() {
+    let mut script = Script::with_channel(Settings::default());
+    script.disconnect();
+    script.publish(b"during the outage");
+    script.wait(180_001);
+    assert!(script.connection.has_program_left());
+    let late = [1, 0, 1, 0, 0];
+    let read = script
+        .connection
+        .read_program(&late, script.now, &mut script.output);
+    assert_eq!(read, 0, "the application has left");
+    script.connect();
+    let sent = script.sent_to_broker();
+    assert!(sent.contains(&"basic.publish".to_owned()), "{sent:?}");
+}
+
+#[test]
+fn channel_waits_for_confirms_beyond_the_numbers_that_the_broker_remembers() {
+    let mut script = Script::with_channel(Settings::default());
+    for _ in 0..limits::UNCONFIRMED_PUBLISHES {
+        script.publish(b"x");
+        script.sent_to_broker();
+    }
+    assert!(!script.connection.reads_program(&Output::default()));
+    script.confirm(1);
+    assert!(script.connection.reads_program(&Output::default()));
+}
+
+#[test]
+fn transaction_ends_with_the_broker() {
+    let mut script = Script::with_channel(Settings::default());
+    script.program(1, &ToServer::TxSelect(tx::Select));
+    script.broker(1, &ToClient::TxSelectOk(tx::SelectOk));
+    script.publish(b"in the transaction");
+    script.sent_to_program();
+    script.disconnect();
+    let closed = script.sent_to_program().concat();
+    assert!(
+        closed.starts_with("channel.close PRECONDITION_FAILED - "),
+        "{closed}"
+    );
+    script.connect();
+    assert!(script.sent_to_broker().is_empty());
+    script.program(1, &ToServer::ChannelCloseOk(channel::CloseOk));
+    assert!(
+        script.sent_to_broker().is_empty(),
+        "the broker does not know the channel"
+    );
+    script.program(1, &ToServer::ChannelOpen(channel::Open { out_of_band: "" }));
+    assert_eq!(script.sent_to_broker(), ["channel.open"]);
+}
+
+#[test]
+fn errors_of_the_program_reach_it_and_shutdowns_do_not() {
+    let mut script = Script::with_channel(Settings::default());
+    script.broker(0, &refused(320, "CONNECTION_FORCED - shutdown"));
+    script.disconnect();
+    assert!(script.sent_to_program().is_empty() && script.connection.needs_broker());
+    script.connect();
+    script.broker(0, &refused(540, "NOT_IMPLEMENTED - immediate=true"));
+    let expected = ["connection.close NOT_IMPLEMENTED - immediate=true"];
+    assert_eq!(script.sent_to_program(), expected);
+}
+
+#[test]
+fn silent_broker_is_left_after_two_heartbeats() {
+    let mut script = Script::with_channel(Settings::default());
+    script.wait(1_500);
+    assert_eq!(script.sent_to_broker(), ["heartbeat"]);
+    script.wait(4_500);
+    assert_eq!(script.output.close_broker, None);
+    script.wait(1);
+    assert!(script.output.close_broker.is_some());
+}
+
+#[test]
+fn alarm_of_the_broker_ends_with_its_connection() {
+    let mut script = Script::with_channel(Settings::default());
+    let blocked = connection::Blocked {
+        reason: "low on memory",
+    };
+    script.broker(0, &ToClient::ConnectionBlocked(blocked));
+    script.disconnect();
+    let expected = ["connection.blocked", "connection.unblocked"];
+    assert_eq!(script.sent_to_program(), expected);
+}

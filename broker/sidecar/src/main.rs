@@ -1,0 +1,33 @@
+//! The `warren-sidecar` program, which is `warren-broker sidecar` without the broker.
+//!
+//! Every pod has its own sidecar. The system loads a program in parts of 64 KiB, and the code of the
+//! sidecar is spread over the whole broker. With 100 connections, this program needs 6.5 MB instead
+//! of 10 MB.
+
+use std::process::ExitCode;
+
+use clap::Parser;
+use tikv_jemallocator::Jemalloc;
+use warren_sidecar::Flags;
+
+/// glibc's allocator would keep the memory of large messages.
+#[global_allocator]
+static ALLOCATOR: Jemalloc = Jemalloc;
+
+/// Let the applications of a pod use a MessageQueue as `localhost:5672`, without password and certificate.
+#[derive(Debug, Parser)]
+#[command(version)]
+struct Cli {
+    #[command(flatten)]
+    flags: Flags,
+}
+
+fn main() -> ExitCode {
+    match Cli::parse().flags.run() {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("error: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}

@@ -1,0 +1,357 @@
+//! Moves bytes between a program, its state machine and the broker.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use tokio::net::TcpStream;
+use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::time::{Instant, sleep};
+use tokio_rustls::client::TlsStream;
+use tracing::{debug, info, warn};
+use warren_platform::random::random;
+use warren_platform::socket::SocketEvent;
+use warren_platform::socket::peer::{Peer, poll_peer};
+use warren_platform::timer::Timer;
+use warren_sidecar_protocol::{Connection, Output, Settings, UsedMemory};
+
+use crate::buffer::{Buffer, Full};
+use crate::upstream::{Connected, Upstream};
+
+/// The pause before the second attempt to connect to the broker. Each further one is twice as long.
+const FIRST_PAUSE: Duration = Duration::from_millis(50);
+
+/// The longest pause between two attempts.
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+
+/// The pause after the broker has refused a connection.
+const REFUSED_PAUSE: Duration = Duration::from_secs(5);
+
+/// Bytes of one read. A pod has little memory, and many connections may have unsent output.
+const READ_BYTES: usize = 64 << 10;
+
+/// Bytes of one read while memory is full. They are enough for confirms.
+const SMALL_READ_BYTES: usize = 4 << 10;
+
+/// State that all relays share.
+pub(crate) struct Shared {
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) upstream: Upstream,
+    pub(crate) buffer: Buffer,
+    pub(crate) started: Instant,
+}
+
+/// Serves one connection of a program.
+pub(crate) struct Relay {
+    shared: Arc<Shared>,
+    connection: Connection,
+    output: Output,
+    program: Option<Peer<TcpStream>>,
+    broker: Broker,
+    attempts: u32,
+    is_stopping: watch::Receiver<bool>,
+    timer: Timer,
+    token: watch::Receiver<Arc<[u8]>>,
+    share: UsedMemory,
+    full: watch::Receiver<Full>,
+    turn: Option<OwnedSemaphorePermit>,
+}
+
+/// The connection to the broker.
+enum Broker {
+    Disconnected,
+    Connecting(BoxFuture<'static, Result<Connected, String>>),
+    Connected(Peer<Box<TlsStream<TcpStream>>>),
+}
+
+/// The event that woke a relay.
+enum WakeReason {
+    Program(SocketEvent),
+    Broker(SocketEvent),
+    Connected(Result<Connected, String>),
+    Token,
+    /// The buffer of all relays became full, or has room again.
+    Buffer,
+    /// This relay may finish a message although the buffer is full.
+    Turn(OwnedSemaphorePermit),
+    Deadline,
+    Stopping,
+}
+
+impl Relay {
+    pub(crate) fn new(
+        shared: Arc<Shared>,
+        program: TcpStream,
+        is_stopping: watch::Receiver<bool>,
+    ) -> Self {
+        let _ = program.set_nodelay(true);
+        let now = millis_since(shared.started);
+        Self {
+            connection: Connection::new(Arc::clone(&shared.settings), random(), now),
+            output: Output::default(),
+            program: Some(Peer::new(program)),
+            broker: Broker::Disconnected,
+            attempts: 0,
+            is_stopping,
+            timer: Timer::new(),
+            token: shared.upstream.token_renewals(),
+            share: UsedMemory::default(),
+            full: {
+                let mut full = shared.buffer.subscribe();
+                full.mark_changed();
+                full
+            },
+            turn: None,
+            shared,
+        }
+    }
+
+    pub(crate) async fn run(mut self) {
+        while !self.connection.is_finished() || !self.is_flushed() {
+            let wake = self.wait().await;
+            self.wake(wake);
+            self.resume();
+            self.follow_up();
+            let bytes = self.connection.used_memory(&self.output);
+            if !self.shared.buffer.update(&mut self.share, bytes) {
+                self.connection.refuse_declarations(&mut self.output);
+            }
+            if self.connection.end_turn(&self.output) {
+                self.turn = None;
+            }
+        }
+        self.turn = None;
+        let none = UsedMemory::default();
+        self.shared.buffer.update(&mut self.share, none);
+        if let Some(program) = self.program {
+            program.socket.close(true).await;
+        }
+    }
+
+    /// Returns true if the program has got all output, or has left.
+    fn is_flushed(&self) -> bool {
+        self.program.is_none() || self.output.program.is_empty()
+    }
+
+    async fn wait(&mut self) -> WakeReason {
+        let is_full = *self.full.borrow() != Full::default() && self.turn.is_none();
+        let most = if is_full {
+            SMALL_READ_BYTES
+        } else {
+            READ_BYTES
+        };
+        let program_reads = self.connection.reads_program(&self.output).then_some(most);
+        let broker_reads = self.connection.reads_broker(&self.output).then_some(most);
+        let needs_turn = self.connection.needs_turn(&self.output);
+        let deadline = self.connection.next_deadline();
+        let deadline = deadline.map(|at| self.shared.started + Duration::from_millis(at));
+        let Self {
+            program,
+            broker,
+            output,
+            is_stopping,
+            token,
+            full,
+            timer,
+            shared,
+            ..
+        } = self;
+        let other = async {
+            tokio::select! {
+                event = poll_peer(program.as_mut(), output.program.first(), program_reads) => WakeReason::Program(event),
+                wake = wait_for_broker(broker, output.broker.first(), broker_reads) => wake,
+                Ok(()) = token.changed() => WakeReason::Token,
+                turn = shared.buffer.turn(), if needs_turn => WakeReason::Turn(turn),
+                () = timer.wait_until(deadline) => WakeReason::Deadline,
+                Ok(()) = is_stopping.changed() => WakeReason::Stopping,
+            }
+        };
+        tokio::select! {
+            // All relays stop reading as soon as the buffer is full.
+            biased;
+            Ok(()) = full.changed() => WakeReason::Buffer,
+            wake = other => wake,
+        }
+    }
+
+    fn wake(&mut self, wake: WakeReason) {
+        let now = millis_since(self.shared.started);
+        match wake {
+            WakeReason::Program(event) => self.program_event(event, now),
+            WakeReason::Broker(event) => self.broker_event(event, now),
+            WakeReason::Connected(Ok(connected)) => {
+                self.connection
+                    .broker_connected(&connected.token, now, &mut self.output);
+                self.broker = Broker::Connected(Peer::new(connected.stream));
+            }
+            WakeReason::Connected(Err(reason)) => {
+                // One line for each outage.
+                if self.attempts == 1 {
+                    warn!(reason, "the broker is not reachable; retrying");
+                }
+                self.connection.connect_failed(&reason, now);
+                self.broker = Broker::Disconnected;
+            }
+            WakeReason::Token => {
+                let token = self.token.borrow_and_update();
+                self.connection.renew_token(&token, &mut self.output);
+            }
+            WakeReason::Buffer => {
+                let full = *self.full.borrow_and_update();
+                self.connection
+                    .set_buffer_full(full.publishes, &mut self.output);
+                self.connection.set_deliveries_full(full.deliveries);
+            }
+            WakeReason::Turn(turn) => {
+                self.turn = Some(turn);
+                self.connection.begin_turn(now);
+            }
+            WakeReason::Deadline => self.connection.tick(now, &mut self.output),
+            WakeReason::Stopping => {
+                self.is_stopping.mark_unchanged();
+                self.connection.stop();
+            }
+        }
+    }
+
+    fn program_event(&mut self, event: SocketEvent, now: u64) {
+        let Some(program) = &mut self.program else {
+            return;
+        };
+        match event {
+            SocketEvent::Wrote(len) => {
+                program.socket.mark_written();
+                self.output.program.remove(len);
+            }
+            SocketEvent::Read(len) => {
+                let (connection, output) = (&mut self.connection, &mut self.output);
+                program.consume(len, |bytes| connection.read_program(bytes, now, output));
+                program.is_held = !connection.reads_program(output);
+            }
+            SocketEvent::Lost(error) => {
+                debug!(%error, "the application has closed its socket");
+                self.program = None;
+                self.output.program.clear();
+                self.connection.program_left(&mut self.output);
+            }
+        }
+    }
+
+    fn broker_event(&mut self, event: SocketEvent, now: u64) {
+        let Broker::Connected(broker) = &mut self.broker else {
+            return;
+        };
+        match event {
+            SocketEvent::Wrote(len) => {
+                broker.socket.mark_written();
+                self.output.broker.remove(len);
+            }
+            SocketEvent::Read(len) => {
+                let (connection, output) = (&mut self.connection, &mut self.output);
+                broker.consume(len, |bytes| connection.read_broker(bytes, now, output));
+            }
+            SocketEvent::Lost(error) => {
+                self.output
+                    .close_broker
+                    .get_or_insert_with(|| error.to_string());
+            }
+        }
+    }
+
+    /// Handles bytes of the program that were received before the state machine stopped reading.
+    fn resume(&mut self) {
+        if let Some(program) = &mut self.program
+            && program.is_held
+            && self.connection.reads_program(&self.output)
+        {
+            let now = millis_since(self.shared.started);
+            let (connection, output) = (&mut self.connection, &mut self.output);
+            let bytes = std::mem::take(&mut program.partial);
+            let consumed = connection.read_program(&bytes, now, output);
+            program.partial = bytes[consumed..].to_vec();
+            program.is_held = !connection.reads_program(output);
+        }
+    }
+
+    /// Opens and closes the connection to the broker as the state machine needs it, and writes the
+    /// log.
+    fn follow_up(&mut self) {
+        for notice in self.output.notices.drain(..) {
+            info!("{notice}");
+        }
+        if self.connection.has_program_left() {
+            self.program = None;
+        }
+        if self.program.is_none() {
+            // Unread output would stop the confirms for the program's last publishes.
+            self.output.program.clear();
+        }
+        if let Some(reason) = self.output.close_broker.take() {
+            self.close_broker(&reason);
+        }
+        // Not when the connection opens: a broker that closes it at once would get attempts without
+        // a pause.
+        if self.connection.is_restored() {
+            self.attempts = 0;
+        }
+        if matches!(self.broker, Broker::Disconnected) && self.connection.needs_broker() {
+            self.broker = Broker::Connecting(self.connect());
+        }
+    }
+
+    fn close_broker(&mut self, reason: &str) {
+        if let Broker::Connected(mut broker) =
+            std::mem::replace(&mut self.broker, Broker::Disconnected)
+        {
+            // The broker may still accept `connection.close-ok`.
+            broker.socket.write_now(self.output.broker.first());
+        }
+        let now = millis_since(self.shared.started);
+        self.connection.broker_lost(now, &mut self.output);
+        if self.connection.needs_broker() && self.attempts <= 1 {
+            info!(
+                reason,
+                "the connection to the broker has ended; connecting again"
+            );
+        }
+    }
+
+    /// Connects to the broker after a pause that grows with each failure.
+    fn connect(&mut self) -> BoxFuture<'static, Result<Connected, String>> {
+        let pause = if self.connection.is_refused() {
+            REFUSED_PAUSE
+        } else {
+            pause_before(self.attempts, random())
+        };
+        self.attempts = self.attempts.saturating_add(1);
+        let shared = Arc::clone(&self.shared);
+        Box::pin(async move {
+            sleep(pause).await;
+            shared.upstream.connect().await
+        })
+    }
+}
+
+async fn wait_for_broker(broker: &mut Broker, output: &[u8], reads: Option<usize>) -> WakeReason {
+    match broker {
+        Broker::Disconnected => pending().await,
+        Broker::Connecting(connecting) => WakeReason::Connected(connecting.await),
+        Broker::Connected(peer) => WakeReason::Broker(poll_peer(Some(peer), output, reads).await),
+    }
+}
+
+/// Returns the pause before an attempt to connect. Half of it is random, so that many sidecars do
+/// not come back at the same moment.
+fn pause_before(attempts: u32, random: u128) -> Duration {
+    if attempts == 0 {
+        return Duration::ZERO;
+    }
+    let pause = (FIRST_PAUSE * 2_u32.saturating_pow(attempts - 1)).min(LONGEST_PAUSE);
+    // The remainder is below 1,000.
+    pause / 2 + pause * (random % 1_000) as u32 / 2_000
+}
+
+fn millis_since(started: Instant) -> u64 {
+    u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX)
+}

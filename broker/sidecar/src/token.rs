@@ -1,0 +1,121 @@
+//! The ServiceAccount token of the pod.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use serde::Deserialize;
+use tokio::sync::watch;
+use tracing::warn;
+use warren_platform::blocking;
+
+/// Time between two looks at the file. Kubernetes renews a token long before it expires.
+const INTERVAL: Duration = Duration::from_secs(30);
+
+/// The token in a file that Kubernetes renews.
+#[derive(Debug, Clone)]
+pub(crate) struct Token {
+    path: Arc<Path>,
+    current: watch::Receiver<Arc<[u8]>>,
+}
+
+#[derive(Deserialize)]
+struct Claims {
+    sub: String,
+}
+
+impl Token {
+    /// Reads the file now, and again when Kubernetes may have renewed it.
+    pub(crate) fn follow(path: PathBuf) -> Self {
+        let path: Arc<Path> = path.into();
+        let (sender, current) = watch::channel(read(&path).unwrap_or_default());
+        let token = Self {
+            path: Arc::clone(&path),
+            current,
+        };
+        tokio::spawn(async move {
+            while !sender.is_closed() {
+                tokio::time::sleep(INTERVAL).await;
+                let path = Arc::clone(&path);
+                let Ok(Ok(token)) = blocking::run(move || read(&path)).await else {
+                    warn!("cannot read the pod's token; the sidecar uses the last one");
+                    continue;
+                };
+                sender.send_if_modified(|current| {
+                    let is_new = **current != *token;
+                    *current = token;
+                    is_new
+                });
+            }
+        });
+        token
+    }
+
+    /// Returns the token, or an error that names the file.
+    pub(crate) async fn read(&self) -> Result<Arc<[u8]>, String> {
+        let path = Arc::clone(&self.path);
+        let read = blocking::run(move || read(&path)).await;
+        read.map_err(|error| error.to_string())?.map_err(|error| {
+            format!(
+                "cannot read the pod's token in {}: {error}",
+                self.path.display()
+            )
+        })
+    }
+
+    /// Returns a receiver for renewed tokens.
+    pub(crate) fn renewals(&self) -> watch::Receiver<Arc<[u8]>> {
+        self.current.clone()
+    }
+
+    /// Returns the message for a login that the broker refuses.
+    pub(crate) fn login_refused(&self, upstream: &str) -> String {
+        let mut labels = upstream.split('.');
+        let queue = labels.next().unwrap_or(upstream);
+        let home = labels.next().filter(|_| upstream.contains(".svc"));
+        match service_account(&self.current.borrow()) {
+            Some((namespace, name)) if home.is_some_and(|home| home != namespace) => format!(
+                "the MessageQueue {queue} does not admit the ServiceAccount {name} of the namespace {namespace}; check its QueueAccess"
+            ),
+            Some((namespace, name)) => format!(
+                "the MessageQueue {queue} does not admit the ServiceAccount {name} of the namespace {namespace}; add it to spec.auth.serviceAccounts"
+            ),
+            None => format!(
+                "the MessageQueue {queue} does not admit the pod's ServiceAccount; add it to spec.auth.serviceAccounts"
+            ),
+        }
+    }
+}
+
+fn read(path: &Path) -> std::io::Result<Arc<[u8]>> {
+    Ok(std::fs::read(path)?.trim_ascii_end().into())
+}
+
+/// Returns namespace and name of the ServiceAccount. The broker verifies the token, not the sidecar.
+fn service_account(token: &[u8]) -> Option<(String, String)> {
+    let claims = token.split(|byte| *byte == b'.').nth(1)?;
+    let claims = BASE64_URL_SAFE_NO_PAD.decode(claims).ok()?;
+    let claims: Claims = serde_json::from_slice(&claims).ok()?;
+    let account = claims.sub.strip_prefix("system:serviceaccount:")?;
+    let (namespace, name) = account.split_once(':')?;
+    Some((namespace.to_owned(), name.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn service_account_is_read_from_the_token() {
+        let claims =
+            BASE64_URL_SAFE_NO_PAD.encode(r#"{"sub":"system:serviceaccount:shop:billing"}"#);
+        let token = format!("header.{claims}.signature");
+        let account = Some(("shop".to_owned(), "billing".to_owned()));
+        assert_eq!(service_account(token.as_bytes()), account);
+        for other in ["", "a.b", "a.b.c", "header..signature"] {
+            assert_eq!(service_account(other.as_bytes()), None, "{other}");
+        }
+    }
+}

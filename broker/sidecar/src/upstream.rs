@@ -1,0 +1,129 @@
+//! Connections to the broker.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use tokio::net::TcpStream;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use warren_platform::blocking;
+use warren_platform::https_client::{Authorities, HttpsError, tls_config};
+
+use crate::token::Token;
+
+/// The time for TCP and TLS to connect.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Limits threads that read the CA file.
+static CA_READS: Semaphore = Semaphore::const_new(4);
+
+/// Address and credentials for the broker.
+#[derive(Debug)]
+pub(crate) struct Upstream {
+    address: String,
+    ca: PathBuf,
+    tls: Arc<Mutex<Option<TlsSettings>>>,
+    token: Token,
+}
+
+/// TLS settings that all connections share, so that they can resume sessions.
+#[derive(Debug)]
+struct TlsSettings {
+    /// Content of the CA file.
+    ca: Vec<u8>,
+    config: Arc<ClientConfig>,
+}
+
+/// A new connection with the token for its login.
+pub(crate) struct Connected {
+    pub(crate) stream: Box<TlsStream<TcpStream>>,
+    pub(crate) token: Arc<[u8]>,
+}
+
+impl Upstream {
+    pub(crate) fn new(address: String, ca: PathBuf, token: Token) -> Self {
+        Self {
+            address,
+            ca,
+            tls: Arc::default(),
+            token,
+        }
+    }
+
+    /// Returns a receiver for renewed tokens.
+    pub(crate) fn token_renewals(&self) -> watch::Receiver<Arc<[u8]>> {
+        self.token.renewals()
+    }
+
+    /// Connects to the broker. The error is a sentence for the program and the log.
+    pub(crate) async fn connect(&self) -> Result<Connected, String> {
+        let connecting = timeout(CONNECT_TIMEOUT, self.connect_without_limit());
+        connecting.await.unwrap_or_else(|_| {
+            let address = &self.address;
+            Err(format!(
+                "{address} does not answer within {} s",
+                CONNECT_TIMEOUT.as_secs()
+            ))
+        })
+    }
+
+    async fn connect_without_limit(&self) -> Result<Connected, String> {
+        let address = &self.address;
+        let host = address
+            .rsplit_once(':')
+            .map_or(&**address, |(host, _)| host);
+        let host = host
+            .trim_start_matches('[')
+            .trim_end_matches(']')
+            .to_owned();
+        let name = ServerName::try_from(host)
+            .map_err(|_| format!("{address} is not a host name with a port"))?;
+        let token = self.token.read().await?;
+        let config = self.tls_config().await?;
+        let stream = TcpStream::connect(&**address)
+            .await
+            .map_err(|error| format!("cannot connect to {address}: {error}"))?;
+        // Small frames must not wait for the acknowledgement of earlier ones.
+        let _ = stream.set_nodelay(true);
+        let stream = TlsConnector::from(config)
+            .connect(name, stream)
+            .await
+            .map_err(|error| format!("the TLS handshake with {address} failed: {error}"))?;
+        Ok(Connected {
+            stream: Box::new(stream),
+            token,
+        })
+    }
+
+    async fn tls_config(&self) -> Result<Arc<ClientConfig>, String> {
+        let (ca, tls) = (self.ca.clone(), Arc::clone(&self.tls));
+        let permit = CA_READS.acquire().await;
+        blocking::run_with_permit(permit, move || current_config(ca, &tls))
+            .await
+            .map_err(|error| error.to_string())?
+            .map_err(|error| format!("{error}; does the MessageQueue exist?"))
+    }
+}
+
+/// Returns the last settings, or new ones if the CA file has changed.
+fn current_config(
+    file: PathBuf,
+    tls: &Mutex<Option<TlsSettings>>,
+) -> Result<Arc<ClientConfig>, HttpsError> {
+    let ca = std::fs::read(&file).unwrap_or_default();
+    let mut tls = tls.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(last) = tls.as_ref().filter(|last| last.ca == ca) {
+        return Ok(Arc::clone(&last.config));
+    }
+    let config = tls_config(&Authorities::File(file))?;
+    *tls = Some(TlsSettings {
+        ca,
+        config: Arc::clone(&config),
+    });
+    Ok(config)
+}

@@ -1,0 +1,166 @@
+//! `warren-broker cluster`: the commands that work without a leader.
+
+use std::path::Path;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+use warren_cli::commands::cluster::MembersCommand;
+use warren_cli::data_folder::DataFolder;
+use warren_cli::error::{CONFLICT, CommandError, NOT_REACHABLE, TIMEOUT};
+use warren_cli::output::{Format, OutputFlags, table};
+use warren_cli::stdout;
+use warren_node::cluster::{NodeAnswer, NodeRequest, recover_cluster};
+
+const RECOVER_EXAMPLES: &str = "\
+Use this command only if most nodes of the cluster are lost forever, so that the others cannot elect a leader. Run it on \
+the remaining node with the newest log (`warren-broker cluster inspect`). Confirmed messages that only the lost nodes had are gone.
+
+A running node first asks the other nodes, and refuses if the cluster has a leader or may still elect one. It then restarts \
+itself, and the command waits until it leads. For a stopped node, the command cannot check this.
+
+All other nodes need empty data directories afterwards.
+
+Example:
+  warren-broker cluster recover --data-dir /var/lib/warren --accept-loss";
+
+const NOT_RECOVERED: &str = "the cluster is not recovered";
+
+/// Time for a running node to recover and to lead. It reads its log twice meanwhile.
+const RECOVERY_TIMEOUT: Duration = Duration::from_mins(10);
+
+/// Time between two questions to a node that recovers.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Subcommand)]
+pub(super) enum ClusterCommand {
+    #[command(flatten)]
+    Members(MembersCommand),
+    /// Print the data that each node has. This needs a running node, but no leader.
+    #[command(after_help = "Example:\n  warren-broker cluster inspect --data-dir /var/lib/warren")]
+    Inspect(Inspect),
+    /// Continue with this node alone after most nodes are lost.
+    #[command(after_help = RECOVER_EXAMPLES)]
+    Recover(Recover),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Inspect {
+    #[command(flatten)]
+    output: OutputFlags,
+    #[command(flatten)]
+    data_folder: DataFolder,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Recover {
+    /// Confirm that messages can be lost.
+    #[arg(long, required = true)]
+    accept_loss: bool,
+    /// Recover a running node even if the cluster may still elect a leader, or another node has a newer log.
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    data_folder: DataFolder,
+}
+
+impl ClusterCommand {
+    pub(super) fn run(&self) -> anyhow::Result<()> {
+        match self {
+            Self::Members(command) => command.run(),
+            Self::Inspect(inspect) => inspect.run(),
+            Self::Recover(recover) => recover.run(),
+        }
+    }
+}
+
+impl Inspect {
+    fn run(&self) -> anyhow::Result<()> {
+        let folder = self.data_folder.path()?;
+        let Some(NodeAnswer { survey, .. }) = NodeRequest::Survey.send(&folder)? else {
+            let why = format!("no node of a cluster runs in {}", folder.display());
+            let hint = "name the data directory with --data-dir. For a stopped node, use `warren-broker log inspect`";
+            return Err(
+                CommandError::new("the nodes cannot be asked", NOT_REACHABLE, why, hint).into(),
+            );
+        };
+        let text = match self.output.format() {
+            Format::Json => format!(
+                "{}\n",
+                json!({"apiVersion": "warren/v1", "nodes": survey.nodes})
+            ),
+            Format::Text => {
+                let nodes = survey.nodes.iter();
+                let rows: Vec<_> = nodes
+                    .map(|node| json!({"address": node.address, "state": node.describe()}))
+                    .collect();
+                table(&["address", "state"], &rows)
+            }
+        };
+        Ok(stdout::print(text.as_bytes())?)
+    }
+}
+
+impl Recover {
+    fn run(&self) -> anyhow::Result<()> {
+        let folder = self.data_folder.path()?;
+        match (NodeRequest::Recover { force: self.force }).send(&folder)? {
+            Some(NodeAnswer {
+                refusal: Some(why),
+                survey,
+                ..
+            }) => {
+                let hint = format!("the nodes have answered: {survey}");
+                return Err(CommandError::new(NOT_RECOVERED, CONFLICT, why, &hint).into());
+            }
+            Some(accepted) => wait_for_recovery(&folder, accepted.process)?,
+            None => recover_cluster(&folder).map_err(|error| {
+                let hint = "name the data directory of the remaining node with --data-dir";
+                CommandError::new(NOT_RECOVERED, 1, format!("{error:#}"), hint)
+            })?,
+        }
+        let text = "this node is the only member of the cluster now; start the other nodes with empty data directories\n";
+        Ok(stdout::print(text.as_bytes())?)
+    }
+}
+
+/// Waits until the node in `folder` has recovered and leads. `process`: the process that has accepted the request.
+fn wait_for_recovery(folder: &Path, process: u128) -> Result<(), CommandError> {
+    const HINT: &str = "read the log of the node";
+    let begin = Instant::now();
+    while begin.elapsed() < RECOVERY_TIMEOUT {
+        thread::sleep(POLL_INTERVAL);
+        // The node does not answer while it restarts.
+        let Ok(Some(answer)) = NodeRequest::Survey.send(folder) else {
+            continue;
+        };
+        let has_restarted = answer.process != process;
+        if has_restarted && let Some(why) = answer.failure {
+            return Err(CommandError::new(NOT_RECOVERED, 1, why, HINT));
+        }
+        let Some(own) = answer.own.filter(|own| own.has_leader) else {
+            continue;
+        };
+        if has_restarted && own.voters.contains(&own.node) {
+            return Ok(());
+        }
+        let why = "it has elected a leader meanwhile";
+        return Err(CommandError::new(
+            NOT_RECOVERED,
+            CONFLICT,
+            why,
+            "no recovery is needed",
+        ));
+    }
+    let why = format!(
+        "the node does not lead after {} s",
+        RECOVERY_TIMEOUT.as_secs()
+    );
+    Err(CommandError::new(
+        "the recovery has not ended",
+        TIMEOUT,
+        why,
+        HINT,
+    ))
+}

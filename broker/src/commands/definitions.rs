@@ -1,0 +1,58 @@
+//! `warren-broker definitions`: checks definitions without a running node.
+
+use std::path::{Path, PathBuf};
+
+use clap::Subcommand;
+use warren_admin::definitions;
+use warren_cli::commands::definitions::{FORMAT, TransferCommand};
+use warren_cli::error::{self, CommandError};
+use warren_cli::stdout;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum DefinitionsCommand {
+    /// List the entries of a file that an empty node would skip. Needs no running node. Exits with 1 if an entry is invalid.
+    #[command(after_help = "Example:\n  warren-broker definitions check definitions.json")]
+    Check {
+        /// File in RabbitMQ's export format, or a directory with such files; - is standard input.
+        file: PathBuf,
+    },
+    #[command(flatten)]
+    Transfer(TransferCommand),
+}
+
+impl DefinitionsCommand {
+    pub(super) fn run(&self) -> anyhow::Result<()> {
+        match self {
+            Self::Check { file } => Ok(check(file)?),
+            Self::Transfer(command) => command.run(),
+        }
+    }
+}
+
+fn check(file: &Path) -> Result<(), CommandError> {
+    let purpose = "the definitions cannot be checked";
+    let skipped = if file.is_dir() {
+        definitions::check_files(file).map_err(|error| error.to_string())
+    } else {
+        let document = error::read(purpose, file, FORMAT)?;
+        definitions::check(&document).map_err(|error| error.to_string())
+    };
+    let skipped = skipped.map_err(|error| {
+        let hint = "correct the file, or export the definitions again";
+        CommandError::new(purpose, 1, error, hint)
+    })?;
+    let lines: String = skipped.iter().map(|entry| format!("{entry}\n")).collect();
+    stdout::print(lines.as_bytes())?;
+    let errors = skipped.iter().filter(|entry| entry.is_error).count();
+    if errors > 0 {
+        let reason = format!("invalid entries: {errors}");
+        let hint = "correct them, or import the file without them";
+        return Err(CommandError::new(
+            "the definitions are incomplete",
+            1,
+            reason,
+            hint,
+        ));
+    }
+    stdout::print(b"no invalid entries\n")
+}

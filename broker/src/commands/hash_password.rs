@@ -1,0 +1,25 @@
+//! `warren-broker hash-password`: prints a password hash for a definitions file.
+
+use std::io::Read;
+
+use anyhow::Context;
+use warren_cli::stdout;
+use warren_node::authentication::password_hash;
+
+pub(super) const EXAMPLES: &str = "Example:\n  warren-broker hash-password < password.txt\n\nA line end after the password is ignored.";
+
+pub(super) fn run() -> anyhow::Result<()> {
+    let mut password = Vec::new();
+    std::io::stdin()
+        .read_to_end(&mut password)
+        .context("the password cannot be read from standard input")?;
+    while matches!(password.last(), Some(b'\n' | b'\r')) {
+        password.pop();
+    }
+    anyhow::ensure!(
+        !password.is_empty(),
+        "standard input is empty; a user cannot log in with an empty password"
+    );
+    let hash = password_hash(&password);
+    Ok(stdout::print(format!("{hash}\n").as_bytes())?)
+}

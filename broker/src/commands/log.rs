@@ -1,0 +1,197 @@
+//! `warren-broker log`: checks a node's message log for damage, and prints messages that the node has set aside.
+
+use std::io;
+use std::path::Path;
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+use warren_admin::management::export_set_aside;
+use warren_cli::data_folder::DataFolder;
+use warren_cli::error::CommandError;
+use warren_cli::output::{Format, OutputFlags};
+use warren_cli::stdout;
+use warren_storage::inspection::Tail;
+use warren_storage::segment::file_name;
+use warren_storage::{Inspection, OpenError, ReadOnlyFolder, inspect, set_aside_names};
+
+const EXAMPLES: &str = "\
+Examples:
+  warren-broker log inspect --data-dir /var/lib/warren
+  warren-broker log inspect -o json
+
+The command only reads, so the node may be running.
+
+Exit codes: 0 the log is undamaged, 1 data is damaged or missing, 2 usage, 3 no log found, 4 another version wrote the log, \
+5 access refused.";
+
+const EXPORT_EXAMPLES: &str = "\
+Examples:
+  warren-broker log export set-aside-1201-1400-term-3 --data-dir /var/lib/warren
+
+The command only reads, so the node may be running.
+
+Exit codes: 0 success, 1 some records are unreadable, 2 usage, 3 no such records, 4 another version wrote them, \
+5 access refused.";
+
+const WHAT: &str = "the log cannot be inspected";
+
+#[derive(Debug, Subcommand)]
+pub(super) enum LogCommand {
+    /// Print the end of the log and each damaged place. Exits with 1 if the log is damaged.
+    #[command(after_help = EXAMPLES)]
+    Inspect(Inspect),
+    /// Print the messages in records that a node of a cluster has set aside, one JSON object on each line.
+    #[command(after_help = EXPORT_EXAMPLES)]
+    Export(Export),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Export {
+    /// Name of the records, as `warren-broker log inspect` prints it.
+    name: String,
+    #[command(flatten)]
+    data_folder: DataFolder,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Inspect {
+    #[command(flatten)]
+    data_folder: DataFolder,
+    #[command(flatten)]
+    output: OutputFlags,
+}
+
+impl LogCommand {
+    pub(super) fn run(&self) -> anyhow::Result<()> {
+        match self {
+            Self::Inspect(inspect) => inspect.run(),
+            Self::Export(export) => export.run(),
+        }
+    }
+}
+
+impl Export {
+    fn run(&self) -> anyhow::Result<()> {
+        let folder = self.data_folder.path()?.join("log");
+        let files = ReadOnlyFolder::open(&folder).map_err(|error| missing(&folder, &error))?;
+        let names = set_aside_names(&files).map_err(|error| missing(&folder, &error))?;
+        if !names.contains(&self.name) {
+            let why = format!("{} has no records named {:?}", folder.display(), self.name);
+            let hint = "`warren-broker log inspect` prints the names";
+            return Err(CommandError::new("no messages were exported", 3, why, hint).into());
+        }
+        let mut printed = Ok(());
+        let print = |message: Value| {
+            if printed.is_ok() {
+                printed = stdout::print(format!("{message}\n").as_bytes());
+            }
+        };
+        let skipped = export_set_aside(&files, &self.name, print).map_err(unreadable)?;
+        printed?;
+        if skipped == 0 {
+            return Ok(());
+        }
+        let why = format!("{skipped} records are damaged or have another format");
+        let hint = "the output contains the messages of all other records";
+        Err(CommandError::new("some messages are unreadable", 1, why, hint).into())
+    }
+}
+
+impl Inspect {
+    fn run(&self) -> anyhow::Result<()> {
+        let folder = self.data_folder.path()?.join("log");
+        let files = ReadOnlyFolder::open(&folder).map_err(|error| missing(&folder, &error))?;
+        let found = inspect(&files).map_err(unreadable)?;
+        let set_aside = set_aside_names(&files).map_err(|error| missing(&folder, &error))?;
+        let report = match self.output.format() {
+            Format::Text => text(&folder, &found, &set_aside),
+            Format::Json => format!("{:#}\n", report_json(&folder, &found, &set_aside)),
+        };
+        stdout::print(report.as_bytes())?;
+        if found.fault_count == 0 {
+            return Ok(());
+        }
+        let why = format!("{} places are damaged or missing", found.fault_count);
+        let hint = "copy the data directory, then start the node: it repairs the log, or continues without the damaged records";
+        Err(CommandError::new("the log is damaged", 1, why, hint).into())
+    }
+}
+
+fn missing(folder: &Path, error: &io::Error) -> CommandError {
+    let why = format!("cannot read the log in {}: {error}", folder.display());
+    if error.kind() == io::ErrorKind::NotFound {
+        let hint =
+            "set --data-dir to the data directory of the node, which contains the directory `log`";
+        return CommandError::new(WHAT, 3, why, hint);
+    }
+    CommandError::new(WHAT, 5, why, "run the command as the user of the node")
+}
+
+fn unreadable(error: OpenError) -> CommandError {
+    let (code, hint) = match error {
+        OpenError::Version { .. } => (4, "use the version of warren-broker that wrote the log"),
+        _ => (5, "run the command as the user of the node"),
+    };
+    CommandError::new(WHAT, code, error, hint)
+}
+
+fn text(folder: &Path, found: &Inspection, set_aside: &[String]) -> String {
+    let end = found
+        .tail
+        .as_ref()
+        .map_or_else(|| "unknown".to_owned(), end_text);
+    let damage = match found.fault_count {
+        0 => "none".to_owned(),
+        count => count.to_string(),
+    };
+    let mut text = format!(
+        "directory  {}\nend        {end}\ndamage     {damage}\n",
+        folder.display()
+    );
+    for fault in &found.faults {
+        text += &format!("  {} at {}: {}\n", fault.file, fault.offset, fault.reason);
+    }
+    for name in set_aside {
+        text += &format!("set aside  {name}\n");
+    }
+    text
+}
+
+fn end_text(tail: &Tail) -> String {
+    let mut text = format!("{} at {}", file_name(tail.point.segment), tail.point.offset);
+    if let Some(last) = tail.last {
+        text += &format!(", after record {last}");
+    }
+    if tail.torn > 0 {
+        text += &format!("; a crash has interrupted the write of {} more", tail.torn);
+    }
+    text
+}
+
+fn report_json(folder: &Path, found: &Inspection, set_aside: &[String]) -> Value {
+    let tail = found.tail.map(|tail| {
+        json!({
+            "file": file_name(tail.point.segment),
+            "offset": tail.point.offset,
+            "term": tail.last.map(|last| last.term),
+            "index": tail.last.map(|last| last.index),
+            "torn_records": tail.torn,
+        })
+    });
+    let faults: Vec<_> = found
+        .faults
+        .iter()
+        .map(|fault| json!({"file": fault.file, "offset": fault.offset, "reason": fault.reason}))
+        .collect();
+    json!({
+        "apiVersion": "warren/v1",
+        "log": {
+            "directory": folder.display().to_string(),
+            "sound": found.fault_count == 0,
+            "tail": tail,
+            "fault_count": found.fault_count,
+            "faults": faults,
+            "set_aside": set_aside,
+        },
+    })
+}

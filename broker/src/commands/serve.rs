@@ -1,0 +1,196 @@
+//! `warren-broker serve`: runs a node until SIGTERM or SIGINT.
+
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+use std::{env, io};
+
+use anyhow::Context;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tracing::{error, info, warn};
+use warren_cli::error::{CONFLICT, CommandError};
+use warren_config::{Config, DEFAULTS_VARIABLE, Settings, Sources};
+use warren_node::alarms::memory_limit::{configure_memory_limit, process_memory_limit};
+use warren_node::cluster::{HasOtherNodes, MustRecover, MustRestart, RECOVER_VARIABLE};
+use warren_node::consensus::proof::proof_variable;
+use warren_platform::logging;
+
+use super::settings::SettingsFlags;
+use crate::broker::Broker;
+
+pub(super) const EXAMPLES: &str = "\
+Examples:
+  warren-broker serve
+  warren-broker serve --config /etc/warren/warren.toml
+  warren-broker serve --data-dir /tmp/warren --amqp 127.0.0.1:5673 --metrics 127.0.0.1:0
+  warren-broker serve --set log.segment_bytes=4194304
+
+The variable WARREN_DEFAULTS selects the defaults: host (default) or container, which listens on all addresses and keeps its \
+data in /var/lib/warren. docs/configuration.md describes all settings, and docs/definitions.md contains an example file.";
+
+/// Memory limit up to which the allocator returns freed memory at once, in bytes. This takes a third of the
+/// throughput, but a burst of large messages would otherwise end the node.
+const SMALL_NODE_BYTES: u64 = 192 << 20;
+
+/// The variable with settings of jemalloc, which reads it at the start of the process.
+const ALLOCATOR_VARIABLE: &str = "_RJEM_MALLOC_CONF";
+
+/// The time for blocking threads to end after the node has stopped.
+const THREAD_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The exit code if the node did not stop in time.
+const FAILED: i32 = 1;
+
+/// The exit code after a second signal.
+const INTERRUPTED: i32 = 130;
+
+pub(super) fn run(flags: &SettingsFlags) -> anyhow::Result<()> {
+    let sources = flags.sources();
+    let settings = Settings::load(&sources)?;
+    configure_memory_limit(&settings.config.memory);
+    let is_small = process_memory_limit().is_ok_and(|limit| limit <= SMALL_NODE_BYTES);
+    if is_small && env::var_os(ALLOCATOR_VARIABLE).is_none() {
+        return Err(restart(&[(ALLOCATOR_VARIABLE, "dirty_decay_ms:0")]));
+    }
+    let _flush_on_exit = logging::init(
+        &settings.config.logging.filter,
+        settings.config.logging.format,
+    )?;
+    for variable in &settings.ignored_variables {
+        warn!(variable, "unknown setting; the variable is ignored");
+    }
+    for line in &settings.unsupported {
+        warn!("{line}");
+    }
+    report_rabbitmq_data(&settings.config.data_dir);
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .context("cannot start threads")?;
+    let ran = runtime.block_on(serve(sources, settings.config));
+    // A thread may still read from a volume that does not respond. No task waits for it.
+    runtime.shutdown_timeout(THREAD_TIMEOUT);
+    ran
+}
+
+/// Runs a node until a signal stops it. The program starts again if the node has lost its leadership.
+async fn serve(sources: Sources, config: Config) -> anyhow::Result<()> {
+    let mut signals = StopSignals::new()?;
+    let grace = config.shutdown.grace();
+    let node = tokio::select! {
+        node = Broker::start(sources, config) => match node {
+            Err(error) if error.is::<MustRestart>() => return Err(restart(&[])),
+            Err(error) if error.is::<MustRecover>() => return Err(restart(&[(RECOVER_VARIABLE, "1")])),
+            Err(error) if error.is::<HasOtherNodes>() => return Err(missing_nodes(&error).into()),
+            node => node?,
+        },
+        // A follower waits in `start` until it leads.
+        () = signals.received() => {
+            info!("stopped");
+            return Ok(());
+        }
+    };
+    if env::var_os(DEFAULTS_VARIABLE).is_some() {
+        // Testcontainers waits for this line of RabbitMQ's log.
+        info!("Server startup complete");
+    }
+    tokio::select! {
+        () = signals.received() => {}
+        () = node.restart_requested() => {
+            node.stop_to_restart().await;
+            return Err(restart(&[]));
+        }
+        () = node.resigned() => {
+            node.abandon().await;
+            return Err(restart(&[]));
+        }
+    }
+    tokio::spawn(force_exit(grace, signals));
+    node.stop().await;
+    Ok(())
+}
+
+/// Adds the remedy to [`HasOtherNodes`]. The operator recognises this error by its exit code.
+fn missing_nodes(error: &anyhow::Error) -> CommandError {
+    let hint =
+        "list them in cluster.nodes. In a MessageQueue, set spec.replicas to the earlier number";
+    CommandError::new(
+        "the node cannot start",
+        CONFLICT,
+        format!("{error:#}"),
+        hint,
+    )
+}
+
+/// Explains why the messages of a RabbitMQ that used the same volume are missing.
+fn report_rabbitmq_data(data_dir: &Path) {
+    let volume = data_dir.parent().and_then(|parent| parent.read_dir().ok());
+    let is_of_rabbitmq = |name: &str| name == "mnesia" || name.starts_with("rabbit@");
+    let mut folders = volume.into_iter().flatten().flatten().filter(|entry| {
+        entry.file_name().to_str().is_some_and(is_of_rabbitmq) && entry.path().is_dir()
+    });
+    if let Some(data) = folders.next() {
+        warn!(
+            directory = %data.path().display(),
+            "the volume contains messages and definitions of RabbitMQ. This broker does not read or change them. To move them, \
+             see docs/migrating-from-rabbitmq.md"
+        );
+    }
+}
+
+/// SIGTERM and SIGINT.
+struct StopSignals {
+    terminate: Signal,
+    interrupt: Signal,
+}
+
+impl StopSignals {
+    fn new() -> io::Result<Self> {
+        Ok(Self {
+            terminate: signal(SignalKind::terminate())?,
+            interrupt: signal(SignalKind::interrupt())?,
+        })
+    }
+
+    /// Waits for the next signal.
+    async fn received(&mut self) {
+        tokio::select! {
+            _ = self.terminate.recv() => {}
+            _ = self.interrupt.recv() => {}
+        }
+    }
+}
+
+/// Ends the process at a second signal, or when the node has not stopped in time: a disk that does not respond
+/// must not hold it. Data that is not durable then was not confirmed either.
+async fn force_exit(grace: Duration, mut signals: StopSignals) {
+    let code = tokio::select! {
+        () = signals.received() => INTERRUPTED,
+        // The steps after the grace period take less than a second, unless the disk does not respond.
+        () = tokio::time::sleep(grace + Duration::from_secs(1)) => FAILED,
+    };
+    error!(
+        code,
+        "ending at once; messages without a durable acknowledgement will be delivered again"
+    );
+    logging::flush();
+    std::process::exit(code);
+}
+
+/// Starts the program again in the same process, with further variables. Returns the error if this is not
+/// possible.
+fn restart(variables: &[(&str, &str)]) -> anyhow::Error {
+    logging::flush();
+    let mut arguments = env::args_os();
+    // The program understands other arguments under another name, such as `rabbitmq-server`.
+    let name = arguments.next().unwrap_or_default();
+    let error = Command::new("/proc/self/exe")
+        .arg0(name)
+        .args(arguments)
+        .env_remove(RECOVER_VARIABLE)
+        .envs(variables.iter().copied())
+        .envs([proof_variable()])
+        .exec();
+    anyhow::Error::new(error).context("cannot restart the broker process")
+}

@@ -1,0 +1,87 @@
+//! The buffer for records that the log has appended and not written yet.
+
+use std::io::IoSlice;
+
+use bytes::Bytes;
+
+use crate::segment::padded;
+
+/// Number of staged bytes that triggers a write before the next sync. This limits the memory, and
+/// the disk starts earlier.
+pub(super) const STAGED_MAX: usize = 4 << 20;
+
+/// Maximum length of payload parts that are copied into one buffer. Larger parts are written
+/// without a copy.
+const COPIED_MAX: usize = 4096;
+
+const ZEROS: [u8; 4096] = [0; 4096];
+
+/// Records that are not written yet, in as few slices as possible.
+#[derive(Default)]
+pub(super) struct Staged {
+    copied: Vec<u8>,
+    parts: Vec<Part>,
+    pub(super) len: usize,
+}
+
+enum Part {
+    /// The next bytes of `copied`. The value is their number.
+    Copied(usize),
+    Shared(Bytes),
+}
+
+impl Staged {
+    pub(super) fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    pub(super) fn push(&mut self, header: &[u8], payload: &[Bytes], len: u32) {
+        self.copy(header);
+        for part in payload {
+            if part.len() <= COPIED_MAX {
+                self.copy(part);
+            } else {
+                self.len += part.len();
+                self.parts.push(Part::Shared(part.clone()));
+            }
+        }
+        self.copy(&ZEROS[..(padded(len) - len) as usize]);
+    }
+
+    fn copy(&mut self, bytes: &[u8]) {
+        self.copied.extend_from_slice(bytes);
+        self.len += bytes.len();
+        match self.parts.last_mut() {
+            Some(Part::Copied(count)) => *count += bytes.len(),
+            _ => self.parts.push(Part::Copied(bytes.len())),
+        }
+    }
+
+    /// Returns the slices to write, with zeros up to the end of the last page. The kernel would
+    /// have to read a partly written page from the disk first. `end` is the end of the staged
+    /// records in the segment.
+    pub(super) fn slices(&self, end: u32) -> Vec<IoSlice<'_>> {
+        let mut copied = self.copied.as_slice();
+        let mut slices = Vec::with_capacity(self.parts.len() + 1);
+        for part in &self.parts {
+            match part {
+                Part::Copied(count) => {
+                    let (now, later) = copied.split_at(*count);
+                    copied = later;
+                    slices.push(IoSlice::new(now));
+                }
+                Part::Shared(bytes) => slices.push(IoSlice::new(bytes)),
+            }
+        }
+        let rest = (end.next_multiple_of(4096) - end) as usize;
+        slices.push(IoSlice::new(&ZEROS[..rest]));
+        slices
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.parts.clear();
+        self.len = 0;
+        self.copied.clear();
+        self.copied.shrink_to(2 * STAGED_MAX);
+    }
+}

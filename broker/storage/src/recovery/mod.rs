@@ -1,0 +1,594 @@
+//! Reads the log directory when the log is opened, also after a crash.
+//!
+//! Recovery reads the [`checkpoint`] first, if there is one. It was synced before it got its name,
+//! so a crash cannot damage it. On a node without others, a second copy replaces a damaged
+//! checkpoint. Otherwise the damage is an error.
+//!
+//! Recovery does not read the records of segments before the checkpoint's `replay_from`. The segments
+//! that the checkpoint retains must exist, with the epochs that it lists. It can also keep older
+//! segments for followers, which may be absent. Other old segments remain if the process crashed
+//! while it deleted them; recovery deletes them at its end.
+//!
+//! From `replay_from` on, or from segment 0 without a checkpoint, no segment may be missing, and
+//! each must contain its predecessor's epoch.
+//!
+//! Recovery reads these segments and their records in order, up to the first invalid record:
+//! - If another segment follows, the invalid record was synced, and opening fails with
+//!   [`OpenError::Corrupt`].
+//! - In the last segment, opening fails if the `synced_upto` of a later valid record shows that the
+//!   invalid record was synced, or if the [synced end](crate::synced_end) is behind it.
+//! - Otherwise the invalid record was never synced, nor reported as synced, and recovery discards
+//!   it. It also erases later valid records, which were not synced either. Otherwise they could
+//!   become valid again when the log reaches their offset.
+//!
+//! With [`Options::accepts_loss`], recovery skips damage and reports it, instead of failing: records,
+//! the rest of a segment, or whole segments.
+//!
+//! After a process was killed, its last writes and file names may be only in the page cache. So
+//! recovery syncs the directory and the last segment before it succeeds.
+//!
+//! After a power cut the synced end can be old. Recovery then cannot detect damage in the last synced
+//! batch, unless another record follows it. [`Log::mark`](crate::Log::mark) writes such a record when the
+//! log is idle.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use warren_consensus::{LogTerms, RecordId};
+
+use crate::checkpoint::copy::COPY_NAME;
+use crate::checkpoint::{self, Head, RestoredCheckpoint, Snapshot};
+use crate::disk::Disk;
+use crate::error::{LogError, OpenError};
+use crate::folder::Folder;
+use crate::options::Options;
+use crate::segment::{
+    LogEnd, LogPoint, Position, RecordSequence, SEGMENT_HEADER_LEN, Segment, SegmentReader, Tag,
+    file_name,
+};
+use crate::synced_end::SyncedEnd;
+
+mod records;
+mod segments;
+
+use records::{Replayed, erase_unsynced_records, later_records, visit_records};
+use segments::{has_file_of, open_segment};
+
+pub(crate) use segments::{
+    UNKNOWN_END, differing_copies, read_header, read_header_of, repair_header, sequence_numbers,
+};
+pub use segments::{last_readable_record, owner_of_log, reader_of_segments};
+
+/// A snapshot or record that recovery read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Recovered {
+    /// A snapshot of the last checkpoint. Snapshots come first, in the order of the checkpoint's
+    /// plan.
+    Snapshot(Snapshot),
+    /// A record after the checkpoint, or any record if there is no checkpoint.
+    Record {
+        /// Kind and shard of the record.
+        tag: Tag,
+        /// Term and index of the record.
+        id: RecordId,
+        /// Position of the payload.
+        position: Position,
+        /// The [stamp](crate::StampedRange::stamp) of the record.
+        stamp: u32,
+        /// The payload.
+        payload: Bytes,
+    },
+    /// Synced records that the disk does not return any more. See
+    /// [`Options::accepts_loss`](crate::Options::accepts_loss).
+    Damaged {
+        /// Kind and shard of the record. `None`: its header is damaged, too, and further records can be
+        /// lost with it.
+        tag: Option<Tag>,
+        /// Place of the payload, or of all lost records.
+        position: Position,
+        /// The [stamp](crate::StampedRange::stamp) of the record. 0 if there is no header.
+        stamp: u32,
+        /// The bytes that the disk returns for the payload. Empty if there is no header.
+        payload: Bytes,
+    },
+}
+
+impl Recovered {
+    /// Returns the report of `len` bytes in a segment that contain no readable header.
+    pub(crate) fn lost(segment: u32, offset: u32, len: u32) -> Self {
+        Self::Damaged {
+            tag: None,
+            position: Position {
+                segment,
+                offset,
+                len,
+            },
+            stamp: 0,
+            payload: Bytes::new(),
+        }
+    }
+}
+
+/// The start of a log without a checkpoint.
+const ORIGIN: LogPoint = LogPoint {
+    segment: 0,
+    offset: SEGMENT_HEADER_LEN,
+};
+
+/// The opened log: its directory and the end of its last segment.
+pub(crate) struct RecoveredLog<D: Disk> {
+    pub(crate) folder: Folder<D>,
+    /// The last segment.
+    pub(crate) segment: Arc<Segment<D::File>>,
+    /// The end of the last record.
+    pub(crate) tail: u32,
+    pub(crate) records: RecordSequence,
+    /// Length of the records that were read, in bytes.
+    pub(crate) replayed: u64,
+}
+
+pub(crate) fn recover<D: Disk>(
+    disk: D,
+    options: &Options,
+    visit: impl FnMut(Recovered),
+) -> Result<RecoveredLog<D>, OpenError> {
+    let (folder, names) = Folder::open(disk, options)?;
+    let found = read_folder(folder, &names, options, visit)?;
+    // The copy would become outdated. While the log does not open, it may be the only intact one.
+    if !options.accepts_loss && names.iter().any(|name| name == COPY_NAME) {
+        found.folder.remove(COPY_NAME)?;
+    }
+    Ok(found)
+}
+
+/// Reads the log in a directory with these file `names`.
+fn read_folder<D: Disk>(
+    folder: Folder<D>,
+    names: &[String],
+    options: &Options,
+    mut visit: impl FnMut(Recovered),
+) -> Result<RecoveredLog<D>, OpenError> {
+    // A killed process may have left file names that are not durable yet. All later steps rely on
+    // them.
+    folder
+        .disk
+        .sync_dir()
+        .map_err(LogError::io("sync", "the log directory"))?;
+    let sequence = sequence_numbers(names);
+    let synced = SyncedEnd::read(&folder.disk)?;
+    let has_original = names.iter().any(|name| name == checkpoint::FILE_NAME);
+    let has_copy = names.iter().any(|name| name == COPY_NAME);
+    // Only a log that accepts loss keeps the copy up to date.
+    let has_checkpoint = has_original || (has_copy && options.accepts_loss);
+    if !has_checkpoint {
+        match sequence.first() {
+            None => {
+                if let Some(seq) = synced.segment() {
+                    report_lost_segment(
+                        options,
+                        seq,
+                        corrupt(seq, 0, synced.missing_reason()),
+                        &mut visit,
+                    )?;
+                }
+                return create_log(folder, options);
+            }
+            // Only the checkpoint lists the messages in these segments.
+            Some(first) if *first > 0 => return Err(missing_checkpoint(*first)),
+            Some(_) => {}
+        }
+        return replay(folder, options, None, &sequence, synced, visit);
+    }
+    let head = restore(&folder, options, &sequence, &mut visit)?;
+    let first = sequence.partition_point(|seq| *seq < head.replay_from.segment);
+    let (older, replayed) = sequence.split_at(first);
+    let found = replay(folder, options, Some(&head), replayed, synced, visit)?;
+    // This comes last, so that a log which does not open keeps all its segments.
+    delete_obsolete_segments(&found.folder, older)?;
+    Ok(found)
+}
+
+fn missing_checkpoint(first: u32) -> OpenError {
+    let reason = format!(
+        "the file is missing, but the log begins with {}",
+        file_name(first)
+    );
+    OpenError::Corrupt {
+        file: checkpoint::FILE_NAME.to_owned(),
+        offset: 0,
+        reason,
+    }
+}
+
+fn create_log<D: Disk>(folder: Folder<D>, options: &Options) -> Result<RecoveredLog<D>, OpenError> {
+    let segment = folder.create_segment(&options.first_header())?;
+    Ok(RecoveredLog {
+        folder,
+        segment,
+        tail: SEGMENT_HEADER_LEN,
+        records: RecordSequence::new(LogTerms::default()),
+        replayed: 0,
+    })
+}
+
+/// Reads the checkpoint, opens the older segments that it retains and visits its snapshots.
+fn restore<D: Disk>(
+    folder: &Folder<D>,
+    options: &Options,
+    sequence: &[u32],
+    visit: &mut impl FnMut(Recovered),
+) -> Result<Head, OpenError> {
+    let restored = if options.accepts_loss {
+        checkpoint::copy::read(&folder.disk)?
+    } else {
+        checkpoint::read(&folder.disk)?
+    };
+    let RestoredCheckpoint {
+        head,
+        snapshots,
+        len,
+    } = restored;
+    check_cluster(
+        &folder.disk,
+        checkpoint::FILE_NAME,
+        head.cluster_id,
+        options,
+    )?;
+    open_older_segments(folder, options, &head, sequence, visit)?;
+    folder.set_checkpoint(&mut folder.checkpoints(), head.checkpoint(len));
+    for snapshot in snapshots {
+        visit(Recovered::Snapshot(snapshot));
+    }
+    Ok(head)
+}
+
+/// Opens the segments before the replay position that the checkpoint retains or keeps for
+/// followers.
+fn open_older_segments<D: Disk>(
+    folder: &Folder<D>,
+    options: &Options,
+    head: &Head,
+    sequence: &[u32],
+    visit: &mut impl FnMut(Recovered),
+) -> Result<(), OpenError> {
+    for (seq, epoch) in &head.retained {
+        if let Err(error) = open_retained_segment(folder, options, *seq, *epoch, sequence) {
+            report_lost_segment(options, *seq, error, visit)?;
+        }
+    }
+    for seq in sequence {
+        if *seq >= head.replay_from.segment {
+            break;
+        }
+        if !head.keeps(*seq) || head.retained.contains_key(seq) {
+            continue;
+        }
+        // Followers can also copy a checkpoint, so the log does not need these segments.
+        if let Ok((header, file)) = open_segment(folder, *seq, options) {
+            folder.insert(Segment::new(&header, file));
+        }
+    }
+    Ok(())
+}
+
+fn open_retained_segment<D: Disk>(
+    folder: &Folder<D>,
+    options: &Options,
+    seq: u32,
+    epoch: u64,
+    sequence: &[u32],
+) -> Result<(), OpenError> {
+    if sequence.binary_search(&seq).is_err() {
+        let reason = "the file is missing, but the checkpoint needs it";
+        return Err(corrupt(seq, 0, reason));
+    }
+    let (header, file) = open_segment(folder, seq, options)?;
+    check_epoch(seq, header.epoch, epoch)?;
+    folder.insert(Segment::new(&header, file));
+    Ok(())
+}
+
+/// Reports a segment that cannot be read, or returns the error if the log must not lose records.
+fn report_lost_segment(
+    options: &Options,
+    segment: u32,
+    error: OpenError,
+    visit: &mut impl FnMut(Recovered),
+) -> Result<(), OpenError> {
+    if !options.accepts_loss || !matches!(error, OpenError::Corrupt { .. }) {
+        return Err(error);
+    }
+    visit(Recovered::lost(segment, 0, options.segment_len));
+    Ok(())
+}
+
+/// Deletes older segments that the checkpoint does not keep. They remain if the process crashed
+/// before it deleted them.
+fn delete_obsolete_segments<D: Disk>(folder: &Folder<D>, older: &[u32]) -> Result<(), LogError> {
+    for seq in older {
+        if folder.segment(*seq).is_none() {
+            folder.remove(&file_name(*seq))?;
+        }
+    }
+    Ok(())
+}
+
+/// Reads all records from the checkpoint on, or all records without one. `sequence` has the
+/// segments from there on.
+fn replay<D: Disk>(
+    folder: Folder<D>,
+    options: &Options,
+    head: Option<&Head>,
+    sequence: &[u32],
+    synced: SyncedEnd,
+    mut visit: impl FnMut(Recovered),
+) -> Result<RecoveredLog<D>, OpenError> {
+    let start = head.map_or(ORIGIN, |head| head.replay_from);
+    let newest = check_complete(options, start.segment, sequence, synced, &mut visit)?;
+    open_replayed_segments(&folder, options, head, sequence, &mut visit)?;
+    if !options.accepts_loss {
+        check_length(&folder)?;
+    }
+    if let Some(head) = head {
+        restore_terms(&folder, head);
+    }
+    let mut replayed = Replayed::new(earlier_terms(&folder, head)?, synced);
+    replayed.lost_parts.clone_from(&options.lost_parts);
+    replayed.accepts_loss = options.accepts_loss;
+    let mut end = visit_records(&folder, start, &mut replayed, &mut visit)?;
+    let last = replayed.records.last();
+    if last < options.required {
+        let reason = format!(
+            "the log ends with record {last}, but must contain {}",
+            options.required
+        );
+        return Err(corrupt(end.segment, end.offset, reason));
+    }
+    if end.segment < newest || folder.segment(end.segment).is_none() {
+        // Only a log that accepts loss gets here without its newest segment.
+        if last.index < synced.end.last.index {
+            replayed.skip_to(synced.end.last);
+        }
+        end = begin_after_lost_segment(&folder, options, newest, &mut replayed)?;
+    } else if !synced.is_in(replayed.records.terms()) && !options.accepts_loss {
+        return Err(corrupt(end.segment, end.offset, synced.lost_reason()));
+    }
+    prepare_last_segment(folder, end, replayed)
+}
+
+/// Gives the open segments the terms of their records before the replay position.
+fn restore_terms<D: Disk>(folder: &Folder<D>, head: &Head) {
+    for (start, term) in &head.terms {
+        if let Some(segment) = folder.segment(start.segment) {
+            let end = segment.point(segment.len).min(head.replay_from);
+            segment.note_term(start.offset..end.offset, *term);
+        }
+    }
+}
+
+/// Opens the segments from the replay position on, and checks that they belong to one log.
+fn open_replayed_segments<D: Disk>(
+    folder: &Folder<D>,
+    options: &Options,
+    head: Option<&Head>,
+    sequence: &[u32],
+    visit: &mut impl FnMut(Recovered),
+) -> Result<(), OpenError> {
+    let mut before = None;
+    for &seq in sequence {
+        let opened = open_segment(folder, seq, options).and_then(|(header, file)| {
+            match (before, head) {
+                (Some((last, epoch)), _) if last + 1 == seq => {
+                    check_epoch(seq, header.prev_epoch, epoch)?;
+                }
+                (_, Some(head)) if head.replay_from.segment == seq => {
+                    check_epoch(seq, header.epoch, head.replay_epoch)?;
+                }
+                _ => {}
+            }
+            Ok((header, file))
+        });
+        match opened {
+            Ok((header, file)) => {
+                before = Some((seq, header.epoch));
+                folder.insert(Segment::new(&header, file));
+            }
+            Err(error) => report_lost_segment(options, seq, error, visit)?,
+        }
+    }
+    Ok(())
+}
+
+/// Checks that the last segment has its whole length. Without its last records, the log would look like an older one.
+fn check_length<D: Disk>(folder: &Folder<D>) -> Result<(), OpenError> {
+    let Some(last) = folder.segments().pop() else {
+        return Ok(());
+    };
+    let len = folder
+        .disk
+        .len(&last.file)
+        .map_err(LogError::io("read the length of", &file_name(last.seq)))?;
+    if len >= last.len.into() {
+        return Ok(());
+    }
+    let reason = format!("the file ends here, but must have {} bytes", last.len);
+    Err(corrupt(last.seq, len as u32, reason))
+}
+
+/// Returns the terms of the records before the checkpoint's replay position.
+fn earlier_terms<D: Disk>(folder: &Folder<D>, head: Option<&Head>) -> Result<LogTerms, LogError> {
+    let Some(head) = head else {
+        return Ok(LogTerms::default());
+    };
+    let previous = head.previous;
+    // Only followers need them, and reading them takes time.
+    match head.kept_from {
+        Some(_) => folder.terms_until(previous),
+        None => Ok(LogTerms::new(previous)),
+    }
+}
+
+/// Visits the content of a log that is open and synced. Returns the records that it has visited.
+pub(crate) fn replay_open_log<D: Disk>(
+    folder: &Folder<D>,
+    accepts_loss: bool,
+    mut visit: impl FnMut(Recovered),
+) -> Result<Replayed, OpenError> {
+    // No other thread may delete segments meanwhile.
+    let checkpoints = folder.checkpoints();
+    let mut start = ORIGIN;
+    let mut previous = RecordId::default();
+    if checkpoints.last.is_some() {
+        let restored = checkpoint::read(&folder.disk)?;
+        previous = restored.head.previous;
+        start = restored.head.replay_from;
+        for snapshot in restored.snapshots {
+            visit(Recovered::Snapshot(snapshot));
+        }
+    }
+    let mut replayed = Replayed::of_open_log(folder, previous);
+    replayed.lost_parts.clone_from(&folder.lost_parts);
+    replayed.accepts_loss = accepts_loss;
+    visit_records(folder, start, &mut replayed, &mut visit)?;
+    Ok(replayed)
+}
+
+/// Returns whether all records of an open log from its checkpoint on can be read.
+pub(crate) fn is_replayable<D: Disk>(folder: &Folder<D>) -> Result<bool, OpenError> {
+    // No other thread may delete segments meanwhile.
+    let checkpoints = folder.checkpoints();
+    let start = match checkpoints.last {
+        Some(checkpoint) => checkpoint.replay_from,
+        None => LogEnd {
+            point: ORIGIN,
+            last: RecordId::default(),
+        },
+    };
+    let last = folder.ends().written.last;
+    let mut replayed = Replayed::of_open_log(folder, start.last);
+    visit_records(folder, start.point, &mut replayed, &mut |_| ())?;
+    Ok(replayed.records.last().index >= last.index)
+}
+
+/// Checks that no segment from `first` on is missing. Returns the newest segment that the log had.
+fn check_complete(
+    options: &Options,
+    first: u32,
+    sequence: &[u32],
+    synced: SyncedEnd,
+    visit: &mut impl FnMut(Recovered),
+) -> Result<u32, OpenError> {
+    let mut expected = first;
+    for &seq in sequence {
+        if expected != seq {
+            let reason = format!("the file is missing, but {} exists", file_name(seq));
+            report_lost_segment(options, expected, corrupt(expected, 0, reason), visit)?;
+        }
+        expected = seq.saturating_add(1);
+    }
+    if sequence.is_empty() {
+        let reason = "the file is missing, but the checkpoint's replay position is in it";
+        report_lost_segment(options, first, corrupt(first, 0, reason), visit)?;
+    }
+    let newest = sequence.last().copied().unwrap_or(first);
+    match synced.segment() {
+        Some(seq) if seq > newest => {
+            report_lost_segment(
+                options,
+                seq,
+                corrupt(seq, 0, synced.missing_reason()),
+                visit,
+            )?;
+            Ok(seq)
+        }
+        _ => Ok(newest),
+    }
+}
+
+fn check_epoch(seq: u32, found: u64, expected: u64) -> Result<(), OpenError> {
+    if found == expected {
+        return Ok(());
+    }
+    let reason = "it belongs to another log, because its epoch does not match";
+    Err(corrupt(seq, 0, reason))
+}
+
+fn corrupt(seq: u32, offset: u32, reason: impl Into<String>) -> OpenError {
+    OpenError::Corrupt {
+        file: file_name(seq),
+        offset: offset.into(),
+        reason: reason.into(),
+    }
+}
+
+/// Begins a new segment behind the `lost` one. Snapshots can contain places in that one, so its number is not used again.
+fn begin_after_lost_segment<D: Disk>(
+    folder: &Folder<D>,
+    options: &Options,
+    lost: u32,
+    replayed: &mut Replayed,
+) -> Result<LogPoint, OpenError> {
+    let seq = lost.checked_add(1).ok_or(LogError::NumbersUsedUp)?;
+    replayed.skip_to(replayed.records.last());
+    replayed.unsynced = None;
+    folder.create_segment(&options.header(seq, 0, replayed.records.last(), 0))?;
+    Ok(LogPoint {
+        segment: seq,
+        offset: SEGMENT_HEADER_LEN,
+    })
+}
+
+/// Truncates and syncs the last segment, so that the log can append to it.
+fn prepare_last_segment<D: Disk>(
+    mut folder: Folder<D>,
+    end: LogPoint,
+    replayed: Replayed,
+) -> Result<RecoveredLog<D>, OpenError> {
+    let segment = folder
+        .segment(end.segment)
+        .ok_or_else(|| corrupt(end.segment, 0, "the file is missing"))?;
+    if !replayed.records.is_sealed() {
+        let unsynced = match replayed.unsynced {
+            Some(unsynced) => unsynced,
+            None => later_records(&mut SegmentReader::new(&folder.disk, &segment), end.offset)?,
+        };
+        erase_unsynced_records(&folder.disk, &segment, end.offset, &unsynced)?;
+    }
+    folder
+        .disk
+        .sync_data(&segment.file)
+        .map_err(LogError::io("sync", &file_name(segment.seq)))?;
+    folder.note_opened_segments();
+    Ok(RecoveredLog {
+        folder,
+        segment,
+        tail: end.offset,
+        records: replayed.records,
+        replayed: replayed.len,
+    })
+}
+
+/// Checks the owner of a file. A foreign file among own ones is damage, and not a wrong volume.
+fn check_cluster<D: Disk>(
+    disk: &D,
+    file: &str,
+    found: u128,
+    options: &Options,
+) -> Result<(), OpenError> {
+    let expected = options.cluster_id;
+    if found == expected {
+        return Ok(());
+    }
+    if has_file_of(disk, expected)? {
+        return Err(OpenError::Corrupt {
+            file: file.to_owned(),
+            offset: 0,
+            reason: format!("unlike other files of the log, it belongs to cluster {found:032x}"),
+        });
+    }
+    Err(OpenError::Foreign {
+        file: file.to_owned(),
+        found,
+        expected,
+    })
+}

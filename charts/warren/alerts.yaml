@@ -1,0 +1,16 @@
+# Alerts for the operator. templates/prometheusrule.yaml contains them, and deploy/prometheus/operator_test.yaml tests them.
+groups:
+  - name: warren-operator
+    rules:
+      - alert: WarrenOperatorDown
+        expr: absent(warren_operator_leader == 1)
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "No Warren operator runs. Consumers are not scaled, and statuses are not updated."
+      - alert: MessageQueueDegraded
+        expr: max by (namespace, messagequeue, reason) (warren_operator_message_queue_degraded) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The MessageQueue {{ $labels.messagequeue }} is degraded: {{ $labels.reason }}. `kubectl describe messagequeue` shows the remedy."

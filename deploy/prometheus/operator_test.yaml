@@ -1,0 +1,23 @@
+# Run by `promtool test rules operator_test.yaml`.
+rule_files: [../../charts/warren/alerts.yaml]
+evaluation_interval: 1m
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'warren_operator_leader{instance="a"}', values: "1x10 stale"}
+      - {series: 'warren_operator_leader{instance="b"}', values: "0x30"}
+      - {series: 'warren_operator_message_queue_degraded{instance="a", namespace="shop", messagequeue="orders", reason="NoLeader"}', values: "1x10"}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: WarrenOperatorDown}
+      - eval_time: 17m
+        alertname: WarrenOperatorDown
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: "No Warren operator runs. Consumers are not scaled, and statuses are not updated."}
+      - {eval_time: 4m, alertname: MessageQueueDegraded}
+      - eval_time: 6m
+        alertname: MessageQueueDegraded
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: shop, messagequeue: orders, reason: NoLeader}
+            exp_annotations:
+              summary: "The MessageQueue orders is degraded: NoLeader. `kubectl describe messagequeue` shows the remedy."

@@ -1,0 +1,46 @@
+"""The client of the ledger. Each part of the shop reports its messages here, over HTTP."""
+
+import json
+import os
+import urllib.request
+
+# The ledger is on this machine or in the same Kubernetes cluster, so a proxy could not reach it.
+opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+
+def call(path, body=None):
+    """Sends `body` with POST, or a GET without it, and returns the answer."""
+    url = os.environ.get("LEDGER_URL", "http://127.0.0.1:8000") + path
+    data = None if body is None else json.dumps(body).encode()
+    with opener.open(url, data) as response:
+        return json.load(response)
+
+
+def next_order():
+    """Returns a new order, or None if the shop is closed."""
+    return call("/orders", {})
+
+
+def sending(queue, order):
+    """Reports an attempt to publish. Each attempt can put one copy into the queue."""
+    call("/sending", {"queue": queue, "order": order["id"]})
+
+
+def confirmed(queue, order):
+    """Reports the broker's confirm. From now on, the order must not get lost."""
+    call("/confirmed", {"queue": queue, "order": order["id"]})
+
+
+def received(queue, order, redelivered):
+    """Reports a delivery, before the work begins."""
+    call("/received", {"queue": queue, "order": order["id"], "redelivered": redelivered})
+
+
+def finished(queue, order):
+    """Reports the end of the work, before the acknowledgement."""
+    call("/finished", {"queue": queue, "order": order["id"]})
+
+
+def arrived(flow):
+    """Reports an event or a reply from a temporary queue."""
+    call("/arrived", {"flow": flow})

@@ -1,0 +1,29 @@
+"""Waits for the result of a Celery task, and pings the workers, as a liveness probe does."""
+
+import logging
+import time
+
+import ledger
+import tasks
+
+
+def ask_for_result():
+    if tasks.add_tax.delay(100).get(timeout=5) == 120:
+        ledger.arrived("celery_results")
+
+
+def ping_workers():
+    if tasks.app.control.ping():
+        ledger.arrived("celery_pings")
+
+
+if __name__ == "__main__":
+    logging.basicConfig(format="%(asctime)s %(message)s")
+    while True:
+        for request in [ask_for_result, ping_workers]:
+            try:
+                request()
+            # An outage raises errors of Celery, kombu, py-amqp or the socket.
+            except Exception as error:
+                logging.warning("%s failed with %r", request.__name__, error)
+        time.sleep(1)

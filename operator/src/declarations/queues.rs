@@ -1,0 +1,213 @@
+//! The objects in a broker that follow from the settings of a queue: the queue itself, its policy, its
+//! bindings and the queue for its dead letters.
+
+use std::collections::HashSet;
+
+use serde_json::{Value, json};
+
+use crate::api::{
+    Arguments, DEAD_LETTERS_SUFFIX, DestinationType, Policy, Queue, QueueBinding, QueueSettings,
+    QueueType, Topology,
+};
+
+/// Priority of the policy of a queue or exchange.
+pub(crate) const POLICY_PRIORITY: i32 = 100;
+
+/// Returns `topology` with the objects that follow from the settings of its queues. The queues of the
+/// result have only arguments.
+pub(crate) fn expanded(topology: &Topology) -> Topology {
+    let mut expanded = Topology {
+        queues: Vec::new(),
+        ..topology.clone()
+    };
+    let names: HashSet<(&str, &str)> = topology
+        .queues
+        .iter()
+        .map(|queue| (queue.vhost.as_str(), queue.name.as_str()))
+        .collect();
+    for queue in &topology.queues {
+        let type_ = queue
+            .settings
+            .type_
+            .or_else(|| default_type(topology, queue));
+        let has_declared_dead_letters = names.contains(&(&queue.vhost, &dead_letter_name(queue)));
+        add_queue(&mut expanded, queue, type_, has_declared_dead_letters);
+    }
+    expanded
+}
+
+/// Adds the objects of one queue to `topology`. Without `type_`, the broker chooses it.
+/// `has_declared_dead_letters` is true if the queue for its dead letters has a declaration of its own.
+pub(crate) fn add_queue(
+    topology: &mut Topology,
+    queue: &Queue,
+    type_: Option<QueueType>,
+    has_declared_dead_letters: bool,
+) {
+    let settings = &queue.settings;
+    topology.queues.push(Queue {
+        settings: with_arguments(arguments(settings, type_)),
+        ..queue.clone()
+    });
+    if settings.dead_letters.is_some() && !has_declared_dead_letters {
+        // A classic queue has no delivery limit, so an inspection never drops a dead letter.
+        let classic = arguments(&QueueSettings::default(), Some(QueueType::Classic));
+        topology.queues.push(Queue {
+            vhost: queue.vhost.clone(),
+            name: dead_letter_name(queue),
+            durable: true,
+            auto_delete: false,
+            settings: with_arguments(classic),
+        });
+    }
+    topology.policies.extend(policy(queue, type_));
+    for binding in &settings.bindings {
+        topology.bindings.push(QueueBinding {
+            vhost: queue.vhost.clone(),
+            source: binding.exchange.clone(),
+            destination: queue.name.clone(),
+            destination_type: DestinationType::Queue,
+            routing_key: binding.routing_key.clone(),
+            arguments: binding.arguments.clone(),
+        });
+    }
+}
+
+/// The type that a queue gets from its virtual host. The declaration names it, so that a queue of
+/// another type is reported as soon as the default changes.
+fn default_type(topology: &Topology, queue: &Queue) -> Option<QueueType> {
+    // Quorum queues and streams are always durable and never auto-delete.
+    if !queue.durable || queue.auto_delete {
+        return None;
+    }
+    let vhost = topology.vhosts.iter().find(|it| it.name == queue.vhost)?;
+    vhost.default_queue_type
+}
+
+fn dead_letter_name(queue: &Queue) -> String {
+    format!("{}{DEAD_LETTERS_SUFFIX}", queue.name)
+}
+
+fn with_arguments(arguments: Arguments) -> QueueSettings {
+    QueueSettings {
+        arguments,
+        ..QueueSettings::default()
+    }
+}
+
+/// The arguments with all settings that an existing queue keeps.
+fn arguments(settings: &QueueSettings, type_: Option<QueueType>) -> Arguments {
+    let mut arguments = settings.arguments.clone();
+    // The schema allows only integers and texts.
+    for value in arguments.values_mut() {
+        if let Some(boolean) = value.as_str().and_then(|text| text.parse().ok()) {
+            *value = Value::Bool(boolean);
+        }
+    }
+    if let Some(type_) = type_ {
+        // An expanded queue already has the argument.
+        arguments
+            .entry("x-queue-type".into())
+            .or_insert_with(|| json!(type_));
+    }
+    if let Some(key) = &settings.ordering_key {
+        arguments.insert("x-ordering-key".into(), json!(key.argument()));
+    }
+    arguments
+}
+
+/// The policy with all settings that can change, if the queue has some.
+fn policy(queue: &Queue, type_: Option<QueueType>) -> Option<Policy> {
+    let mut definition = Arguments::new();
+    if let Some(dead_letters) = &queue.settings.dead_letters {
+        let mut set = |key: &str, value: Value| definition.insert(key.to_owned(), value);
+        set("dead-letter-exchange", json!(""));
+        set("dead-letter-routing-key", json!(dead_letter_name(queue)));
+        if type_ == Some(QueueType::Quorum) {
+            set("dead-letter-strategy", json!("at-least-once"));
+            // The strategy needs this overflow.
+            set("overflow", json!("reject-publish"));
+        }
+        if let Some(after) = dead_letters.after {
+            // The limit is the number of failures that a message survives.
+            set("delivery-limit", json!(after.saturating_sub(1)));
+        }
+    }
+    definition.extend(queue.settings.policy.clone());
+    if definition.is_empty() {
+        return None;
+    }
+    Some(Policy {
+        vhost: queue.vhost.clone(),
+        name: queue.name.clone(),
+        pattern: policy_pattern(&queue.name),
+        apply_to: "queues".into(),
+        priority: POLICY_PRIORITY,
+        definition,
+    })
+}
+
+/// Pattern of the policy of the queue `name`.
+pub(crate) fn policy_pattern(name: &str) -> String {
+    format!("^{}$", escaped(name))
+}
+
+/// A regular expression that matches `name` literally.
+pub(crate) fn escaped(name: &str) -> String {
+    let mut pattern = String::with_capacity(name.len());
+    for character in name.chars() {
+        if r"\.+*?()|[]{}^$".contains(character) {
+            pattern.push('\\');
+        }
+        pattern.push(character);
+    }
+    pattern
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn expand(topology: Value) -> Value {
+        let once = expanded(&serde_json::from_value(topology).unwrap());
+        assert_eq!(expanded(&once), once);
+        json!(once)
+    }
+
+    #[test]
+    fn settings_become_arguments_a_policy_bindings_and_a_queue_for_dead_letters() {
+        let topology = expand(json!({"queues": [{
+            "name": "a.b", "type": "quorum", "orderingKey": {"type": "Header", "header": "customer"},
+            "arguments": {"x-single-active-consumer": "true"}, "policy": {"max-length": 9},
+            "bindings": [{"exchange": "x", "routingKey": "k"}], "deadLetters": {"after": 5},
+        }]}));
+        let arguments = json!({"x-queue-type": "quorum", "x-ordering-key": "header:customer", "x-single-active-consumer": true});
+        assert_eq!(topology["queues"][0]["arguments"], arguments);
+        assert_eq!(topology["queues"][1]["name"], "a.b.dead-letters");
+        assert_eq!(
+            topology["queues"][1]["arguments"],
+            json!({"x-queue-type": "classic"})
+        );
+        assert_eq!(topology["policies"][0]["pattern"], r"^a\.b$");
+        let definition = json!({
+            "dead-letter-exchange": "", "dead-letter-routing-key": "a.b.dead-letters", "dead-letter-strategy": "at-least-once",
+            "overflow": "reject-publish", "delivery-limit": 4, "max-length": 9,
+        });
+        assert_eq!(topology["policies"][0]["definition"], definition);
+        let binding = json!({"vhost": "/", "source": "x", "destination": "a.b", "destinationType": "queue", "routingKey": "k"});
+        assert_eq!(topology["bindings"], json!([binding]));
+    }
+
+    #[test]
+    fn declared_queue_for_dead_letters_keeps_its_settings() {
+        let topology = expand(json!({"queues": [
+            {"name": "q", "deadLetters": {}},
+            {"name": "q.dead-letters", "type": "stream"},
+        ]}));
+        assert_eq!(topology["queues"].as_array().unwrap().len(), 2);
+        assert_eq!(
+            topology["queues"][1]["arguments"],
+            json!({"x-queue-type": "stream"})
+        );
+    }
+}

@@ -1,0 +1,192 @@
+//! Checks that accepted declarations take effect: the policies of single objects, and the exchanges that arguments name.
+
+use serde_json::Value;
+
+use super::Sync;
+use crate::api::ObjectReason;
+use crate::broker_api::BrokerError;
+use crate::declarations::desired::Declaration;
+use crate::declarations::object::BrokerObject;
+use crate::declarations::queues::policy_pattern;
+
+/// Fields and keys of declarations that name an exchange.
+const EXCHANGE_KEYS: [(&str, &str); 4] = [
+    ("arguments", "x-dead-letter-exchange"),
+    ("arguments", "alternate-exchange"),
+    ("definition", "dead-letter-exchange"),
+    ("definition", "alternate-exchange"),
+];
+
+impl Sync<'_> {
+    /// Declares objects in virtual hosts, and checks that the policy of each queue takes effect.
+    pub(super) async fn declare_all(
+        &mut self,
+        declarations: &[Declaration],
+    ) -> Result<(), BrokerError> {
+        let mut policies = Vec::new();
+        for declaration in declarations {
+            if let Some(queue) = queue_of_policy(declaration, declarations) {
+                // A policy for another type could end the dead letters of the existing queue.
+                if self.has_other_type(queue).await? {
+                    continue;
+                }
+                policies.push((&declaration.object, &queue.object));
+                // So could a key for another type. The broker then refuses the policy, and the earlier one stays.
+                if let Some(type_) = queue.body["arguments"]["x-queue-type"].as_str() {
+                    let query = format!("?queue-type={type_}");
+                    self.declare_with(declaration, &query).await?;
+                    continue;
+                }
+            }
+            if self
+                .delete_outdated_subscription(declaration, declarations)
+                .await?
+            {
+                self.declare(declaration).await?;
+            }
+        }
+        for (policy, queue) in policies {
+            self.check_policy(policy, queue).await?;
+        }
+        for declaration in declarations {
+            self.check_named_exchanges(declaration).await?;
+            self.check_dead_letter_queue(declaration).await?;
+            self.check_subscribers(&declaration.object).await?;
+        }
+        Ok(())
+    }
+
+    /// Reports a dead-letter exchange or an alternate exchange that does not exist. The broker accepts both, and drops messages.
+    async fn check_named_exchanges(
+        &mut self,
+        declaration: &Declaration,
+    ) -> Result<(), BrokerError> {
+        let Declaration { object, body } = declaration;
+        let (BrokerObject::Queue(vhost, _)
+        | BrokerObject::Exchange(vhost, _)
+        | BrokerObject::Policy(vhost, _)) = object
+        else {
+            return Ok(());
+        };
+        for (field, key) in EXCHANGE_KEYS {
+            let Some(name) = body[field][key].as_str().filter(|name| !name.is_empty()) else {
+                continue;
+            };
+            let exchange = BrokerObject::Exchange(vhost.clone(), name.to_owned());
+            if !self.has_problem(object) && self.read(&exchange).await?.is_none() {
+                let message = format!(
+                    "its {key} {name} does not exist: declare the exchange. Only a name in a policy can be corrected"
+                );
+                self.add_problem(object, ObjectReason::ExchangeMissing, message);
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports dead letters that the default exchange would route to a queue that does not exist.
+    async fn check_dead_letter_queue(
+        &mut self,
+        declaration: &Declaration,
+    ) -> Result<(), BrokerError> {
+        let Declaration { object, body } = declaration;
+        let (vhost, settings, prefix) = match object {
+            BrokerObject::Queue(vhost, _) => (vhost, &body["arguments"], "x-"),
+            BrokerObject::Policy(vhost, _) => (vhost, &body["definition"], ""),
+            _ => return Ok(()),
+        };
+        let setting = |key: &str| settings[format!("{prefix}dead-letter-{key}")].as_str();
+        let (Some(""), Some(name)) = (setting("exchange"), setting("routing-key")) else {
+            return Ok(());
+        };
+        let queue = BrokerObject::Queue(vhost.clone(), name.to_owned());
+        if !self.has_problem(object) && self.read(&queue).await?.is_none() {
+            let message = format!(
+                "its dead letters go to the queue {name}, which does not exist: declare the queue"
+            );
+            self.add_problem(object, ObjectReason::ExchangeMissing, message);
+        }
+        Ok(())
+    }
+
+    /// Reports a policy with subscribers if another one takes its place.
+    async fn check_subscribers(&mut self, policy: &BrokerObject) -> Result<(), BrokerError> {
+        let (BrokerObject::Policy(vhost, name), Some(exchange)) =
+            (policy, policy.subscribed_exchange())
+        else {
+            return Ok(());
+        };
+        let exchange = BrokerObject::Exchange(vhost.clone(), exchange.to_owned());
+        let found = self
+            .get(&format!("{}?columns=policy", exchange.path()))
+            .await?;
+        if !self.has_problem(policy) && found.is_some_and(|found| found["policy"] != **name) {
+            let message = "a policy with a higher priority applies to the exchange, so subscribers get no messages: ask an administrator";
+            self.add_problem(policy, ObjectReason::Refused, message.to_owned());
+        }
+        Ok(())
+    }
+
+    pub(super) fn has_problem(&self, object: &BrokerObject) -> bool {
+        let object = object.to_string();
+        self.report.topology.iter().any(|it| it.object == object)
+    }
+
+    /// Returns whether the queue exists with another type than its declaration.
+    async fn has_other_type(&self, queue: &Declaration) -> Result<bool, BrokerError> {
+        let Some(declared) = queue.body["arguments"].get("x-queue-type") else {
+            return Ok(false);
+        };
+        let found = self.read_queue(&queue.object).await?;
+        Ok(found.is_some_and(|found| found["type"] != *declared))
+    }
+
+    /// Reports a queue that does not use its policy. The broker accepts a policy with a key for
+    /// another type of queue, and then applies none of its keys.
+    async fn check_policy(
+        &mut self,
+        policy: &BrokerObject,
+        queue: &BrokerObject,
+    ) -> Result<(), BrokerError> {
+        let BrokerObject::Policy(_, name) = policy else {
+            return Ok(());
+        };
+        if self.has_problem(policy) {
+            return Ok(());
+        }
+        let Some(found) = self.read_queue(queue).await? else {
+            return Ok(());
+        };
+        let cause = match found["policy"].as_str() {
+            Some(effective) if effective == name => return Ok(()),
+            Some(other) if !other.is_empty() => {
+                format!("ask an administrator about the policy {other:.255}, or remove")
+            }
+            _ => "remove".to_owned(),
+        };
+        let message = format!(
+            "it does not apply to the queue, so policy and deadLetters have no effect: {cause} the keys that this type of queue does not support"
+        );
+        self.add_problem(policy, ObjectReason::Refused, message);
+        Ok(())
+    }
+
+    async fn read_queue(&self, queue: &BrokerObject) -> Result<Option<Value>, BrokerError> {
+        self.get(&format!("{}?columns=type,policy", queue.path()))
+            .await
+    }
+}
+
+/// The queue among `declarations` to which `policy` belongs, if it is the policy of a single queue.
+fn queue_of_policy<'a>(
+    policy: &Declaration,
+    declarations: &'a [Declaration],
+) -> Option<&'a Declaration> {
+    let BrokerObject::Policy(vhost, name) = &policy.object else {
+        return None;
+    };
+    if policy.body["pattern"] != policy_pattern(name) {
+        return None;
+    }
+    let queue = BrokerObject::Queue(vhost.clone(), name.clone());
+    declarations.iter().find(|it| it.object == queue)
+}

@@ -1,0 +1,50 @@
+//! Replaces a subscription exchange whose source has got another type.
+
+use http::Method;
+use serde_json::Value;
+
+use super::{Sync, list};
+use crate::api::ObjectReason;
+use crate::broker_api::BrokerError;
+use crate::declarations::desired::Declaration;
+use crate::declarations::object::{BrokerObject, SOURCE_VHOST};
+
+impl Sync<'_> {
+    /// Deletes a subscription exchange that has another type than its declaration. Returns false if it has to stay, because
+    /// it has a binding that `all` would not create again.
+    pub(super) async fn delete_outdated_subscription(
+        &mut self,
+        declaration: &Declaration,
+        all: &[Declaration],
+    ) -> Result<bool, BrokerError> {
+        let Declaration { object, body } = declaration;
+        let source = &body["arguments"][SOURCE_VHOST];
+        if body["internal"] != true || !source.is_string() {
+            return Ok(true);
+        }
+        let found = self.read(object).await?.unwrap_or_default();
+        if found["arguments"][SOURCE_VHOST] != *source || found["type"] == body["type"] {
+            return Ok(true);
+        }
+        let path = object.path();
+        let bindings = self.get(&format!("{path}/bindings/source")).await?;
+        let bindings = list(bindings.unwrap_or_default());
+        if let Some(foreign) = bindings.iter().find(|it| !is_declared(it, all)) {
+            let message = format!(
+                "the source of {object} now has the type {}, and an application has bound {} to it: remove this binding",
+                body["type"], foreign["destination"]
+            );
+            self.add_problem(object, ObjectReason::ArgumentsDiffer, message);
+            return Ok(false);
+        }
+        self.call(Method::DELETE, &path, None).await?;
+        Ok(true)
+    }
+}
+
+fn is_declared(binding: &Value, declarations: &[Declaration]) -> bool {
+    declarations.iter().any(|declaration| {
+        matches!(&declaration.object, BrokerObject::Binding { source, destination, key, .. }
+            if binding["source"] == **source && binding["destination"] == **destination && binding["routing_key"] == **key)
+    })
+}

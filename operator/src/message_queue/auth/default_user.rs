@@ -1,0 +1,264 @@
+//! The default user of a MessageQueue, and the rotation of its password.
+//!
+//! No client is rejected during a rotation. The operator first gives the next password only to the
+//! brokers. When they accept it, the operator publishes it in the Secret. The previous password
+//! stays valid for `PasswordRequest::overlap`.
+//!
+//! ```text
+//!          generated   accepted by brokers         expired
+//! previous ──────────────────┤·······················│        ── published   ·· accepted
+//! next     │·················├───────────────────────────────
+//! ```
+
+use std::fmt;
+use std::time::Duration;
+
+use aws_lc_rs::error::Unspecified;
+
+use crate::broker_api::credentials::{Credentials, NextPassword, generate_password};
+
+/// The default user, as stored in its Secret.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DefaultUser {
+    /// Name, and the password that clients use.
+    pub credentials: Credentials,
+    /// Next password. Only the brokers know it.
+    pub next: Option<NextPassword>,
+    /// Previous password, until it expires.
+    pub previous: Option<PreviousPassword>,
+    /// Value of the annotation that asked for the last rotation.
+    pub rotated_for: Option<String>,
+    /// Token for Prometheus. It exists once the MessageQueue has had `spec.allowedNamespaces`.
+    pub metrics_token: Option<MetricsToken>,
+}
+
+/// The bearer token for metrics with names of queues. It is never logged.
+#[derive(Clone, PartialEq, Eq)]
+pub struct MetricsToken(pub String);
+
+impl fmt::Debug for MetricsToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("MetricsToken")
+    }
+}
+
+/// A replaced password. It is never logged.
+#[derive(Clone, PartialEq, Eq)]
+pub struct PreviousPassword {
+    /// The password.
+    pub password: String,
+    /// Expiry, in seconds since 1970.
+    pub(crate) until: i64,
+}
+
+impl fmt::Debug for PreviousPassword {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PreviousPassword")
+            .field("until", &self.until)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Requirements for the password.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PasswordRequest<'a> {
+    /// Value of the annotation that asks for a rotation. Each new value asks once.
+    pub(crate) rotate: Option<&'a str>,
+    /// Next password that the brokers accepted.
+    pub(crate) accepted: Option<&'a NextPassword>,
+    /// Time for which a replaced password stays valid.
+    pub(crate) overlap: Duration,
+    /// Seconds since 1970.
+    pub(crate) now: i64,
+}
+
+/// Takes the next step of a password rotation, or generates the user if there is none.
+///
+/// # Errors
+/// The operating system gives no random bytes.
+pub(crate) fn renew(
+    stored: Option<DefaultUser>,
+    request: &PasswordRequest<'_>,
+) -> Result<DefaultUser, Unspecified> {
+    let rotated_for = request.rotate.map(str::to_owned);
+    let Some(mut user) = stored else {
+        return Ok(DefaultUser {
+            credentials: Credentials::generate()?,
+            next: None,
+            previous: None,
+            rotated_for,
+            metrics_token: None,
+        });
+    };
+    let overlap = i64::try_from(request.overlap.as_secs()).unwrap_or(i64::MAX);
+    let end = request.now.saturating_add(overlap);
+    if let Some(previous) = &mut user.previous {
+        // A shorter overlap also applies to a password that was replaced already.
+        previous.until = previous.until.min(end);
+    }
+    user.previous
+        .take_if(|previous| previous.until <= request.now);
+    if let Some(next) = user.next.take_if(|next| request.accepted == Some(next)) {
+        let password = std::mem::replace(&mut user.credentials.password, next.0);
+        user.previous = (end > request.now).then_some(PreviousPassword {
+            password,
+            until: end,
+        });
+        user.rotated_for = rotated_for;
+    } else if request.rotate.is_some() && user.rotated_for != rotated_for && !user.is_rotating() {
+        user.next = Some(NextPassword(generate_password()?));
+    }
+    Ok(user)
+}
+
+impl DefaultUser {
+    /// Generates the token for Prometheus, unless it exists.
+    ///
+    /// # Errors
+    /// The operating system gives no random bytes.
+    pub(crate) fn with_metrics_token(mut self) -> Result<Self, Unspecified> {
+        if self.metrics_token.is_none() {
+            self.metrics_token = Some(MetricsToken(generate_password()?));
+        }
+        Ok(self)
+    }
+
+    fn is_rotating(&self) -> bool {
+        self.next.is_some() || self.previous.is_some()
+    }
+
+    /// Time until the previous password expires.
+    pub(crate) fn due_in(&self, now: i64) -> Option<Duration> {
+        let until = self.previous.as_ref()?.until;
+        Some(Duration::from_secs(u64::try_from(until - now).unwrap_or(0)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: Duration = Duration::from_secs(3_600);
+
+    fn request(rotate: Option<&str>, now: i64) -> PasswordRequest<'_> {
+        PasswordRequest {
+            rotate,
+            accepted: None,
+            overlap: HOUR,
+            now,
+        }
+    }
+
+    fn made() -> DefaultUser {
+        renew(None, &request(None, 0)).unwrap()
+    }
+
+    #[test]
+    fn a_password_stays_until_a_rotation_is_requested() {
+        let made = made();
+        assert_eq!(
+            renew(Some(made.clone()), &request(None, 1_000_000)).unwrap(),
+            made
+        );
+        let asked = renew(None, &request(Some("monday"), 0)).unwrap();
+        assert_eq!(
+            renew(Some(asked.clone()), &request(Some("monday"), 5)).unwrap(),
+            asked,
+            "a new one is new enough"
+        );
+    }
+
+    #[test]
+    fn the_next_password_is_published_when_brokers_accept_it_and_the_previous_one_expires_later() {
+        let before = made();
+        let generated = renew(Some(before.clone()), &request(Some("monday"), 10)).unwrap();
+        assert_eq!(generated.credentials, before.credentials);
+        assert_eq!(
+            renew(Some(generated.clone()), &request(Some("monday"), 20)).unwrap(),
+            generated,
+            "brokers do not take it"
+        );
+        let accepted = PasswordRequest {
+            accepted: generated.next.as_ref(),
+            ..request(Some("monday"), 30)
+        };
+        let published = renew(Some(generated.clone()), &accepted).unwrap();
+        assert_eq!(
+            Some(NextPassword(published.credentials.password.clone())),
+            generated.next
+        );
+        let previous = PreviousPassword {
+            password: before.credentials.password,
+            until: 3_630,
+        };
+        assert_eq!(
+            (&published.next, &published.previous),
+            (&None, &Some(previous))
+        );
+        assert_eq!(published.due_in(30), Some(HOUR));
+        assert_eq!(
+            renew(Some(published.clone()), &request(Some("monday"), 3_629)).unwrap(),
+            published
+        );
+        let ended = renew(Some(published.clone()), &request(Some("monday"), 3_630)).unwrap();
+        assert_eq!(
+            (ended.previous, ended.credentials),
+            (None, published.credentials)
+        );
+    }
+
+    #[test]
+    fn a_second_rotation_waits_for_the_first() {
+        let generated = renew(Some(made()), &request(Some("one"), 0)).unwrap();
+        let accepted = PasswordRequest {
+            accepted: generated.next.as_ref(),
+            ..request(Some("one"), 0)
+        };
+        let published = renew(Some(generated.clone()), &accepted).unwrap();
+        assert_eq!(
+            renew(Some(published.clone()), &request(Some("two"), 3_599)).unwrap(),
+            published
+        );
+        let again = renew(Some(published), &request(Some("two"), 3_600)).unwrap();
+        assert!(again.next.is_some() && again.next != generated.next);
+    }
+
+    #[test]
+    fn a_shorter_overlap_expires_the_previous_password_sooner() {
+        let generated = renew(Some(made()), &request(Some("one"), 0)).unwrap();
+        let accepted = PasswordRequest {
+            accepted: generated.next.as_ref(),
+            ..request(Some("one"), 0)
+        };
+        let published = renew(Some(generated.clone()), &accepted).unwrap();
+        let at_once = PasswordRequest {
+            overlap: Duration::ZERO,
+            ..request(Some("one"), 10)
+        };
+        assert_eq!(renew(Some(published), &at_once).unwrap().previous, None);
+        let without = PasswordRequest {
+            overlap: Duration::ZERO,
+            ..accepted
+        };
+        assert_eq!(
+            renew(Some(generated.clone()), &without).unwrap().previous,
+            None
+        );
+    }
+
+    #[test]
+    fn no_password_is_in_debug_output() {
+        let generated = renew(Some(made()), &request(Some("one"), 0)).unwrap();
+        let accepted = PasswordRequest {
+            accepted: generated.next.as_ref(),
+            ..request(Some("one"), 0)
+        };
+        let published = renew(Some(generated.clone()), &accepted).unwrap();
+        let shown = format!("{generated:?} {published:?}");
+        assert!(
+            !shown.contains(&generated.credentials.password)
+                && !shown.contains(&published.credentials.password),
+            "{shown}"
+        );
+    }
+}

@@ -1,0 +1,347 @@
+//! The right of brokers to use the TokenReview API: the subjects of one ClusterRoleBinding.
+//!
+//! The chart creates the binding to a role that allows only this API, and the operator may change
+//! no other binding. The subjects are the ServiceAccounts that the operator owns for brokers. They
+//! exist exactly as long as their brokers need the right, so the operator stores no other state.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::ServiceAccount;
+use k8s_openapi::api::rbac::v1::{ClusterRoleBinding, Subject};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::api::{Patch, PatchParams};
+use kube::runtime::reflector::{ObjectRef, Store};
+use kube::{Api, Client, Resource, ResourceExt};
+use serde_json::json;
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::time::{Instant, sleep};
+use tracing::{debug, info};
+
+use crate::api::names::{FIELD_MANAGER, QueueRef};
+use crate::api::{MessageQueue, QueueMeta};
+use crate::message_queue::resources::owned::{OwnedResource, is_controlled_by};
+use crate::message_queue::resources::service_account::{
+    BrokerServiceAccount, NO_TOKEN_REVIEWS_LABEL,
+};
+use crate::message_queue::watch::Watches;
+use crate::metrics::Metrics;
+use crate::platform::api_server::{error_message, with_timeout};
+use crate::platform::scope::Scope;
+
+/// Time between two checks for new and deleted ServiceAccounts. A check sends no request.
+const CHECK_PERIOD: Duration = Duration::from_secs(1);
+
+/// Time between two reads of the binding, while brokers need it.
+const READ_PERIOD: Duration = Duration::from_secs(5);
+
+/// Time limit for an update of the binding.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Keeps the subjects of the ClusterRoleBinding in the namespaces of one controller.
+pub struct TokenReviews {
+    client: Client,
+    metrics: Arc<Metrics>,
+    /// Name of the binding, if the operator was installed with one.
+    binding: Option<String>,
+    /// Scopes of all controllers of this operator. Subjects outside of them are removed.
+    scopes: Vec<Scope>,
+    permission: Mutex<Option<Permission>>,
+}
+
+/// Permission of brokers for the TokenReview API.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Permission {
+    /// These accounts may.
+    Granted(BTreeSet<Reviewer>),
+    /// No account may, for this reason.
+    Denied(String),
+}
+
+/// The ServiceAccount of a broker.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Reviewer {
+    /// MessageQueue of the broker.
+    queue: QueueRef,
+    /// Name of the account.
+    name: String,
+}
+
+/// Error while updating the binding.
+enum UpdateError {
+    /// A user must solve the problem.
+    Permanent(String),
+    /// A retry can succeed.
+    Temporary(String),
+}
+
+impl TokenReviews {
+    /// Keeps the subjects of `binding`, for an operator that watches `scopes`.
+    pub fn new(
+        client: Client,
+        metrics: Arc<Metrics>,
+        binding: Option<String>,
+        scopes: Vec<Scope>,
+    ) -> Self {
+        let denied = "the operator was installed without the right to grant it: set rbac.tokenReviews of the chart to always";
+        let permission = binding
+            .is_none()
+            .then(|| Permission::Denied(denied.to_owned()));
+        Self {
+            client,
+            metrics,
+            binding,
+            scopes,
+            permission: Mutex::new(permission),
+        }
+    }
+
+    /// Returns whether the broker of `queue` may use the API if it needs it, or the reason why not.
+    /// Returns `None` while that is unknown.
+    pub(crate) fn permission_of(&self, queue: &MessageQueue) -> Option<Result<(), String>> {
+        if !queue.spec.accepts_service_accounts() {
+            return Some(Ok(()));
+        }
+        let queue = QueueRef::of(queue);
+        let permission = self
+            .permission
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        match permission.as_ref()? {
+            Permission::Denied(reason) => Some(Err(reason.clone())),
+            Permission::Granted(reviewers) => reviewers
+                .iter()
+                .any(|reviewer| reviewer.queue == queue)
+                .then_some(Ok(())),
+        }
+    }
+
+    /// Keeps the ServiceAccounts in `scope` as subjects of the binding. Sends the MessageQueues
+    /// whose permission has changed to `changed`. Never returns.
+    pub(crate) async fn run(
+        &self,
+        scope: &Scope,
+        watches: &Watches,
+        queues: &Store<QueueMeta>,
+        changed: &UnboundedSender<ObjectRef<QueueMeta>>,
+    ) {
+        let Some(binding) = &self.binding else {
+            return std::future::pending().await;
+        };
+        // Incomplete stores would look like deletions. The writers are gone only if the controller
+        // has ended.
+        if watches.wait_until_ready().await.is_err() || queues.wait_until_ready().await.is_err() {
+            return std::future::pending().await;
+        }
+        let mut last: Option<(Instant, BTreeSet<Reviewer>)> = None;
+        loop {
+            let reviewers = reviewers(watches, queues);
+            let is_due = last.as_ref().is_none_or(|(at, before)| {
+                *before != reviewers || (!reviewers.is_empty() && at.elapsed() >= READ_PERIOD)
+            });
+            if is_due && let Some(is_new) = self.update(binding, scope, &reviewers).await {
+                for reviewer in reviewers.iter().filter(|_| is_new) {
+                    // The receiver is gone when the controller has ended.
+                    let _ = changed.send(reviewer.queue.object_ref());
+                }
+                last = Some((Instant::now(), reviewers));
+            }
+            sleep(CHECK_PERIOD).await;
+        }
+    }
+
+    /// Updates the binding and the permission. Returns whether the permission is new, or `None`
+    /// after a temporary error.
+    async fn update(
+        &self,
+        binding: &str,
+        scope: &Scope,
+        reviewers: &BTreeSet<Reviewer>,
+    ) -> Option<bool> {
+        let permission = match self.write_subjects(binding, scope, reviewers).await {
+            Ok(()) => Permission::Granted(reviewers.clone()),
+            Err(UpdateError::Permanent(reason)) => Permission::Denied(reason),
+            Err(UpdateError::Temporary(reason)) => {
+                debug!(
+                    binding,
+                    reason, "cannot update the ClusterRoleBinding; trying again"
+                );
+                return None;
+            }
+        };
+        let before = self
+            .permission
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .replace(permission.clone());
+        Some(before != Some(permission))
+    }
+
+    async fn write_subjects(
+        &self,
+        name: &str,
+        scope: &Scope,
+        reviewers: &BTreeSet<Reviewer>,
+    ) -> Result<(), UpdateError> {
+        let api: Api<ClusterRoleBinding> = Api::all(self.client.clone());
+        let Some(found) = with_timeout(TIMEOUT, api.get_opt(name)).await? else {
+            return Err(UpdateError::Permanent(format!(
+                "ClusterRoleBinding {name} does not exist: install or upgrade the chart with rbac.tokenReviews set to always"
+            )));
+        };
+        let present = found.subjects.clone().unwrap_or_default();
+        let desired = subjects(&present, scope, &self.scopes, reviewers);
+        if desired == present {
+            return Ok(());
+        }
+        let manifest = json!({
+            "apiVersion": ClusterRoleBinding::api_version(&()),
+            "kind": ClusterRoleBinding::kind(&()),
+            // If another client has changed the binding meanwhile, the next attempt reads it again.
+            "metadata": {"name": name, "resourceVersion": found.resource_version()},
+            "subjects": desired,
+        });
+        let parameters = PatchParams::apply(FIELD_MANAGER).force();
+        let patch = Patch::Apply(manifest);
+        with_timeout(TIMEOUT, api.patch(name, &parameters, &patch)).await?;
+        self.metrics
+            .writes
+            .with_label_values(&["ClusterRoleBinding"])
+            .inc();
+        info!(
+            binding = name,
+            brokers = reviewers.len(),
+            "updated the brokers that may use the TokenReview API"
+        );
+        Ok(())
+    }
+}
+
+impl From<kube::Error> for UpdateError {
+    fn from(error: kube::Error) -> Self {
+        match &error {
+            kube::Error::Api(status) if [403, 422].contains(&status.code) => {
+                Self::Permanent(error_message(&error))
+            }
+            _ => Self::Temporary(error_message(&error)),
+        }
+    }
+}
+
+/// ServiceAccounts of the brokers that exist.
+fn reviewers(watches: &Watches, queues: &Store<QueueMeta>) -> BTreeSet<Reviewer> {
+    let mut reviewers = BTreeSet::new();
+    watches.for_each::<ServiceAccount>(|account| reviewers.extend(reviewer(account, queues)));
+    reviewers
+}
+
+/// Checks owner and name of the account. A user who may create ServiceAccounts can forge both, but
+/// the operator deletes the account if the MessageQueue does not need it.
+fn reviewer(account: &ObjectMeta, queues: &Store<QueueMeta>) -> Option<Reviewer> {
+    if account
+        .labels
+        .as_ref()
+        .is_some_and(|labels| labels.contains_key(NO_TOKEN_REVIEWS_LABEL))
+    {
+        return None;
+    }
+    let mut owners = account.owner_references.iter().flatten();
+    let owner = owners.find(|owner| owner.controller == Some(true))?;
+    let queue = QueueRef::new(account.namespace.as_deref()?, &owner.name);
+    let owner = queues.get(&queue.object_ref())?;
+    let owner = &owner.metadata;
+    if account.deletion_timestamp.is_some() || owner.deletion_timestamp.is_some() {
+        return None;
+    }
+    let name = BrokerServiceAccount::name(&queue);
+    if account.name.as_ref() != Some(&name) {
+        return None;
+    }
+    if !is_controlled_by(account, owner.uid.as_deref()?) {
+        return None;
+    }
+    Some(Reviewer { queue, name })
+}
+
+/// The desired subjects: `reviewers` in `scope`, and the present subjects in the scopes of other
+/// controllers.
+fn subjects(
+    present: &[Subject],
+    scope: &Scope,
+    scopes: &[Scope],
+    reviewers: &BTreeSet<Reviewer>,
+) -> Vec<Subject> {
+    let mut subjects: Vec<Subject> = present.to_vec();
+    subjects.retain(|subject| {
+        let namespace = subject.namespace.as_deref().unwrap_or_default();
+        !scope.contains(namespace) && scopes.iter().any(|other| other.contains(namespace))
+    });
+    subjects.extend(reviewers.iter().map(|reviewer| Subject {
+        kind: "ServiceAccount".into(),
+        name: reviewer.name.clone(),
+        namespace: Some(reviewer.queue.namespace.clone()),
+        api_group: None,
+    }));
+    // Equal sets have the same order, so that they cause no write.
+    subjects
+        .sort_by(|one, other| (&one.namespace, &one.name).cmp(&(&other.namespace, &other.name)));
+    subjects
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn subject(namespace: &str, name: &str) -> Subject {
+        let (kind, namespace) = ("ServiceAccount".into(), Some(namespace.into()));
+        Subject {
+            kind,
+            name: name.into(),
+            namespace,
+            api_group: None,
+        }
+    }
+
+    fn wanted(accounts: &[(&str, &str)]) -> BTreeSet<Reviewer> {
+        accounts
+            .iter()
+            .map(|(namespace, queue)| Reviewer {
+                queue: QueueRef::new(namespace, queue),
+                name: format!("{queue}-broker"),
+            })
+            .collect()
+    }
+
+    #[test]
+    fn who_is_wanted_no_longer_leaves_and_nobody_else_is_let_in() {
+        let present = [
+            subject("a", "gone-broker"),
+            subject("b", "x-broker"),
+            subject("", "somebody"),
+        ];
+        let next = subjects(
+            &present,
+            &Scope::All,
+            &[Scope::All],
+            &wanted(&[("b", "x"), ("a", "new")]),
+        );
+        assert_eq!(next, [subject("a", "new-broker"), subject("b", "x-broker")]);
+        assert_eq!(
+            subjects(&next, &Scope::All, &[Scope::All], &wanted(&[])),
+            []
+        );
+    }
+
+    #[test]
+    fn subjects_of_other_controllers_stay_and_those_of_other_namespaces_are_removed() {
+        let scopes = ["a", "b"].map(|name| Scope::Namespace(name.into()));
+        let present = [
+            subject("a", "gone-broker"),
+            subject("b", "x-broker"),
+            subject("c", "y-broker"),
+        ];
+        let next = subjects(&present, &scopes[0], &scopes, &wanted(&[("a", "new")]));
+        assert_eq!(next, [subject("a", "new-broker"), subject("b", "x-broker")]);
+    }
+}

@@ -1,0 +1,727 @@
+//! One reconcile: observe → validate → build → apply → prune → status → Events.
+//!
+//! [`reconcile`] comes first, and the functions below follow in the order of its steps. Each
+//! reconcile depends only on the state of the cluster, so the next one continues after an
+//! interruption.
+
+mod outcome;
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt;
+use kube::runtime::events::Event;
+use tracing::{debug, info, warn};
+
+use crate::api::names::QueueRef;
+use crate::api::{MessageQueue, MessageQueueStatus};
+use crate::broker_api::BrokerApi;
+use crate::message_queue::apply::{ApplyError, Changes, Writer, write_error, write_status};
+use crate::message_queue::auth::issuer_ca;
+use crate::message_queue::context::{Context, consumer_statuses};
+use crate::message_queue::events;
+use crate::message_queue::managing_operator::OtherOperator;
+use crate::message_queue::observe::{
+    LocalState, ObserveError, Observed, ObservedTls, observe, observe_pod_refusal, observe_pods,
+    observe_queue,
+};
+use crate::message_queue::replication::leaderless::{self, Leaderless};
+use crate::message_queue::replication::{self, next_restart};
+use crate::message_queue::resources::owned::{Stage, is_controlled_by};
+use crate::message_queue::resources::pod_disruption_budget::{forbid_evictions, has_no_evictions};
+use crate::message_queue::resources::stateful_set::tls_secret_of;
+use crate::message_queue::resources::{Objects, route};
+use crate::message_queue::status::{
+    self, AVAILABLE, Problem, Reason, StatusInput, UPGRADE_PENDING, is_progressing,
+};
+use crate::message_queue::tls::cert_manager::Issuance;
+use crate::message_queue::upgrade::keep_release;
+use crate::message_queue::validate::{
+    Plan, PlannedTls, Refusal, check_credential_owners, omit_foreign_monitoring, validate,
+};
+use crate::message_queue::volumes::expansion::{
+    VolumeExpansion, expand_volume, keep_claim_template, own_claims,
+};
+use crate::message_queue::volumes::retention::{delete_surplus_volumes, retain_volume};
+pub use outcome::{Outcome, ReconcileError, Reconciled};
+
+/// Time between two attempts to remove brokers from a cluster.
+const SHRINK_PERIOD: Duration = Duration::from_secs(2);
+
+/// Time between two reconciles while the brokers have no leader. No object changes when they find the reason.
+const LEADERLESS_PERIOD: Duration = Duration::from_secs(5);
+
+/// Makes the objects in the cluster match the MessageQueue.
+///
+/// # Errors
+/// See [`ReconcileError`]. The caller tries again later.
+pub async fn reconcile(context: &Context, queue: &QueueRef) -> Result<Reconciled, ReconcileError> {
+    // The steps are boxed, because their futures hold whole objects and would fill a thread's stack.
+    let Some(mut observed) = Box::pin(observe_cluster(context, queue)).await? else {
+        context.stop_tasks(queue);
+        return Ok(Reconciled {
+            outcome: Outcome::Gone,
+            due_in: None,
+        });
+    };
+    if let Some(other) = Box::pin(find_other_operator(context, &observed)).await? {
+        context.stop_tasks(queue);
+        Box::pin(report_other_operator(context, &observed, &other)).await;
+        return Ok(Reconciled {
+            outcome: Outcome::Refused,
+            due_in: None,
+        });
+    }
+    let broker = replication::connect(&observed);
+    if let Some(broker) = &broker {
+        replication::observe_members(broker, &mut observed).await;
+    }
+    let result = if observed.queue.is_paused() {
+        context.stop_tasks(queue);
+        ApplyResult::unchanged(&observed)
+    } else {
+        Box::pin(apply_valid(context, broker.as_ref(), &mut observed)).await
+    };
+    match result.failure {
+        // A temporary error is no news about the MessageQueue, so its status stays.
+        Some(failure) if result.problem.is_none() && failure.omission().is_none() => Err(failure),
+        _ => Box::pin(conclude(context, &observed, result)).await,
+    }
+}
+
+/// Reads the MessageQueue and its objects. Returns `None` if the MessageQueue does not exist.
+/// Errors that the user must solve are reported in the status or as an Event.
+async fn observe_cluster(
+    context: &Context,
+    queue: &QueueRef,
+) -> Result<Option<Observed>, ReconcileError> {
+    let found = match observe_queue(&context.client, queue).await {
+        Ok(Some(found)) => found,
+        Ok(None) => return Ok(None),
+        Err(error) => {
+            report_malformed(context, &error).await;
+            return Err(error.into());
+        }
+    };
+    let local = LocalState {
+        cluster_domain: &context.settings.cluster_domain,
+        apis: context.watches.apis.borrow().clone(),
+        accepted_password: context.declarations.accepted_password(queue),
+        now: Timestamp::now().as_second(),
+    };
+    match observe(&context.client, found.clone(), &local).await {
+        Ok(observed) => Ok(Some(observed)),
+        Err(error) => {
+            report_unreadable(context, &found, &error).await?;
+            Err(error.into())
+        }
+    }
+}
+
+/// Validates the plan of the MessageQueue, and applies it or reports why it is refused.
+async fn apply_valid(
+    context: &Context,
+    broker: Option<&BrokerApi>,
+    observed: &mut Observed,
+) -> ApplyResult {
+    let mut plan = match Plan::new(observed, &context.settings) {
+        Ok(plan) => plan,
+        Err(refusal) => return ApplyResult::refused(observed, &refusal),
+    };
+    if let Err(refusal) = validate(&plan, observed) {
+        return report_refusal(context, &plan, observed, &refusal).await;
+    }
+    // The StatefulSet may lose pods only after the cluster has removed their brokers.
+    let kept_replicas = replication::update_members(broker, &mut plan, observed).await;
+    let mut result = if plan.awaits_certificate() {
+        Box::pin(request_certificate(context, &plan, observed)).await
+    } else {
+        Box::pin(apply(context, &plan, observed)).await
+    };
+    result.omission = result.omission.or(kept_replicas);
+    result
+}
+
+async fn report_malformed(context: &Context, error: &ObserveError) {
+    if let ObserveError::Malformed { metadata, .. } = error {
+        let event = events::malformed(&error.to_string());
+        events::publish(&context.recorder, &events::regarding(metadata), &[event]).await;
+    }
+}
+
+/// Reports that the API server denies the operator access to the objects of `queue`. Retries cannot
+/// solve that.
+async fn report_unreadable(
+    context: &Context,
+    queue: &MessageQueue,
+    error: &ObserveError,
+) -> Result<(), ReconcileError> {
+    if !error.is_rejection() {
+        return Ok(());
+    }
+    let problem = Problem {
+        reason: Reason::ReadFailed,
+        message: format!(
+            "{error}. The operator changes, repairs and renews no objects until it can read them"
+        ),
+    };
+    let status = status::unreadable(queue, &problem, whole_second(Timestamp::now()));
+    publish(context, queue, &status, &Changes::default()).await
+}
+
+/// Another operator that manages the StatefulSet of the MessageQueue.
+async fn find_other_operator(
+    context: &Context,
+    observed: &Observed,
+) -> Result<Option<OtherOperator>, ReconcileError> {
+    let uid = observed.queue.uid().unwrap_or_default();
+    let set = observed.objects.stateful_set.as_ref();
+    let Some(set) = set.filter(|set| is_controlled_by(&set.metadata, &uid)) else {
+        return Ok(None);
+    };
+    let name = &context.settings.operator_name;
+    let now = Timestamp::now().as_second();
+    context
+        .operator_requests
+        .other_operator(&context.client, set, name, now)
+        .await
+        .map_err(|error| {
+            ReconcileError::Apply(write_error(
+                "annotate",
+                "StatefulSet",
+                &set.name_any(),
+                error,
+            ))
+        })
+}
+
+/// Publishes an Event. The status belongs to the other operator.
+async fn report_other_operator(context: &Context, observed: &Observed, other: &OtherOperator) {
+    if !other.is_asked {
+        return;
+    }
+    let (other, own) = (&other.name, &context.settings.operator_name);
+    warn!(object = %QueueRef::of(&observed.queue), operator = other, "another operator manages the MessageQueue");
+    let event = events::managed_by_other(other, own);
+    let regarding = events::regarding(&observed.queue.metadata);
+    events::publish(&context.recorder, &regarding, &[event]).await;
+}
+
+/// Requests the certificate from cert-manager. All other objects stay as they are until it is
+/// issued: no broker starts without a certificate, and a running broker keeps its own.
+async fn request_certificate(context: &Context, plan: &Plan, observed: &Observed) -> ApplyResult {
+    let desired = Objects::build(plan);
+    let mut result = ApplyResult {
+        issuance: plan.tls.issuance().cloned(),
+        ..ApplyResult::unchanged(observed)
+    };
+    if uses_same_certificate(&result, &desired) {
+        // The Secret was deleted. The broker still uses the certificate that it has read.
+        apply_running(context, plan, observed, &mut result).await;
+    } else {
+        if result.stateful_set.as_ref().is_some_and(has_certificate) {
+            // The running broker uses another certificate, whose CA is still in the trust bundle.
+            context.scale_consumers(plan, observed);
+        }
+        let mut writer = writer(context, &plan.queue);
+        let mut current = observed.objects.clone();
+        let requested = writer.request_certificate(&desired, &mut current).await;
+        result.failure = requested.err().map(ReconcileError::Certificate);
+        result.changes = writer.into_changes();
+    }
+    if let Some(failure) = &result.failure {
+        result.problem = failure.problem().or_else(|| failure.omission());
+    }
+    result
+}
+
+/// Applies all objects of the plan, and prunes those that it no longer needs.
+async fn apply(context: &Context, plan: &Plan, observed: &Observed) -> ApplyResult {
+    // Both tasks use the running broker, also if an object cannot be written.
+    context.scale_consumers(plan, observed);
+    context.declare(plan, observed);
+    let mut result = ApplyResult {
+        replicas: plan.pods(),
+        tls: Some(plan.tls.clone()),
+        issuance: plan.tls.issuance().cloned(),
+        ..ApplyResult::unchanged(observed)
+    };
+    let mut writer = writer(context, &plan.queue);
+    let applied = apply_objects(context, plan, observed, &mut writer, &mut result).await;
+    result.changes = writer.into_changes();
+    if let Err(failure) = applied {
+        result.problem = failure.problem();
+        result.omission = failure.omission().or(result.omission);
+        result.failure = Some(failure);
+    }
+    result
+}
+
+/// The writes of [`apply`], in their order. Fills `result` as far as they succeed.
+async fn apply_objects(
+    context: &Context,
+    plan: &Plan,
+    observed: &Observed,
+    writer: &mut Writer<'_>,
+    result: &mut ApplyResult,
+) -> Result<(), ReconcileError> {
+    let found = &observed.objects;
+    let (mut desired, mut current) = (Objects::build(plan), found.clone());
+    // Certificates expire, so they come before all steps that can fail.
+    writer
+        .apply(Stage::Credentials, &desired, &mut current)
+        .await
+        .map_err(ReconcileError::Apply)?;
+    // An unreachable webhook of cert-manager must not stop the other writes, so its error is
+    // returned last.
+    let requested = writer.request_certificate(&desired, &mut current).await;
+    result.overdue = None;
+    result.expansion = expand_volume(writer, plan, observed)
+        .await
+        .map_err(ReconcileError::Apply)?;
+    result.omission =
+        omit_foreign_monitoring(&mut desired, found).or_else(|| route::missing_api(plan));
+    if let (Some(budget), Some(set)) = (&mut desired.disruption_budget, &found.stateful_set)
+        && next_restart(observed, set).is_some()
+    {
+        // The last step restarts the pod.
+        forbid_evictions(budget);
+    }
+    if was_available(&observed.queue, found.stateful_set.as_ref())
+        || !Box::pin(has_failed_start(context, plan, found)).await?
+    {
+        result.kept_release = keep_release(&mut desired, plan, found);
+    }
+    if result.expansion.is_set_deleted {
+        current.stateful_set = None;
+    } else if let (Some(desired), Some(found)) = (&mut desired.stateful_set, &found.stateful_set) {
+        keep_claim_template(desired, found);
+        delete_surplus_volumes(desired, found, observed.replication.is_some());
+        if result.expansion.must_own_claim {
+            own_claims(desired);
+        }
+    }
+    writer
+        .apply(Stage::Broker, &desired, &mut current)
+        .await
+        .map_err(ReconcileError::Apply)?;
+    result.is_provisioned = true;
+    result.stateful_set = current.stateful_set.clone();
+    if let (Some(set), true) = (&mut result.stateful_set, result.expansion.is_set_deleted) {
+        // The new StatefulSet adopts the pods. Until its controller has reported them, the old
+        // status describes them.
+        set.status = found
+            .stateful_set
+            .as_ref()
+            .and_then(|set| set.status.clone());
+    }
+    let other_claims = observed.replication.iter().flat_map(|it| &it.claims);
+    for claim in result.expansion.claim.iter().chain(other_claims) {
+        retain_volume(writer, plan, claim)
+            .await
+            .map_err(ReconcileError::Apply)?;
+    }
+    adopt_certificate(writer, plan, observed)
+        .await
+        .map_err(ReconcileError::Apply)?;
+    // Pods of the previous template could not start without these objects, so they stay until now.
+    let leftovers = context
+        .watches
+        .leftovers(&plan.owner.uid, &plan.queue.namespace, &desired);
+    writer
+        .prune(&leftovers)
+        .await
+        .map_err(ReconcileError::Prune)?;
+    writer
+        .apply(Stage::Monitoring, &desired, &mut current)
+        .await
+        .map_err(ReconcileError::Monitoring)?;
+    let may_restart = !plan.spec.has_disruption_budget()
+        || current
+            .disruption_budget
+            .as_ref()
+            .is_some_and(has_no_evictions);
+    if let Some(set) = &result.stateful_set
+        && let Some(pod) = next_restart(observed, set)
+        && may_restart
+    {
+        writer
+            .restart_pod(pod)
+            .await
+            .map_err(ReconcileError::Apply)?;
+    }
+    writer
+        .apply(Stage::Route, &desired, &mut current)
+        .await
+        .map_err(ReconcileError::Route)?;
+    requested.map_err(ReconcileError::Certificate)
+}
+
+/// Returns whether brokers have run with the current pod template. A pod may fail now for a reason of its node.
+fn was_available(queue: &MessageQueue, set: Option<&StatefulSet>) -> bool {
+    let Some(status) = &queue.status else {
+        return false;
+    };
+    let is_true = |type_: &str| {
+        status::find(status, type_).is_some_and(|condition| condition.status == "True")
+    };
+    // The operator keeps a template of an earlier release while it works.
+    let was_kept = status.joined_replicas.is_some() && is_true(UPGRADE_PENDING);
+    let pods = set.and_then(|set| set.status.as_ref());
+    let are_current = pods.is_some_and(|pods| pods.updated_replicas == Some(pods.replicas));
+    was_kept || are_current && is_true(AVAILABLE)
+}
+
+/// Returns whether a broker pod fails and has never been ready.
+async fn has_failed_start(
+    context: &Context,
+    plan: &Plan,
+    found: &Objects,
+) -> Result<bool, ReconcileError> {
+    let Some(set) = found.stateful_set.as_ref().filter(|set| !is_ready(set)) else {
+        return Ok(false);
+    };
+    let pods = observe_pods(&context.client, &plan.queue, plan.pods()).await?;
+    if pods.is_empty() {
+        return Ok(observe_pod_refusal(&context.client, set).await.is_some());
+    }
+    Ok(pods.iter().any(status::pods::has_failed_start))
+}
+
+/// Makes Kubernetes delete the Secret that cert-manager fills together with the MessageQueue.
+async fn adopt_certificate(
+    writer: &mut Writer<'_>,
+    plan: &Plan,
+    observed: &Observed,
+) -> Result<(), ApplyError> {
+    match (plan.tls.issuance(), &observed.tls) {
+        (
+            Some(_),
+            ObservedTls::Secret {
+                secret: Some(secret),
+                ..
+            },
+        ) => writer.adopt(secret, &plan.owner).await,
+        _ => Ok(()),
+    }
+}
+
+/// Reports why the specification is refused. All objects stay as they are, except those of
+/// [`apply_running`].
+async fn report_refusal(
+    context: &Context,
+    plan: &Plan,
+    observed: &Observed,
+    refusal: &Refusal,
+) -> ApplyResult {
+    let mut result = ApplyResult::refused(observed, refusal);
+    if uses_same_certificate(&result, &Objects::build(plan)) {
+        apply_running(context, plan, observed, &mut result).await;
+    }
+    result
+}
+
+/// Keeps a running broker working while the rest of its specification cannot be applied: renews
+/// certificates and scales consumers.
+async fn apply_running(
+    context: &Context,
+    plan: &Plan,
+    observed: &Observed,
+    result: &mut ApplyResult,
+) {
+    context.scale_consumers(plan, observed);
+    let (desired, mut current) = (Objects::build(plan), observed.objects.clone());
+    if check_credential_owners(&desired, &current).is_err() {
+        return;
+    }
+    let mut writer = writer(context, &plan.queue);
+    let applied = writer
+        .apply(Stage::Credentials, &desired, &mut current)
+        .await;
+    match applied {
+        Ok(()) => {
+            result.overdue = None;
+            context.update_declaration_endpoint(plan, observed);
+            let requested = writer.request_certificate(&desired, &mut current).await;
+            result.failure = requested.err().map(ReconcileError::Certificate);
+        }
+        Err(failure) => result.failure = Some(ReconcileError::Apply(failure)),
+    }
+    result.changes = writer.into_changes();
+}
+
+fn writer<'a>(context: &'a Context, queue: &'a QueueRef) -> Writer<'a> {
+    Writer::new(&context.client, &context.metrics, &context.applied, queue)
+}
+
+fn has_certificate(set: &StatefulSet) -> bool {
+    tls_secret_of(set).is_some()
+}
+
+/// Returns whether the running brokers mount the desired certificate, or TLS is disabled for both.
+fn uses_same_certificate(result: &ApplyResult, desired: &Objects) -> bool {
+    match (&result.stateful_set, &desired.stateful_set) {
+        (Some(running), Some(desired)) => tls_secret_of(running) == tls_secret_of(desired),
+        _ => false,
+    }
+}
+
+/// Writes the status and publishes Events.
+async fn conclude(
+    context: &Context,
+    observed: &Observed,
+    result: ApplyResult,
+) -> Result<Reconciled, ReconcileError> {
+    let queue = &observed.queue;
+    let leaderless = match &observed.replication {
+        Some(replication) if replication.members.is_none() => {
+            Box::pin(leaderless::read(&QueueRef::of(queue), &replication.pods)).await
+        }
+        _ => None,
+    };
+    let status = compute_status(context, observed, &result, leaderless.as_ref()).await?;
+    log_changes(&result.changes);
+    // Also after a failure, because the status names its reason.
+    publish(context, queue, &status, &result.changes).await?;
+    let outcome = match result.failure {
+        Some(failure) => return Err(failure),
+        None if queue.is_paused() => Outcome::Paused,
+        None if result.problem.is_some() => Outcome::Refused,
+        None if is_progressing(&status) => Outcome::Progressing,
+        None => Outcome::Settled,
+    };
+    let certificates = match &result.tls {
+        Some(PlannedTls::Managed(certificates)) => Some(certificates.due_in),
+        _ => None,
+    };
+    let replication = observed.replication.as_ref();
+    let node_certificates = replication.map(|it| it.certificates.due_in);
+    let requested = queue.spec.replicas;
+    let shrinking = (0 < requested && requested < result.replicas).then_some(SHRINK_PERIOD);
+    // The brokers of a standby have no leader until its promotion.
+    let is_standby = queue
+        .spec
+        .standby_of
+        .as_ref()
+        .is_some_and(|it| !it.is_promoted());
+    let election = (leaderless.is_some() && !is_standby).then_some(LEADERLESS_PERIOD);
+    let password = observed.default_user.due_in(Timestamp::now().as_second());
+    Ok(Reconciled {
+        outcome,
+        due_in: certificates
+            .into_iter()
+            .chain(node_certificates)
+            .chain(shrinking)
+            .chain(election)
+            .chain(password)
+            .min(),
+    })
+}
+
+/// Computes the status of the MessageQueue. Reads its pods only while they are not all ready.
+async fn compute_status(
+    context: &Context,
+    observed: &Observed,
+    result: &ApplyResult,
+    leaderless: Option<&Leaderless>,
+) -> Result<MessageQueueStatus, ReconcileError> {
+    let queue = &observed.queue;
+    let pods = match &result.stateful_set {
+        Some(set) if !is_ready(set) || observed.replication.is_some() => {
+            observe_pods(&context.client, &QueueRef::of(queue), result.replicas).await?
+        }
+        _ => Vec::new(),
+    };
+    let pod_refusal = match &result.stateful_set {
+        Some(set) if pods.is_empty() && !is_ready(set) => {
+            observe_pod_refusal(&context.client, set).await
+        }
+        _ => None,
+    };
+    Ok(status::compute(&StatusInput {
+        queue,
+        replicas: result.replicas,
+        members: observed
+            .replication
+            .as_ref()
+            .map(|it| it.members.as_deref().unwrap_or_default()),
+        leaderless,
+        stateful_set: result.stateful_set.as_ref(),
+        pods: &pods,
+        pod_refusal: pod_refusal.as_deref(),
+        alarms: context.declarations.alarms(queue),
+        broker_problems: context.declarations.problems(queue),
+        migration: context.declarations.migration(queue),
+        backup: context.declarations.backup(queue),
+        expansion: &result.expansion,
+        kept_release: result.kept_release.as_deref(),
+        problem: result.problem.clone(),
+        omission: result.omission.clone(),
+        overdue: result.overdue,
+        tls: result.tls.as_ref(),
+        issuance: result.issuance.as_ref(),
+        declarations: context.declarations.status(queue).as_ref(),
+        token_reviews: context.token_reviews.permission_of(queue),
+        issuers: issuer_ca::problems(&queue.spec.auth.oauth, &observed.issuer_config_maps),
+        consumers: context.scaling.statuses(queue, consumer_statuses(observed)),
+        locked_out: context.shared_brokers.locked_out(&QueueRef::of(queue)),
+        is_provisioned: result.is_provisioned,
+        now: whole_second(Timestamp::now()),
+    }))
+}
+
+fn log_changes(changes: &Changes) {
+    if *changes == Changes::default() {
+        debug!("all objects are up to date");
+        return;
+    }
+    let Changes {
+        created,
+        updated,
+        deleted,
+        restarted,
+    } = changes;
+    info!(?created, ?updated, ?deleted, ?restarted, "objects written");
+}
+
+/// Writes the status, and publishes Events for its changes and for those of objects.
+async fn publish(
+    context: &Context,
+    queue: &MessageQueue,
+    status: &MessageQueueStatus,
+    changes: &Changes,
+) -> Result<(), ReconcileError> {
+    let (client, metrics) = (&context.client, &context.metrics);
+    let mut status = Cow::Borrowed(status);
+    let mut written = write_status(client, metrics, queue, &status, &[]).await;
+    // The definition in the cluster can be older and lack new fields. The other fields are still
+    // written.
+    let fields = written.as_ref().err().map(ApplyError::undeclared_fields);
+    if let Some(fields) = fields.filter(|fields| !fields.is_empty()) {
+        let now = whole_second(Timestamp::now());
+        status = Cow::Owned(status::outdated_definition(queue, &status, &fields, now));
+        written = write_status(client, metrics, queue, &status, &fields).await;
+    }
+    let mut events = events::for_changes(changes);
+    match written {
+        // After a failed write, the next reconcile finds the same changes and reports them.
+        Ok(()) => events.extend(status_events(context, queue, &status)),
+        Err(error) if error.is_conflict() => {
+            debug!("the MessageQueue has changed meanwhile; the next reconcile writes its status");
+        }
+        Err(error) => return Err(ReconcileError::Status(error)),
+    }
+    let regarding = events::regarding(&queue.metadata);
+    events::publish(&context.recorder, &regarding, &events).await;
+    Ok(())
+}
+
+/// Events for changes of the status, in the broker, and of the number of pods.
+fn status_events(
+    context: &Context,
+    queue: &MessageQueue,
+    status: &MessageQueueStatus,
+) -> Vec<Event> {
+    let mut events = events::for_status(queue.status.as_ref(), status);
+    events.extend(events::for_placement(queue, status));
+    events.extend(events::for_declarations(
+        &context.declarations.take_changes(queue),
+    ));
+    events.extend(events::for_scaling(&context.scaling.take_changes(queue)));
+    events
+}
+
+/// Returns whether all pods of the set are ready.
+fn is_ready(set: &StatefulSet) -> bool {
+    let replicas = set.spec.as_ref().and_then(|spec| spec.replicas);
+    let status = set.status.as_ref();
+    replicas == status.map(|status| status.ready_replicas.unwrap_or(0))
+}
+
+/// Kubernetes stores times of conditions in whole seconds.
+fn whole_second(time: Timestamp) -> Timestamp {
+    Timestamp::from_second(time.as_second()).unwrap_or(time)
+}
+
+/// Result of the writes of one reconcile, from which its status is computed.
+struct ApplyResult {
+    /// The StatefulSet, if it belongs to the MessageQueue.
+    stateful_set: Option<StatefulSet>,
+    /// Number of broker pods that the MessageQueue needs now.
+    replicas: i32,
+    expansion: VolumeExpansion,
+    /// Release whose pod template and configuration were kept, if it is not this one.
+    kept_release: Option<String>,
+    changes: Changes,
+    /// True if the Services and the default user's Secret exist.
+    is_provisioned: bool,
+    /// Encryption of connections, if it is known.
+    tls: Option<PlannedTls>,
+    /// State of the certificate, if cert-manager issues it.
+    issuance: Option<Issuance>,
+    /// Expiry of a certificate whose renewal is overdue, in seconds since 1970.
+    overdue: Option<i64>,
+    /// Reason why the specification is not applied.
+    problem: Option<Problem>,
+    /// Reason why an optional object is not applied.
+    omission: Option<Problem>,
+    failure: Option<ReconcileError>,
+}
+
+impl ApplyResult {
+    /// The result of a reconcile that writes no objects.
+    fn unchanged(observed: &Observed) -> Self {
+        let uid = observed.queue.uid().unwrap_or_default();
+        let objects = &observed.objects;
+        Self {
+            stateful_set: objects
+                .stateful_set
+                .clone()
+                .filter(|set| is_controlled_by(&set.metadata, &uid)),
+            replicas: observed.queue.spec.replicas,
+            expansion: VolumeExpansion {
+                claim: observed.volume_claim.clone(),
+                ..VolumeExpansion::default()
+            },
+            kept_release: None,
+            changes: Changes::default(),
+            is_provisioned: objects
+                .default_user
+                .as_ref()
+                .is_some_and(|secret| is_controlled_by(&secret.metadata, &uid))
+                && objects
+                    .client_service
+                    .as_ref()
+                    .is_some_and(|service| is_controlled_by(&service.metadata, &uid)),
+            tls: None,
+            issuance: None,
+            overdue: overdue_certificate(observed),
+            problem: None,
+            omission: None,
+            failure: None,
+        }
+    }
+
+    /// The result for a specification that the operator does not apply.
+    fn refused(observed: &Observed, refusal: &Refusal) -> Self {
+        Self {
+            problem: Some(Problem {
+                reason: refusal.reason(),
+                message: refusal.to_string(),
+            }),
+            ..Self::unchanged(observed)
+        }
+    }
+}
+
+/// Expiry of the certificate that the brokers use, if its renewal is overdue.
+fn overdue_certificate(observed: &Observed) -> Option<i64> {
+    let ObservedTls::Managed(certificates) = &observed.tls else {
+        return None;
+    };
+    let secret = observed.objects.tls_secret.as_ref()?.name_any();
+    let used = tls_secret_of(observed.objects.stateful_set.as_ref()?)?;
+    certificates.overdue.filter(|_| used == secret)
+}

@@ -1,0 +1,170 @@
+//! Members of a cluster of brokers, from the management API.
+
+use http::{Method, StatusCode};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::api::Role;
+use crate::broker_api::{Answer, BrokerApi, BrokerError, BrokerProblem, encoded};
+
+const MEMBERS_PATH: &str = "/api/warren/members";
+const LIMIT_PATH: &str = "/api/warren/members-limit";
+const HAND_OVER_PATH: &str = "/api/warren/hand-over";
+
+/// A member of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct BrokerMember {
+    /// Permanent number. A broker that lost its volume gets a new one.
+    pub(crate) node: String,
+    /// Ordinal of the broker's pod. `None` if the leader has not been connected to the broker.
+    pub(crate) ordinal: Option<i32>,
+    /// Role of the broker.
+    pub(crate) role: Role,
+    /// True if the broker answers the leader.
+    pub(crate) answers: bool,
+    /// Problems that the broker reports.
+    pub(crate) problems: Vec<BrokerProblem>,
+}
+
+/// An element of the broker's answer.
+#[derive(Deserialize)]
+struct Element {
+    node: String,
+    /// Host and port, as in `cluster.nodes`.
+    address: Option<String>,
+    role: ElementRole,
+    answers: bool,
+    /// Absent in an earlier release.
+    #[serde(default)]
+    problems: Vec<BrokerProblem>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum ElementRole {
+    Leader,
+    Follower,
+    Learner,
+}
+
+/// Reads the members of the cluster. Returns `None` for a broker without others, and for a release that does not
+/// report members.
+///
+/// # Errors
+/// See [`BrokerError`].
+pub(crate) async fn read_members(
+    broker: &BrokerApi,
+) -> Result<Option<Vec<BrokerMember>>, BrokerError> {
+    let answer = broker.call(Method::GET, MEMBERS_PATH, None).await?;
+    if answer.status == StatusCode::NOT_FOUND {
+        return Ok(None);
+    }
+    let members = decode(check(answer)?.body)?;
+    Ok(Some(members).filter(|members| !members.is_empty()))
+}
+
+/// Removes a member from the cluster.
+///
+/// # Errors
+/// The broker refuses, for example because another change of the members is in progress.
+pub(crate) async fn remove_member(
+    broker: &BrokerApi,
+    member: &BrokerMember,
+) -> Result<(), BrokerError> {
+    let path = format!("{MEMBERS_PATH}/{}", encoded(&member.node));
+    check(broker.call(Method::DELETE, &path, None).await?).map(drop)
+}
+
+/// Sets the maximum number of members. A removed broker joins again if it still runs and the cluster has a place for it.
+///
+/// # Errors
+/// The broker refuses, for example because it has just lost its leadership.
+pub(crate) async fn limit_members(broker: &BrokerApi, limit: i32) -> Result<(), BrokerError> {
+    let body = json!({ "value": limit });
+    let answer = broker.call(Method::PUT, LIMIT_PATH, Some(&body)).await?;
+    match answer.status {
+        // Brokers of an earlier release have no limit.
+        StatusCode::NOT_FOUND => Ok(()),
+        _ => check(answer).map(drop),
+    }
+}
+
+/// Lets another broker lead the cluster.
+///
+/// # Errors
+/// No other broker can lead now.
+pub(crate) async fn hand_over(broker: &BrokerApi) -> Result<(), BrokerError> {
+    check(broker.call(Method::PUT, HAND_OVER_PATH, None).await?).map(drop)
+}
+
+fn check(answer: Answer) -> Result<Answer, BrokerError> {
+    if answer.status.is_success() {
+        Ok(answer)
+    } else {
+        Err(BrokerError::Unavailable(answer.reason()))
+    }
+}
+
+fn decode(body: Value) -> Result<Vec<BrokerMember>, BrokerError> {
+    let elements: Vec<Element> =
+        serde_json::from_value(body).map_err(|error| BrokerError::InvalidAnswer {
+            path: MEMBERS_PATH.to_owned(),
+            reason: error.to_string(),
+        })?;
+    let members = elements.into_iter().map(|element| BrokerMember {
+        node: element.node,
+        ordinal: element.address.as_deref().and_then(ordinal_of),
+        role: match element.role {
+            ElementRole::Leader => Role::Leader,
+            ElementRole::Follower => Role::Follower,
+            ElementRole::Learner => Role::Learner,
+        },
+        answers: element.answers,
+        problems: element.problems,
+    });
+    Ok(members.collect())
+}
+
+/// Returns 2 for `orders-2.orders-nodes.shop.svc:5680`.
+fn ordinal_of(address: &str) -> Option<i32> {
+    let pod = address.split('.').next()?;
+    pod.rsplit_once('-')?.1.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn members_are_decoded() {
+        let body = json!([
+            {"node": "7", "address": "orders-0.orders-nodes.shop.svc:5680", "role": "leader", "lag": 0, "answers": true},
+            {"node": "8", "address": "orders-12.orders-nodes.shop.svc:5680", "role": "learner", "lag": 7, "answers": true},
+            {"node": "9", "address": null, "role": "follower", "lag": 7, "answers": false, "problems": [
+                {"kind": "volume_full", "message": "the volume is full", "since": 7, "lacks_messages": true},
+            ]},
+        ]);
+        let member = |node: &str, ordinal, role| BrokerMember {
+            node: node.to_owned(),
+            ordinal,
+            role,
+            answers: node != "9",
+            problems: Vec::new(),
+        };
+        let full = BrokerProblem {
+            node: String::new(),
+            message: "the volume is full".to_owned(),
+            lacks_messages: true,
+        };
+        let expected = [
+            member("7", Some(0), Role::Leader),
+            member("8", Some(12), Role::Learner),
+            BrokerMember {
+                problems: vec![full],
+                ..member("9", None, Role::Follower)
+            },
+        ];
+        assert_eq!(decode(body).unwrap(), expected);
+    }
+}

@@ -1,0 +1,81 @@
+//! The Certificate that asks cert-manager for the TLS certificate of the brokers.
+
+use super::metadata;
+use super::owned::{OwnedResource, Stage};
+use crate::api::names::QueueRef;
+use crate::api::{MessageQueue, TlsMode};
+use crate::message_queue::tls::COMMON_NAME_MAX;
+use crate::message_queue::tls::cert_manager::{Certificate, CertificateSpec, PrivateKey};
+use crate::message_queue::validate::Plan;
+use crate::message_queue::watch::optional_apis::InstalledApis;
+
+/// Request to cert-manager. It exists only if `spec.tls.mode` is CertManager.
+pub(crate) struct TlsCertificate;
+
+impl OwnedResource for TlsCertificate {
+    type Object = Certificate;
+
+    const STAGE: Stage = Stage::CertificateRequest;
+    const HAS_OPTIONAL_API: bool = true;
+
+    /// The Secret that cert-manager fills has the same name. It is not the Secret of mode Managed:
+    /// when the mode changes, the two operators would overwrite each other's certificates.
+    fn name(queue: &QueueRef) -> String {
+        format!("{}-cert-manager", queue.name)
+    }
+
+    fn build(plan: &Plan) -> Option<Certificate> {
+        let tls = &plan.spec.tls;
+        if tls.mode != TlsMode::CertManager {
+            return None;
+        }
+        let (ip_addresses, dns_names) = plan
+            .broker_names
+            .iter()
+            .cloned()
+            .partition(|name| name.parse::<std::net::IpAddr>().is_ok());
+        Some(Certificate {
+            metadata: metadata::<Self>(plan),
+            spec: CertificateSpec {
+                secret_name: Self::name(&plan.queue),
+                // A self-signed certificate needs a common name, because its issuer must have one.
+                common_name: plan
+                    .broker_names
+                    .iter()
+                    .find(|name| name.len() <= COMMON_NAME_MAX)
+                    .cloned(),
+                dns_names,
+                ip_addresses,
+                duration: go_duration(tls.lifetimes().certificate.as_secs()),
+                usages: vec!["digital signature".into(), "server auth".into()],
+                private_key: PrivateKey {
+                    algorithm: "ECDSA".into(),
+                    size: 256,
+                    encoding: "PKCS8".into(),
+                    rotation_policy: "Always".into(),
+                },
+                // `renewBefore` is not set. By default cert-manager renews after two thirds of the
+                // actual lifetime, also if the issuer shortened it.
+                issuer_ref: tls.issuer_ref.clone()?,
+            },
+            status: None,
+        })
+    }
+
+    /// After a start the operator does not know the optional APIs yet. The certificate in use must
+    /// be found all the same.
+    fn is_read(queue: &MessageQueue, _: &InstalledApis) -> bool {
+        queue.spec.tls.mode == TlsMode::CertManager
+    }
+}
+
+/// Formats a duration like Go does. Programs that read and write the object then leave the field
+/// unchanged.
+fn go_duration(seconds: u64) -> String {
+    format!(
+        "{}h{}m{}s",
+        seconds / 3_600,
+        seconds / 60 % 60,
+        seconds % 60
+    )
+}

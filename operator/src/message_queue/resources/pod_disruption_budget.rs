@@ -1,0 +1,67 @@
+//! The PodDisruptionBudget that protects broker pods from voluntary evictions.
+
+use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+
+use super::metadata;
+use super::owned::OwnedResource;
+use crate::api::names::QueueRef;
+use crate::message_queue::validate::Plan;
+
+const NO_PODS: IntOrString = IntOrString::Int(0);
+
+/// Limit of one unavailable broker pod. A budget of zero would block the drain of a node with a
+/// single broker for ever.
+pub(crate) struct BrokerDisruptionBudget;
+
+impl OwnedResource for BrokerDisruptionBudget {
+    type Object = PodDisruptionBudget;
+
+    fn name(queue: &QueueRef) -> String {
+        queue.name.clone()
+    }
+
+    fn build(plan: &Plan) -> Option<PodDisruptionBudget> {
+        plan.spec
+            .has_disruption_budget()
+            .then(|| PodDisruptionBudget {
+                metadata: metadata::<Self>(plan),
+                spec: Some(PodDisruptionBudgetSpec {
+                    max_unavailable: Some(IntOrString::Int(1)),
+                    selector: Some(LabelSelector {
+                        match_labels: Some(plan.queue.selector()),
+                        ..LabelSelector::default()
+                    }),
+                    unhealthy_pod_eviction_policy: Some(unhealthy_eviction(plan).into()),
+                    ..PodDisruptionBudgetSpec::default()
+                }),
+                status: None,
+            })
+    }
+}
+
+/// Forbids all evictions. The operator and a node drain could otherwise stop two brokers at the same time.
+pub(crate) fn forbid_evictions(budget: &mut PodDisruptionBudget) {
+    if let Some(spec) = &mut budget.spec {
+        spec.max_unavailable = Some(NO_PODS);
+    }
+}
+
+/// Returns whether the budget forbids evictions, and no earlier one is in progress.
+pub(crate) fn has_no_evictions(budget: &PodDisruptionBudget) -> bool {
+    let spec = budget.spec.as_ref();
+    let status = budget.status.as_ref();
+    let evicted = status.and_then(|status| status.disrupted_pods.as_ref());
+    spec.is_some_and(|spec| spec.max_unavailable == Some(NO_PODS))
+        && evicted.is_none_or(|pods| pods.is_empty())
+}
+
+/// A single broker that is not ready must not block the drain of its node. In a cluster, a broker that is not
+/// ready may have the only second copy of a message.
+fn unhealthy_eviction(plan: &Plan) -> &'static str {
+    match plan.replication {
+        Some(_) => "IfHealthyBudget",
+        None => "AlwaysAllow",
+    }
+}

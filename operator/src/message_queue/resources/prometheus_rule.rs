@@ -1,0 +1,164 @@
+//! The PrometheusRule: the alerts of `deploy/prometheus/rules.yaml`, limited to the brokers of one
+//! MessageQueue.
+
+use std::collections::BTreeMap;
+
+use kube::CustomResource;
+use serde::{Deserialize, Serialize};
+
+use super::owned::{OwnedResource, Stage};
+use super::service::NodesService;
+use super::service_monitor::monitoring_metadata;
+use crate::api::names::QueueRef;
+use crate::message_queue::validate::Plan;
+
+const RULES: &str = include_str!("../../../../deploy/prometheus/rules.yaml");
+
+/// The alert for brokers that are no target of Prometheus. It has no series to join.
+const NO_POD: &str = "BrokerHasNoPod";
+
+/// Alerts for the brokers. They exist unless `spec.monitoring.enabled` or `spec.monitoring.alerts`
+/// is false.
+pub(crate) struct BrokerPrometheusRule;
+
+impl OwnedResource for BrokerPrometheusRule {
+    type Object = PrometheusRule;
+
+    const STAGE: Stage = Stage::Monitoring;
+    const HAS_OPTIONAL_API: bool = true;
+
+    fn name(queue: &QueueRef) -> String {
+        queue.name.clone()
+    }
+
+    fn build(plan: &Plan) -> Option<PrometheusRule> {
+        let monitoring = &plan.spec.monitoring;
+        (monitoring.enabled && monitoring.alerts).then(|| PrometheusRule {
+            metadata: monitoring_metadata::<Self>(plan),
+            spec: PrometheusRuleSpec {
+                groups: groups(plan),
+            },
+        })
+    }
+}
+
+fn groups(plan: &Plan) -> Vec<RuleGroup> {
+    // The file is compiled into the program, and a test reads it.
+    let rules: PrometheusRuleSpec = serde_saphyr::from_str(RULES).unwrap_or_default();
+    rules
+        .groups
+        .into_iter()
+        .map(|group| RuleGroup {
+            name: format!("{}/{}", plan.queue.namespace, plan.queue.name),
+            rules: group
+                .rules
+                .into_iter()
+                .filter(|alert| alert.alert != NO_POD || plan.spec.replicas > 0)
+                .map(|alert| scoped(plan, alert))
+                .collect(),
+        })
+        .collect()
+}
+
+/// Limits an alert to the brokers of one MessageQueue. Each alert has the label `instance`, which
+/// joins it with `up`.
+fn scoped(plan: &Plan, alert: Alert) -> Alert {
+    let (namespace, service) = (&plan.queue.namespace, NodesService::name(&plan.queue));
+    let brokers = format!(r#"{{namespace="{namespace}", service="{service}"}}"#);
+    let mut expr = match alert.alert.as_str() {
+        NO_POD => format!("absent(up{brokers})"),
+        _ => format!("({}) and on(instance) up{brokers}", alert.expr),
+    };
+    let mut labels = alert.labels;
+    let names_vhost = alert
+        .annotations
+        .values()
+        .any(|text| text.contains("$labels.vhost"));
+    if names_vhost && plan.spec.allowed_namespaces.is_some() {
+        // The virtual host of a team has the name of its namespace. Other series keep the namespace of the broker.
+        let teams = format!("on(vhost) warren_vhost_predeclared{brokers}");
+        expr = format!(
+            r#"label_replace({expr} and {teams}, "namespace", "$1", "vhost", "(.+)") or ({expr} unless {teams})"#
+        );
+    } else {
+        labels.insert("namespace".to_owned(), namespace.clone());
+    }
+    labels.insert("messagequeue".to_owned(), plan.queue.name.clone());
+    Alert {
+        expr,
+        labels,
+        ..alert
+    }
+}
+
+/// Specification of a PrometheusRule (`monitoring.coreos.com/v1`), with the fields that the
+/// operator sets.
+#[derive(CustomResource, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
+#[kube(
+    group = "monitoring.coreos.com",
+    version = "v1",
+    kind = "PrometheusRule",
+    namespaced,
+    schema = "disabled"
+)]
+#[kube(derive = "PartialEq")]
+#[serde(default)]
+#[expect(
+    missing_docs,
+    reason = "Prometheus' documentation describes the fields"
+)]
+pub struct PrometheusRuleSpec {
+    pub groups: Vec<RuleGroup>,
+}
+
+/// A group of alerts.
+#[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
+#[serde(default)]
+#[expect(
+    missing_docs,
+    reason = "Prometheus' documentation describes the fields"
+)]
+pub struct RuleGroup {
+    pub name: String,
+    pub rules: Vec<Alert>,
+}
+
+/// An alert.
+#[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
+#[serde(default)]
+#[expect(
+    missing_docs,
+    reason = "Prometheus' documentation describes the fields"
+)]
+pub struct Alert {
+    pub alert: String,
+    pub expr: String,
+    #[serde(rename = "for", skip_serializing_if = "Option::is_none")]
+    pub for_: Option<String>,
+    pub labels: BTreeMap<String, String>,
+    pub annotations: BTreeMap<String, String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_rules_are_read() {
+        let rules: PrometheusRuleSpec = serde_saphyr::from_str(RULES).unwrap();
+        let alerts = &rules.groups[0].rules;
+        assert_eq!(
+            (rules.groups.len(), alerts.len()),
+            (1, RULES.matches("- alert: ").count())
+        );
+        assert!(
+            alerts
+                .iter()
+                .all(|alert| !alert.expr.is_empty() && alert.annotations.contains_key("summary"))
+        );
+        assert_eq!(
+            alerts.iter().filter(|alert| alert.for_.is_some()).count(),
+            RULES.matches(" for: ").count()
+        );
+    }
+}

@@ -1,0 +1,172 @@
+//! The brokers that teams can use. The reconciles of MessageQueues keep this list.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Arc, OnceLock};
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use tokio::sync::watch;
+
+use crate::api::VhostLimits;
+use crate::api::names::QueueRef;
+use crate::broker_api::{BrokerApi, BrokerError, Endpoint};
+use crate::message_queue::context::{endpoint, has_ready_broker};
+use crate::message_queue::observe::Observed;
+use crate::message_queue::validate::Plan;
+
+/// Calls per second of all teams to one broker. By default, a broker accepts 1,000 from each user.
+const CALLS_PER_SECOND: u32 = 500;
+
+pub(crate) type Brokers = HashMap<QueueRef, Arc<SharedBroker>>;
+
+/// The brokers of all MessageQueues that this operator manages. Clones share them.
+#[derive(Clone, Default)]
+pub struct SharedBrokers {
+    brokers: watch::Sender<Brokers>,
+    /// Namespaces whose virtual host has another owner, by MessageQueue. The workers of teams keep this list.
+    locked_out: watch::Sender<HashMap<QueueRef, BTreeSet<String>>>,
+}
+
+impl SharedBrokers {
+    /// Records whether a namespace is locked out of a broker.
+    pub(crate) fn set_locked_out(&self, queue: &QueueRef, namespace: &str, is_locked_out: bool) {
+        self.locked_out.send_if_modified(|all| {
+            let namespaces = all.entry(queue.clone()).or_default();
+            let has_changed = if is_locked_out {
+                namespaces.insert(namespace.to_owned())
+            } else {
+                namespaces.remove(namespace)
+            };
+            if namespaces.is_empty() {
+                all.remove(queue);
+            }
+            has_changed
+        });
+    }
+
+    /// Returns the namespaces that are locked out of a broker.
+    pub(crate) fn locked_out(&self, queue: &QueueRef) -> BTreeSet<String> {
+        self.locked_out
+            .borrow()
+            .get(queue)
+            .cloned()
+            .unwrap_or_default()
+    }
+
+    /// Calls `changed` with each MessageQueue whose locked-out namespaces have changed. Never returns.
+    pub(crate) async fn watch_lockouts(&self, changed: impl Fn(&QueueRef)) {
+        let mut receiver = self.locked_out.subscribe();
+        let mut before = HashMap::new();
+        loop {
+            let now = receiver.borrow_and_update().clone();
+            for queue in now.keys().chain(before.keys()) {
+                if now.get(queue) != before.get(queue) {
+                    changed(queue);
+                }
+            }
+            before = now;
+            // `self` has the sender.
+            let _ = receiver.changed().await;
+        }
+    }
+
+    /// Adds or updates the broker of a MessageQueue. `login_problem` is the reason why it cannot
+    /// verify tokens.
+    pub(crate) fn set(&self, plan: &Plan, observed: &Observed, login_problem: Option<String>) {
+        let spec = &plan.spec;
+        let accounts = spec.auth.service_accounts.iter();
+        let broker = SharedBroker::new(BrokerSettings {
+            uid: plan.owner.uid.clone(),
+            endpoint: has_ready_broker(observed).then(|| endpoint(&plan.tls, observed)),
+            allowed_namespaces: spec.allowed_namespaces.clone(),
+            limits: spec.namespace_limits.clone().unwrap_or_default(),
+            image: plan.image.clone(),
+            ca_certificates: plan.tls.trust_bundle(),
+            own_users: accounts.map(|it| it.user(&plan.queue.namespace)).collect(),
+            own_vhosts: spec
+                .topology
+                .vhosts
+                .iter()
+                .map(|it| it.name.clone())
+                .collect(),
+            login_problem,
+        });
+        self.brokers.send_if_modified(|brokers| {
+            let is_new = brokers
+                .get(&plan.queue)
+                .is_none_or(|known| **known != broker);
+            if is_new {
+                brokers.insert(plan.queue.clone(), Arc::new(broker));
+            }
+            is_new
+        });
+    }
+
+    /// Removes the brokers of all other MessageQueues.
+    pub(crate) fn retain(&self, stays: impl Fn(&QueueRef) -> bool) {
+        self.brokers.send_if_modified(|brokers| {
+            let before = brokers.len();
+            brokers.retain(|queue, _| stays(queue));
+            brokers.len() < before
+        });
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Brokers> {
+        self.brokers.subscribe()
+    }
+}
+
+/// The broker of one MessageQueue.
+pub(crate) struct SharedBroker {
+    pub(crate) settings: BrokerSettings,
+    /// Client that all teams share. Most MessageQueues have no teams and never need it.
+    api: OnceLock<BrokerApi>,
+}
+
+/// The parts of a MessageQueue that concern its teams.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct BrokerSettings {
+    /// UID of the MessageQueue.
+    pub(crate) uid: String,
+    /// Management API, if the broker is ready.
+    pub(crate) endpoint: Option<Endpoint>,
+    pub(crate) allowed_namespaces: Option<LabelSelector>,
+    pub(crate) limits: VhostLimits,
+    /// Image of the broker, which `kubectl warren` needs for its relay.
+    pub(crate) image: String,
+    /// CA certificates that clients must trust, in PEM.
+    pub(crate) ca_certificates: Option<String>,
+    /// Users of `spec.auth.serviceAccounts`.
+    pub(crate) own_users: BTreeSet<String>,
+    /// Virtual hosts of `spec.topology`.
+    pub(crate) own_vhosts: BTreeSet<String>,
+    /// Reason why the broker cannot use the TokenReview API.
+    pub(crate) login_problem: Option<String>,
+}
+
+impl SharedBroker {
+    fn new(settings: BrokerSettings) -> Self {
+        Self {
+            settings,
+            api: OnceLock::new(),
+        }
+    }
+
+    /// Client of the management API.
+    ///
+    /// # Errors
+    /// The broker is not ready, or its endpoint is invalid.
+    pub(crate) fn api(&self) -> Result<BrokerApi, BrokerError> {
+        if let Some(api) = self.api.get() {
+            return Ok(api.clone());
+        }
+        let endpoint = self.settings.endpoint.as_ref();
+        let api = BrokerApi::new(endpoint.ok_or(BrokerError::NotReady)?)?;
+        Ok(self.api.get_or_init(|| api.paced(CALLS_PER_SECOND)).clone())
+    }
+}
+
+impl PartialEq for SharedBroker {
+    fn eq(&self, other: &Self) -> bool {
+        self.settings == other.settings
+    }
+}

@@ -1,0 +1,160 @@
+//! Conditions BackupReady and Restored, `status.backup` and `status.restore`.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+
+use super::{BACKUP_READY, Problem, RESTORED, Reason, StatusInput};
+use crate::api::{BackupStatus, RestoreStatus, Takeover};
+use crate::declarations::backup::BackupReport;
+
+/// State of the backup. The last one stays while the broker does not respond.
+pub(super) fn status(input: &StatusInput<'_>) -> Option<BackupStatus> {
+    input.queue.spec.backup.as_ref()?;
+    match &input.backup {
+        Some(BackupReport::Running {
+            backup: Some((_, status)),
+            ..
+        }) => Some(status.clone()),
+        _ => input.queue.status.as_ref()?.backup.clone(),
+    }
+}
+
+/// Progress of a restore. Its result stays after the field is removed from the specification.
+pub(super) fn restore_status(input: &StatusInput<'_>) -> Option<RestoreStatus> {
+    match &input.backup {
+        Some(BackupReport::Downloading {
+            is_waiting: true, ..
+        }) => None,
+        Some(BackupReport::Downloading { status, .. }) => Some(status.clone()),
+        Some(BackupReport::Running { restored, .. }) => restored.clone(),
+        None => input.queue.status.as_ref()?.restore.clone(),
+    }
+}
+
+/// The conditions for the fields that the specification has.
+pub(super) fn conditions(input: &StatusInput<'_>) -> impl Iterator<Item = Condition> {
+    backup_ready(input).into_iter().chain(restored(input))
+}
+
+fn backup_ready(input: &StatusInput<'_>) -> Option<Condition> {
+    input.queue.spec.backup.as_ref()?;
+    let Some(BackupReport::Running {
+        backup: Some((state, status)),
+        ..
+    }) = &input.backup
+    else {
+        // A broker that has lost its volume does not continue the backup.
+        let previous = input.previous_condition(BACKUP_READY).cloned();
+        let previous = previous.filter(|_| !is_downloading(input));
+        let message = "no broker writes the backup yet";
+        return previous
+            .or_else(|| Some(input.condition(BACKUP_READY, false, Reason::Starting, message)));
+    };
+    let failure = status.last_failure_reason.as_deref().unwrap_or_default();
+    let (is_ready, reason, message) = match state.as_str() {
+        "archiving" => match &status.damage {
+            Some(damage) => (true, Reason::BackupDamaged, damage.as_str()),
+            None => (true, Reason::Archiving, "the broker uploads new messages"),
+        },
+        "damaged" => (
+            false,
+            Reason::BackupDamaged,
+            "the latest moment is damaged, and the broker uploads its log again",
+        ),
+        "failing" => (false, Reason::UploadFailed, failure),
+        "refused" => (false, Reason::DestinationInUse, failure),
+        _ => (false, Reason::Starting, "the first upload is running"),
+    };
+    Some(input.condition(BACKUP_READY, is_ready, reason, message))
+}
+
+fn restored(input: &StatusInput<'_>) -> Option<Condition> {
+    let source = input.queue.spec.restore_source();
+    let restored = match &input.backup {
+        None => {
+            let spec = &input.queue.spec;
+            let previous = input.previous_condition(RESTORED).cloned();
+            return previous.filter(|_| source.is_some() || spec.backup.is_some());
+        }
+        Some(BackupReport::Downloading { .. }) => {
+            let Problem { reason, message } = problem(input).or_else(|| state(input))?;
+            return Some(input.condition(RESTORED, false, reason, &message));
+        }
+        Some(BackupReport::Running { restored, .. }) => restored.as_ref(),
+    };
+    let is_expected = |restored: &&RestoreStatus| {
+        restored.takeover == Some(Takeover::Automatic) || Some(restored.source.as_str()) == source
+    };
+    let Some(restored) = restored.filter(is_expected) else {
+        source?;
+        let message = "the volume already had messages, and a restore never replaces them. Create a MessageQueue with \
+                       another name";
+        return Some(input.condition(RESTORED, false, Reason::VolumeNotEmpty, message));
+    };
+    let time = restored.time.as_deref().unwrap_or_default();
+    let (reason, message) = match restored.takeover {
+        Some(Takeover::Planned) => (
+            Reason::Promoted,
+            "the standby has taken over with all messages".to_owned(),
+        ),
+        Some(Takeover::Forced) => (
+            Reason::PromotedWithLoss,
+            format!(
+                "messages that were published after {time} are missing, and those that were acknowledged after it arrive again"
+            ),
+        ),
+        Some(Takeover::Restore | Takeover::Automatic) | None => (
+            Reason::Restored,
+            format!("the broker began with the messages of {time}"),
+        ),
+    };
+    Some(input.condition(RESTORED, true, reason, &message))
+}
+
+/// The reason why a restore or a standby cannot continue.
+pub(super) fn problem(input: &StatusInput<'_>) -> Option<Problem> {
+    let Some(BackupReport::Downloading {
+        problem,
+        is_waiting,
+        ..
+    }) = &input.backup
+    else {
+        return None;
+    };
+    Some(Problem {
+        reason: if *is_waiting {
+            Reason::WaitingForRestore
+        } else {
+            Reason::RestoreFailed
+        },
+        message: problem.clone()?,
+    })
+}
+
+/// The reason why a running broker serves no clients.
+pub(super) fn state(input: &StatusInput<'_>) -> Option<Problem> {
+    let (reason, message) = match input.backup.as_ref().filter(|_| input.replicas > 0)? {
+        BackupReport::Running { is_demoted, .. } if !is_demoted => return None,
+        BackupReport::Running { .. } => (
+            Reason::Demoted,
+            "the broker refuses clients. Give status.backup.demotionToken to the standby, or set spec.backup.demoted to false",
+        ),
+        BackupReport::Downloading { .. } if is_standby(input) => (
+            Reason::Standby,
+            "the broker follows the backup of spec.standbyOf, and serves no clients until its promotion",
+        ),
+        BackupReport::Downloading { .. } => (Reason::Restoring, "the broker downloads the backup"),
+    };
+    let message = message.to_owned();
+    Some(Problem { reason, message })
+}
+
+/// Returns whether the first broker follows a backup, and waits for its promotion.
+pub(super) fn is_standby(input: &StatusInput<'_>) -> bool {
+    let standby = input.queue.spec.standby_of.as_ref();
+    is_downloading(input) && standby.is_some_and(|standby| !standby.is_promoted())
+}
+
+/// Returns whether the first broker downloads a backup. The others wait for it.
+pub(super) fn is_downloading(input: &StatusInput<'_>) -> bool {
+    matches!(input.backup, Some(BackupReport::Downloading { .. }))
+}

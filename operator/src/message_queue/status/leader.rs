@@ -1,0 +1,147 @@
+//! A cluster of brokers without a leader.
+
+use super::{Problem, Reason, StatusInput, backup};
+use crate::api::names::QueueRef;
+use crate::message_queue::replication::leaderless::{LeaderProblem, Leaderless};
+
+/// The loss of so many volumes that the brokers cannot elect a leader any more.
+pub(super) fn lost_volumes(input: &StatusInput<'_>) -> Option<Problem> {
+    const RESTORE: &str = "Create a new MessageQueue with spec.restore to restore a backup";
+    let report = report(input)?;
+    let QueueRef { namespace, name } = QueueRef::of(input.queue);
+    let brokers = &report.message;
+    let (reason, message) = match (report.problem?, &report.survivor) {
+        (LeaderProblem::NoLeader, _) => return None,
+        (LeaderProblem::QuorumLost, Some(survivor)) => {
+            let pod = survivor.split('.').next().unwrap_or_default();
+            let message = format!(
+                "most brokers have lost their data, so none can lead. Run `kubectl warren recover {name} -n {namespace}` to continue \
+                 with the volume of {pod}. Recent messages can be missing then. Brokers: {brokers}"
+            );
+            (Reason::QuorumLost, message)
+        }
+        (LeaderProblem::QuorumLost, None) => (
+            Reason::QuorumLost,
+            format!(
+                "most brokers have lost their data, and none that answers has all messages. {RESTORE}. Brokers: {brokers}"
+            ),
+        ),
+        (LeaderProblem::NoCluster, _) => (
+            Reason::AllVolumesLost,
+            format!(
+                "the volumes of all brokers are empty, so the messages are lost. {RESTORE}. To begin without messages, delete this \
+                 MessageQueue and its PersistentVolumeClaims, and create it again"
+            ),
+        ),
+    };
+    Some(Problem { reason, message })
+}
+
+/// Brokers that report that they have had no leader for too long. A `blocker`, such as a pod that cannot start, keeps its reason.
+pub(super) fn overdue(input: &StatusInput<'_>, blocker: Option<&Problem>) -> Option<Problem> {
+    let report = report(input)?;
+    if report.problem != Some(LeaderProblem::NoLeader) {
+        return None;
+    }
+    let QueueRef { namespace, name } = QueueRef::of(input.queue);
+    let message = format!(
+        "no broker leads, so clients cannot connect. If most pods are lost for good, run `kubectl warren recover {name} -n {namespace} \
+         --force`. A broker reports: {}",
+        report.message
+    );
+    Some(match blocker {
+        Some(blocker) => Problem {
+            reason: blocker.reason,
+            message: format!("{}; {message}", blocker.message),
+        },
+        None => Problem {
+            reason: Reason::NoLeader,
+            message,
+        },
+    })
+}
+
+/// Describes brokers that have no leader yet, as after each start. That needs no action of the user.
+pub(super) fn awaited(input: &StatusInput<'_>, ready_replicas: i32) -> Option<String> {
+    if let Some(report) = report(input) {
+        return Some(format!("no broker leads yet: {}", report.message));
+    }
+    let is_unknown = ready_replicas == 0 && input.members.is_some_and(<[_]>::is_empty);
+    (is_unknown && needs_leader(input)).then(|| "no broker is known to lead yet".to_owned())
+}
+
+fn report<'a>(input: &StatusInput<'a>) -> Option<&'a Leaderless> {
+    if !needs_leader(input) {
+        return None;
+    }
+    input.leaderless
+}
+
+/// Stopped brokers have no leader, and neither have those that wait for the download of a backup.
+fn needs_leader(input: &StatusInput<'_>) -> bool {
+    input.replicas > 0 && !backup::is_downloading(input)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::api::{MessageQueue, MessageQueueSpec};
+    use crate::message_queue::status::{DEGRADED, READY, compute, find};
+
+    /// Returns the condition of this type as `status reason: message`, for three brokers with this report.
+    fn condition(type_: &str, report: Value) -> String {
+        let mut queue = MessageQueue::new("orders", MessageQueueSpec::default());
+        queue.metadata.namespace = Some("shop".to_owned());
+        let report: Option<Leaderless> = serde_json::from_value(report).unwrap();
+        let status = compute(&StatusInput {
+            replicas: 3,
+            members: Some(&[]),
+            leaderless: report.as_ref(),
+            ..StatusInput::of(&queue)
+        });
+        let found = find(&status, type_).unwrap();
+        format!("{} {}: {}", found.status, found.reason, found.message)
+    }
+
+    fn report(problem: Option<&str>, survivor: Option<&str>) -> Value {
+        json!({"problem": problem, "message": "orders-0 is empty", "survivor": survivor})
+    }
+
+    #[test]
+    fn lost_volumes_name_their_remedy() {
+        let lost = report(Some("quorum_lost"), Some("orders-1.orders-nodes:5680"));
+        let degraded = condition(DEGRADED, lost.clone());
+        assert!(degraded.starts_with("True QuorumLost"), "{degraded}");
+        let remedy =
+            "`kubectl warren recover orders -n shop` to continue with the volume of orders-1. ";
+        assert!(degraded.contains(remedy), "{degraded}");
+        assert!(condition(READY, lost).starts_with("False QuorumLost"));
+        for (problem, reason) in [
+            ("quorum_lost", "QuorumLost"),
+            ("no_cluster", "AllVolumesLost"),
+        ] {
+            let degraded = condition(DEGRADED, report(Some(problem), None));
+            assert!(
+                degraded.starts_with(&format!("True {reason}")),
+                "{degraded}"
+            );
+            assert!(degraded.contains("spec.restore") && !degraded.contains("warren recover"));
+        }
+    }
+
+    #[test]
+    fn cluster_without_a_leader_is_never_as_expected() {
+        let starting = condition(DEGRADED, Value::Null);
+        assert!(starting.starts_with("False AwaitingLeader"), "{starting}");
+        for (problem, begin) in [
+            (None, "False AwaitingLeader"),
+            (Some("no_leader"), "True NoLeader"),
+        ] {
+            let degraded = condition(DEGRADED, report(problem, None));
+            assert!(degraded.starts_with(begin), "{degraded}");
+            assert!(degraded.ends_with("orders-0 is empty"), "{degraded}");
+        }
+    }
+}

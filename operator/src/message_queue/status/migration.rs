@@ -1,0 +1,92 @@
+//! Condition CutOver and `status.migration`.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+
+use super::{CUT_OVER, Problem, Reason, StatusInput};
+use crate::api::MigrationStatus;
+
+/// Progress of the migration. The last one stays while the broker does not respond.
+pub(super) fn status(input: &StatusInput<'_>) -> Option<MigrationStatus> {
+    input.queue.spec.migrate_from.as_ref()?;
+    match &input.migration {
+        Some(report) => Some(report.status.clone()),
+        None => input.queue.status.as_ref()?.migration.clone(),
+    }
+}
+
+/// The reason why the migration moves no messages.
+pub(super) fn problem(input: &StatusInput<'_>) -> Option<Problem> {
+    let condition = condition(input).filter(|it| Reason::SourceUnusable.is_in(it))?;
+    Some(Problem {
+        reason: Reason::SourceUnusable,
+        message: format!("the migration moves no messages: {}", condition.message),
+    })
+}
+
+/// The condition, or `None` without a migration.
+pub(super) fn condition(input: &StatusInput<'_>) -> Option<Condition> {
+    input.queue.spec.migrate_from.as_ref()?;
+    let Some(report) = &input.migration else {
+        return input.previous_condition(CUT_OVER).cloned();
+    };
+    if let Some(problem) = &report.problem {
+        return Some(input.condition(CUT_OVER, false, Reason::SourceUnusable, problem));
+    }
+    if report.is_complete {
+        let message = "the source has neither messages nor clients. Remove spec.migrateFrom, and delete the source";
+        return Some(input.condition(CUT_OVER, true, Reason::Complete, message));
+    }
+    let message = "the source still has messages or clients: see status.migration";
+    Some(input.condition(CUT_OVER, false, Reason::Migrating, message))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::{compute, find};
+    use super::*;
+    use crate::api::{MessageQueue, MessageQueueSpec};
+    use crate::declarations::migration::MigrationReport;
+
+    #[test]
+    fn condition_is_true_after_the_last_program_has_left_the_source() {
+        let spec = json!({"migrateFrom": {"managementSecretRef": {"name": "old"}}});
+        let mut queue = MessageQueue::new("hello", serde_json::from_value(spec).unwrap());
+        let reason = |queue: &MessageQueue, report: Option<MigrationReport>| {
+            let status = compute(&StatusInput {
+                migration: report,
+                ..StatusInput::of(queue)
+            });
+            let found = find(&status, CUT_OVER);
+            found.map(|found| (found.status.clone(), found.reason.clone()))
+        };
+        let expected = |status: &str, reason: &str| Some((status.to_owned(), reason.to_owned()));
+        let running = MigrationReport::default();
+        let complete = MigrationReport {
+            is_complete: true,
+            ..running.clone()
+        };
+        let failed = MigrationReport {
+            problem: Some("it does not respond".into()),
+            ..running.clone()
+        };
+        assert_eq!(reason(&queue, None), None);
+        assert_eq!(
+            reason(&queue, Some(running.clone())),
+            expected("False", "Migrating")
+        );
+        assert_eq!(
+            reason(&queue, Some(failed.clone())),
+            expected("False", "SourceUnusable")
+        );
+        let input = StatusInput {
+            migration: Some(failed),
+            ..StatusInput::of(&queue)
+        };
+        assert!(problem(&input).is_some_and(|it| it.message.ends_with("it does not respond")));
+        assert_eq!(reason(&queue, Some(complete)), expected("True", "Complete"));
+        queue.spec = MessageQueueSpec::default();
+        assert_eq!(reason(&queue, Some(running)), None);
+    }
+}

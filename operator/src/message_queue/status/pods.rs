@@ -1,0 +1,221 @@
+//! Problems of broker pods that do not disappear by waiting.
+
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition};
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use kube::ResourceExt;
+
+use super::{Problem, Reason};
+use crate::message_queue::resources::BROKER_CONTAINER;
+use crate::message_queue::upgrade::RESTART_ANNOTATION;
+
+/// Time that the scheduler has to find a node. With a new volume, each first pod waits for a
+/// moment.
+const SCHEDULING_TIMEOUT: SignedDuration = SignedDuration::from_secs(15);
+
+/// Time that the kubelet has to prepare volumes and network of a pod.
+const PREPARATION_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
+
+/// Time after the start of a pod within which no broker becomes ready.
+const FIRST_REPORT_TIME: SignedDuration = SignedDuration::from_secs(2);
+
+/// Exit code of a single broker whose volume belongs to a cluster with other brokers.
+const HAS_OTHER_NODES: i32 = 4;
+
+/// Returns whether the broker container fails and has never been ready in its pod.
+pub(crate) fn has_failed_start(pod: &Pod) -> bool {
+    container_problem(pod).is_some() && !was_ready(pod)
+}
+
+/// Returns whether clients can use the pod.
+pub(crate) fn is_ready(pod: &Pod) -> bool {
+    let conditions = pod.status.as_ref().and_then(|it| it.conditions.as_ref());
+    let mut conditions = conditions.into_iter().flatten();
+    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+}
+
+/// Returns whether the pod was ready and is not ready now.
+fn was_ready(pod: &Pod) -> bool {
+    let Some(status) = &pod.status else {
+        return false;
+    };
+    let mut conditions = status.conditions.iter().flatten();
+    let ready = conditions.find(|condition| condition.type_ == "Ready");
+    let changed_at = ready.and_then(|ready| ready.last_transition_time.as_ref());
+    match (&status.start_time, changed_at) {
+        (Some(start), Some(change)) => change.0.duration_since(start.0) > FIRST_REPORT_TIME,
+        _ => false,
+    }
+}
+
+/// The first problem of the first pod that has one. `refusal` is the reason why Kubernetes creates
+/// no pod.
+pub(super) fn problem(pods: &[Pod], refusal: Option<&str>, now: Timestamp) -> Option<Problem> {
+    if let Some(refusal) = refusal {
+        return Some(refused(refusal));
+    }
+    pods.iter().find_map(|pod| {
+        node_lost(pod)
+            .or_else(|| unschedulable(pod, now))
+            .or_else(|| container_problem(pod))
+            .or_else(|| unprepared(pod, now))
+    })
+}
+
+fn refused(refusal: &str) -> Problem {
+    Problem {
+        reason: Reason::PodRefused,
+        message: format!(
+            "Kubernetes refuses to create a broker pod: {refusal}. Change the quota or policy, or change the pod with spec.resources, \
+             spec.storage, spec.podLabels or spec.podAnnotations. After a change of the quota or policy, set the annotation \
+             {RESTART_ANNOTATION} to another value, or wait until Kubernetes tries again"
+        ),
+    }
+}
+
+/// A pod whose node does not respond. Kubernetes then marks the pod as not ready, while the last
+/// report of the kubelet says that its containers are.
+fn node_lost(pod: &Pod) -> Option<Problem> {
+    let is_silent = condition(pod, "Ready", "False").is_some()
+        && condition(pod, "ContainersReady", "True").is_some();
+    let is_evicted = condition(pod, "DisruptionTarget", "True")
+        .is_some_and(|target| target.reason.as_deref() == Some("DeletionByTaintManager"));
+    if !is_silent && !is_evicted {
+        return None;
+    }
+    let name = pod.name_any();
+    let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
+    let node = node.unwrap_or("unknown");
+    Some(Problem {
+        reason: Reason::NodeLost,
+        message: format!(
+            "node {node} of pod {name} does not respond. Restart the node. If it is lost for good, delete it, or run \
+             `kubectl taint node {node} node.kubernetes.io/out-of-service=lost:NoExecute`: the broker then starts on another node"
+        ),
+    })
+}
+
+fn unschedulable(pod: &Pod, now: Timestamp) -> Option<Problem> {
+    let scheduled = false_condition(pod, "PodScheduled", now, SCHEDULING_TIMEOUT)?;
+    let message = scheduled.message.as_deref();
+    let message = message.unwrap_or("the scheduler reports no reason");
+    Some(Problem {
+        reason: Reason::Unschedulable,
+        message: format!("no node can run pod {}: {message}", pod.name_any()),
+    })
+}
+
+/// A pod without volumes or network. The kubelet reports the reason only in Events.
+fn unprepared(pod: &Pod, now: Timestamp) -> Option<Problem> {
+    if pod.metadata.deletion_timestamp.is_some() {
+        return None;
+    }
+    false_condition(pod, "PodReadyToStartContainers", now, PREPARATION_TIMEOUT)?;
+    let name = pod.name_any();
+    Some(Problem {
+        reason: Reason::BrokerNotStarted,
+        message: format!(
+            "the node cannot prepare volumes or network of pod {name}; see `kubectl describe pod {name}`"
+        ),
+    })
+}
+
+fn condition<'a>(pod: &'a Pod, type_: &str, status: &str) -> Option<&'a PodCondition> {
+    let conditions = pod.status.as_ref()?.conditions.as_ref()?;
+    conditions
+        .iter()
+        .find(|condition| condition.type_ == type_ && condition.status == status)
+}
+
+/// Returns whether the pod has not been ready for at least `timeout`.
+pub(super) fn is_unready_for(pod: &Pod, now: Timestamp, timeout: SignedDuration) -> bool {
+    false_condition(pod, "Ready", now, timeout).is_some()
+}
+
+/// The condition of this type, if it has been false for at least `timeout`.
+fn false_condition<'a>(
+    pod: &'a Pod,
+    type_: &str,
+    now: Timestamp,
+    timeout: SignedDuration,
+) -> Option<&'a PodCondition> {
+    let condition = condition(pod, type_, "False")?;
+    let since = condition.last_transition_time.as_ref()?.0;
+    if now.duration_since(since) < timeout {
+        return None;
+    }
+    Some(condition)
+}
+
+fn container_problem(pod: &Pod) -> Option<Problem> {
+    let statuses = pod.status.as_ref()?.container_statuses.as_ref()?;
+    let broker = statuses
+        .iter()
+        .find(|status| status.name == BROKER_CONTAINER && !status.ready)?;
+    let name = pod.name_any();
+    let waiting = broker
+        .state
+        .as_ref()
+        .and_then(|state| state.waiting.as_ref());
+    match waiting.and_then(|waiting| waiting.reason.as_deref()) {
+        // The kubelet alternates between these reasons while it tries again.
+        Some("ErrImagePull" | "ImagePullBackOff" | "ErrImageNeverPull" | "InvalidImageName") => {
+            Some(image_pull_failed(&name, &broker.image))
+        }
+        Some(
+            reason @ ("CreateContainerConfigError" | "CreateContainerError" | "RunContainerError"),
+        ) => Some(not_started(&name, reason)),
+        _ => exit(&name, broker),
+    }
+}
+
+fn image_pull_failed(pod: &str, image: &str) -> Problem {
+    Problem {
+        reason: Reason::ImagePullFailed,
+        message: format!(
+            "pod {pod} cannot pull image {image}; `kubectl describe pod {pod}` shows the error. Correct spec.image or the chart's \
+             value brokerImage. For a private registry, add its credentials to spec.imagePullSecrets"
+        ),
+    }
+}
+
+/// A container that never ran. It has no logs.
+fn not_started(pod: &str, reason: &str) -> Problem {
+    Problem {
+        reason: Reason::BrokerNotStarted,
+        message: format!(
+            "the broker container of pod {pod} cannot start ({reason}); see `kubectl describe pod {pod}`"
+        ),
+    }
+}
+
+/// A broker that exited with an error, until it is ready again.
+fn exit(pod: &str, broker: &ContainerStatus) -> Option<Problem> {
+    let states = [&broker.state, &broker.last_state];
+    let last = states
+        .into_iter()
+        .flatten()
+        .find_map(|state| state.terminated.as_ref())?;
+    let reason = last.reason.as_deref().unwrap_or("Error");
+    if let "StartError" | "ContainerCannotRun" = reason {
+        return Some(not_started(pod, reason));
+    }
+    if last.exit_code == 0 {
+        return None;
+    }
+    if last.exit_code == HAS_OTHER_NODES {
+        return Some(Problem {
+            reason: Reason::ReplicasMissing,
+            message: format!(
+                "the volume of pod {pod} belongs to a cluster of several brokers, and may lack messages without the others. Set \
+                 spec.replicas to the earlier number, 3 or 5. You can reduce it when the MessageQueue is ready"
+            ),
+        });
+    }
+    Some(Problem {
+        reason: Reason::BrokerFailed,
+        message: format!(
+            "the broker of pod {pod} exited with code {} ({reason}); see `kubectl logs {pod} --previous`",
+            last.exit_code
+        ),
+    })
+}

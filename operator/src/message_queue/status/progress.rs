@@ -1,0 +1,164 @@
+//! Conditions Ready and Progressing, which follow from the rollout of the StatefulSet.
+
+use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetStatus};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+
+use super::{PROGRESSING, Problem, READY, Reason, StatusInput, backup, leader, pods, tls, volume};
+use crate::api::Role;
+
+/// State of the StatefulSet.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rollout {
+    Stopped,
+    Stopping,
+    Starting,
+    /// The controller has not processed the newest specification. It may not have to restart pods
+    /// for it.
+    Applying,
+    /// The controller replaces pods of an older specification.
+    Updating,
+    /// The controller replaces a deleted pod.
+    Restarting,
+    Complete,
+}
+
+/// Progress of a MessageQueue towards its specification.
+pub(super) struct Progress {
+    rollout: Rollout,
+    /// The certificate that the broker needs to start, while cert-manager has not issued it.
+    missing_certificate: Option<Problem>,
+    /// Reason why the specification is not applied, or why a broker pod does not start.
+    pub(super) blocker: Option<Problem>,
+    /// Reason why a running broker serves no clients: it restores a backup, is a standby, or is demoted.
+    idle: Option<Problem>,
+    /// True if a new broker copies the messages of the others. It is not ready meanwhile.
+    has_learner: bool,
+    /// True if a change is on its way. The operator does not work on a change that it refuses.
+    is_underway: bool,
+}
+
+impl Progress {
+    pub(super) fn new(input: &StatusInput<'_>) -> Self {
+        let rollout = rollout(desired_replicas(input), input.stateful_set);
+        let missing_certificate = tls::missing_certificate(input);
+        let refusal = match &input.problem {
+            None if missing_certificate.is_some() => tls::problem(input),
+            problem => problem.clone(),
+        };
+        let refusal = leader::lost_volumes(input).or(refusal);
+        let is_settled =
+            matches!(rollout, Rollout::Complete | Rollout::Stopped) || backup::is_standby(input);
+        let is_underway = refusal.is_none() && (missing_certificate.is_some() || !is_settled);
+        let blocker = match rollout {
+            Rollout::Complete | Rollout::Stopped | Rollout::Stopping => refusal,
+            Rollout::Starting | Rollout::Applying | Rollout::Updating | Rollout::Restarting => {
+                refusal
+                    .or_else(|| pods::problem(input.pods, input.pod_refusal, input.now))
+                    .map(|problem| volume::explain(problem, input.expansion))
+                    .or_else(|| backup::problem(input))
+            }
+        };
+        let mut members = input.members.into_iter().flatten();
+        Self {
+            rollout,
+            has_learner: members.any(|member| member.role == Role::Learner),
+            idle: backup::state(input),
+            missing_certificate,
+            blocker,
+            is_underway,
+        }
+    }
+
+    /// Condition Ready.
+    pub(super) fn ready(&self, input: &StatusInput<'_>) -> Condition {
+        let (reason, message) = self.explanation();
+        let is_ready = self.blocker.is_none()
+            && self.missing_certificate.is_none()
+            && self.idle.is_none()
+            && matches!(self.rollout, Rollout::Complete | Rollout::Stopped);
+        input.condition(READY, is_ready, reason, message)
+    }
+
+    /// Condition Progressing.
+    pub(super) fn progressing(&self, input: &StatusInput<'_>) -> Condition {
+        if self.is_underway {
+            let (reason, message) = self.state();
+            return input.condition(PROGRESSING, true, reason, message);
+        }
+        if let Some(message) = volume::expansion_progress(input.expansion) {
+            return input.condition(PROGRESSING, true, Reason::VolumeGrowing, &message);
+        }
+        let (reason, message) = self.explanation();
+        input.condition(PROGRESSING, false, reason, message)
+    }
+
+    /// Reason and message of the blocker, or else of the state.
+    fn explanation(&self) -> (Reason, &str) {
+        match &self.blocker {
+            Some(problem) => (problem.reason, &problem.message),
+            None => self.state(),
+        }
+    }
+
+    /// Reason and message of the current step.
+    fn state(&self) -> (Reason, &str) {
+        if let Some(state) = self.missing_certificate.as_ref().or(self.idle.as_ref()) {
+            return (state.reason, &state.message);
+        }
+        match self.rollout {
+            Rollout::Stopped => (
+                Reason::Stopped,
+                "spec.replicas is 0: no broker runs, and its volume is kept",
+            ),
+            Rollout::Stopping => (
+                Reason::Stopping,
+                "the broker is stopping; its volume is kept",
+            ),
+            Rollout::Complete => (Reason::Ready, "clients can connect"),
+            _ if self.has_learner => (
+                Reason::Replicating,
+                "a new broker copies the messages; wait until it is ready before you stop or replace another one",
+            ),
+            Rollout::Starting => (Reason::Starting, "the broker is starting"),
+            Rollout::Applying => (Reason::Updating, "a new specification is being applied"),
+            Rollout::Updating => (
+                Reason::Updating,
+                "the broker restarts with a new specification",
+            ),
+            Rollout::Restarting => (Reason::Restarting, "the broker restarts"),
+        }
+    }
+}
+
+/// Number of brokers that the StatefulSet must have. While the operator is paused, that is the
+/// number that was applied last.
+fn desired_replicas(input: &StatusInput<'_>) -> i32 {
+    let applied = input
+        .stateful_set
+        .and_then(|set| set.spec.as_ref()?.replicas)
+        .filter(|_| input.queue.is_paused());
+    applied.unwrap_or(input.replicas)
+}
+
+fn rollout(desired: i32, set: Option<&StatefulSet>) -> Rollout {
+    let status = set.and_then(|set| set.status.clone()).unwrap_or_default();
+    let StatefulSetStatus {
+        replicas,
+        ready_replicas,
+        updated_replicas,
+        observed_generation,
+        ..
+    } = status;
+    let (ready, updated) = (ready_replicas.unwrap_or(0), updated_replicas.unwrap_or(0));
+    // Otherwise the status describes an earlier specification.
+    let is_current = set.is_some_and(|set| observed_generation >= set.metadata.generation);
+    match (is_current, desired) {
+        (true, 0) if replicas == 0 => Rollout::Stopped,
+        (_, 0) => Rollout::Stopping,
+        (true, _) if [replicas, ready, updated] == [desired; 3] => Rollout::Complete,
+        (true, _) if status.update_revision != status.current_revision => Rollout::Updating,
+        (true, _) if updated < replicas => Rollout::Restarting,
+        (false, _) if replicas > 0 => Rollout::Applying,
+        _ => Rollout::Starting,
+    }
+}

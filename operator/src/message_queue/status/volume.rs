@@ -1,0 +1,281 @@
+//! Differences between the volume claim and the specification.
+//!
+//! A claim can be older than its MessageQueue, because the StatefulSet adopts an existing claim of
+//! the same name. The operator enlarges a claim that is too small, if its StorageClass allows that.
+
+use kube::ResourceExt;
+
+use super::{Problem, Reason};
+use crate::api::{MessageQueue, quantity};
+use crate::message_queue::volumes::expansion::{
+    VolumeExpansion, is_bound, is_smaller, requested_size, volume_size,
+};
+
+/// The remedy for a claim that the operator cannot replace.
+const REPLACE_CLAIM: &str = "Delete this claim and its pod: both are created again as specified";
+
+/// The difference, if there is one. A MessageQueue without a StorageClass accepts any.
+pub(super) fn problem(queue: &MessageQueue, expansion: &VolumeExpansion) -> Option<Problem> {
+    let claim = expansion.claim.as_ref()?;
+    let name = claim.name_any();
+    if expansion.must_delete_claim {
+        return Some(Problem {
+            reason: Reason::VolumeDiffers,
+            message: format!(
+                "the volume claim {name} has no volume and differs from spec.storage. {REPLACE_CLAIM}"
+            ),
+        });
+    }
+    let storage = &queue.spec.storage;
+    let (size, desired_size) = (&requested_size(claim)?.0, &storage.size.0);
+    if let Some(rejection) = &expansion.rejection {
+        return Some(Problem {
+            reason: Reason::VolumeCannotGrow,
+            message: format!(
+                "the volume claim {name} has {size} and cannot be expanded to {desired_size}: {rejection}. Set spec.storage.size back to \
+                 {size}, or allow volume expansion in its StorageClass, if the storage supports it"
+            ),
+        });
+    }
+    let class = claim
+        .spec
+        .as_ref()?
+        .storage_class_name
+        .as_deref()
+        .unwrap_or_default();
+    let mut differences = Vec::new();
+    let mut kept_settings = Vec::new();
+    if !quantity::equal(size, desired_size) {
+        differences.push(format!(
+            "has {size}, but spec.storage.size is {desired_size}"
+        ));
+        kept_settings.push(format!("size {size}"));
+    }
+    if let Some(desired_class) = &storage.storage_class_name
+        && desired_class != class
+    {
+        differences.push(format!(
+            "has StorageClass {class:?}, but spec.storage.storageClassName is {desired_class:?}"
+        ));
+        kept_settings.push(format!("storageClassName {class:?}"));
+    }
+    (!differences.is_empty()).then(|| Problem {
+        reason: Reason::VolumeDiffers,
+        message: format!(
+            "the volume claim {name} {}; the broker uses it as it is. To keep its messages, delete the MessageQueue with \
+             deletionPolicy Retain and create it again with storage {}. To start with an empty volume, delete the MessageQueue and \
+             the claims of all its pods, and create the MessageQueue again",
+            differences.join(" and "),
+            kept_settings.join(" and "),
+        ),
+    })
+}
+
+/// Adds the StorageClass to the problem of an unschedulable pod whose claim has no volume.
+pub(super) fn explain(problem: Problem, expansion: &VolumeExpansion) -> Problem {
+    let claim = expansion.claim.as_ref().filter(|claim| !is_bound(claim));
+    let Some(claim) = claim.filter(|_| problem.reason == Reason::Unschedulable) else {
+        return problem;
+    };
+    let class = claim
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.storage_class_name.as_deref());
+    let cause = match class {
+        Some(class) => format!("StorageClass {class:?} has not provided it"),
+        None => "the cluster has no default StorageClass".to_owned(),
+    };
+    let remedy = if expansion.must_delete_claim {
+        REPLACE_CLAIM
+    } else {
+        "You can still change spec.storage.storageClassName"
+    };
+    Problem {
+        message: format!(
+            "{}. The volume claim {} has no volume: {cause}. {remedy}",
+            problem.message.trim_end_matches('.'),
+            claim.name_any()
+        ),
+        ..problem
+    }
+}
+
+/// Message while the volume is smaller than its claim.
+pub(super) fn expansion_progress(expansion: &VolumeExpansion) -> Option<String> {
+    let claim = expansion.claim.as_ref()?;
+    let desired = requested_size(claim)?;
+    let current = volume_size(claim).filter(|current| is_smaller(Some(current), desired))?;
+    Some(format!(
+        "the volume of claim {} is being expanded from {} to {}",
+        claim.name_any(),
+        current.0,
+        desired.0
+    ))
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use std::collections::BTreeMap;
+
+    use k8s_openapi::api::core::v1::{
+        PersistentVolumeClaim, PersistentVolumeClaimSpec, PersistentVolumeClaimStatus,
+        VolumeResourceRequirements,
+    };
+    use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+    use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+    use super::*;
+    use crate::api::{MessageQueueSpec, Storage};
+
+    pub(in crate::message_queue::status) fn claim(
+        size: &str,
+        class: Option<&str>,
+    ) -> PersistentVolumeClaim {
+        let requests = BTreeMap::from([("storage".into(), Quantity(size.into()))]);
+        PersistentVolumeClaim {
+            metadata: ObjectMeta {
+                name: Some("data-hello-0".into()),
+                ..ObjectMeta::default()
+            },
+            spec: Some(PersistentVolumeClaimSpec {
+                storage_class_name: class.map(Into::into),
+                resources: Some(VolumeResourceRequirements {
+                    requests: Some(requests),
+                    ..Default::default()
+                }),
+                ..PersistentVolumeClaimSpec::default()
+            }),
+            status: None,
+        }
+    }
+
+    fn message(size: &str, class: Option<&str>, claim: &PersistentVolumeClaim) -> Option<String> {
+        let storage = Storage {
+            size: Quantity(size.into()),
+            storage_class_name: class.map(Into::into),
+            ..Storage::default()
+        };
+        let queue = MessageQueue::new(
+            "hello",
+            MessageQueueSpec {
+                storage,
+                ..MessageQueueSpec::default()
+            },
+        );
+        let expansion = VolumeExpansion {
+            claim: Some(claim.clone()),
+            ..VolumeExpansion::default()
+        };
+        problem(&queue, &expansion).map(|problem| problem.message)
+    }
+
+    #[test]
+    fn another_size_is_reported_with_the_remedy() {
+        let message = message("3Gi", None, &claim("1Gi", Some("standard"))).unwrap();
+        assert_eq!(
+            message,
+            "the volume claim data-hello-0 has 1Gi, but spec.storage.size is 3Gi; the broker uses it as it is. To keep its messages, delete \
+             the MessageQueue with deletionPolicy Retain and create it again with storage size 1Gi. To start with an empty volume, \
+             delete the MessageQueue and the claims of all its pods, and create the MessageQueue again"
+        );
+    }
+
+    #[test]
+    fn another_class_is_reported() {
+        let message = message("1Gi", Some("fast"), &claim("1Gi", Some("standard"))).unwrap();
+        let difference =
+            r#"has StorageClass "standard", but spec.storage.storageClassName is "fast""#;
+        assert!(message.contains(difference), "{message}");
+        assert!(
+            message.contains(r#"with storage storageClassName "standard""#),
+            "{message}"
+        );
+    }
+
+    #[test]
+    fn a_volume_as_specified_is_no_problem() {
+        assert_eq!(
+            message("1Gi", None, &claim("1024Mi", Some("standard"))),
+            None
+        );
+        assert_eq!(
+            message("1Gi", Some("fast"), &claim("1Gi", Some("fast"))),
+            None
+        );
+    }
+
+    #[test]
+    fn a_rejected_expansion_is_reported_with_the_remedy() {
+        let storage = Storage {
+            size: Quantity("3Gi".into()),
+            ..Storage::default()
+        };
+        let queue = MessageQueue::new(
+            "hello",
+            MessageQueueSpec {
+                storage,
+                ..MessageQueueSpec::default()
+            },
+        );
+        let expansion = VolumeExpansion {
+            claim: Some(claim("1Gi", None)),
+            rejection: Some("not allowed".to_owned()),
+            ..VolumeExpansion::default()
+        };
+        let problem = problem(&queue, &expansion).unwrap();
+        assert_eq!(problem.reason, Reason::VolumeCannotGrow);
+        let beginning = "the volume claim data-hello-0 has 1Gi and cannot be expanded to 3Gi: not allowed. Set spec.storage.size back";
+        assert!(
+            problem.message.starts_with(beginning),
+            "{}",
+            problem.message
+        );
+    }
+
+    #[test]
+    fn an_unschedulable_pod_without_a_volume_names_the_storage_class() {
+        let explained = |class: Option<&str>, reason| {
+            let problem = Problem {
+                reason,
+                message: "no node can run pod hello-0: not found.".into(),
+            };
+            let expansion = VolumeExpansion {
+                claim: Some(claim("1Gi", class)),
+                ..VolumeExpansion::default()
+            };
+            explain(problem, &expansion).message
+        };
+        let message = explained(Some("fats"), Reason::Unschedulable);
+        let cause = "not found. The volume claim data-hello-0 has no volume: StorageClass \"fats\"";
+        assert!(message.contains(cause), "{message}");
+        assert!(explained(None, Reason::Unschedulable).contains("no default StorageClass"));
+        let other = explained(Some("fats"), Reason::ImagePullFailed);
+        assert!(other.ends_with("not found."), "{other}");
+    }
+
+    #[test]
+    fn an_expansion_lasts_until_the_volume_has_the_size_of_its_claim() {
+        let progress = |capacity: Option<&str>| {
+            let capacity =
+                capacity.map(|size| BTreeMap::from([("storage".into(), Quantity(size.into()))]));
+            let status = Some(PersistentVolumeClaimStatus {
+                capacity,
+                ..Default::default()
+            });
+            let claim = Some(PersistentVolumeClaim {
+                status,
+                ..claim("2Gi", None)
+            });
+            expansion_progress(&VolumeExpansion {
+                claim,
+                ..VolumeExpansion::default()
+            })
+        };
+        let message = "the volume of claim data-hello-0 is being expanded from 1Gi to 2Gi";
+        assert_eq!(progress(Some("1Gi")).as_deref(), Some(message));
+        assert_eq!(
+            (progress(Some("2Gi")), progress(Some("3Gi")), progress(None)),
+            (None, None, None)
+        );
+    }
+}

@@ -1,0 +1,149 @@
+//! Retention of volumes whose MessageQueue is stopped.
+//!
+//! Kubernetes deletes a volume with its MessageQueue if the StatefulSet owns the claim. The
+//! StatefulSet controller sets or removes this owner as `deletionPolicy` demands, but only for
+//! claims of existing pods. The claim of a stopped broker would keep the owner that an earlier
+//! policy set.
+//!
+//! A broker that was removed from a cluster can never join it again with its old volume. Kubernetes
+//! therefore deletes the volume together with the pod.
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kube::api::{Patch, PatchParams};
+use kube::{Api, Resource, ResourceExt};
+use serde_json::json;
+
+use crate::api::DeletionPolicy;
+use crate::api::names::FIELD_MANAGER;
+use crate::message_queue::apply::{ApplyError, Writer, write_error};
+use crate::message_queue::resources::owned::OwnedResource;
+use crate::message_queue::resources::stateful_set::BrokerStatefulSet;
+use crate::message_queue::validate::Plan;
+
+/// Removes the StatefulSet from the owners of `claim` if the broker is stopped and its volume must
+/// be retained.
+///
+/// # Errors
+/// The API server does not respond, or another client has changed the claim since it was read.
+pub(crate) async fn retain_volume(
+    writer: &mut Writer<'_>,
+    plan: &Plan,
+    claim: &PersistentVolumeClaim,
+) -> Result<(), ApplyError> {
+    let must_retain = plan.spec.storage.deletion_policy == DeletionPolicy::Retain;
+    if !must_retain || plan.spec.replicas > 0 {
+        return Ok(());
+    }
+    let owners = without_stateful_set(
+        claim.owner_references(),
+        &BrokerStatefulSet::name(&plan.queue),
+    );
+    if owners == claim.owner_references() {
+        return Ok(());
+    }
+    let (kind, name) = (PersistentVolumeClaim::kind(&()), claim.name_any());
+    let api: Api<PersistentVolumeClaim> = Api::namespaced(writer.client.clone(), writer.namespace);
+    // With the resource version, an owner that another client added meanwhile causes a conflict and
+    // is not lost.
+    let metadata = json!({"uid": claim.uid(), "resourceVersion": claim.resource_version(), "ownerReferences": owners});
+    let patch = Patch::Merge(json!({"metadata": metadata}));
+    let parameters = PatchParams {
+        field_manager: Some(FIELD_MANAGER.into()),
+        ..PatchParams::default()
+    };
+    api.patch_metadata(&name, &parameters, &patch)
+        .await
+        .map_err(|source| write_error("retain", &kind, &name, source))?;
+    writer.record_update(&kind, &name);
+    Ok(())
+}
+
+/// Makes Kubernetes delete the volumes of pods that `found` still has and `desired` does not need.
+///
+/// A stopped MessageQueue keeps all volumes. If somebody else has scaled the StatefulSet of a single broker
+/// (`is_cluster` is false), the additional pods keep their volumes, too.
+pub(crate) fn delete_surplus_volumes(
+    desired: &mut StatefulSet,
+    found: &StatefulSet,
+    is_cluster: bool,
+) {
+    let pods = found.status.as_ref().map_or(0, |status| status.replicas);
+    // The cluster may be a single broker already while the pods end.
+    let was_cluster = when_scaled(found) == Some(DELETE);
+    let Some(spec) = &mut desired.spec else {
+        return;
+    };
+    let needed = spec.replicas.unwrap_or(0);
+    if needed > 0
+        && pods > needed
+        && (is_cluster || was_cluster)
+        && let Some(policy) = &mut spec.persistent_volume_claim_retention_policy
+    {
+        policy.when_scaled = Some(DELETE.into());
+    }
+}
+
+const DELETE: &str = "Delete";
+
+fn when_scaled(set: &StatefulSet) -> Option<&str> {
+    let spec = set.spec.as_ref()?;
+    let policy = spec.persistent_volume_claim_retention_policy.as_ref()?;
+    policy.when_scaled.as_deref()
+}
+
+/// All owners except the StatefulSet of this name.
+fn without_stateful_set(owners: &[OwnerReference], name: &str) -> Vec<OwnerReference> {
+    owners
+        .iter()
+        .filter(|owner| owner.kind != StatefulSet::kind(&()) || owner.name != name)
+        .cloned()
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_smaller_cluster_deletes_volumes() {
+        let policy = |replicas: i32, found: &str, is_cluster: bool| {
+            let set = json!({
+                "spec": {
+                    "selector": {}, "template": {}, "replicas": replicas,
+                    "persistentVolumeClaimRetentionPolicy": {"whenScaled": found},
+                },
+                "status": {"replicas": 3},
+            });
+            let found: StatefulSet = serde_json::from_value(set).unwrap();
+            let mut desired = found.clone();
+            let policy = &mut desired.spec.as_mut().unwrap();
+            let policy = &mut policy.persistent_volume_claim_retention_policy;
+            policy.as_mut().unwrap().when_scaled = Some("Retain".into());
+            delete_surplus_volumes(&mut desired, &found, is_cluster);
+            when_scaled(&desired).unwrap().to_owned()
+        };
+        assert_eq!(policy(1, "Retain", true), "Delete");
+        assert_eq!(policy(1, "Delete", false), "Delete", "the pods are ending");
+        assert_eq!(policy(1, "Retain", false), "Retain", "a single broker");
+        assert_eq!(policy(0, "Retain", true), "Retain", "a stopped cluster");
+        assert_eq!(policy(3, "Delete", true), "Retain");
+        assert_eq!(policy(5, "Retain", true), "Retain");
+    }
+
+    #[test]
+    fn a_claim_loses_its_stateful_set_and_no_other_owner() {
+        let owner = |kind: &str, name: &str| OwnerReference {
+            kind: kind.into(),
+            name: name.into(),
+            ..Default::default()
+        };
+        let owners = [
+            owner("StatefulSet", "hello"),
+            owner("StatefulSet", "other"),
+            owner("Backup", "hello"),
+        ];
+        assert_eq!(without_stateful_set(&owners, "hello"), owners[1..]);
+    }
+}

@@ -1,0 +1,92 @@
+//! Polls the operator's own Secrets for changes.
+//!
+//! The operator watches all other objects. To watch or list Secrets it would need the right to read
+//! every Secret. It reads the metadata of its own Secrets by name instead, one after the other and
+//! at a limited rate.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Secret;
+use kube::runtime::reflector::{ObjectRef, Store};
+use kube::{Api, Client};
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::time::sleep;
+use tracing::debug;
+
+use crate::api::QueueMeta;
+use crate::api::names::QueueRef;
+use crate::message_queue::resources::owned::OwnedResource;
+use crate::message_queue::resources::secret::{CaSecret, DefaultUserSecret, TlsSecret};
+use crate::platform::api_server::{REQUEST_TIMEOUT, with_timeout};
+
+/// Time between two reads of a MessageQueue's Secrets, if there are few MessageQueues.
+const PERIOD: Duration = Duration::from_secs(4);
+
+/// Shortest time between two MessageQueues, which limits the load to 30 requests per second. With
+/// more than 40 MessageQueues the period grows beyond [`PERIOD`]: it is 50 s for 500.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+
+/// Time until the next check if there is no MessageQueue.
+const EMPTY_PERIOD: Duration = Duration::from_secs(1);
+
+/// Resource versions of the Secrets of one MessageQueue. `None` means that the Secret does not
+/// exist.
+type Versions = [Option<String>; 3];
+
+/// Sends each MessageQueue whose Secrets have changed to `changed`. Never returns.
+pub(crate) async fn poll(
+    client: &Client,
+    queues: &Store<QueueMeta>,
+    changed: &UnboundedSender<ObjectRef<QueueMeta>>,
+) {
+    let mut known: HashMap<ObjectRef<QueueMeta>, Versions> = HashMap::new();
+    loop {
+        let present = queues.state();
+        let count = u32::try_from(present.len()).unwrap_or(u32::MAX).max(1);
+        let pause = (PERIOD / count).max(PAUSE_MIN);
+        known.retain(|queue, _| queues.get(queue).is_some());
+        if present.is_empty() {
+            sleep(EMPTY_PERIOD).await;
+        }
+        for queue in present {
+            sleep(pause).await;
+            match with_timeout(REQUEST_TIMEOUT, read_versions(client, &queue)).await {
+                Ok(found) => {
+                    let queue = ObjectRef::from_obj(&*queue);
+                    let before = known.insert(queue.clone(), found.clone());
+                    if has_changed(before.as_ref(), &found) {
+                        // The receiver is gone when the controller has ended.
+                        let _ = changed.send(queue);
+                    }
+                }
+                Err(error) => {
+                    debug!(%error, "cannot read a Secret; trying again in the next round")
+                }
+            }
+        }
+    }
+}
+
+/// On the first read only a missing default user is a change, because every MessageQueue has one.
+fn has_changed(before: Option<&Versions>, found: &Versions) -> bool {
+    match before {
+        Some(before) => before != found,
+        None => found[0].is_none(),
+    }
+}
+
+async fn read_versions(client: &Client, queue: &QueueMeta) -> Result<Versions, kube::Error> {
+    let queue = QueueRef::of(queue);
+    let api: Api<Secret> = Api::namespaced(client.clone(), &queue.namespace);
+    Ok([
+        read_version(&api, &DefaultUserSecret::name(&queue)).await?,
+        read_version(&api, &CaSecret::name(&queue)).await?,
+        read_version(&api, &TlsSecret::name(&queue)).await?,
+    ])
+}
+
+async fn read_version(api: &Api<Secret>, name: &str) -> Result<Option<String>, kube::Error> {
+    let secret = api.get_metadata_opt(name).await?;
+    Ok(secret.and_then(|secret| secret.metadata.resource_version))
+}

@@ -1,0 +1,153 @@
+//! Settings of `warren-operator run`. Each one is a flag and an environment variable.
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use clap::Args;
+
+use crate::api::names::FIELD_MANAGER;
+use crate::message_queue::settings::Settings;
+use crate::platform::leader::LeaseName;
+use crate::platform::logging::LogFormat;
+
+/// Port of health checks and metrics.
+const DEFAULT_PORT: u16 = 8080;
+
+/// Broker image of the operator's release.
+pub(crate) const DEFAULT_BROKER_IMAGE: &str =
+    concat!("warrenmq/broker:", env!("CARGO_PKG_VERSION"));
+
+/// Settings of the operator.
+#[derive(Args, Clone, Debug)]
+pub struct Config {
+    /// Namespaces whose MessageQueues the operator manages, separated by commas. Default: all
+    /// namespaces.
+    #[arg(
+        long,
+        env = "WARREN_WATCH_NAMESPACES",
+        value_delimiter = ',',
+        value_name = "NAMESPACE"
+    )]
+    pub(crate) watch_namespaces: Vec<String>,
+
+    /// Broker image for MessageQueues without spec.image.
+    #[arg(long, env = "WARREN_BROKER_IMAGE", value_name = "IMAGE", default_value = DEFAULT_BROKER_IMAGE)]
+    pub broker_image: String,
+
+    /// Secrets with the registry's credentials for this image, separated by commas. Each namespace
+    /// with a MessageQueue needs them. Default: none.
+    #[arg(
+        long,
+        env = "WARREN_BROKER_IMAGE_PULL_SECRETS",
+        value_delimiter = ',',
+        value_name = "SECRET"
+    )]
+    pub(crate) broker_image_pull_secrets: Vec<String>,
+
+    /// DNS domain of the cluster. Certificates contain it.
+    #[arg(
+        long,
+        env = "WARREN_CLUSTER_DOMAIN",
+        value_name = "DOMAIN",
+        default_value = "cluster.local"
+    )]
+    pub(crate) cluster_domain: String,
+
+    /// Namespace of the operator's pods. NetworkPolicies allow connections from it. Default: none,
+    /// for an operator outside the cluster.
+    #[arg(long, env = "WARREN_NAMESPACE", value_name = "NAMESPACE")]
+    pub namespace: Option<String>,
+
+    /// ClusterRoleBinding that allows brokers to use the TokenReview API. The operator manages its
+    /// subjects. Default: none, so pods cannot log in with their ServiceAccount.
+    #[arg(long, env = "WARREN_TOKEN_REVIEW_BINDING", value_name = "NAME")]
+    pub(crate) token_review_binding: Option<String>,
+
+    /// Name of this installation. No other operator in the cluster may have it. Default: the Lease, or else the namespace.
+    #[arg(long, env = "WARREN_NAME", value_name = "NAME")]
+    pub name: Option<String>,
+
+    /// Lease for leader election among several operators. Default: none, so this operator always
+    /// works.
+    #[arg(long, env = "WARREN_LEASE", value_name = "NAMESPACE/NAME")]
+    pub lease: Option<LeaseName>,
+
+    /// Name of this operator in the Lease, such as the name of its pod. Default: a random name.
+    #[arg(long, env = "WARREN_IDENTITY", value_name = "NAME")]
+    pub(crate) identity: Option<String>,
+
+    /// Address of the HTTP endpoints /livez, /readyz and /metrics.
+    #[arg(long, env = "WARREN_LISTEN", value_name = "ADDRESS", default_value_t = default_listen())]
+    pub(crate) listen: SocketAddr,
+
+    /// Format of log lines.
+    #[arg(long, env = "WARREN_LOG_FORMAT", value_enum, default_value_t = LogFormat::Text)]
+    pub log_format: LogFormat,
+
+    /// Log level: error, warn, info, debug or trace. Levels can be set per module, as in
+    /// `info,warren_operator=debug`.
+    #[arg(
+        long,
+        env = "WARREN_LOG",
+        value_name = "FILTER",
+        default_value = "info"
+    )]
+    pub log: String,
+}
+
+impl Config {
+    /// Name that all pods of this operator share. Another installation has another name.
+    fn operator_name(&self) -> String {
+        let lease = || self.lease.as_ref().map(LeaseName::to_string);
+        let name = self.name.clone();
+        name.or_else(lease)
+            .or_else(|| self.namespace.clone())
+            .unwrap_or_else(|| FIELD_MANAGER.to_owned())
+    }
+
+    /// The settings that reconciles use. `has_assigned_ids` is whether the cluster assigns users to pods.
+    pub fn settings(&self, has_assigned_ids: bool) -> Settings {
+        Settings {
+            broker_image: self.broker_image.clone(),
+            broker_image_pull_secrets: self.broker_image_pull_secrets.clone(),
+            cluster_domain: self.cluster_domain.clone(),
+            operator_namespace: self.namespace.clone(),
+            operator_name: self.operator_name(),
+            has_assigned_ids,
+            uses_ipv6: uses_ipv6(),
+        }
+    }
+}
+
+fn default_listen() -> SocketAddr {
+    if uses_ipv6() {
+        // This address also accepts IPv4.
+        SocketAddr::from((Ipv6Addr::UNSPECIFIED, DEFAULT_PORT))
+    } else {
+        SocketAddr::from((Ipv4Addr::UNSPECIFIED, DEFAULT_PORT))
+    }
+}
+
+/// Returns whether the cluster of this process has IPv6 Services. Kubernetes gives each pod the
+/// address of the API server in this variable.
+fn uses_ipv6() -> bool {
+    let host = std::env::var("KUBERNETES_SERVICE_HOST").unwrap_or_default();
+    host.parse::<Ipv6Addr>().is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::LeaseName;
+
+    #[test]
+    fn a_lease_has_a_namespace_and_a_name() {
+        let lease = LeaseName {
+            namespace: "a".into(),
+            name: "b".into(),
+        };
+        assert_eq!("a/b".parse(), Ok(lease.clone()));
+        assert_eq!(lease.to_string(), "a/b");
+        for text in ["", "a", "a/", "/b", "a/b/c"] {
+            assert!(text.parse::<LeaseName>().is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,272 @@
+//! HTTP endpoints of the operator: `/livez`, `/readyz` and `/metrics`.
+//!
+//! Every pod of the cluster can reach them, so the number of connections is limited. Each
+//! connection serves one request. A new connection closes the oldest one if there are too many.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+use tower::ServiceExt;
+use tracing::{debug, warn};
+
+use crate::metrics::Metrics;
+use crate::platform::Shutdown;
+
+/// Longest time without a reconcile. Each MessageQueue is reconciled at least every five minutes,
+/// also if the API server does not respond.
+const RECONCILE_GAP_MAX: Duration = Duration::from_secs(600);
+
+/// Limit for concurrent connections.
+const CONNECTIONS_MAX: usize = 32;
+
+/// Time limit for a connection. A scrape takes far less.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Limit for the head of a request, in bytes.
+const BUFFER_LENGTH_MAX: usize = 8 << 10;
+
+/// Pause after a failed accept, for example without free file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// Value of [`Health::unsynced`] until an election has decided which operator is the leader.
+const UNKNOWN: usize = usize::MAX;
+
+/// State that the endpoints report.
+#[derive(Clone)]
+pub(super) struct Health {
+    metrics: Arc<Metrics>,
+    /// Controllers whose watches do not know all existing objects yet, or [`UNKNOWN`].
+    unsynced: Arc<AtomicUsize>,
+}
+
+impl Health {
+    /// The state of an operator that does not know the leader. It is not ready.
+    pub(super) fn new(metrics: Arc<Metrics>) -> Self {
+        Self {
+            metrics,
+            unsynced: Arc::new(AtomicUsize::new(UNKNOWN)),
+        }
+    }
+
+    /// Records that this operator is the leader. It is ready after `controllers` calls of
+    /// [`Self::controller_synced`].
+    pub(super) fn set_leader(&self, controllers: usize) {
+        self.metrics.leader.set(1);
+        self.unsynced.store(controllers, Ordering::Relaxed);
+    }
+
+    /// Records that another operator is the leader. This operator is ready to take over.
+    pub(super) fn set_standby(&self) {
+        self.metrics.set_standby();
+        self.unsynced.store(0, Ordering::Relaxed);
+    }
+
+    /// Records that the watches of one controller know all existing objects.
+    pub(super) fn controller_synced(&self) {
+        self.unsynced.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    /// Serves the endpoints until `shutdown`.
+    pub(super) async fn serve(self, listener: TcpListener, shutdown: Shutdown) {
+        let router = self.router();
+        let mut connections: VecDeque<JoinHandle<()>> = VecDeque::with_capacity(CONNECTIONS_MAX);
+        loop {
+            let accepted = tokio::select! {
+                accepted = listener.accept() => accepted,
+                () = shutdown.clone() => break,
+            };
+            let Ok((stream, _)) = accepted else {
+                sleep(ACCEPT_PAUSE).await;
+                continue;
+            };
+            connections.retain(|connection| !connection.is_finished());
+            if connections.len() == CONNECTIONS_MAX {
+                connections.pop_front().iter().for_each(JoinHandle::abort);
+            }
+            connections.push_back(tokio::spawn(serve_request(stream, router.clone())));
+        }
+        connections.iter().for_each(JoinHandle::abort);
+    }
+
+    fn router(self) -> Router {
+        Router::new()
+            .route("/livez", get(livez))
+            .route("/readyz", get(readyz))
+            .route("/metrics", get(metrics))
+            .with_state(self)
+    }
+}
+
+async fn serve_request(stream: TcpStream, router: Router) {
+    let service = service_fn(move |request| router.clone().oneshot(request));
+    let mut server = http1::Builder::new();
+    let connection = server
+        .keep_alive(false)
+        .max_buf_size(BUFFER_LENGTH_MAX)
+        .serve_connection(TokioIo::new(stream), service);
+    match timeout(CONNECTION_TIMEOUT, connection).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => debug!(%error, "a client closed its connection to the health endpoints"),
+        Err(_) => debug!("a request to the health endpoints timed out"),
+    }
+}
+
+/// Fails if reconciles no longer finish. The kubelet then restarts the operator, which would
+/// otherwise remain the leader.
+async fn livez(State(health): State<Health>) -> Response {
+    if health.metrics.time_since_reconcile() < RECONCILE_GAP_MAX {
+        "ok".into_response()
+    } else {
+        unavailable("no reconcile has finished for ten minutes")
+    }
+}
+
+async fn readyz(State(health): State<Health>) -> Response {
+    match health.unsynced.load(Ordering::Relaxed) {
+        0 => "ok".into_response(),
+        UNKNOWN => unavailable("the operator has not reached the API server yet"),
+        _ => unavailable("the watches have not listed all existing objects yet"),
+    }
+}
+
+fn unavailable(reason: &'static str) -> Response {
+    (StatusCode::SERVICE_UNAVAILABLE, reason).into_response()
+}
+
+async fn metrics(State(health): State<Health>) -> Response {
+    match health.metrics.encode() {
+        Ok(text) => ([(header::CONTENT_TYPE, prometheus::TEXT_FORMAT)], text).into_response(),
+        Err(error) => {
+            warn!(%error, "cannot encode the metrics");
+            StatusCode::INTERNAL_SERVER_ERROR.into_response()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::names::QueueRef;
+    use axum::body::Body;
+    use axum::http::Request;
+    use futures::FutureExt;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    async fn status(health: &Health, path: &str) -> StatusCode {
+        let request = Request::get(path).body(Body::empty()).unwrap();
+        health
+            .clone()
+            .router()
+            .oneshot(request)
+            .await
+            .unwrap()
+            .status()
+    }
+
+    #[tokio::test]
+    async fn the_operator_is_ready_once_every_controller_is_in_sync() {
+        let health = Health::new(Arc::new(Metrics::new().unwrap()));
+        assert_eq!(status(&health, "/livez").await, StatusCode::OK);
+        assert_eq!(
+            status(&health, "/readyz").await,
+            StatusCode::SERVICE_UNAVAILABLE
+        );
+        health.set_leader(2);
+        health.controller_synced();
+        assert_eq!(
+            status(&health, "/readyz").await,
+            StatusCode::SERVICE_UNAVAILABLE
+        );
+        health.controller_synced();
+        assert_eq!(status(&health, "/readyz").await, StatusCode::OK);
+    }
+
+    #[tokio::test]
+    async fn an_operator_that_stands_by_is_ready() {
+        let health = Health::new(Arc::new(Metrics::new().unwrap()));
+        health.set_standby();
+        assert_eq!(status(&health, "/readyz").await, StatusCode::OK);
+        health.set_leader(1);
+        assert_eq!(
+            status(&health, "/readyz").await,
+            StatusCode::SERVICE_UNAVAILABLE
+        );
+        assert_eq!(health.metrics.leader.get(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_operator_without_finished_reconciles_is_not_alive() {
+        let health = Health::new(Arc::new(Metrics::new().unwrap()));
+        tokio::time::advance(RECONCILE_GAP_MAX).await;
+        assert_eq!(
+            status(&health, "/livez").await,
+            StatusCode::OK,
+            "no reconcile was necessary"
+        );
+        health
+            .metrics
+            .record_reconcile(&QueueRef::new("a", "b"), "error");
+        tokio::time::advance(RECONCILE_GAP_MAX / 2).await;
+        assert_eq!(status(&health, "/livez").await, StatusCode::OK);
+        tokio::time::advance(RECONCILE_GAP_MAX / 2).await;
+        assert_eq!(
+            status(&health, "/livez").await,
+            StatusCode::SERVICE_UNAVAILABLE
+        );
+        health.set_standby();
+        assert_eq!(
+            status(&health, "/livez").await,
+            StatusCode::OK,
+            "another one works"
+        );
+    }
+
+    #[tokio::test]
+    async fn idle_connections_do_not_block_probes() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let health = Health::new(Arc::new(Metrics::new().unwrap()));
+        let server = tokio::spawn(health.serve(listener, std::future::pending().boxed().shared()));
+        let mut silent = Vec::new();
+        for _ in 0..CONNECTIONS_MAX {
+            silent.push(TcpStream::connect(address).await.unwrap());
+        }
+        let mut probe = TcpStream::connect(address).await.unwrap();
+        probe
+            .write_all(b"GET /livez HTTP/1.1\r\nhost: x\r\n\r\n")
+            .await
+            .unwrap();
+        let mut answer = String::new();
+        probe.read_to_string(&mut answer).await.unwrap();
+        assert!(
+            answer.starts_with("HTTP/1.1 200 OK") && answer.ends_with("ok"),
+            "{answer}"
+        );
+        assert_eq!(
+            silent[0].read(&mut [0]).await.unwrap(),
+            0,
+            "the first one has made room"
+        );
+        server.abort();
+    }
+
+    #[tokio::test]
+    async fn only_the_three_endpoints_are_served() {
+        let health = Health::new(Arc::new(Metrics::new().unwrap()));
+        assert_eq!(status(&health, "/metrics").await, StatusCode::OK);
+        assert_eq!(status(&health, "/debug").await, StatusCode::NOT_FOUND);
+    }
+}

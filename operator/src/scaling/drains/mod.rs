@@ -1,0 +1,450 @@
+//! Draining of pods before their removal, so that no message is delivered twice.
+//!
+//! ```text
+//! pods of the target ─▶ select the first to go ─▶ drain at the broker ─▶ no messages ─▶ lowest deletion cost ─▶ PATCH …/scale
+//!                                                     └─ unacknowledged messages ─▶ check again
+//! ```
+//!
+//! The broker sends no new messages of the scaled queues to a drained pod. A pod without messages therefore stays
+//! without them until it is removed, or until its drain ends. Its reply and control queues continue.
+//!
+//! Each terminating pod is drained too, because the rest of its grace period may be too short for another job.
+
+use std::collections::{BTreeSet, HashMap};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt;
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::desired_replicas::DesiredReplicas;
+use super::listener::RETRY_DELAY_MAX;
+use super::pods::{
+    CONCURRENCY, Resize, TargetPods, alive, clients, first_ordinal, grace_period, has_ordinals,
+    is_rolling_out, is_running, is_starting, is_terminating, ordinal, pods_to_remove, removal_rank,
+};
+use super::reason::Reason;
+use super::scale::TargetScale;
+use crate::broker_api::figures::{Figures, Peer};
+use crate::broker_api::{BrokerApi, BrokerError, QueueSelector};
+use crate::platform::api_server::error_message;
+use crate::platform::backoff::Retry;
+
+/// Duration of a drain without a renewal.
+const DRAIN_TIME: Duration = Duration::from_secs(120);
+
+/// Time between two checks of pods that should be removed.
+const CHECK_PERIOD: Duration = Duration::from_secs(2);
+
+/// Limit for drained pods of one target, including terminating ones. A broker supports a thousand
+/// drains.
+const DRAINED_PODS_MAX: usize = 200;
+
+/// Seconds after the end of its grace period for which a terminating pod stays drained. The object of a pod on a lost node
+/// can remain for days, while another pod gets its address.
+const OVERDUE_SECONDS: i64 = 60;
+
+/// The queues of a target, and their state.
+#[derive(Clone, Copy)]
+pub(super) struct ScaledQueues<'a> {
+    pub(super) selectors: &'a [QueueSelector],
+    /// The sum of their figures.
+    pub(super) figures: &'a Figures,
+    /// True if a pod can be at work without an unacknowledged message.
+    pub(super) acknowledges_early: bool,
+    /// Time for which the queues have had no messages.
+    pub(super) idle_time: Duration,
+}
+
+/// Error while draining pods.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DrainError {
+    /// The API server does not respond, or rejects a request.
+    #[error("cannot read or annotate pods: {}", error_message(.0))]
+    ApiServer(#[from] kube::Error),
+    /// The broker does not respond, or rejects a request.
+    #[error("cannot drain pods at the broker: {0}")]
+    Broker(#[from] BrokerError),
+}
+
+/// Drains for the pods of one target.
+#[derive(Debug)]
+pub(super) struct Drains {
+    /// Drained pods and IP addresses, or `None` while the drains of an earlier operator process are
+    /// unknown.
+    clients: Option<BTreeSet<String>>,
+    /// Time of the last check, and the reason why pods had to remain.
+    checked_at: Option<Instant>,
+    reason: Reason,
+    /// Number of pods that should remain, at the last check.
+    desired: u32,
+    /// UIDs of the pods that were last seen terminating.
+    terminating: BTreeSet<String>,
+    /// True if no check has succeeded since a pod began to terminate.
+    has_new_terminating: bool,
+    /// Times since which drained pods have held no messages, by name.
+    empty_since: HashMap<String, Instant>,
+    retry: Retry,
+}
+
+/// A pod that should be removed.
+#[derive(Clone, Copy)]
+struct Candidate<'a> {
+    pod: &'a Pod,
+    /// True if the pod has no messages and cannot get new ones.
+    is_idle: bool,
+}
+
+impl Drains {
+    /// Creates the state before the first response of the broker.
+    pub(super) fn new() -> Self {
+        Self {
+            clients: None,
+            checked_at: None,
+            reason: Reason::Draining,
+            desired: 0,
+            terminating: BTreeSet::new(),
+            has_new_terminating: false,
+            empty_since: HashMap::new(),
+            retry: Retry::at_least_every(RETRY_DELAY_MAX),
+        }
+    }
+
+    /// Makes the next update drain those of `pods` that have begun to terminate.
+    pub(super) fn notice_terminating(&mut self, pods: &[Pod]) {
+        let mut terminating = BTreeSet::new();
+        for pod in pods.iter().filter(|pod| is_terminating(pod)) {
+            let uid = pod.uid().unwrap_or_default();
+            let is_drained = self.clients.as_ref().is_some_and(|it| is_drained(pod, it));
+            if !self.terminating.contains(&uid) && !is_drained {
+                self.has_new_terminating = true;
+                self.checked_at = None;
+            }
+            terminating.insert(uid);
+        }
+        self.terminating = terminating;
+    }
+
+    /// Drains the pods that should be removed so that `desired` pods remain, and ends all other
+    /// drains. Returns the number of pods that must remain for now. These are all pods if the next
+    /// check is not due, or if it fails.
+    pub(super) async fn update(
+        &mut self,
+        scale: &TargetScale,
+        broker: Option<&BrokerApi>,
+        queues: ScaledQueues<'_>,
+        desired: u32,
+    ) -> DesiredReplicas {
+        let current = scale.last().map_or(0, |scale| scale.replicas);
+        let (Some(pods), Some(broker)) = (scale.pods(), broker) else {
+            // The pods are unknown. They can be removed if none of them can have messages.
+            let replicas = match queues.figures.unacked {
+                0 => desired,
+                _ => current,
+            };
+            return DesiredReplicas::new(replicas, Reason::Draining);
+        };
+        let now = Instant::now();
+        // A new message must not wait for the next check while all pods are drained.
+        let needs_more = desired > self.desired;
+        let is_due = needs_more
+            || self
+                .checked_at
+                .is_none_or(|at| now.duration_since(at) >= CHECK_PERIOD);
+        if is_due && self.retry.is_due(now) {
+            self.checked_at = Some(now);
+            self.desired = desired;
+            let resize = Resize { current, desired };
+            match self.check(&pods, broker, queues, resize).await {
+                Ok(remaining) => {
+                    self.retry.succeeded();
+                    self.has_new_terminating = false;
+                    self.reason = remaining.reason;
+                    return remaining;
+                }
+                Err(error) => {
+                    let delay = self.retry.failed(now);
+                    warn!(namespace = pods.namespace, target = %pods.target, %error, ?delay, "cannot drain pods; trying again after the delay");
+                }
+            }
+        }
+        DesiredReplicas::new(current, self.reason)
+    }
+
+    /// Ends all drains, because this operator no longer scales the target.
+    pub(super) async fn end(
+        &mut self,
+        scale: &TargetScale,
+        broker: &BrokerApi,
+        selectors: &[QueueSelector],
+    ) {
+        let Some(pods) = scale.pods().filter(|_| self.clients.is_some()) else {
+            return;
+        };
+        let resize = Resize {
+            current: u32::MAX,
+            desired: u32::MAX,
+        };
+        let queues = ScaledQueues {
+            selectors,
+            figures: &Figures::default(),
+            acknowledges_early: false,
+            idle_time: Duration::ZERO,
+        };
+        if let Err(error) = self.check(&pods, broker, queues, resize).await {
+            warn!(namespace = pods.namespace, target = %pods.target, %error, "cannot end the drains of pods; they expire");
+        }
+    }
+
+    /// Updates all drains. Returns the number of pods that must remain for now. After an
+    /// interruption the next call continues.
+    async fn check(
+        &mut self,
+        target: &TargetPods<'_>,
+        broker: &BrokerApi,
+        queues: ScaledQueues<'_>,
+        resize: Resize,
+    ) -> Result<DesiredReplicas, DrainError> {
+        let figures = queues.figures;
+        let has_no_drains = self.clients.as_ref().is_some_and(BTreeSet::is_empty);
+        if has_no_drains && !self.has_new_terminating && resize.desired >= resize.current {
+            return Ok(DesiredReplicas::new(resize.desired, Reason::Draining));
+        }
+        let pods = target.list().await?;
+        let drained = self.known_drains(broker, &pods).await?;
+        let terminating = terminating_to_drain(&pods, &drained, figures);
+        let mut leaving = pods_to_remove(&pods, resize, figures, |pod| is_drained(pod, &drained));
+        let leaving_max = DRAINED_PODS_MAX.saturating_sub(terminating.len());
+        leaving.truncate(leaving_max);
+        let all = [leaving.as_slice(), &terminating].concat();
+        let unacked = self.drain(broker, &all, queues.selectors).await?;
+        let mut candidates = candidates(&leaving, &unacked, &pods, figures);
+        self.await_hidden_jobs(&mut candidates, queues);
+        let removable = removable(&candidates, &pods);
+        // The costs come first: a pod that is still the cheapest to delete must not get new
+        // messages.
+        target.set_costs(&alive(&pods), &removable).await?;
+        self.end_other_drains(broker, &all).await?;
+        Ok(remaining(&candidates, &pods, resize.current))
+    }
+
+    /// Treats a pod that acknowledges early as busy until its grace period has passed since its last message.
+    fn await_hidden_jobs(&mut self, candidates: &mut [Candidate<'_>], queues: ScaledQueues<'_>) {
+        let now = Instant::now();
+        let before = std::mem::take(&mut self.empty_since);
+        for candidate in candidates.iter_mut().filter(|it| it.is_idle) {
+            let name = candidate.pod.name_any();
+            let since = before.get(&name).copied().unwrap_or(now);
+            self.empty_since.insert(name, since);
+            if queues.acknowledges_early && is_running(candidate.pod) {
+                let empty_time = now.duration_since(since).max(queues.idle_time);
+                candidate.is_idle = empty_time >= grace_period(candidate.pod);
+            }
+        }
+    }
+
+    /// Drained clients of these pods.
+    async fn known_drains(
+        &mut self,
+        broker: &BrokerApi,
+        pods: &[Pod],
+    ) -> Result<BTreeSet<String>, BrokerError> {
+        if let Some(known) = &self.clients {
+            return Ok(known.clone());
+        }
+        let of_pods = clients_of(pods);
+        let mut drains = broker.drains().await?;
+        drains.retain(|client| of_pods.contains(client));
+        self.clients = Some(drains.clone());
+        Ok(drains)
+    }
+
+    /// Drains these pods. Returns the unacknowledged messages of each of them.
+    async fn drain(
+        &mut self,
+        broker: &BrokerApi,
+        pods: &[&Pod],
+        queues: &[QueueSelector],
+    ) -> Result<Vec<u64>, BrokerError> {
+        let clients = clients_of(pods.iter().copied());
+        self.clients.get_or_insert_default().extend(clients);
+        let calls: Vec<_> = pods
+            .iter()
+            .map(|pod| drain_pod(broker, pod, queues))
+            .collect();
+        stream::iter(calls)
+            .buffered(CONCURRENCY)
+            .try_collect()
+            .await
+    }
+
+    /// Ends the drains of all pods except these.
+    async fn end_other_drains(
+        &mut self,
+        broker: &BrokerApi,
+        pods: &[&Pod],
+    ) -> Result<(), BrokerError> {
+        let drained = self.clients.get_or_insert_default();
+        let kept = clients_of(pods.iter().copied());
+        let ended: Vec<String> = drained.difference(&kept).cloned().collect();
+        for client in ended {
+            broker.end_drain(&client).await?;
+            drained.remove(&client);
+        }
+        Ok(())
+    }
+}
+
+/// The terminating pods that get no messages. Those that are `drained` already come first.
+fn terminating_to_drain<'a>(
+    pods: &'a [Pod],
+    drained: &BTreeSet<String>,
+    figures: &Figures,
+) -> Vec<&'a Pod> {
+    let now = Timestamp::now().as_second();
+    let mut terminating = Vec::new();
+    for pod in pods {
+        // The timestamp is the end of the grace period.
+        let Some(end) = &pod.metadata.deletion_timestamp else {
+            continue;
+        };
+        // A broker of an earlier release would also stop the replies that a running job waits for.
+        let is_safe = figures.has_selective_drains() || is_drained(pod, drained);
+        if is_safe && now - end.0.as_second() <= OVERDUE_SECONDS {
+            terminating.push(pod);
+        }
+    }
+    terminating.sort_by_key(|pod| !is_drained(pod, drained));
+    terminating.truncate(DRAINED_PODS_MAX);
+    terminating
+}
+
+fn is_drained(pod: &Pod, drained: &BTreeSet<String>) -> bool {
+    clients(pod)
+        .into_iter()
+        .any(|client| drained.contains(client))
+}
+
+async fn drain_pod(
+    broker: &BrokerApi,
+    pod: &Pod,
+    queues: &[QueueSelector],
+) -> Result<u64, BrokerError> {
+    let mut unacked: u64 = 0;
+    for client in clients(pod) {
+        unacked = unacked.saturating_add(broker.drain(client, queues, DRAIN_TIME).await?);
+    }
+    Ok(unacked)
+}
+
+fn clients_of<'a>(pods: impl IntoIterator<Item = &'a Pod>) -> BTreeSet<String> {
+    pods.into_iter()
+        .flat_map(|pod| clients(pod))
+        .map(ToOwned::to_owned)
+        .collect()
+}
+
+/// Combines the pods to remove with their unacknowledged messages.
+fn candidates<'a>(
+    leaving: &[&'a Pod],
+    unacked: &[u64],
+    pods: &[Pod],
+    figures: &Figures,
+) -> Vec<Candidate<'a>> {
+    let now = Timestamp::now();
+    leaving
+        .iter()
+        .zip(unacked)
+        .map(|(pod, unacked)| Candidate {
+            pod,
+            // A program may ignore SIGTERM while it starts. It would then consume messages until it
+            // is killed.
+            is_idle: *unacked == 0
+                && !is_starting(pod, now)
+                && is_known_to_broker(pod, pods, figures),
+        })
+        .collect()
+}
+
+/// Returns whether the broker recognizes the pod, so that its answer is about the pod. Behind a
+/// service mesh or NAT, or with `hostNetwork`, it recognizes only pods that log in with their token.
+/// Another pod is then idle only if no unknown address has messages.
+pub(super) fn is_known_to_broker(pod: &Pod, pods: &[Pod], figures: &Figures) -> bool {
+    if !is_running(pod) {
+        return true;
+    }
+    let own = clients(pod);
+    let mut peers = figures.peers.iter();
+    if peers.any(|peer| own.contains(&peer.client.as_str())) {
+        return true;
+    }
+    let known = clients_of(pods);
+    let mut peers = figures.peers.iter();
+    !peers.any(|peer| peer.unacked > 0 && is_unknown_address(peer, &known))
+}
+
+fn is_unknown_address(peer: &Peer, known: &BTreeSet<String>) -> bool {
+    let is_address = peer.client.parse::<IpAddr>().is_ok();
+    is_address && !known.contains(&peer.client)
+}
+
+/// The pods that get the lowest deletion cost. A pod is left out if the controller would remove a
+/// busy pod before it.
+fn removable<'a>(candidates: &[Candidate<'a>], pods: &[Pod]) -> Vec<&'a Pod> {
+    if is_rolling_out(pods) || has_ordinals(pods) {
+        return Vec::new();
+    }
+    let first_busy = candidates
+        .iter()
+        .filter(|candidate| !candidate.is_idle)
+        .map(|candidate| removal_rank(candidate.pod))
+        .min();
+    let mut removable = Vec::new();
+    for candidate in candidates {
+        let rank = removal_rank(candidate.pod);
+        if candidate.is_idle && first_busy.is_none_or(|first| rank <= first) {
+            removable.push(candidate.pod);
+        }
+    }
+    removable
+}
+
+/// Number of pods that must remain for now, while the target requests `current` pods.
+fn remaining(candidates: &[Candidate<'_>], pods: &[Pod], current: u32) -> DesiredReplicas {
+    if is_rolling_out(pods) {
+        return DesiredReplicas::new(current, Reason::RollingOut);
+    }
+    let replicas = if has_ordinals(pods) {
+        remaining_ordinals(candidates, pods, current)
+    } else {
+        let count = alive(pods).len() - removable(candidates, pods).len();
+        u32::try_from(count).unwrap_or(u32::MAX)
+    };
+    DesiredReplicas::new(replicas, Reason::Draining)
+}
+
+/// Number of pods of a StatefulSet that must remain: all up to the highest one that is busy or was
+/// not checked.
+fn remaining_ordinals(candidates: &[Candidate<'_>], pods: &[Pod], current: u32) -> u32 {
+    let first = first_ordinal(pods, current);
+    let last_idle = candidates
+        .iter()
+        .take_while(|candidate| candidate.is_idle)
+        .last();
+    match last_idle {
+        Some(candidate) => ordinal(candidate.pod) - first,
+        None => {
+            let ends = alive(pods)
+                .into_iter()
+                .map(|pod| ordinal(pod).saturating_add(1));
+            ends.max().map_or(0, |end| end - first)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,175 @@
+//! Protection of busy pods from voluntary eviction, with the annotations that node autoscalers read.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use serde_json::{Map, Value};
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::drains::is_known_to_broker;
+use super::listener::RETRY_DELAY_MAX;
+use super::pods::{CONCURRENCY, TargetPods, alive, unacked};
+use crate::broker_api::figures::Figures;
+use crate::platform::api_server::error_message;
+use crate::platform::backoff::Retry;
+
+/// The annotations of Karpenter and of the Cluster Autoscaler, with the values that protect a pod.
+const ANNOTATIONS: [(&str, &str); 2] = [
+    ("karpenter.sh/do-not-disrupt", "true"),
+    ("cluster-autoscaler.kubernetes.io/safe-to-evict", "false"),
+];
+
+/// Annotation that lists those of [`ANNOTATIONS`] that the operator has set. The others belong to the pod's template.
+const PROTECTED: &str = "warrenmq.dev/protected";
+
+/// Time without messages after which a pod loses its protection. Short jobs would otherwise cost two writes each.
+const IDLE_TIME: Duration = Duration::from_secs(10);
+
+/// Protects the busy pods of one target.
+pub(super) struct Protection {
+    /// Time at which each pod last held messages, by name.
+    busy_at: HashMap<String, Instant>,
+    /// Resource versions that the operator has changed, by name. The watch reports the new version later.
+    replaced: HashMap<String, Option<String>>,
+    retry: Retry,
+    /// Error of the last change.
+    pub(super) error: Option<String>,
+}
+
+impl Protection {
+    pub(super) fn new() -> Self {
+        Self {
+            busy_at: HashMap::new(),
+            replaced: HashMap::new(),
+            retry: Retry::at_least_every(RETRY_DELAY_MAX),
+            error: None,
+        }
+    }
+
+    /// Protects the pods that hold messages, and releases the others.
+    pub(super) async fn protect(
+        &mut self,
+        target: &TargetPods<'_>,
+        pods: &[Pod],
+        figures: &Figures,
+    ) {
+        let now = Instant::now();
+        self.busy_at
+            .retain(|_, at| now.duration_since(*at) < IDLE_TIME);
+        for pod in pods {
+            if unacked(pod, figures) > 0 || !is_known_to_broker(pod, pods, figures) {
+                self.busy_at.insert(pod.name_any(), now);
+            }
+        }
+        self.annotate(target, pods).await;
+    }
+
+    /// Releases all pods.
+    pub(super) async fn release(&mut self, target: &TargetPods<'_>, pods: &[Pod]) {
+        self.busy_at.clear();
+        self.annotate(target, pods).await;
+    }
+
+    async fn annotate(&mut self, target: &TargetPods<'_>, pods: &[Pod]) {
+        if !self.retry.is_due(Instant::now()) {
+            return;
+        }
+        let mut calls = Vec::new();
+        for pod in alive(pods) {
+            let name = pod.name_any();
+            let version = pod.resource_version();
+            if let Some(changes) = changes(pod, self.busy_at.contains_key(&name))
+                && self.replaced.get(&name) != Some(&version)
+            {
+                calls.push(async move {
+                    let result = target.annotate(name.clone(), changes).await;
+                    result.map(|()| (name, version))
+                });
+            }
+        }
+        let mut results = stream::iter(calls).buffer_unordered(CONCURRENCY);
+        while let Some(result) = results.next().await {
+            match result {
+                Ok((name, version)) => drop(self.replaced.insert(name, version)),
+                Err(error) => return self.record_failure(target, &error),
+            }
+        }
+        self.replaced.retain(|name, _| {
+            pods.iter()
+                .any(|pod| pod.metadata.name.as_ref() == Some(name))
+        });
+        self.retry.succeeded();
+        self.error = None;
+    }
+
+    fn record_failure(&mut self, target: &TargetPods<'_>, error: &kube::Error) {
+        let error = error_message(error);
+        let delay = self.retry.failed(Instant::now());
+        warn!(namespace = target.namespace, target = %target.target, error, ?delay, "cannot change the protection of a pod; trying again after the delay");
+        self.error = Some(error);
+    }
+}
+
+/// Returns whether the protection of a pod depends on the annotation with this key.
+pub(super) fn is_about_protection(key: &str) -> bool {
+    key == PROTECTED || ANNOTATIONS.iter().any(|(known, _)| *known == key)
+}
+
+/// The annotations to set or remove, or `None` if the pod has the right ones.
+fn changes(pod: &Pod, is_busy: bool) -> Option<Value> {
+    let annotations = pod.annotations();
+    let mut changes = Map::new();
+    match (annotations.get(PROTECTED), is_busy) {
+        (None, true) => {
+            let mut added = Vec::new();
+            for (key, value) in ANNOTATIONS {
+                if !annotations.contains_key(key) {
+                    changes.insert(key.to_owned(), value.into());
+                    added.push(key);
+                }
+            }
+            if added.is_empty() {
+                return None;
+            }
+            changes.insert(PROTECTED.to_owned(), added.join(",").into());
+        }
+        (Some(added), false) => {
+            for key in added.split(',').filter(|key| is_about_protection(key)) {
+                changes.insert(key.to_owned(), Value::Null);
+            }
+            changes.insert(PROTECTED.to_owned(), Value::Null);
+        }
+        (None, false) | (Some(_), true) => return None,
+    }
+    Some(Value::Object(changes))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn pod(annotations: &Value) -> Pod {
+        serde_json::from_value(json!({"metadata": {"annotations": annotations}})).unwrap()
+    }
+
+    #[test]
+    fn annotations_of_the_template_are_neither_changed_nor_removed() {
+        let [(karpenter, _), (autoscaler, _)] = ANNOTATIONS;
+        let own = pod(&json!({autoscaler: "true"}));
+        assert_eq!(changes(&own, false), None);
+        let added = json!({karpenter: "true", PROTECTED: karpenter});
+        assert_eq!(changes(&own, true), Some(added));
+        let protected = pod(&json!({autoscaler: "true", karpenter: "true", PROTECTED: karpenter}));
+        assert_eq!(changes(&protected, true), None);
+        let removed = json!({karpenter: null, PROTECTED: null});
+        assert_eq!(changes(&protected, false), Some(removed));
+        let both = pod(&json!({autoscaler: "false", karpenter: "true"}));
+        assert_eq!(changes(&both, true), None);
+    }
+}

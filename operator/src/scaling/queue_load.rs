@@ -1,0 +1,282 @@
+//! The load of one queue, and the pods that it needs.
+//!
+//! ```text
+//! load      arrivals / (rate of a pod · 0.8)                        keep up with new messages
+//! backlog   load + ready / remaining time / (rate of a pod · 0.8)   consume waiting messages within drainWithin
+//! ```
+
+use super::absence::ConsumerAbsence;
+use super::backlog::Backlog;
+use super::need::{Need, ceil};
+use super::rates::Rates;
+use super::reason::Reason;
+use super::workload::Goal;
+use crate::broker_api::figures::Figures;
+
+/// Planned load of a pod. The rest covers random peaks and the start time of pods.
+const UTILISATION: f64 = 0.8;
+
+/// Smallest part of `drainWithin` that is planned for the backlog. With less, the number of pods
+/// would grow without limit.
+const REMAINING_PART_MIN: f64 = 0.5;
+
+/// Time over which arrivals are averaged without `drainWithin`, in seconds.
+const HORIZON_SECONDS: f64 = 30.0;
+
+/// Unfinished jobs multiply the busy pods by at most this factor. A single slow job among many short ones then costs one
+/// more pod, which soon shows the real rate.
+const LONG_JOBS_FACTOR: f64 = 2.0;
+
+/// Time for which the longest job is remembered.
+const LONGEST_JOB_MS: u64 = 24 * 3_600_000;
+
+/// Weight of the earlier first settlements beside a new one.
+const EARLIER_SETTLEMENTS: f64 = 0.75;
+
+/// A pod that completes this many messages per second of a backlog has short jobs, whenever it acknowledges them.
+const SHORT_JOBS_RATE: f64 = 10.0;
+
+/// Load of a queue over time.
+#[derive(Debug, Default)]
+pub(super) struct QueueLoad {
+    /// The last figures, in which a paused queue has no ready messages and no arrivals. `None`: the queue does not exist.
+    pub(super) figures: Option<Figures>,
+    /// The last figures as the broker has sent them.
+    reported: Option<Figures>,
+    /// Time of the last report by the clock of the operator, or `None` before the first one.
+    pub(super) reported_ms: Option<u64>,
+    pub(super) rates: Rates,
+    /// Part of its busy pods' time that this queue gets, if they also hold messages of other queues.
+    pub(super) share: Option<f64>,
+    /// True if messages wait and no pod consumes them.
+    pub(super) lacks_consumers: bool,
+    absence: ConsumerAbsence,
+    backlog: Backlog,
+    /// Time for which messages have waited while connected consumers took none.
+    starved_ms: u64,
+    longest_job: Job,
+    /// Part of the recent first settlements that were immediate.
+    immediate_part: Option<f64>,
+}
+
+/// Duration of a job, and the time of its measurement.
+#[derive(Clone, Copy, Debug, Default)]
+struct Job {
+    seconds: f64,
+    at_ms: u64,
+}
+
+/// The circumstances of a report.
+#[derive(Clone, Copy)]
+pub(super) struct Moment {
+    pub(super) now_ms: u64,
+    /// False if figures were missing before.
+    pub(super) is_continuous: bool,
+    /// Pods that the target requests.
+    pub(super) replicas: u32,
+}
+
+impl QueueLoad {
+    /// Records figures, or that the queue does not exist. Returns whether the broker has restarted.
+    pub(super) fn record(&mut self, reported: Option<Figures>, goal: Goal, moment: Moment) -> bool {
+        let Moment {
+            now_ms, replicas, ..
+        } = moment;
+        let before_ms = self.reported_ms.replace(now_ms).unwrap_or(now_ms);
+        let last = self.reported.take();
+        self.figures = None;
+        let Some(reported) = reported else {
+            self.lacks_consumers = false;
+            return false;
+        };
+        let has_restarted = last
+            .as_ref()
+            .is_some_and(|last| last.since_ms != reported.since_ms);
+        let mut figures = reported.clone();
+        if figures.paused == Some(true) {
+            figures.ready = 0;
+        }
+        let horizon = match goal {
+            Goal::DepthPerReplica(_) => HORIZON_SECONDS,
+            Goal::DrainWithin(within_ms) => within_ms as f64 / 1000.0,
+        };
+        self.rates
+            .record(&figures, horizon, self.share.unwrap_or(1.0));
+        if figures.paused == Some(true) {
+            figures.published = 0;
+        }
+        let passed_ms = if moment.is_continuous && !has_restarted {
+            now_ms.saturating_sub(before_ms)
+        } else {
+            0
+        };
+        self.backlog.record(&figures, replicas, passed_ms, now_ms);
+        let is_starved = last.as_ref().is_some_and(|last| is_starved(last, &figures));
+        self.starved_ms = if is_starved {
+            self.starved_ms + passed_ms
+        } else {
+            0
+        };
+        self.lacks_consumers = self.absence.update(&figures, replicas, now_ms);
+        self.record_job(now_ms);
+        self.record_settlements(
+            &last.filter(|_| !has_restarted).unwrap_or_default(),
+            &figures,
+        );
+        self.figures = Some(figures);
+        self.reported = Some(reported);
+        has_restarted
+    }
+
+    /// Records that the figures are unchanged since the last report.
+    pub(super) fn record_unchanged(&mut self, goal: Goal, moment: Moment) {
+        if let (Some(figures), Some(reported_ms)) = (&self.reported, self.reported_ms) {
+            let passed_ms = moment.now_ms.saturating_sub(reported_ms);
+            let figures = Figures {
+                at_ms: figures.at_ms.saturating_add(passed_ms),
+                ..figures.clone()
+            };
+            self.record(Some(figures), goal, moment);
+        }
+    }
+
+    fn record_job(&mut self, now_ms: u64) {
+        let seconds = self.rates.job_seconds_min();
+        let is_forgotten = now_ms.saturating_sub(self.longest_job.at_ms) > LONGEST_JOB_MS;
+        if seconds > self.longest_job.seconds || is_forgotten {
+            self.longest_job = Job {
+                seconds,
+                at_ms: now_ms,
+            };
+        }
+    }
+
+    fn record_settlements(&mut self, last: &Figures, now: &Figures) {
+        let growth =
+            |counter: fn(&Figures) -> u64| counter(now).saturating_sub(counter(last)) as f64;
+        let immediate = growth(|figures| figures.immediate_first_settlements);
+        let all = immediate + growth(|figures| figures.later_first_settlements);
+        if all > 0.0 {
+            let part = immediate / all;
+            let earlier = self.immediate_part.unwrap_or(part);
+            self.immediate_part = Some(part + (earlier - part) * EARLIER_SETTLEMENTS.powf(all));
+        }
+    }
+
+    /// The last figures as the broker has sent them.
+    pub(super) fn reported(&self) -> Option<&Figures> {
+        self.reported.as_ref()
+    }
+
+    /// Seconds that a job of the last day has taken at least.
+    pub(super) fn longest_job_seconds(&self) -> f64 {
+        self.longest_job.seconds
+    }
+
+    /// Returns whether consumers seem to acknowledge messages before their work, or `None` before the first acknowledgement.
+    /// Very short jobs look the same until a backlog shows their rate.
+    pub(super) fn seems_to_acknowledge_early(&self) -> Option<bool> {
+        let has_short_jobs = self
+            .rates
+            .backlog_rate()
+            .is_some_and(|rate| rate >= SHORT_JOBS_RATE);
+        Some(self.immediate_part? >= 0.5 && !has_short_jobs)
+    }
+
+    /// The pods that the queue needs. `arrivals_part` of its steady arrivals count.
+    pub(super) fn need(&self, goal: Goal, arrivals_part: f64) -> Need {
+        let Some(figures) = &self.figures else {
+            return Need::none(Reason::Idle);
+        };
+        if figures.paused == Some(true) {
+            return match figures.unacked {
+                0 => Need::none(Reason::Paused),
+                _ => Need::any_pod(Reason::Unacked),
+            };
+        }
+        let mut need = match goal {
+            Goal::DepthPerReplica(depth) => need_for_depth(figures, depth),
+            Goal::DrainWithin(within_ms) => {
+                let arrivals = self.rates.steady_arrivals() * arrivals_part;
+                self.need_to_drain(figures, within_ms, arrivals)
+            }
+        };
+        if figures.single_active_consumer {
+            need.limit(1, Reason::SingleActiveConsumer);
+        }
+        if let Some(parallel) = figures.parallel.and_then(|it| u32::try_from(it).ok()) {
+            need.limit(parallel, Reason::OrderingKeys);
+        }
+        need
+    }
+
+    /// Returns whether consumers have taken no waiting message for half of `drainWithin`. Rates then say nothing, because
+    /// the pods are busy with other jobs.
+    pub(super) fn is_starving(&self, goal: Goal) -> bool {
+        matches!(goal, Goal::DrainWithin(within_ms) if self.starved_ms > within_ms / 2)
+    }
+
+    fn need_to_drain(&self, figures: &Figures, within_ms: u64, arrivals: f64) -> Need {
+        let rate = self.rates.pod_rate();
+        let mut need = match (figures.depth(), rate) {
+            (0, _) => Need::none(Reason::Idle),
+            (_, None) => Need::any_pod(Reason::Measuring),
+            (_, Some(_)) => Need::any_pod(Reason::Unacked),
+        };
+        if let Some(rate) = rate {
+            need.raise(arrivals / (rate * UTILISATION), Reason::Load);
+        }
+        if figures.ready == 0 {
+            return need;
+        }
+        let within = within_ms.max(1) as f64 / 1000.0;
+        let served = self.backlog.served_ms() as f64 / 1000.0;
+        let remaining = (within - served).max(within * REMAINING_PART_MIN);
+        let per_second = arrivals + figures.ready as f64 / remaining;
+        // More pods than messages are of no use.
+        let pods_at = |rate: f64| (per_second / (rate * UTILISATION)).min(figures.depth() as f64);
+        if let Some(rate) = rate {
+            need.raise(pods_at(rate), Reason::Backlog);
+        }
+        if let Some(rate_max) = self.rates.pod_rate_max() {
+            let pods = pods_at(rate_max).min(figures.busy_peers() as f64 * LONG_JOBS_FACTOR);
+            need.raise(pods * self.share.unwrap_or(1.0), Reason::Backlog);
+        }
+        need
+    }
+
+    /// Smallest number of pods that can hold the unacknowledged messages.
+    pub(super) fn pods_with_messages(&self) -> u32 {
+        let Some(figures) = &self.figures else {
+            return 0;
+        };
+        let capacities = figures
+            .peers
+            .iter()
+            .map(|peer| peer.unacked.max(peer.prefetch));
+        match capacities.max().unwrap_or(0) {
+            0 => u32::from(figures.unacked > 0),
+            capacity => ceil(figures.unacked as f64 / capacity as f64),
+        }
+    }
+}
+
+/// Returns whether a message that a free pod could take has waited between two reports without any delivery.
+fn is_starved(last: &Figures, now: &Figures) -> bool {
+    let is_available =
+        !now.single_active_consumer && now.parallel.is_none_or(|keys| keys > now.unacked);
+    is_available
+        && last.ready.min(now.ready) > 0
+        && last.delivered == now.delivered
+        && !now.peers.is_empty()
+}
+
+fn need_for_depth(figures: &Figures, depth_per_replica: u64) -> Need {
+    if figures.depth() == 0 {
+        return Need::none(Reason::Idle);
+    }
+    let mut need = Need::any_pod(Reason::Depth);
+    let pods = figures.depth() as f64 / depth_per_replica.max(1) as f64;
+    need.raise(pods, Reason::Depth);
+    need
+}

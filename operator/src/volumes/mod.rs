@@ -1,4 +1,0 @@
-//! Volumes of brokers, which a StatefulSet does not change after their creation.
-
-pub mod expansion;
-pub mod retention;

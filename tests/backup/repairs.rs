@@ -1,0 +1,219 @@
+//! A broker replaces the objects that its bucket has lost or damaged.
+
+use std::fs;
+
+use anyhow::{Context, Result};
+use warren_testkit::{Broker, DataFolder, HANG, wait_until};
+
+use crate::setup::{
+    Node, Publisher, SMALL_LOG, Store, archived, assert_fails, flip_bit, numbers, publish, text,
+    wait_for, wait_for_problem,
+};
+
+/// Starts a broker whose backup has 30 messages in at least three manifests.
+fn with_backup(store: &Store, config: &str) -> Result<Node> {
+    let node = Node::start(config)?;
+    for first in [0, 10, 20] {
+        publish(&node.broker, first..first + 10)?;
+        archived(&node.broker)?;
+    }
+    assert_eq!(store.messages("orders")?, numbers(0..30));
+    Ok(node)
+}
+
+fn wait_for_repair(store: &Store) -> Result<()> {
+    wait_until(HANG, || Ok(store.restore(None).is_ok()))?;
+    assert_eq!(store.messages("orders")?, numbers(0..30));
+    Ok(())
+}
+
+#[test]
+fn verification_replaces_a_damaged_part() -> Result<()> {
+    let store = Store::in_folder()?;
+    let _node = with_backup(&store, &format!("{}verify_seconds = 1", store.backup()))?;
+    flip_bit(store.objects("parts")?.last().context("a part")?)?;
+    wait_for_repair(&store)
+}
+
+#[test]
+fn missing_part_is_replaced_without_a_verification() -> Result<()> {
+    let store = Store::in_folder()?;
+    let _node = with_backup(&store, &format!("{}keep_seconds = 10", store.backup()))?;
+    fs::remove_file(store.objects("parts")?.last().context("a part")?)?;
+    wait_for_repair(&store)
+}
+
+#[test]
+fn restarted_broker_continues_after_a_damaged_manifest() -> Result<()> {
+    for from_end in [1, 2] {
+        let store = Store::in_folder()?;
+        let Node { broker, folder, .. } = with_backup(&store, &store.backup())?;
+        broker.stop()?;
+        let manifests = store.objects("manifests")?;
+        flip_bit(&manifests[manifests.len() - from_end])?;
+        let _node = Node::start_on(folder, &store.backup())?;
+        wait_for_repair(&store)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn idle_broker_fills_an_emptied_destination_again() -> Result<()> {
+    let store = Store::in_folder()?;
+    let _node = with_backup(&store, &store.backup())?;
+    fs::rename(store.path("manifests"), store.path("removed"))?;
+    wait_for_repair(&store)
+}
+
+#[test]
+fn lost_last_manifest_is_a_gap() -> Result<()> {
+    let store = Store::in_folder()?;
+    let node = with_backup(&store, &store.backup())?;
+    fs::remove_file(store.objects("manifests")?.last().context("a manifest")?)?;
+    node.broker
+        .wait_for_metric("warren_backup_gaps_total", |gaps| gaps == 1.0)?;
+    wait_for_repair(&store)
+}
+
+#[test]
+fn moments_after_a_full_copy_need_no_earlier_object() -> Result<()> {
+    for schedule in ["", "full_copy_seconds = 1"] {
+        let store = Store::in_folder()?;
+        let node = with_backup(&store, &format!("{SMALL_LOG}{}{schedule}", store.backup()))?;
+        publish(&node.broker, 30..400)?;
+        archived(&node.broker)?;
+        let earlier = [store.objects("parts")?, store.objects("manifests")?].concat();
+        if schedule.is_empty() {
+            node.run(&["full-copy"])?;
+        } else {
+            let now = k8s_openapi::jiff::Timestamp::now();
+            wait_for(&node.broker, |state| {
+                let copied = state["backup"]["last_full_copy"].as_str();
+                copied.and_then(|time| time.parse().ok()) > Some(now)
+            })?;
+        }
+        node.broker.kill()?;
+        assert_eq!(store.run("list", &[])?["gaps"], serde_json::json!([]));
+        for object in earlier {
+            // A listed file with a '#' was an unfinished upload.
+            fs::remove_file(object).ok();
+        }
+        assert_eq!(store.messages("orders")?, numbers(0..400));
+    }
+    Ok(())
+}
+
+#[test]
+fn damage_of_earlier_moments_stays_a_problem() -> Result<()> {
+    let store = Store::in_folder()?;
+    let node = with_backup(&store, &store.backup())?;
+    let part = store.objects("parts")?.pop().context("a part")?;
+    node.run(&["full-copy"])?;
+    flip_bit(&part)?;
+    assert_fails(store.run("verify", &[]), "the latest moment is intact, but");
+
+    let node = node.restart(&format!("{}verify_seconds = 3600", store.backup()))?;
+    wait_for_problem(&node.broker, "backup_window_broken", true)?;
+    wait_for(&node.broker, |state| {
+        !state["backup"]["last_verified"].is_null()
+    })?;
+    // The next leader and `list` know the damage without a download.
+    let node = node.restart(&store.backup())?;
+    wait_for_problem(&node.broker, "backup_window_broken", true)?;
+    assert_fails(node.run(&["status"]), "does not match its checksum");
+    assert_eq!(store.run("list", &[])?["gaps"][0]["damaged"], true);
+    Ok(())
+}
+
+/// Starts a broker whose backup has 200 messages in several parts.
+fn with_several_parts(store: &Store) -> Result<Node> {
+    let node = Node::start(&format!("{SMALL_LOG}{}", store.backup()))?;
+    let mut publisher = Publisher::connect(node.broker.address)?;
+    for first in (0..200).step_by(25) {
+        publisher.publish("orders", first..first + 25, 1_000)?;
+        archived(&node.broker)?;
+    }
+    Ok(node)
+}
+
+#[test]
+fn demotion_replaces_missing_parts_before_it_gives_a_token() -> Result<()> {
+    let store = Store::in_folder()?;
+    let node = with_several_parts(&store)?;
+    store
+        .objects("parts")?
+        .iter()
+        .try_for_each(fs::remove_file)?;
+    node.run(&["demote"])?;
+    assert_eq!(store.messages("orders")?, numbers(0..200));
+    Ok(())
+}
+
+#[test]
+fn next_backup_does_not_count_messages_whose_loss_was_accepted() -> Result<()> {
+    let store = Store::in_folder()?;
+    let node = with_several_parts(&store)?;
+    // The checkpoint at a restart knows all messages, also those whose part is lost.
+    let node = node.restart(&format!("{SMALL_LOG}{}", store.backup()))?;
+    archived(&node.broker)?;
+    node.broker.stop()?;
+    let mut checked = 0;
+    for part in &store.objects("parts")?[1..] {
+        let (intact, folder) = (fs::read(part)?, DataFolder::new()?);
+        flip_bit(part)?;
+        let first = store.run(
+            "restore",
+            &["--accept-loss", "--data-dir", text(folder.path())],
+        )?;
+        fs::write(part, intact)?;
+        if !first["lost"].to_string().contains("messages of queue") {
+            continue;
+        }
+        let next = Store::in_folder()?;
+        archived(&Node::start_on(folder, &next.backup())?.broker)?;
+        assert_eq!(next.restore(None)?.1["messages"], first["messages"]);
+        checked += 1;
+    }
+    assert!(checked > 0, "no checkpoint knows a lost message");
+    Ok(())
+}
+
+#[test]
+fn restore_continues_without_a_damaged_object_if_the_loss_is_accepted() -> Result<()> {
+    let store = Store::in_folder()?;
+    with_several_parts(&store)?.broker.stop()?;
+    let mut continued = 0;
+    let (parts, manifests) = (store.objects("parts")?, store.objects("manifests")?);
+    // The first ones have the start of the only segment, and the only base.
+    for object in [&parts[1..], &manifests[1..]].concat() {
+        let intact = fs::read(&object)?;
+        flip_bit(&object)?;
+        let folder = DataFolder::new()?;
+        let result = store.run(
+            "restore",
+            &["--accept-loss", "--data-dir", text(folder.path())],
+        );
+        fs::write(&object, intact)?;
+        let output = result.with_context(|| object.display().to_string())?;
+        let broker = Broker::start(&folder)?;
+        let mut connection = warren_testkit::Connection::with_channel(broker.address)?;
+        let mut found = Vec::new();
+        while let Some(message) = connection.get("orders")? {
+            found.push(u64::from_le_bytes(
+                *message.body.first_chunk().context("a number")?,
+            ));
+        }
+        assert!(found.is_sorted(), "{found:?}");
+        assert_eq!(output["messages"], found.len(), "{output}");
+        assert!(
+            found.len() == 200 || output["lost"][0].is_string(),
+            "{output}"
+        );
+        continued += usize::from(found.len() < 200 && found.contains(&199));
+    }
+    assert!(
+        continued > 0,
+        "no restore has messages from behind the damage"
+    );
+    Ok(())
+}

@@ -1,0 +1,27 @@
+# Tests of the PrometheusRule that the operator makes of deploy/samples/messagequeue-all-fields.yaml.
+rule_files: [rules.yaml]
+evaluation_interval: 1m
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'up{namespace="default", service="orders-nodes", instance="a"}', values: "1x10 stale"}
+      - {series: 'up{namespace="other", service="orders-nodes", instance="b", job="warren-broker"}', values: "1x20"}
+      - {series: 'warren_vhost_predeclared{namespace="default", service="orders-nodes", instance="a", vhost="billing"}', values: "1x10"}
+      - {series: 'warren_vhost_blocked{namespace="default", service="orders-nodes", instance="a", vhost="billing"}', values: "1x10"}
+      - {series: 'warren_vhost_max_stored_bytes{namespace="default", service="orders-nodes", instance="a", vhost="billing"}', values: "1x10"}
+      - {series: 'warren_vhost_blocked{namespace="default", service="orders-nodes", instance="a", vhost="own"}', values: "1x10"}
+      - {series: 'warren_vhost_max_stored_bytes{namespace="default", service="orders-nodes", instance="a", vhost="own"}', values: "1x10"}
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: VirtualHostFull
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: billing, messagequeue: orders, service: orders-nodes, instance: a, vhost: billing}
+            exp_annotations: {summary: "The virtual host billing has reached max-stored-bytes: publishers wait."}
+          - exp_labels: {severity: warning, namespace: default, messagequeue: orders, service: orders-nodes, instance: a, vhost: own}
+            exp_annotations: {summary: "The virtual host own has reached max-stored-bytes: publishers wait."}
+      - {eval_time: 10m, alertname: BrokerHasNoPod}
+      - eval_time: 15m
+        alertname: BrokerHasNoPod
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: default, messagequeue: orders, service: orders-nodes}
+            exp_annotations: {summary: "Prometheus finds no pod of the broker. `kubectl describe messagequeue` shows the reason."}

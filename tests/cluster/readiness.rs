@@ -1,0 +1,37 @@
+//! A node is ready when it has the log and a vote.
+
+use anyhow::{Result, ensure};
+use warren_testkit::{Cluster, HANG, HTTP_OK, to_queue, wait_until};
+
+use super::{connect_publisher, publish_in_any_case};
+
+/// An administrator replaces one volume after the other, as soon as all nodes are ready.
+#[test]
+fn node_with_a_new_volume_is_ready_when_another_volume_can_be_replaced() -> Result<()> {
+    let mut cluster = Cluster::start(3)?;
+    let leader = cluster.leader()?;
+    let mut client = connect_publisher(cluster.node(leader)?.address, "orders")?;
+    client.publish_all((0..200).map(|_| (to_queue("orders"), true, vec![0; 100_000])))?;
+    client.wait_for_confirms(200)?;
+    let followers = cluster.followers()?;
+    cluster.kill(followers[0])?;
+    cluster.empty_folder(followers[0])?;
+    cluster.start_node(followers[0])?;
+    let mut reasons = Vec::new();
+    wait_until(HANG, || {
+        let (status, reason) = cluster.node(followers[0])?.http("/readyz")?;
+        if reasons.last() != Some(&reason) {
+            reasons.push(reason);
+        }
+        Ok(status == HTTP_OK)
+    })?;
+    // The node first waits for the place of the lost one.
+    let has_waited = reasons
+        .iter()
+        .any(|reason| reason.contains("already has all 3 members"));
+    ensure!(has_waited, "{reasons:?}");
+    cluster.kill(followers[1])?;
+    publish_in_any_case(cluster.node(leader)?.address)?;
+    ensure!(cluster.leader()? == leader, "{}", cluster.last_lines());
+    Ok(())
+}

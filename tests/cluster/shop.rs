@@ -1,0 +1,108 @@
+//! The example shop of `deploy/shop`, with Celery, Spring Boot and pika behind a sidecar, while its broker fails.
+
+use std::io::{BufRead, BufReader, Read};
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, bail, ensure};
+use warren_testkit::applications::shop::build;
+use warren_testkit::command::tail;
+use warren_testkit::sample::sample_size;
+use warren_testkit::{Cluster, HANG, PodFiles, Service, wait_until};
+
+const NODES: usize = 3;
+const CONSUMERS: &str = "rabbitmq_consumers";
+
+#[test]
+fn shop_runs_each_job_once_through_killed_leaders_and_a_rolling_restart() -> Result<()> {
+    let shop = tempfile::tempdir()?;
+    let python = build(shop.path())?;
+    let files = PodFiles::new()?;
+    // A busy machine must not make a claim late.
+    let claim_timeout = (HANG / 3).as_millis();
+    let tls = files.broker_config((Ipv4Addr::LOCALHOST, 0).into());
+    let config = format!("claim_timeout_ms = {claim_timeout}\n{tls}");
+    let mut cluster = Cluster::start_with(NODES, &config, "")?;
+    let service = Service::start()?;
+    service.set_endpoints(cluster.tls_addresses());
+    let sidecar = files.start_sidecar(service.address.port())?;
+    let mut run = Command::new(python)
+        .arg(shop.path().join("run.py"))
+        .arg(format!("amqp://{}", sidecar.address))
+        .arg(format!("--timeout={}", HANG.as_secs()))
+        // A job starts about every 10 seconds, so the jobs overlap and each outage meets one.
+        .env("ORDERS_PER_SECOND", "2")
+        .env("JOB_SECONDS", "15")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .context("start the shop")?;
+    let mut progress = BufReader::new(run.stderr.take().context("standard error is a pipe")?);
+
+    let failover = wait_until_open(&mut progress).and_then(|()| disturb(&mut cluster, &service));
+    // The end of its input closes the shop. It must also stop its parts if the failover has failed.
+    let output = run.wait_with_output()?;
+
+    let mut details = String::from_utf8_lossy(&output.stdout).into_owned();
+    progress.read_to_string(&mut details)?;
+    details += &last_lines(&shop.path().join("logs"));
+    details += &cluster.last_lines();
+    failover.with_context(|| details.clone())?;
+    ensure!(output.status.success(), "{details}");
+    Ok(())
+}
+
+/// Reads the progress of `run.py` until all parts work. `run.py` exits if they hang.
+fn wait_until_open(progress: &mut impl BufRead) -> Result<()> {
+    let mut text = String::new();
+    while !text.contains("The shop is open") {
+        if progress.read_line(&mut text)? == 0 {
+            bail!("the shop did not open:\n{text}");
+        }
+    }
+    Ok(())
+}
+
+/// Kills leaders, and then restarts each node as an upgrade does, the leader last.
+fn disturb(cluster: &mut Cluster, service: &Service) -> Result<()> {
+    let consumers = cluster.node(cluster.leader()?)?.metric(CONSUMERS)?;
+    let restart = |cluster: &mut Cluster, node: usize| {
+        cluster.start_node(node)?;
+        service.set_endpoints(cluster.tls_addresses());
+        cluster.wait_until_repaired()?;
+        // Each outage must meet running jobs.
+        wait_until(HANG, || {
+            let leader = cluster.node(cluster.leader()?)?;
+            Ok(leader.metric(CONSUMERS).is_ok_and(|now| now >= consumers))
+        })
+        .context("the consumers have not returned")
+    };
+    for _ in 0..sample_size(1, 10) {
+        let leader = cluster.leader()?;
+        cluster.kill(leader)?;
+        cluster.leader_after(leader)?;
+        restart(cluster, leader)?;
+    }
+    let mut nodes = cluster.followers()?;
+    nodes.push(cluster.leader()?);
+    for node in nodes {
+        cluster.take(node)?.stop()?;
+        restart(cluster, node)?;
+    }
+    Ok(())
+}
+
+/// Returns the end of each log in `folder`.
+fn last_lines(folder: &Path) -> String {
+    let mut text = String::new();
+    let Ok(logs) = std::fs::read_dir(folder) else {
+        return text;
+    };
+    for log in logs.flatten() {
+        let path = log.path();
+        text += &format!("{}:{}\n", path.display(), tail(&path));
+    }
+    text
+}

@@ -1,0 +1,65 @@
+//! Messages per second through one shovel.
+
+use std::net::SocketAddr;
+use std::time::Instant;
+
+use anyhow::Result;
+use serde_json::json;
+use warren_testkit::services::rabbitmq::{Chroot, Server};
+use warren_testkit::{Broker, Connection, DataFolder, HANG, wait_until};
+
+use super::fill_queue;
+
+const MESSAGES: u64 = 500_000;
+
+#[test]
+#[ignore = "a measurement; set WARREN_BROKER to an optimised binary"]
+fn measure_one_shovel() -> Result<()> {
+    let folder = DataFolder::new()?;
+    measure("Warren", Broker::start(&folder)?.address, "quorum")?;
+    let rabbitmq = Server::start(&Chroot::of_rabbitmq()?, "")?;
+    measure("RabbitMQ", rabbitmq.address, "classic")?;
+    measure("RabbitMQ", rabbitmq.address, "quorum")
+}
+
+/// Compares a shovel with a consumer that only acknowledges. Both take persistent messages of 1 KiB from a queue.
+fn measure(name: &str, source: SocketAddr, kind: &str) -> Result<()> {
+    let fill = || {
+        fill_queue(
+            source,
+            kind,
+            (kind, "x-max-length", 1 << 30),
+            (MESSAGES, 1024),
+        )
+    };
+    let per_second = |begin: Instant| (MESSAGES as f64 / begin.elapsed().as_secs_f64()) as u64;
+    fill()?;
+    let (mut consumer, begin) = (Connection::with_channel(source)?, Instant::now());
+    consumer.consume(kind, false, 1_000)?;
+    for tag in 1..=MESSAGES {
+        consumer.receive_message()?;
+        if tag % 100 == 0 {
+            consumer.ack(tag, true)?;
+        }
+    }
+    consumer.close()?;
+    let consumed = per_second(begin);
+    fill()?;
+    let folder = DataFolder::new()?;
+    let (broker, begin) = (Broker::start(&folder)?, Instant::now());
+    let shovel = json!({"src-uri": format!("amqp://{source}"), "src-queue": kind, "dest-uri": "amqp://", "dest-queue": "to"});
+    broker.put(
+        "/api/parameters/shovel/%2F/speed",
+        &json!({ "value": shovel }),
+    )?;
+    let mut memory = 0;
+    wait_until(10 * HANG, || {
+        memory = memory.max(broker.resident_bytes()? >> 20);
+        Ok(broker.api("/api/overview")?["queue_totals"]["messages"] == MESSAGES)
+    })?;
+    let moved = per_second(begin);
+    eprintln!(
+        "{name}, {kind}: {moved} messages/s with at most {memory} MiB; a plain consumer gets {consumed}"
+    );
+    Ok(())
+}

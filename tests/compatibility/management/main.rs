@@ -1,0 +1,56 @@
+//! `management`: runs tools of other projects with Warren's management API.
+//!
+//! Each tool has its own broker, as in `conformance`. The recorded requests become the table of
+//! paths in docs/management-tools.md.
+//!
+//! # Modules
+//!
+//! A module imports only from the rows below its own.
+//!
+//! | modules | contain |
+//! | --- | --- |
+//! | `amqpstorm`, `rabbit_hole`, `rabbitmqadmin`, `telegraf` | one tool each |
+//! | `shapes`, `paths` | the comparison of answers with RabbitMQ's; the table of requested paths |
+
+mod amqpstorm;
+mod paths;
+mod rabbit_hole;
+mod rabbitmqadmin;
+mod shapes;
+mod telegraf;
+
+use std::process::ExitCode;
+
+use warren_testkit::third_party::suite::Suite;
+use warren_testkit::third_party::{SuiteProgram, keda};
+
+/// All suites. The longest come first, for parallel runs.
+const SUITES: [Suite; 7] = [
+    rabbitmqadmin::TOOL,
+    rabbitmqadmin::LIBRARY,
+    rabbit_hole::SUITE,
+    keda::SUITE,
+    telegraf::SUITE,
+    amqpstorm::SUITE,
+    shapes::SUITE,
+];
+
+const INTRODUCTION: &str = "\
+# Tools that use the management API
+
+Written by `make management PUBLISH=1`; not edited. All numbers of this page come from one run.
+
+Each suite is a tool of another project that uses the management API on port 15672. It runs the tests in the tool's package. If there are
+none, it runs tests of this repository. The last column has the results of the same tests with RabbitMQ 4.3.6.
+";
+
+fn main() -> anyhow::Result<ExitCode> {
+    let program = SuiteProgram {
+        name: "management",
+        suites: &SUITES,
+        page: "management-tools.md",
+        introduction: INTRODUCTION,
+        appendix: paths::table,
+    };
+    program.run()
+}

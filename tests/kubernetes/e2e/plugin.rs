@@ -1,0 +1,96 @@
+//! `kubectl warren` with the MessageQueue `orders`.
+
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use rustix::process::{Pid, Signal, kill_process_group};
+use serde_json::json;
+use warren_testkit::command::output_of;
+use warren_testkit::kubernetes::Kubernetes;
+use warren_testkit::release::{Profile, Release};
+
+use crate::orders::{NAMESPACE, Orders};
+
+/// Uses the commands without a password and without a forwarded port.
+pub(crate) fn check(orders: Orders<'_>) -> Result<()> {
+    let Orders(kubernetes) = orders;
+    let mut publish = warren(kubernetes, &["publish", "orders", "notes"])?;
+    let refused = publish.stdin(Stdio::null()).output()?;
+    ensure!(
+        refused.status.code() == Some(3),
+        "the queue does not exist: {refused:?}"
+    );
+
+    orders.patch(&json!({"topology": {"queues": [{"name": "notes"}]}}))?;
+    orders.wait_for("condition=TopologyReady=true", "mq/orders")?;
+    let mut publish = warren(kubernetes, &["publish", "orders", "notes"])?
+        .stdin(Stdio::piped())
+        .spawn()?;
+    publish
+        .stdin
+        .take()
+        .context("an input")?
+        .write_all(b"hello")?;
+    ensure!(publish.wait()?.success(), "the message is not published");
+    for (arguments, expected) in [
+        (&["peek", "orders", "notes"][..], "hello"),
+        (&["queues", "orders", "name", "messages"], "notes  1"),
+        (&["status", "orders"], "connections"),
+        (&["explain-scale", "orders"], "scales no consumers"),
+        (&["drain", "orders", "orders-0"], "hold no messages"),
+    ] {
+        let output = output_of(&mut warren(kubernetes, arguments)?)?;
+        ensure!(output.contains(expected), "{arguments:?}: {output}");
+    }
+    check_page(kubernetes)
+}
+
+/// Reads the user of the address that the command prints.
+fn check_page(kubernetes: &Kubernetes) -> Result<()> {
+    // A terminal ends the command together with the kubectl that it has started.
+    let mut page = warren(kubernetes, &["ui", "orders", "--print"])?
+        .process_group(0)
+        .stdout(Stdio::piped())
+        .spawn()?;
+    let mut address = String::new();
+    BufReader::new(page.stdout.take().context("an output")?).read_line(&mut address)?;
+    let (url, token) = address
+        .trim()
+        .split_once("#token=")
+        .context("the address has a token")?;
+    let authorization = format!("authorization: Bearer {token}");
+    let user = output_of(Command::new("curl").args([
+        "-sS",
+        "-H",
+        &authorization,
+        &format!("{url}api/whoami"),
+    ]));
+    kill_process_group(Pid::from_child(&page), Signal::TERM)?;
+    page.wait()?;
+    ensure!(user?.contains("administrator"), "the token is not accepted");
+    Ok(())
+}
+
+/// A command of the plugin, as kubectl starts it.
+pub(crate) fn warren(kubernetes: &Kubernetes, arguments: &[&str]) -> Result<Command> {
+    let mut command = plugin(kubernetes)?;
+    command.args(arguments).args(["--namespace", NAMESPACE]);
+    Ok(command)
+}
+
+/// The plugin without arguments.
+pub(crate) fn plugin(kubernetes: &Kubernetes) -> Result<Command> {
+    let program = Release::broker_program(Profile::Dev)?;
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let folders = [kubernetes.bin().to_owned()]
+        .into_iter()
+        .chain(std::env::split_paths(&path));
+    let mut command = Command::new(program);
+    command
+        .arg0("kubectl-warren")
+        .env("KUBECONFIG", kubernetes.kubeconfig())
+        .env("PATH", std::env::join_paths(folders)?);
+    Ok(command)
+}

@@ -1,0 +1,555 @@
+//! Namespaces that share one broker with Queues and QueueAccesses. Each team has the role `edit` in
+//! its own namespace, and no other rights.
+
+mod disasters;
+mod isolation;
+mod scale;
+mod shops;
+mod subscriptions;
+mod web_page;
+
+use std::io::Write;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+pub(crate) use disasters::check_disasters;
+pub(crate) use scale::measure;
+use serde_json::{Value, json};
+pub(crate) use shops::check_shops;
+use warren_testkit::applications::client::{Program, Sidecar, sidecar_template};
+use warren_testkit::command::output_of;
+use warren_testkit::installation::{self, KUBERNETES_HANG, TIMEOUT, state_of, wait_until_ready};
+use warren_testkit::kubernetes::Kubernetes;
+use warren_testkit::machine::process::retry;
+use warren_testkit::machine::programs::Programs;
+use warren_testkit::release::workspace;
+pub(crate) use web_page::check_web_page;
+
+use crate::orders::replicas;
+use crate::step;
+
+/// Namespace of the MessageQueue `shared`.
+const PLATFORM: &str = "platform";
+
+/// A namespace, and its user of the same name.
+#[derive(Clone, Copy)]
+struct Team<'a> {
+    kubernetes: &'a Kubernetes,
+    name: &'a str,
+}
+
+pub(crate) fn check(kubernetes: &Kubernetes) -> Result<()> {
+    let [sales, stock, rival] = ["sales", "stock", "rival"].map(|name| Team { kubernetes, name });
+    for team in [sales, stock, rival] {
+        team.create()?;
+    }
+    step("refused Queues recover without an edit", || {
+        refused_queue_recovers(stock)
+    })?;
+    step("a team processes its first message", || {
+        first_message_needs_two_objects_and_a_label(sales)
+    })?;
+    step("a team cannot reach others", || {
+        isolation::check(rival, sales, stock)
+    })?;
+    step("a team subscribes to another, and sees its queues", || {
+        subscriptions::check(rival, sales, stock)
+    })?;
+    step("limits change", || limits_reach_the_broker(stock))?;
+    step("a namespace is full", || {
+        queues_report_blocked_publishers(sales, stock)
+    })?;
+    step("Queues change", || changes_are_applied_or_reported(stock))?;
+    step("a Queue scales its consumers", || {
+        consumers_are_scaled(sales)
+    })?;
+    step("Queues are deleted", || {
+        deletion_keeps_messages(sales, stock)
+    })?;
+    step("a namespace is created again", || {
+        new_namespace_inherits_no_messages(sales)
+    })?;
+    let delete = [
+        "delete",
+        "namespace",
+        "--wait=false",
+        PLATFORM,
+        "sales",
+        "stock",
+        "rival",
+    ];
+    kubernetes.kubectl(&delete).map(drop)
+}
+
+/// Names of the operator's pods, separated by spaces.
+fn operators(kubernetes: &Kubernetes) -> Result<String> {
+    let names = "jsonpath={.items[*].metadata.name}";
+    kubernetes.kubectl(&["-n", installation::NAMESPACE, "get", "pods", "-o", names])
+}
+
+fn apply_broker(kubernetes: &Kubernetes, limits: &Value) -> Result<()> {
+    kubernetes.apply(&namespace(PLATFORM, "no").to_string())?;
+    let queue = json!({
+        "apiVersion": "warrenmq.dev/v1alpha1",
+        "kind": "MessageQueue",
+        "metadata": {"name": "shared", "namespace": PLATFORM},
+        "spec": {
+            "replicas": replicas(),
+            "storage": {"size": "1Gi", "deletionPolicy": "Delete"},
+            "allowedNamespaces": {"matchLabels": {"messaging": "yes"}},
+            "namespaceLimits": limits,
+            "topology": {
+                "vhosts": [{"name": "own", "limits": {"queues": 1}}],
+                "queues": [{"vhost": "own", "name": "ordered", "orderingKey": {"type": "RoutingKey"}}],
+            },
+        },
+    });
+    kubernetes.apply(&queue.to_string())?;
+    wait_until_ready(kubernetes, PLATFORM, "mq/shared")?;
+    let wait = [
+        "wait",
+        "--for=condition=TopologyReady",
+        "mq/shared",
+        TIMEOUT,
+    ];
+    kubernetes
+        .kubectl(&[&["-n", PLATFORM], &wait[..]].concat())
+        .map(drop)
+}
+
+fn namespace(name: &str, messaging: &str) -> Value {
+    let labels =
+        json!({"messaging": messaging, "pod-security.kubernetes.io/enforce": "restricted"});
+    json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": labels}})
+}
+
+/// A Queue or QueueAccess for the shared broker.
+fn object(kind: &str, name: &str, mut spec: Value) -> Value {
+    spec["messageQueue"] = json!({"name": "shared", "namespace": PLATFORM});
+    json!({"apiVersion": "warrenmq.dev/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": spec})
+}
+
+/// Checks the health of an object in JSON: the result of Flux, and that of Argo CD.
+fn check_health(object: &str, expected: &str) -> Result<()> {
+    let mut health = Command::new(Programs::health_checker()?.path("health"));
+    let found = output_of(
+        health
+            .arg(workspace().join("deploy/argocd.yaml"))
+            .arg(object),
+    )?;
+    ensure!(
+        found.trim() == expected,
+        "{found} instead of {expected}: {object}"
+    );
+    Ok(())
+}
+
+/// Runs a program of the broker's image as its administrator.
+fn in_broker(kubernetes: &Kubernetes, command: &[&str]) -> Result<String> {
+    kubernetes.kubectl(&[&["-n", PLATFORM, "exec", "shared-0", "--"], command].concat())
+}
+
+fn rabbitmqadmin(kubernetes: &Kubernetes, arguments: &[&str]) -> Result<String> {
+    in_broker(kubernetes, &[&["rabbitmqadmin"], arguments].concat())
+}
+
+/// Waits until the output of `rabbitmqctl` has exactly these rows among those that begin with `prefix`.
+fn wait_for_rows(
+    kubernetes: &Kubernetes,
+    command: &[&str],
+    prefix: &str,
+    expected: &[&str],
+) -> Result<()> {
+    retry(KUBERNETES_HANG, || {
+        let table = in_broker(
+            kubernetes,
+            &[&["rabbitmqctl", "--silent"], command].concat(),
+        )?;
+        let rows = table.lines().filter(|row| row.starts_with(prefix));
+        let mut rows: Vec<String> = rows.map(|row| row.trim_end().replace('\t', " ")).collect();
+        rows.sort();
+        ensure!(
+            rows == expected,
+            "{command:?} has {rows:?}, not {expected:?}"
+        );
+        Ok(())
+    })
+}
+
+impl Team<'_> {
+    /// Creates the namespace as an administrator, and waits until its user has the role.
+    fn create(self) -> Result<()> {
+        self.set_allowed(true)?;
+        let binding = json!({
+            "apiVersion": "rbac.authorization.k8s.io/v1",
+            "kind": "RoleBinding",
+            "metadata": {"name": "team", "namespace": self.name},
+            "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "edit"},
+            "subjects": [{"kind": "User", "name": self.name}],
+        });
+        self.kubernetes.apply(&binding.to_string())?;
+        retry(KUBERNETES_HANG, || {
+            self.kubectl(&["get", "queues,queueaccesses"])
+        })
+        .map(drop)
+    }
+
+    fn set_allowed(self, is_allowed: bool) -> Result<()> {
+        let namespace = namespace(self.name, if is_allowed { "yes" } else { "no" });
+        self.kubernetes.apply(&namespace.to_string()).map(drop)
+    }
+
+    /// Runs kubectl as the team's user. A later `-n` names another namespace.
+    fn kubectl(self, arguments: &[&str]) -> Result<String> {
+        let user = ["--as", self.name, "-n", self.name];
+        self.kubernetes.kubectl(&[&user[..], arguments].concat())
+    }
+
+    /// Runs `kubectl warren` as the team's user, and passes `input` to it.
+    fn warren(self, command: &str, arguments: &[&str], input: &str) -> Result<String> {
+        let mut config: Value = serde_json::from_str(
+            &self
+                .kubernetes
+                .kubectl(&["config", "view", "--raw", "--minify", "-o", "json"])?,
+        )?;
+        config["users"][0]["user"]["as"] = self.name.into();
+        config["contexts"][0]["context"]["namespace"] = self.name.into();
+        let folder = tempfile::tempdir()?;
+        let (kubeconfig, body) = (folder.path().join("kubeconfig"), folder.path().join("body"));
+        std::fs::write(&kubeconfig, config.to_string())?;
+        std::fs::write(&body, input)?;
+        let mut plugin = crate::plugin::plugin(self.kubernetes)?;
+        plugin
+            .env("KUBECONFIG", kubeconfig)
+            .stdin(std::fs::File::open(body)?);
+        output_of(plugin.args([command, "shared.platform"]).args(arguments))
+    }
+
+    fn apply(self, object: &Value) -> Result<String> {
+        self.create_in(self.name, "apply", object)
+    }
+
+    fn create_in(self, namespace: &str, verb: &str, object: &Value) -> Result<String> {
+        let mut file = tempfile::NamedTempFile::new()?;
+        file.write_all(object.to_string().as_bytes())?;
+        let file = file.path().to_string_lossy();
+        self.kubectl(&["-n", namespace, verb, "-f", &file, "-o", "json"])
+    }
+
+    fn patch(self, object: &str, spec: &Value) -> Result<String> {
+        let patch = json!({"spec": spec}).to_string();
+        self.kubectl(&["patch", object, "--type=merge", "-p", &patch])
+    }
+
+    /// Waits until the condition Ready describes the current specification with this reason. Returns
+    /// its message.
+    fn wait_for(self, object: &str, reason: &str) -> Result<String> {
+        let attempt = || {
+            let found: Value =
+                serde_json::from_str(&self.kubectl(&["get", object, "-o", "json"])?)?;
+            let status = &found["status"];
+            let mut conditions = status["conditions"].as_array().into_iter().flatten();
+            let ready = conditions
+                .find(|it| it["type"] == "Ready")
+                .unwrap_or(&Value::Null);
+            let is_current = status["observedGeneration"] == found["metadata"]["generation"];
+            ensure!(
+                is_current && ready["reason"] == reason,
+                "{object} is not {reason}: {status}"
+            );
+            Ok(ready["message"].as_str().unwrap_or_default().to_owned())
+        };
+        retry(KUBERNETES_HANG, attempt)
+            .with_context(|| state_of(self.kubernetes, PLATFORM, "mq/shared"))
+    }
+
+    fn check_health(self, object: &str, expected: &str) -> Result<()> {
+        check_health(&self.kubectl(&["get", object, "-o", "json"])?, expected)
+    }
+
+    /// Waits until the virtual host has exactly these queues, each with its number of messages.
+    fn wait_for_queues(self, expected: &[&str]) -> Result<()> {
+        let command = ["list_queues", "-p", self.name, "name", "messages"];
+        wait_for_rows(self.kubernetes, &command, "", expected)
+    }
+
+    fn wait_until_no_user_is_left(self) -> Result<()> {
+        let prefix = format!("system:serviceaccount:{}:", self.name);
+        wait_for_rows(self.kubernetes, &["list_users"], &prefix, &[])
+    }
+}
+
+fn refused_queue_recovers(team: Team<'_>) -> Result<()> {
+    team.set_allowed(false)?;
+    // The answer to the creation has no status of the operator yet.
+    check_health(
+        &team.apply(&object("Queue", "parts", json!({})))?,
+        "InProgress Progressing",
+    )?;
+    let access = json!({"serviceAccount": "default", "consume": ["parts"]});
+    team.apply(&object("QueueAccess", "parts", access))?;
+    team.wait_for("queue/parts", "MessageQueueMissing")?;
+    team.check_health("queue/parts", "InProgress Progressing")?;
+    let limits = json!({"queues": 3, "connections": 20, "storedBytes": "8Gi", "publishedBytesPerSecond": 20_000_000});
+    apply_broker(team.kubernetes, &limits)?;
+    let broker = ["-n", PLATFORM, "get", "mq/shared", "-o", "json"];
+    check_health(&team.kubernetes.kubectl(&broker)?, "Current Healthy")?;
+    let message = team.wait_for("queue/parts", "NotAllowed")?;
+    ensure!(message.contains("must match messaging=yes"), "{message}");
+    team.check_health("queue/parts", "Failed Degraded")?;
+    team.set_allowed(true)?;
+    for object in ["queue/parts", "queueaccess/parts"] {
+        team.wait_for(object, "Declared")?;
+        team.check_health(object, "Current Healthy")?;
+    }
+    let table = team.kubectl(&["get", "queues"])?;
+    let words: Vec<&str> = table.split_whitespace().collect();
+    let expected = "NAME MESSAGEQUEUE READY REASON CONSUMERS AGE parts shared True Declared";
+    ensure!(words.join(" ").starts_with(expected), "{table}");
+    Ok(())
+}
+
+fn invoices() -> Value {
+    let spec = json!({
+        "exchanges": [{"name": "orders", "openTo": ["rival"]}, {"name": "private"}],
+        "bindings": [{"exchange": "orders", "routingKey": "order.paid"}, {"exchange": "private", "routingKey": "#"}],
+        "orderingKey": {"type": "RoutingKey"},
+        "deadLetters": {"after": 2},
+    });
+    object("Queue", "invoices", spec)
+}
+
+/// The team applies all objects at once, as GitOps tools do.
+fn first_message_needs_two_objects_and_a_label(team: Team<'_>) -> Result<()> {
+    let consume = ["invoices", "invoices.dead-letters"];
+    let access = json!({"serviceAccount": "default", "consume": consume, "publish": ["orders"]});
+    let sidecar = Sidecar {
+        queue: "shared.platform",
+        account: "default",
+    };
+    let program = Program {
+        name: "first",
+        source: include_str!("first.py"),
+        arguments: &[],
+    };
+    let mut pod = sidecar_template(sidecar, program);
+    (pod["apiVersion"], pod["kind"]) = (json!("v1"), json!("Pod"));
+    pod["metadata"]["name"] = json!("first");
+    pod["metadata"]["annotations"] = json!({"warrenmq.dev/accept-timeout": "180"});
+    pod["spec"]["restartPolicy"] = json!("Never");
+    let items = [invoices(), object("QueueAccess", "invoices", access), pod];
+    team.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items}))?;
+    let ended = "--for=jsonpath={.status.containerStatuses[0].state.terminated.exitCode}";
+    team.kubectl(&["wait", ended, "pod/first", TIMEOUT])
+        .with_context(|| state_of(team.kubernetes, team.name, "queueaccess/invoices"))?;
+    let output = team.kubectl(&["logs", "first", "-c", "python"])?;
+    let expected = [
+        "processed first",
+        "failed poison",
+        "failed poison",
+        "dead letter poison",
+    ];
+    ensure!(output.lines().eq(expected), "{output}");
+    ensure!(team.kubectl(&["get", "secrets", "-o", "name"])?.is_empty());
+    // The API server has added no field, which GitOps tools would report as a difference.
+    let stored = team.kubectl(&["get", "queue/invoices", "-o", "jsonpath={.spec}"])?;
+    ensure!(
+        serde_json::from_str::<Value>(&stored)? == invoices()["spec"],
+        "{stored}"
+    );
+    team.wait_for_queues(&["invoices 1", "invoices.dead-letters 0"])
+}
+
+fn limits_reach_the_broker(team: Team<'_>) -> Result<()> {
+    let kubernetes = team.kubernetes;
+    wait_for_limits(kubernetes, "own", &json!({"max-queues": 1}))?;
+    let all = json!({"max-queues": 3, "max-connections": 20, "max-stored-bytes": 8_u64 << 30, "max-published-bytes-per-second": 20_000_000});
+    wait_for_limits(kubernetes, team.name, &all)?;
+    apply_broker(kubernetes, &json!({"queues": 3, "storedBytes": "1.5Mi"}))?;
+    let fewer = json!({"max-queues": 3, "max-stored-bytes": 3 << 19});
+    wait_for_limits(kubernetes, team.name, &fewer)
+}
+
+fn wait_for_limits(kubernetes: &Kubernetes, vhost: &str, expected: &Value) -> Result<()> {
+    let list = ["-V", vhost, "--format", "raw_json", "list", "vhost_limits"];
+    retry(KUBERNETES_HANG, || {
+        let limits: Value = serde_json::from_str(&rabbitmqadmin(kubernetes, &list)?)?;
+        ensure!(
+            limits == json!([{"vhost": vhost, "value": expected}]),
+            "{limits}"
+        );
+        Ok(())
+    })
+}
+
+/// Only `full` has messages.
+fn queues_report_blocked_publishers(full: Team<'_>, empty: Team<'_>) -> Result<()> {
+    apply_broker(full.kubernetes, &json!({"queues": 3, "storedBytes": 1}))?;
+    let message = full.wait_for("queue/invoices", "PublishersBlocked")?;
+    ensure!(message.contains("namespaceLimits.storedBytes"), "{message}");
+    full.check_health("queue/invoices", "Current Healthy")?;
+    empty.wait_for("queue/parts", "Declared")?;
+    apply_broker(full.kubernetes, &json!({"queues": 3}))?;
+    full.wait_for("queue/invoices", "Declared").map(drop)
+}
+
+fn changes_are_applied_or_reported(team: Team<'_>) -> Result<()> {
+    let key = json!({"orderingKey": {"type": "Header", "header": "part"}});
+    for edit in [
+        &key,
+        &json!({"type": "classic"}),
+        &json!({"arguments": {"x-max-length": 1}}),
+    ] {
+        crate::check_rejected(
+            team.patch("queue/parts", edit),
+            "parts",
+            "cannot be changed",
+        )?;
+    }
+    let expiring = team.patch("queue/parts", &json!({"policy": {"expires": 1_000}}));
+    crate::check_rejected(expiring, "parts", "would delete the declared queue")?;
+    team.apply(&object(
+        "Queue",
+        "misspelt",
+        json!({"arguments": {"x-max-lenght": 1}}),
+    ))?;
+    let message = team.wait_for("queue/misspelt", "Refused")?;
+    ensure!(message.contains("x-max-lenght"), "{message}");
+    team.patch(
+        "queue/misspelt",
+        &json!({"arguments": {"x-max-lenght": null, "x-dead-letter-exchange": "absent"}}),
+    )?;
+    let message = team.wait_for("queue/misspelt", "ExchangeMissing")?;
+    ensure!(message.contains("absent does not exist"), "{message}");
+    team.apply(&object(
+        "QueueAccess",
+        "misspelt",
+        json!({"serviceAccount": "defualt"}),
+    ))?;
+    team.wait_for("queueaccess/misspelt", "ServiceAccountMissing")?;
+    team.kubectl(&["delete", "queue/misspelt", "queueaccess/misspelt"])?;
+    team.wait_for_queues(&["parts 0"])?;
+    let binding = json!({"exchange": "amq.topic", "routingKey": "part"});
+    team.patch("queue/parts", &json!({"bindings": [binding]}))?;
+    team.wait_for("queue/parts", "Declared")?;
+    let bindings = [
+        "list_bindings",
+        "-p",
+        team.name,
+        "source_name",
+        "routing_key",
+    ];
+    wait_for_rows(team.kubernetes, &bindings, "amq.", &["amq.topic part"])?;
+    team.patch("queue/parts", &json!({"bindings": null}))?;
+    wait_for_rows(team.kubernetes, &bindings, "amq.", &[])?;
+
+    team.apply(&object("Queue", "second", json!({"name": "parts"})))?;
+    team.wait_for("queue/second", "TakenBy")?;
+    team.kubectl(&["delete", "queue/parts"])?;
+    team.wait_for("queue/second", "Declared")?;
+
+    team.apply(&object("Queue", "third", json!({"deadLetters": {}})))?;
+    team.wait_for("queue/third", "Declared")?;
+    team.apply(&object("Queue", "surplus", json!({})))?;
+    let message = team.wait_for("queue/surplus", "Refused")?;
+    ensure!(
+        message.contains("queue limit in vhost 'stock' (3)"),
+        "{message}"
+    );
+    team.kubectl(&["delete", "queue/surplus", "queue/third"])?;
+
+    team.set_allowed(false)?;
+    team.wait_for("queueaccess/parts", "NotAllowed")?;
+    team.wait_until_no_user_is_left()?;
+    team.set_allowed(true)?;
+    team.wait_for("queueaccess/parts", "Declared")?;
+    team.wait_for_queues(&["parts 0"])
+}
+
+/// The queue has two messages. The pods of the target fit on no node, so they consume none.
+fn consumers_are_scaled(team: Team<'_>) -> Result<()> {
+    let labels = json!({"app": "worker"});
+    let pod = json!({"nodeSelector": {"no": "node"}, "containers": [{"name": "worker", "image": "worker"}]});
+    team.apply(&json!({
+        "apiVersion": "apps/v1",
+        "kind": "Deployment",
+        "metadata": {"name": "worker"},
+        "spec": {"replicas": 0, "selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": pod}},
+    }))?;
+    let consumers = json!({"target": {"kind": "Deployment", "name": "worker"}, "maxReplicas": 1, "depthPerReplica": 1});
+    let paused = json!({"consumers": consumers, "paused": true});
+    team.patch("queue/invoices", &paused)?;
+    let needs_no_pod = "--for=jsonpath={.status.consumers.reason}=Paused";
+    team.kubectl(&["wait", needs_no_pod, "queue/invoices", TIMEOUT])?;
+    team.patch("queue/invoices", &json!({"paused": null}))?;
+    team.kubectl(&[
+        "wait",
+        "--for=jsonpath={.spec.replicas}=1",
+        "deployment/worker",
+        TIMEOUT,
+    ])?;
+    let reported = "--for=jsonpath={.status.consumers.currentReplicas}=1";
+    team.kubectl(&["wait", reported, "queue/invoices", TIMEOUT])?;
+    isolation::operator_reports_no_names(team)
+}
+
+fn deletion_keeps_messages(retaining: Team<'_>, deleting: Team<'_>) -> Result<()> {
+    retaining.kubectl(&["delete", "queue/invoices"])?;
+    let exchanges = ["list_exchanges", "-p", retaining.name, "name"];
+    wait_for_rows(retaining.kubernetes, &exchanges, "orders", &[])?;
+    retaining.wait_for_queues(&["invoices 2", "invoices.dead-letters 0"])?;
+    retaining.apply(&invoices())?;
+    retaining.wait_for("queue/invoices", "Declared")?;
+    retaining.wait_for_queues(&["invoices 2", "invoices.dead-letters 0"])?;
+
+    deleting.patch("queue/second", &json!({"deletionPolicy": "Delete"}))?;
+    deleting.wait_for("queue/second", "Declared")?;
+    let publish = [
+        "-V",
+        deleting.name,
+        "publish",
+        "routing_key=parts",
+        "payload=part",
+    ];
+    rabbitmqadmin(deleting.kubernetes, &publish)?;
+    deleting.wait_for_queues(&["parts 1"])?;
+    deleting.kubectl(&["delete", "queue/second", "queueaccess/parts"])?;
+    wait_for_rows(deleting.kubernetes, &["list_vhosts"], deleting.name, &[])?;
+    deleting.wait_until_no_user_is_left()?;
+    deleting
+        .kubectl(&[
+            "wait",
+            "--for=delete",
+            "configmap/shared.platform-ca",
+            TIMEOUT,
+        ])
+        .map(drop)
+}
+
+fn new_namespace_inherits_no_messages(team: Team<'_>) -> Result<()> {
+    team.kubernetes
+        .kubectl(&["delete", "namespace", team.name, TIMEOUT])?;
+    team.create()?;
+    team.apply(&invoices())?;
+    let access = json!({"serviceAccount": "default", "consume": ["invoices"]});
+    team.apply(&object("QueueAccess", "invoices", access))?;
+    let message = team.wait_for("queueaccess/invoices", "VirtualHostTaken")?;
+    let wait_for_degraded = |reason: &str| {
+        let condition = format!(
+            r#"--for=jsonpath={{.status.conditions[?(@.type=="Degraded")].reason}}={reason}"#
+        );
+        team.kubernetes
+            .kubectl(&["-n", PLATFORM, "wait", &condition, "mq/shared", TIMEOUT])
+    };
+    wait_for_degraded("NamespacesLockedOut")?;
+    team.wait_until_no_user_is_left()?;
+    team.wait_for_queues(&["invoices 2", "invoices.dead-letters 0"])?;
+    let tag = message.rsplit(' ').next().unwrap_or_default();
+    let (name, tags) = (format!("name={}", team.name), format!("tags={tag}"));
+    rabbitmqadmin(team.kubernetes, &["declare", "vhost", &name, &tags])?;
+    // Without a change, the operator would find the tag at its next check.
+    team.patch("queue/invoices", &json!({"policy": {"max-length": 10}}))?;
+    team.wait_for("queueaccess/invoices", "Declared")?;
+    wait_for_degraded("AsExpected")?;
+    team.wait_for_queues(&["invoices 2", "invoices.dead-letters 0"])
+}

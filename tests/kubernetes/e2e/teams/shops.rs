@@ -1,0 +1,197 @@
+//! The example shop, unchanged, as two teams on a shared broker. Each subscribes to the events of the other.
+//!
+//! Besides the ledgers of both shops, each team counts its own events in the queue `audit`. The queue `copies` of the other
+//! team must have the same number, less the copies that the broker has counted as dropped.
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+use warren_testkit::applications::shop::write_image;
+use warren_testkit::installation::replicas::Replicas;
+use warren_testkit::installation::{KUBERNETES_HANG, TIMEOUT};
+use warren_testkit::kubernetes::Kubernetes;
+use warren_testkit::machine::process::retry;
+use warren_testkit::release::workspace;
+use warren_testkit::wait_until;
+
+use super::{PLATFORM, Team, apply_broker, object, rabbitmqadmin};
+use crate::shop::{FILL, JOBS_HANG};
+use crate::step;
+
+pub(crate) fn check_shops(kubernetes: &Kubernetes) -> Result<()> {
+    let [east, west] = ["east", "west"].map(|name| Team { kubernetes, name });
+    let broker = Replicas {
+        kubernetes,
+        namespace: PLATFORM,
+        queue: "shared",
+    };
+    let folder = tempfile::tempdir()?;
+    let archive = folder.path().join("shop.tar");
+    write_image(&archive)?;
+    kubernetes.load_image(&archive)?;
+    apply_broker(kubernetes, &json!({"queues": 50}))?;
+    broker.request(3)?;
+    broker.wait_for(3)?;
+    step("both shops are deployed", || {
+        deploy(east, west)?;
+        deploy(west, east)?;
+        for team in [east, west] {
+            team.wait_for("queue/copies", "Declared")?;
+        }
+        start_storefronts([east, west], 1)
+    })?;
+    let both_ship = || [east, west].into_iter().try_for_each(wait_for_shipments);
+    step("both shops ship orders", both_ship)?;
+    step("the leader is killed", || {
+        let leader = broker.leader()?;
+        broker.kill(&leader)?;
+        both_ship()?;
+        broker.wait_for(3)
+    })?;
+    step("one team is full", || {
+        west.kubectl(&["exec", "deployment/storefront", "--", "python3", "-c", FILL])?;
+        broker.patch(&json!({"namespaceLimits": {"storedBytes": "2000k"}}))?;
+        wait_until(KUBERNETES_HANG, || Ok(dropped(west)? > 0))?;
+        both_ship()?;
+        broker.patch(&json!({"namespaceLimits": {"storedBytes": "100Mi"}}))?;
+        west.wait_for("queue/copies", "Declared").map(drop)
+    })?;
+    step("the ledgers are right", || {
+        std::thread::scope(|scope| {
+            let verdicts = [east, west].map(|team| scope.spawn(move || verdict(team)));
+            verdicts
+                .into_iter()
+                .try_for_each(|verdict| verdict.join().expect("it returns errors"))
+        })
+    })?;
+    start_storefronts([east, west], 0)?;
+    retry(KUBERNETES_HANG, || {
+        for (publisher, subscriber) in [(east, west), (west, east)] {
+            let (events, copies, dropped) = (
+                length(publisher, "audit")?,
+                length(subscriber, "copies")?,
+                dropped(subscriber)?,
+            );
+            eprintln!(
+                "{} has {copies} of {events} events, and {dropped} were dropped",
+                subscriber.name
+            );
+            ensure!(events > 0 && events == copies + dropped);
+        }
+        Ok(())
+    })?;
+    ensure!(dropped(east)? == 0, "the other team has lost copies");
+    Ok(())
+}
+
+/// Applies the manifests of the shop without its MessageQueue, with the rights of the team.
+fn deploy(team: Team<'_>, other: Team<'_>) -> Result<()> {
+    team.create()?;
+    let consumers = json!({"target": {"kind": "Deployment", "name": "worker"}, "maxReplicas": 3, "drainWithin": "30s"});
+    let audit = json!({
+        "exchanges": [{"name": "events", "subscribers": [other.name]}],
+        "bindings": [{"exchange": "events", "routingKey": "#"}],
+    });
+    let items = [
+        object(
+            "QueueAccess",
+            "shop",
+            json!({"serviceAccount": "shop", "declare": ["*"], "management": true}),
+        ),
+        object("Queue", "receipts", json!({ "consumers": consumers })),
+        object("Queue", "invoices", json!({ "consumers": consumers })),
+        object("Queue", "audit", audit),
+        object(
+            "Queue",
+            "copies",
+            json!({"bindings": [{"namespace": other.name, "exchange": "events", "routingKey": "#"}]}),
+        ),
+    ];
+    team.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items}))?;
+    let manifests = std::fs::read_to_string(workspace().join("deploy/shop/kubernetes.yaml"))?;
+    let manifests = manifests.replace(
+        "warrenmq.dev/connect: shop",
+        "warrenmq.dev/connect: shared.platform",
+    );
+    let documents: Vec<&str> = manifests
+        .split("\n---\n")
+        .filter(|it| !it.contains("kind: MessageQueue"))
+        .collect();
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, documents.join("\n---\n"))?;
+    team.kubectl(&["apply", "-f", &file.path().to_string_lossy()])?;
+    team.kubectl(&[
+        "wait",
+        "--for=condition=Available",
+        TIMEOUT,
+        "deployment/ledger",
+        "deployment/fulfilment",
+    ])
+    .map(drop)
+}
+
+fn start_storefronts(teams: [Team<'_>; 2], replicas: u32) -> Result<()> {
+    for team in teams {
+        team.kubectl(&[
+            "scale",
+            "deployment/storefront",
+            &format!("--replicas={replicas}"),
+        ])?;
+    }
+    Ok(())
+}
+
+/// Waits until 20 more orders have passed checkout, warehouse and courier.
+pub(super) fn wait_for_shipments(team: Team<'_>) -> Result<()> {
+    let report = format!(
+        "/api/v1/namespaces/{}/services/ledger:8000/proxy/report",
+        team.name
+    );
+    let shipped = || {
+        let report: Value = serde_json::from_str(&team.kubectl(&["get", "--raw", &report])?)?;
+        anyhow::Ok(
+            report["queues"]["shipments"]["finished"]
+                .as_u64()
+                .unwrap_or(0),
+        )
+    };
+    let before = shipped()?;
+    wait_until(KUBERNETES_HANG, || Ok(shipped()? >= before + 20))
+        .with_context(|| format!("{} ships no orders", team.name))
+}
+
+fn verdict(team: Team<'_>) -> Result<()> {
+    let timeout = format!("--timeout={}", JOBS_HANG.as_secs());
+    let verdict = team.kubectl(&[
+        "exec",
+        "deployment/ledger",
+        "--",
+        "python3",
+        "-m",
+        "verdict",
+        &timeout,
+    ])?;
+    eprintln!("{}: {verdict}", team.name);
+    Ok(())
+}
+
+/// Returns the number of messages in a queue, as the team reads it.
+fn length(team: Team<'_>, queue: &str) -> Result<u64> {
+    let table = team.warren("queues", &["name", "messages"], "")?;
+    let row = table.lines().find_map(|row| row.strip_prefix(queue));
+    Ok(row
+        .with_context(|| format!("no queue {queue} in {table}"))?
+        .trim()
+        .parse()?)
+}
+
+fn dropped(team: Team<'_>) -> Result<u64> {
+    let vhosts: Value = serde_json::from_str(&rabbitmqadmin(
+        team.kubernetes,
+        &["--format", "raw_json", "list", "vhosts"],
+    )?)?;
+    let mut vhosts = vhosts.as_array().into_iter().flatten();
+    let vhost = vhosts.find(|vhost| vhost["name"] == team.name);
+    vhost
+        .and_then(|vhost| vhost["dropped_copies"].as_u64())
+        .context("no count of dropped copies")
+}

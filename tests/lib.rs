@@ -1,3 +1,0 @@
-//! Test harness for the tests of more than one package.
-
-pub mod harness;

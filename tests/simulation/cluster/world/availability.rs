@@ -1,0 +1,81 @@
+//! Checks the time until a cluster serves clients, while a single fault lasts.
+
+use super::World;
+use super::faults::Fault;
+use super::machine::USUAL_DISK_DELAY;
+
+/// Time for an election without the wait, in milliseconds. It permits some split votes.
+const ELECTION: usize = 10_000;
+
+/// Time for which slow disks must not end a leadership, in milliseconds.
+const LEADERSHIP_MIN: usize = 10_000;
+
+impl World {
+    /// Starts the cluster. Returns the machine of the leader, and the largest minority without it.
+    fn start_healthy(&mut self) -> (usize, Vec<usize>) {
+        self.end_faults();
+        let is_healthy = self.pass_until(ELECTION, Self::is_healthy);
+        assert!(is_healthy, "no leader: {}", self.describe());
+        let leader = self.serving().expect("the cluster is healthy");
+        let count = self.machines.len();
+        let minority = (1..=count / 2).map(|distance| (leader + distance) % count);
+        (leader, minority.collect())
+    }
+
+    fn expect_next_leader(&mut self, millis: usize) {
+        let has_leader = self.wait_for_next_leader(millis);
+        assert!(has_leader, "no other node takes over: {}", self.describe());
+    }
+
+    /// Checks that a cluster elects a leader although its disks are slow, and keeps it while no client writes.
+    pub(in crate::cluster) fn check_slow_disks(&mut self) {
+        self.end_faults();
+        self.is_quiet = true;
+        for machine in &mut self.machines {
+            machine.log_delay = self.random.pick(&[USUAL_DISK_DELAY, 1_000, 4_000]);
+            machine.member_file_delay = self.random.pick(&[machine.log_delay, 2_000]);
+        }
+        self.expect_next_leader(60_000);
+        let leader = self.serving();
+        let has_changed = self.pass_until(LEADERSHIP_MIN, |world| world.serving() != leader);
+        assert!(!has_changed, "the leadership ends: {}", self.describe());
+    }
+
+    /// Checks that a follower with a fast disk replaces a leader with a slow one.
+    pub(in crate::cluster) fn check_slow_leader(&mut self) {
+        let (leader, _) = self.start_healthy();
+        self.machines[leader].log_delay = 2_000;
+        self.expect_next_leader(30_000);
+        assert_ne!(self.serving(), Some(leader));
+        assert!(self.coverage.of("hand-overs from a slow disk") > 0);
+    }
+
+    /// Checks that the followers replace a leader whose heartbeats arrive, but whose records do not.
+    pub(in crate::cluster) fn check_small_packets(&mut self) {
+        let (leader, _) = self.start_healthy();
+        self.cause(Fault::SmallPackets, leader);
+        let has_other = |world: &Self| world.serving().is_some_and(|it| it != leader);
+        let has_other = self.pass_until(60_000, has_other);
+        assert!(has_other, "no other node takes over: {}", self.describe());
+    }
+
+    /// Checks that the smallest majority replaces a leader at once if no process has ended, and otherwise after the wait.
+    pub(in crate::cluster) fn check_absent_minority(&mut self) {
+        let (leader, minority) = self.start_healthy();
+        self.send_away(&minority);
+        // The leader loses its lease, and its program replaces itself.
+        self.isolate(leader);
+        self.pass(1_500);
+        self.network.reconnect(leader);
+        for absent in &minority {
+            self.network.cut(leader, *absent);
+        }
+        self.expect_next_leader(ELECTION);
+        assert_eq!(self.coverage.of("elections after the wait"), 0);
+
+        let leader = self.serving().expect("it has just begun");
+        self.cause(Fault::KilledProcess, leader);
+        self.expect_next_leader(20_000 + ELECTION);
+        assert_eq!(self.coverage.of("elections after the wait"), 1);
+    }
+}

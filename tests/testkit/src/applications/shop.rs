@@ -1,0 +1,91 @@
+//! Builds the example shop of `deploy/shop`, for this machine or as an image.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use warren_images::{Configuration, Image};
+
+use crate::applications::debian::unpack_packages;
+use crate::cache::{Lock, cache_folder};
+use crate::command::output_of;
+use crate::machine::packages::install_missing;
+use crate::release::workspace;
+
+/// Name of the image in the shop's manifests.
+const IMAGE: &str = "warrenmq/shop:example";
+
+/// Copies the shop to `folder` and builds it there, which keeps the checkout free of its files.
+///
+/// Returns a Python interpreter that has the shop's packages.
+///
+/// # Errors
+/// A tool or a package cannot be installed, or the warehouse does not compile.
+pub fn build(folder: &Path) -> Result<PathBuf> {
+    install_missing(&[("javac", "default-jdk-headless"), ("mvn", "maven")])?;
+    let source = workspace().join("deploy/shop/.");
+    output_of(Command::new("cp").arg("-R").arg(source).arg(folder))?;
+    output_of(
+        Command::new("mvn")
+            .args(["--quiet", "--batch-mode", "package"])
+            .current_dir(folder.join("warehouse")),
+    )?;
+    let environment = cache_folder()?.join("shop");
+    let _lock = Lock::of(
+        &environment.with_extension("lock"),
+        "another run installs the shop",
+    )?;
+    if !environment.join("bin/pip").exists() {
+        output_of(
+            Command::new("python3")
+                .args(["-m", "venv"])
+                .arg(&environment),
+        )?;
+    }
+    let python = environment.join("bin/python");
+    output_of(&mut install_requirements(&python, folder))?;
+    Ok(python)
+}
+
+/// Writes an image with the content of the shop's Dockerfile to `archive`, without Docker.
+///
+/// # Errors
+/// This machine is no Debian, or [`build`] fails.
+pub fn write_image(archive: &Path) -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let (root, source) = (folder.path().join("root"), folder.path().join("source"));
+    let python = build(&source)?;
+    unpack_packages(&["default-jre-headless", "python3", "tzdata"], &root)?;
+    let shop = root.join("shop");
+    output_of(
+        install_requirements(&python, &source)
+            .arg("--target")
+            .arg(&shop),
+    )?;
+    output_of(
+        Command::new("sh")
+            .args(["-c", "cp ./*.py warehouse/target/warehouse.jar \"$0\""])
+            .arg(&shop)
+            .current_dir(&source),
+    )?;
+    let env = [
+        "PATH=/usr/bin:/usr/lib/jvm/default-java/bin",
+        "PYTHONPATH=/shop",
+        "PYTHONUNBUFFERED=1",
+    ];
+    let configuration = Configuration {
+        env: env.map(str::to_owned).into(),
+        ..Configuration::default()
+    };
+    Image::of_tree(IMAGE, &root, configuration)?
+        .write(archive)
+        .map(drop)
+        .context("write the image of the shop")
+}
+
+fn install_requirements(python: &Path, shop: &Path) -> Command {
+    let mut pip = Command::new(python);
+    pip.args(["-m", "pip", "install", "--quiet", "--requirement"])
+        .arg(shop.join("requirements.txt"));
+    pip
+}

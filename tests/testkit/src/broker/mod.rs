@@ -1,0 +1,807 @@
+//! A `warren-broker` process on this machine.
+
+mod pod_files;
+pub mod sidecar;
+
+use std::ffi::OsStr;
+use std::fs;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::sync::mpsc::{Receiver, channel};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
+use serde_json::Value;
+use tempfile::{NamedTempFile, TempDir};
+
+use crate::command::output_of;
+use crate::machine::MemoryGroup;
+use crate::machine::packages::install_missing;
+use crate::machine::process::{HANG, raise_file_limit, wait_until};
+use crate::release::{Profile, Release};
+pub use pod_files::{PodFiles, PodSidecar};
+
+/// Status line of a successful request to [`Broker::http`].
+pub const HTTP_OK: &str = "HTTP/1.1 200 OK";
+
+/// A data directory that is removed with the value. Several brokers may use it in turn.
+#[derive(Debug)]
+pub struct DataFolder {
+    folder: TempDir,
+    /// Whether a separate volume is mounted there.
+    is_volume: bool,
+    /// The file with the content of a volume on the disk.
+    image: Option<NamedTempFile>,
+}
+
+/// Settings of a broker that differ from the defaults.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Settings<'a> {
+    /// Text of the configuration file, without data directory and ports.
+    pub config: &'a str,
+    /// Log filter. Empty selects the default.
+    pub log: &'a str,
+    /// Makes writes beyond [`Broker::limit_file_size`] fail with an error instead of a fatal
+    /// signal.
+    pub takes_file_limit: bool,
+    /// Memory limit.
+    pub memory: Option<&'a MemoryGroup>,
+    /// Addresses for AMQP, metrics and the management API. `None` selects free ports.
+    pub addresses: Option<[SocketAddr; 3]>,
+}
+
+/// A running broker. Dropping the value kills it.
+#[derive(Debug)]
+pub struct Broker {
+    process: Child,
+    /// Address of the AMQP listener.
+    pub address: SocketAddr,
+    /// Address of the AMQP listener with TLS, if enabled.
+    pub tls_address: Option<SocketAddr>,
+    /// Address of the HTTP listener for metrics and health.
+    pub metrics: SocketAddr,
+    /// Address of the HTTPS listener for metrics and health, if enabled.
+    pub metrics_https: Option<SocketAddr>,
+    /// Address of the management API.
+    pub management: SocketAddr,
+    /// Time from the start of the process until its ports are open.
+    pub start_duration: Duration,
+    log: Arc<Mutex<Vec<String>>>,
+    /// Ends with the broker.
+    reader: Option<JoinHandle<()>>,
+}
+
+/// A process that delays the syncs of a broker.
+#[derive(Debug)]
+pub struct SlowDisk(Child);
+
+impl Drop for SlowDisk {
+    fn drop(&mut self) {
+        self.0.kill().ok();
+        self.0.wait().ok();
+    }
+}
+
+impl DataFolder {
+    /// Keeps a broker from writing transient messages to disk, so that they fill its memory.
+    ///
+    /// # Errors
+    /// The directory is not writable.
+    pub fn prevent_paging(&self) -> Result<()> {
+        // The broker cannot create its file with this name.
+        Ok(fs::create_dir_all(self.path().join("pages"))?)
+    }
+
+    /// An empty directory.
+    ///
+    /// # Errors
+    /// The directory cannot be created.
+    pub fn new() -> Result<Self> {
+        let folder = TempDir::with_prefix("warren-").context("make a data directory")?;
+        Ok(Self {
+            folder,
+            is_volume: false,
+            image: None,
+        })
+    }
+
+    /// An empty volume of this size in memory.
+    ///
+    /// # Errors
+    /// The volume cannot be mounted. Mounting needs root.
+    pub fn on_volume(mebibytes: u32) -> Result<Self> {
+        let size = format!("size={mebibytes}m");
+        let mut folder = Self::new()?;
+        folder.mount(&["-t", "tmpfs", "-o", &size, "tmpfs"].map(OsStr::new))?;
+        folder.is_volume = true;
+        Ok(folder)
+    }
+
+    /// An empty volume of this size on the disk, with the file system ext4.
+    ///
+    /// # Errors
+    /// The volume cannot be mounted. Mounting needs root and a loop device.
+    pub fn on_disk(mebibytes: u32) -> Result<Self> {
+        install_missing(&[("mkfs.ext4", "e2fsprogs"), ("mount", "mount")])?;
+        let image = NamedTempFile::with_prefix("warren-").context("create the file of a volume")?;
+        image.as_file().set_len(u64::from(mebibytes) << 20)?;
+        output_of(Command::new("mkfs.ext4").arg("-qF").arg(image.path()))?;
+        Self::with_image(image)
+    }
+
+    /// Returns the volume as a power cut leaves it, without the writes that were not synced. The broker on this
+    /// [volume](Self::on_disk) must have been killed.
+    ///
+    /// # Errors
+    /// The directory is not a volume on the disk.
+    pub fn after_power_cut(&self) -> Result<Self> {
+        install_missing(&[("xfs_io", "xfsprogs")])?;
+        let image = self.image.as_ref().context("the directory has no image")?;
+        // Without a volume, the next command would stop the file system of this machine.
+        output_of(Command::new("mountpoint").arg(self.path()))?;
+        let request = ["-x", "-c", "shutdown"];
+        output_of(Command::new("xfs_io").args(request).arg(self.path()))?;
+        // Containers of other tests can keep the stopped file system mounted, so that the image cannot be mounted again.
+        let copy = NamedTempFile::with_prefix("warren-").context("create the copy of a volume")?;
+        fs::copy(image.path(), copy.path()).context("copy a volume")?;
+        Self::with_image(copy)
+    }
+
+    /// Mounts a file with a file system.
+    fn with_image(image: NamedTempFile) -> Result<Self> {
+        let mut folder = Self::new()?;
+        let options = ["-o", "loop"].map(OsStr::new);
+        folder.mount(&[&options[..], &[image.path().as_os_str()]].concat())?;
+        folder.is_volume = true;
+        folder.image = Some(image);
+        Ok(folder)
+    }
+
+    fn mount(&self, arguments: &[&OsStr]) -> Result<()> {
+        output_of(Command::new("mount").args(arguments).arg(self.path()))
+            .context("a volume cannot be mounted: are you root?")
+            .map(drop)
+    }
+
+    /// Copies the directory of a stopped broker, like a snapshot of its volume.
+    ///
+    /// # Errors
+    /// The files cannot be copied.
+    pub fn copy(&self) -> Result<Self> {
+        let copy = Self::new()?;
+        let content = self.path().join(".");
+        output_of(Command::new("cp").arg("-a").arg(content).arg(copy.path()))?;
+        Ok(copy)
+    }
+
+    /// Path of the directory.
+    pub fn path(&self) -> &Path {
+        self.folder.path()
+    }
+
+    /// Replaces the configuration file of the directory's broker atomically, as Kubernetes does. Returns its path.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn configure(&self, config: &str) -> Result<PathBuf> {
+        let (next, file) = (
+            self.path().join("next.toml"),
+            self.path().join("warren.toml"),
+        );
+        fs::write(&next, config).with_context(|| format!("write {}", next.display()))?;
+        fs::rename(next, &file)?;
+        Ok(file)
+    }
+
+    /// Bytes that the directory's files occupy on disk.
+    ///
+    /// # Errors
+    /// The directory cannot be read.
+    pub fn occupied_bytes(&self) -> Result<u64> {
+        fn of(folder: &Path) -> std::io::Result<u64> {
+            fs::read_dir(folder)?.try_fold(0, |sum, entry| {
+                let entry = entry?;
+                // The broker may remove a file after it was listed.
+                let bytes = if entry.file_type()?.is_dir() {
+                    of(&entry.path())?
+                } else {
+                    occupied(&entry.path())
+                };
+                Ok(sum + bytes)
+            })
+        }
+        fn occupied(file: &Path) -> u64 {
+            use std::os::unix::fs::MetadataExt;
+            fs::metadata(file).map_or(0, |metadata| metadata.blocks() * 512)
+        }
+        of(self.path()).context("measure the data directory")
+    }
+}
+
+impl Drop for DataFolder {
+    fn drop(&mut self) {
+        if self.is_volume {
+            // `umount` fails only if the volume is not mounted any more.
+            Command::new("umount")
+                .arg("--lazy")
+                .arg(self.path())
+                .status()
+                .ok();
+        }
+    }
+}
+
+impl Broker {
+    /// Starts a broker on `folder` and waits until its ports are open.
+    ///
+    /// # Errors
+    /// The program is missing, or the broker ends or hangs before it opens its ports. The error
+    /// contains its log.
+    pub fn start(folder: &DataFolder) -> Result<Self> {
+        Self::start_with(folder, Settings::default())
+    }
+
+    /// [`Self::start`] with settings.
+    ///
+    /// # Errors
+    /// As for [`Self::start`].
+    pub fn start_with(folder: &DataFolder, settings: Settings<'_>) -> Result<Self> {
+        // A test that needs more descriptors fails when it connects.
+        raise_file_limit().ok();
+        let mut command = serve(folder, settings)?;
+        let begin = Instant::now();
+        let mut process = command
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()
+            .context("start the broker")?;
+        let errors = process.stderr.take().context("the broker has an output")?;
+        let log = Arc::new(Mutex::new(Vec::new()));
+        let (reader, ready) = watch(errors, log.clone());
+        let line = ready.recv_timeout(HANG);
+        let start_duration = begin.elapsed();
+        let addresses = line.ok().and_then(|line| {
+            let over_tls = (address(&line, "amqps"), address(&line, "metrics_https"));
+            let http = (address(&line, "metrics")?, address(&line, "management")?);
+            Some((address(&line, "amqp")?, over_tls, http))
+        });
+        let Some((address, (tls_address, metrics_https), (metrics, management))) = addresses else {
+            process.kill().ok();
+            process.wait().ok();
+            bail!(
+                "the broker did not open its ports; its log:\n{}",
+                lock(&log).join("\n")
+            );
+        };
+        Ok(Self {
+            process,
+            address,
+            tls_address,
+            metrics,
+            metrics_https,
+            management,
+            start_duration,
+            log,
+            reader: Some(reader),
+        })
+    }
+
+    /// [`Self::start`] with a configuration file, without data directory and ports.
+    ///
+    /// # Errors
+    /// As for [`Self::start`].
+    pub fn start_with_config(folder: &DataFolder, config: &str) -> Result<Self> {
+        let settings = Settings {
+            config,
+            ..Settings::default()
+        };
+        Self::start_with(folder, settings)
+    }
+
+    /// Starts a broker on `folder` and kills it after `delay`, even during its start.
+    ///
+    /// # Errors
+    /// The program is missing.
+    pub fn kill_while_it_starts(
+        folder: &DataFolder,
+        settings: Settings<'_>,
+        after: Duration,
+    ) -> Result<()> {
+        let mut command = serve(folder, settings)?;
+        let mut process = command
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()?;
+        std::thread::sleep(after);
+        process.kill().context("kill the broker")?;
+        process.wait().context("wait for the broker")?;
+        Ok(())
+    }
+
+    /// Kills the broker with SIGKILL.
+    ///
+    /// # Errors
+    /// The process cannot be waited for.
+    pub fn kill(mut self) -> Result<()> {
+        self.process.kill().context("kill the broker")?;
+        self.process.wait().context("wait for the broker")?;
+        Ok(())
+    }
+
+    /// Sends SIGTERM, as Kubernetes does.
+    ///
+    /// # Errors
+    /// The process has ended.
+    pub fn terminate(&self) -> Result<()> {
+        kill_process(self.pid()?, Signal::TERM).context("send SIGTERM to the broker")
+    }
+
+    /// Sends SIGTERM, and waits until the broker exits with 0. Returns the time until then.
+    ///
+    /// # Errors
+    /// The broker hangs, or exits with another status. The error contains its log.
+    pub fn stop(self) -> Result<Duration> {
+        let begin = Instant::now();
+        self.terminate()?;
+        let (status, log) = self.wait_for_exit_and_log()?;
+        ensure!(status.success(), "the broker ended with {status}:\n{log}");
+        Ok(begin.elapsed())
+    }
+
+    /// Stops all threads of the process until [`Self::resume`].
+    ///
+    /// # Errors
+    /// The process has ended.
+    pub fn freeze(&self) -> Result<()> {
+        kill_process(self.pid()?, Signal::STOP).context("freeze the broker")
+    }
+
+    /// Continues the process after [`Self::freeze`].
+    ///
+    /// # Errors
+    /// The process has ended.
+    pub fn resume(&self) -> Result<()> {
+        kill_process(self.pid()?, Signal::CONT).context("resume the broker")
+    }
+
+    /// Delays each sync of the broker's files until the value is dropped.
+    ///
+    /// # Errors
+    /// The process cannot be traced, which needs root.
+    pub fn delay_syncs(&self, delay: Duration) -> Result<SlowDisk> {
+        install_missing(&[("strace", "strace")])?;
+        let delay = format!("inject=fdatasync,fsync:delay_enter={}", delay.as_micros());
+        let mut tracer = Command::new("strace")
+            .args(["-f", "-o", "/dev/null", "-e", "trace=fdatasync,fsync", "-e"])
+            .args([&delay, "-p", &self.process.id().to_string()])
+            .stderr(Stdio::piped())
+            .spawn()
+            .context("start strace")?;
+        let mut lines = BufReader::new(tracer.stderr.take().context("it has an output")?);
+        let mut attached = String::new();
+        lines.read_line(&mut attached)?;
+        let disk = SlowDisk(tracer);
+        ensure!(attached.contains("attached"), "{attached}");
+        // It writes a line for each new thread.
+        std::thread::spawn(move || std::io::copy(&mut lines, &mut std::io::sink()));
+        Ok(disk)
+    }
+
+    fn pid(&self) -> Result<Pid> {
+        i32::try_from(self.process.id())
+            .ok()
+            .and_then(Pid::from_raw)
+            .context("a process has a number")
+    }
+
+    /// Makes each write beyond `bytes` of a file fail, like a failing disk.
+    ///
+    /// # Errors
+    /// The process has ended.
+    pub fn limit_file_size(&self, bytes: u64) -> Result<()> {
+        let limit = Rlimit {
+            current: Some(bytes),
+            maximum: None,
+        };
+        prlimit(Some(self.pid()?), Resource::Fsize, limit)
+            .context("limit the broker's files")
+            .map(drop)
+    }
+
+    /// Waits until the broker ends after [`Self::terminate`].
+    ///
+    /// # Errors
+    /// The broker hangs.
+    pub fn wait(mut self) -> Result<ExitStatus> {
+        let mut status = None;
+        wait_until(HANG, || {
+            status = self.process.try_wait().context("wait for the broker")?;
+            Ok(status.is_some())
+        })?;
+        status.context("the broker still runs")
+    }
+
+    /// Waits until the broker ends by itself. Returns its status and log.
+    ///
+    /// # Errors
+    /// The broker hangs.
+    pub fn wait_for_exit_and_log(mut self) -> Result<(ExitStatus, String)> {
+        let (log, reader) = (self.log.clone(), self.reader.take());
+        let status = self.wait()?;
+        if reader.is_some_and(|reader| reader.join().is_err()) {
+            bail!("the thread that reads the broker's log panicked");
+        }
+        let words = lock(&log).join("\n");
+        Ok((status, words))
+    }
+
+    /// The lines of the log so far, as JSON.
+    pub fn log_lines(&self) -> Vec<Value> {
+        lock(&self.log)
+            .iter()
+            .filter_map(|line| serde_json::from_str(line).ok())
+            .collect()
+    }
+
+    /// Waits for a log line that `is_it` accepts, and returns the first.
+    ///
+    /// # Errors
+    /// The broker logs no such line.
+    pub fn wait_for_line(&self, is_it: impl Fn(&Value) -> bool) -> Result<Value> {
+        let find = || self.log_lines().into_iter().find(|line| is_it(line));
+        wait_until(HANG, || Ok(find().is_some())).context("the broker logs no such line")?;
+        find().context("it was there")
+    }
+
+    /// Returns whether a log line contains `words`.
+    pub fn has_logged(&self, words: &str) -> bool {
+        lock(&self.log).iter().any(|line| line.contains(words))
+    }
+
+    /// Returns whether the process runs.
+    ///
+    /// # Errors
+    /// The process cannot be queried.
+    pub fn is_running(&mut self) -> Result<bool> {
+        Ok(self
+            .process
+            .try_wait()
+            .context("query the broker")?
+            .is_none())
+    }
+
+    /// Resident memory in bytes (`VmRSS` in proc(5)).
+    ///
+    /// # Errors
+    /// The process has ended.
+    pub fn resident_bytes(&self) -> Result<u64> {
+        self.memory_bytes("VmRSS:")
+    }
+
+    /// Resident bytes without the pages of the binary, which the kernel maps as the broker runs new code.
+    ///
+    /// # Errors
+    /// The process has ended.
+    pub fn anonymous_bytes(&self) -> Result<u64> {
+        self.memory_bytes("RssAnon:")
+    }
+
+    fn memory_bytes(&self, field: &str) -> Result<u64> {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.process.id()))
+            .context("read the status of the process")?;
+        let line = status
+            .lines()
+            .find_map(|line| line.strip_prefix(field))
+            .with_context(|| format!("the process has no {field}"))?;
+        let kibibytes: u64 = line
+            .trim()
+            .trim_end_matches(" kB")
+            .parse()
+            .context("memory is a number")?;
+        Ok(kibibytes * 1024)
+    }
+
+    /// Bytes that the disk has read for the process (`read_bytes` in proc(5)).
+    ///
+    /// # Errors
+    /// The process has ended.
+    pub fn disk_read_bytes(&self) -> Result<u64> {
+        let io = fs::read_to_string(format!("/proc/{}/io", self.process.id()))
+            .context("read the IO statistics")?;
+        let bytes = io
+            .lines()
+            .find_map(|line| line.strip_prefix("read_bytes: "))
+            .context("a process has read_bytes")?;
+        bytes.parse().context("read_bytes is a number")
+    }
+
+    /// CPU time of all threads in nanosecond resolution, finer than that of `times`.
+    ///
+    /// # Errors
+    /// The kernel offers no statistics (proc_pid_schedstat: the first number of each thread, in
+    /// nanoseconds).
+    pub fn processor_time(&self) -> Result<Duration> {
+        let mut nanoseconds = 0;
+        for thread in
+            fs::read_dir(format!("/proc/{}/task", self.process.id())).context("list threads")?
+        {
+            // A thread may have ended since it was listed.
+            let Ok(text) = fs::read_to_string(thread?.path().join("schedstat")) else {
+                continue;
+            };
+            let run = text.split(' ').next().context("a thread has a time")?;
+            nanoseconds += run.parse::<u64>().context("a time is a number")?;
+        }
+        Ok(Duration::from_nanos(nanoseconds))
+    }
+
+    /// Sends a GET request for `path` to the HTTP port. Returns status line and body.
+    ///
+    /// # Errors
+    /// The broker does not answer.
+    pub fn http(&self, path: &str) -> Result<(String, String)> {
+        send_http(self.metrics, &format!("GET {path}"), "", "")
+    }
+
+    /// Sends a GET request of the user `guest` to the management API.
+    ///
+    /// # Errors
+    /// The broker does not answer, or not with JSON.
+    pub fn api(&self, path: &str) -> Result<Value> {
+        let (status, body) = request_as("guest:guest", self.management, "GET", path, None)?;
+        ensure!(!body.is_null(), "{path}: {status}");
+        Ok(body)
+    }
+
+    /// Sends a PUT request of the user `guest` to the management API.
+    ///
+    /// # Errors
+    /// The broker does not answer, or refuses the request.
+    pub fn put(&self, path: &str, body: &Value) -> Result<()> {
+        let (status, answer) = request_as("guest:guest", self.management, "PUT", path, Some(body))?;
+        ensure!(status < 300, "PUT {path}: {status} {answer}");
+        Ok(())
+    }
+
+    /// Returns the value of a metric. `name` includes the labels, if any.
+    ///
+    /// # Errors
+    /// The broker does not answer, or has no such metric.
+    pub fn metric(&self, name: &str) -> Result<f64> {
+        let (_, text) = self.http("/metrics")?;
+        let value = text
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        Ok(value
+            .with_context(|| format!("no metric {name}"))?
+            .parse()?)
+    }
+
+    /// Waits until `is_expected` accepts the value of a metric.
+    ///
+    /// A broker serves the same page for a second, and a page can show one of two metrics that change together. So a
+    /// test waits for each metric that has just changed.
+    ///
+    /// # Errors
+    /// As for [`Self::metric`], or the value does not appear.
+    pub fn wait_for_metric(&self, name: &str, is_expected: impl Fn(f64) -> bool) -> Result<()> {
+        let mut value = f64::NAN;
+        wait_until(HANG, || {
+            value = self.metric(name)?;
+            Ok(is_expected(value))
+        })
+        .with_context(|| format!("{name} is {value}"))
+    }
+
+    /// Runs the program to its end with these arguments.
+    ///
+    /// # Errors
+    /// The program is missing or cannot be started.
+    pub fn output(arguments: &[&OsStr]) -> Result<Output> {
+        Self::command(arguments)?.output().context("run the broker")
+    }
+
+    /// A command for the program with these arguments, without input and without Warren's
+    /// environment variables.
+    ///
+    /// # Errors
+    /// The program is missing.
+    pub fn command(arguments: &[impl AsRef<OsStr>]) -> Result<Command> {
+        let mut command = Command::new(program()?);
+        for (name, _) in std::env::vars_os() {
+            if name
+                .to_str()
+                .is_some_and(|name| name.starts_with("WARREN_"))
+            {
+                command.env_remove(name);
+            }
+        }
+        command.args(arguments).stdin(Stdio::null());
+        Ok(command)
+    }
+}
+
+impl Drop for Broker {
+    fn drop(&mut self) {
+        // Both calls fail only if the process has ended already.
+        self.process.kill().ok();
+        self.process.wait().ok();
+        if std::thread::panicking() {
+            eprintln!("log of the broker:\n{}", lock(&self.log).join("\n"));
+        }
+    }
+}
+
+/// Sends a request to a management API. `user` is a name with its password, such as `guest:guest`. Returns the status and the
+/// body, or `null` if that is no JSON.
+///
+/// # Errors
+/// There is no answer.
+pub fn request_as(
+    user: &str,
+    management: SocketAddr,
+    method: &str,
+    path: &str,
+    body: Option<&Value>,
+) -> Result<(u16, Value)> {
+    let body = body.map(Value::to_string).unwrap_or_default();
+    let login = BASE64_STANDARD.encode(user);
+    let headers = format!(
+        "Authorization: Basic {login}\r\nContent-Type: application/json\r\nContent-Length: {}\r\n",
+        body.len()
+    );
+    let (status, answer) = send_http(management, &format!("{method} {path}"), &headers, &body)?;
+    let status = status.split(' ').nth(1).context("a status line")?.parse()?;
+    Ok((status, serde_json::from_str(&answer).unwrap_or_default()))
+}
+
+/// Sends an HTTP request with these additional header lines. Returns status line and body.
+fn send_http(
+    address: SocketAddr,
+    request: &str,
+    headers: &str,
+    body: &str,
+) -> Result<(String, String)> {
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(HANG))?;
+    write!(
+        stream,
+        "{request} HTTP/1.1\r\nHost: broker\r\n{headers}Connection: close\r\n\r\n{body}"
+    )?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer)?;
+    let (head, body) = answer.split_once("\r\n\r\n").context("half an answer")?;
+    let is_chunked = head
+        .to_ascii_lowercase()
+        .contains("\r\ntransfer-encoding: chunked");
+    let body = if is_chunked {
+        join_chunks(body)?
+    } else {
+        body.to_owned()
+    };
+    Ok((head.lines().next().unwrap_or_default().to_owned(), body))
+}
+
+/// Decodes a body in chunks (RFC 9112, section 7.1).
+fn join_chunks(mut rest: &str) -> Result<String> {
+    let mut body = String::new();
+    loop {
+        let (len, data) = rest.split_once("\r\n").context("half a chunk")?;
+        let len = usize::from_str_radix(len, 16).context("the length of a chunk")?;
+        body += data.get(..len).context("half a chunk")?;
+        rest = data.get(len + 2..).unwrap_or_default();
+        if len == 0 {
+            return Ok(body);
+        }
+    }
+}
+
+fn serve(folder: &DataFolder, settings: Settings<'_>) -> Result<Command> {
+    let mut command = if settings.takes_file_limit {
+        let mut shell = Command::new("sh");
+        // The program that replaces the shell inherits its ignored signals.
+        shell
+            .args(["-c", r#"trap "" XFSZ; exec "$0" "$@""#])
+            .arg(program()?);
+        shell
+    } else if let Some(group) = settings.memory {
+        group.command(program()?)
+    } else {
+        Command::new(program()?)
+    };
+    let free = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    let addresses = settings.addresses.unwrap_or([free; 3]);
+    command.arg("serve");
+    for (flag, address) in ["--amqp", "--metrics", "--management"]
+        .into_iter()
+        .zip(addresses)
+    {
+        command.arg(flag).arg(address.to_string());
+    }
+    command
+        .args(["--log-format", "json", "--data-dir"])
+        .arg(folder.path())
+        .env_remove("WARREN_CONFIG")
+        // Variables of the test runner, which are no settings.
+        .env_remove("WARREN_BROKER")
+        .env_remove("WARREN_UPDATE")
+        .env_remove("WARREN_PROGRAMS")
+        .env_remove("WARREN_SEED")
+        .env_remove("WARREN_LOGGING_FILTER");
+    if !settings.log.is_empty() {
+        command.args(["--log", settings.log]);
+    }
+    if !settings.config.is_empty() {
+        command
+            .arg("--config")
+            .arg(folder.configure(settings.config)?);
+    }
+    Ok(command)
+}
+
+/// The program: `$WARREN_BROKER`, or the one of this checkout, which cargo builds if it is
+/// outdated.
+fn program() -> Result<&'static Path> {
+    static PROGRAM: OnceLock<Result<PathBuf, String>> = OnceLock::new();
+    let program = PROGRAM.get_or_init(|| match std::env::var_os("WARREN_BROKER") {
+        Some(program) => Ok(program.into()),
+        None => Release::broker_program(Profile::Dev).map_err(|error| format!("{error:#}")),
+    });
+    program
+        .as_deref()
+        .map_err(|error| anyhow::anyhow!("no broker to test: {error}"))
+}
+
+/// Messages that report open ports: [`LEADS`], that of a standby, and that of a follower.
+pub(crate) const PORTS_ARE_OPEN: [&str; 3] = [
+    LEADS,
+    "restoring a backup",
+    "the ports are open; this node forwards clients to the leader of the cluster",
+];
+
+/// The message of a node that serves clients itself.
+pub(crate) const LEADS: &str = "ready";
+
+/// Reads the log in a thread, and sends the line that reports open ports.
+fn watch(
+    errors: impl Read + Send + 'static,
+    log: Arc<Mutex<Vec<String>>>,
+) -> (JoinHandle<()>, Receiver<Value>) {
+    let (sender, ready) = channel();
+    let reader = std::thread::spawn(move || {
+        for line in BufReader::new(errors).lines().map_while(Result::ok) {
+            if let Ok(value) = serde_json::from_str::<Value>(&line)
+                && PORTS_ARE_OPEN.iter().any(|text| value["message"] == *text)
+            {
+                // The receiver may have timed out.
+                sender.send(value).ok();
+            }
+            lock(&log).push(line);
+        }
+    });
+    (reader, ready)
+}
+
+/// Returns the first address in a field of a log line, which may be a list.
+fn address(line: &Value, field: &str) -> Option<SocketAddr> {
+    line[field]
+        .as_str()?
+        .trim_matches(['[', ']'])
+        .split(", ")
+        .next()?
+        .parse()
+        .ok()
+}
+
+fn lock(log: &Mutex<Vec<String>>) -> std::sync::MutexGuard<'_, Vec<String>> {
+    log.lock().unwrap_or_else(PoisonError::into_inner)
+}

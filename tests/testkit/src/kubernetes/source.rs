@@ -1,0 +1,61 @@
+//! The origin of Kubernetes in a local cluster.
+
+use anyhow::Result;
+use serde::{Deserialize, Serialize};
+
+use crate::machine::programs::Programs;
+use crate::{conda, sample};
+
+/// The origin of the Kubernetes programs and of helm.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+pub enum Source {
+    /// Kubernetes 1.36, compiled with Go. The first start takes 10 to 15 minutes on two CPUs.
+    #[default]
+    Compiled,
+    /// Kubernetes 1.34 from conda-forge. Needs micromamba, mamba or conda.
+    CondaForge,
+}
+
+impl Source {
+    /// Returns the source for a cluster whose options name none.
+    ///
+    /// That is conda-forge if this machine can install from it. Runs with full samples compile Kubernetes, so that the
+    /// tests cover both versions.
+    pub fn preferred() -> Self {
+        if sample::is_full() {
+            return Self::Compiled;
+        }
+        if !conda::has_installer() {
+            eprintln!("with micromamba on the PATH, Kubernetes is downloaded instead of compiled");
+            return Self::Compiled;
+        }
+        if let Err(error) = Programs::install_kubernetes() {
+            eprintln!("cannot install Kubernetes from conda-forge, so it is compiled: {error:#}");
+            return Self::Compiled;
+        }
+        Self::CondaForge
+    }
+
+    /// Returns the programs of a cluster. Installs or builds the missing ones.
+    ///
+    /// # Errors
+    /// See [`Programs::kubernetes`] and [`Programs::kubernetes_of_conda_forge`].
+    pub fn programs(self) -> Result<Programs> {
+        match self {
+            Self::Compiled => Programs::kubernetes(),
+            Self::CondaForge => Programs::kubernetes_of_conda_forge(),
+        }
+    }
+
+    /// Returns the further flags of the API server.
+    pub(super) fn apiserver_flags(self) -> &'static [&'static str] {
+        match self {
+            Self::Compiled => &[],
+            // A policy of this kind adds the sidecar to pods. It is beta before Kubernetes 1.36.
+            Self::CondaForge => &[
+                "--feature-gates=MutatingAdmissionPolicy=true",
+                "--runtime-config=admissionregistration.k8s.io/v1beta1=true",
+            ],
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! The library of the tests in `tests/` and of the binaries in `tools/`.
+//!
+//! Most tests start a [`Broker`] or a [`Cluster`] of brokers on a [`DataFolder`], and use it through a [`Connection`].
+//! Tests of the operator start a [`kubernetes::Kubernetes`], and [install](installation::install) Warren in it.
+//!
+//! The library stores its files in the [cache](cache::cache_folder), never in the work tree. Some
+//! functions need root; their documentation states it.
+//!
+//! # Modules
+//!
+//! A module imports only from the rows below its own.
+//!
+//! | modules | contain |
+//! | --- | --- |
+//! | [`applications`] | applications with stock clients, in pods or on this machine |
+//! | [`installation`], [`third_party`] | the chart and its MessageQueues; test suites of other projects |
+//! | [`kubernetes`], [`cluster`] | a real Kubernetes; several broker processes with one log |
+//! | [`broker`], [`services`] | a broker process and its sidecar; RabbitMQ, S3, an identity provider and a browser |
+//! | [`pki`], `history` | certificates and TLS clients; the checker of delivery guarantees |
+//! | [`connection`] | an AMQP client that sends any method, valid or not |
+//! | [`machine`] | processes, ports, namespaces and installed binaries |
+
+pub mod applications;
+pub mod broker;
+pub mod cluster;
+pub mod connection;
+mod history;
+pub mod installation;
+pub mod kubernetes;
+pub mod machine;
+pub mod pki;
+pub mod services;
+pub mod third_party;
+
+pub use broker::{
+    Broker, DataFolder, HTTP_OK, PodFiles, PodSidecar, Settings, SlowDisk, request_as,
+};
+pub use cluster::{Cluster, Network, Service};
+pub use connection::{Connection, Event, Message, to_exchange, to_queue};
+pub use history::{History, Verdict};
+pub use machine::MemoryGroup;
+pub use machine::process::{HANG, wait_until};
+pub use services::{AUDIENCE, Browser, IdentityProvider, Key, S3Fault, S3Proxy, Screen};
+// These modules are in small packages of their own, because the test runner needs them and must compile in seconds.
+pub use warren_host::{cache, command, conda, sample};
+pub use warren_images::release;

@@ -1,0 +1,11 @@
+//! Other software beside a broker: RabbitMQ, an S3 server, an OAuth identity provider and a browser.
+
+mod browser;
+mod identity_provider;
+pub mod rabbitmq;
+mod s3;
+pub mod seaweedfs;
+
+pub use browser::{Browser, Screen};
+pub use identity_provider::{AUDIENCE, IdentityProvider, Key};
+pub use s3::{S3Fault, S3Proxy};
