@@ -167,6 +167,26 @@ fn acknowledgement_during_an_outage_reaches_the_next_broker() -> Result<()> {
 }
 
 #[test]
+fn job_of_a_program_that_exits_during_an_outage_keeps_its_place_in_the_queue() -> Result<()> {
+    let (setup, broker) = SidecarSetup::new()?;
+    let mut sidecar = setup.start_sidecar()?;
+    let mut program = program_with_job(&sidecar)?;
+    broker.kill()?;
+    program.publish(to_queue("q"), true, b"3")?;
+    drop(program);
+    kill_process(Pid::from_child(&sidecar.process), Signal::TERM)?;
+    let broker = setup.start_broker()?;
+    ensure!(sidecar.process.wait()?.success());
+    let mut other = Connection::with_channel(broker.address)?;
+    let mut bodies = Vec::new();
+    while let Some(message) = other.get("q")? {
+        bodies.push(String::from_utf8(message.body)?);
+    }
+    ensure!(bodies == ["1", "2", "3"], "the queue has {bodies:?}");
+    Ok(())
+}
+
+#[test]
 fn job_of_a_killed_pod_is_delivered_again_after_the_claim_timeout() -> Result<()> {
     let (setup, broker) = SidecarSetup::with_claim_timeout(Duration::from_millis(500))?;
     let sidecar = setup.start_sidecar()?;

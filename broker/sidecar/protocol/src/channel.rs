@@ -252,6 +252,20 @@ impl Channel {
         !self.publishes.is_empty() || self.claims.has_uncommitted()
     }
 
+    /// Removes and returns all consumers, because the program has ended the channel or its connection.
+    ///
+    /// The channel keeps their tokens. After a reconnect, it uses them to requeue the unsettled messages without the claim timeout.
+    pub(crate) fn end_consumers(&mut self) -> BTreeMap<String, Consumer> {
+        let consumers = core::mem::take(&mut self.consumers);
+        self.claims.abandon_unsettled();
+        for consumer in consumers.values() {
+            if let Some(token) = consumer.token {
+                self.claims.abandon(token, Arc::clone(&consumer.queue));
+            }
+        }
+        consumers
+    }
+
     /// Clears the state that ended with the broker's connection.
     pub(crate) fn broker_lost(&mut self) {
         self.lost_tags = self.last_tag;

@@ -18,8 +18,8 @@ pub(crate) struct Claims {
     sent: Vec<(u64, Delivery)>,
     /// The first entries of `sent`, which the unanswered `claim.sync` covers.
     syncing: usize,
-    /// The tags of each `claim.request` without an answer.
-    requested: VecDeque<Vec<u64>>,
+    /// Each `claim.request` without an answer.
+    requested: VecDeque<Claim>,
     /// The queues of the tokens whose messages the program will not settle. A claim without them returns them at once.
     abandoned: BTreeMap<u64, Arc<str>>,
     /// The last `claim.identity`, until the method that it belongs to.
@@ -178,7 +178,7 @@ impl Claims {
         }
     }
 
-    /// Records that the program has ended a consumer together with its channel. A new leader would otherwise wait for its claim.
+    /// Records that the program has ended a consumer together with its channel or connection. A new leader would otherwise wait for its claim.
     pub(crate) fn abandon(&mut self, token: u64, queue: Arc<str>) {
         self.abandoned.insert(token, queue);
     }
@@ -223,13 +223,13 @@ impl Claims {
     }
 
     /// Begins the claim of up to `count` of these deliveries, and forgets the others. Returns the field `sequences`.
-    pub(crate) fn request(&mut self, mut tags: Vec<u64>, count: usize) -> Vec<u8> {
-        self.forget(&tags.split_off(count.min(tags.len())));
-        let deliveries = tags.iter().filter_map(|tag| self.held.get(tag));
+    pub(crate) fn request(&mut self, mut claim: Claim, count: usize) -> Vec<u8> {
+        self.forget(&claim.tags.split_off(count.min(claim.tags.len())));
+        let deliveries = claim.tags.iter().filter_map(|tag| self.held.get(tag));
         let sequences = deliveries
             .flat_map(|it| it.sequence.to_be_bytes())
             .collect();
-        self.requested.push_back(tags);
+        self.requested.push_back(claim);
         sequences
     }
 
@@ -243,9 +243,13 @@ impl Claims {
     /// Handles the answer to the oldest claim.
     pub(crate) fn granted(&mut self, answer: &claim::RequestOk<'_>) -> Granted {
         let mut granted = Granted::default();
+        let Some(claim) = self.requested.pop_front() else {
+            return granted;
+        };
+        // The old token now leads to the new one, so another empty claim with it would return the granted messages.
+        self.abandoned.remove(&claim.token);
         let mut next_tag = answer.first_tag;
-        let tags = self.requested.pop_front().unwrap_or_default();
-        for (index, tag) in tags.into_iter().enumerate() {
+        for (index, tag) in claim.tags.into_iter().enumerate() {
             let delivery = self.held.remove(&tag);
             if answer.granted.get(index) != Some(&1) {
                 granted.refused += usize::from(delivery.is_some_and(|it| it.settlement.is_none()));

@@ -174,13 +174,7 @@ impl Connection {
         };
         channel.state = ChannelState::Closing;
         channel.publish = None;
-        let consumers = core::mem::take(&mut channel.consumers);
-        channel.claims.abandon_unsettled();
-        for consumer in consumers.values() {
-            if let Some(token) = consumer.token {
-                channel.claims.abandon(token, consumer.queue.clone());
-            }
-        }
+        let consumers = channel.end_consumers();
         self.close_channel_if_settled(number, out);
         self.forget_ended_queues(consumers.into_values());
     }

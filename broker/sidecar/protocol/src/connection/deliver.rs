@@ -164,8 +164,7 @@ impl Connection {
     /// other requests, such as `channel.open`.
     pub(super) fn stop_consuming(&mut self) {
         for channel in self.channels.values_mut() {
-            channel.consumers.clear();
-            channel.claims.forget_unsettled();
+            channel.end_consumers();
             // The broker answers all requests that it has got, in their order.
             if !self.broker.is_open() {
                 self.buffered -= channel.drop_message_requests();

@@ -64,10 +64,12 @@ impl Restoration {
             claims.forget(&claim.tags);
             return self.frame(consume.into());
         };
-        let sequences = claims.request(claim.tags, room / size_of::<u64>());
+        let queue = Arc::clone(&claim.queue);
+        let token = claim.token;
+        let sequences = claims.request(claim, room / size_of::<u64>());
         self.method(&ToServer::ClaimRequest(claim::Request {
-            queue: &claim.queue,
-            token: claim.token,
+            queue: &queue,
+            token,
             sequences: &sequences,
             consume: payload(consume).unwrap_or_default(),
         }));

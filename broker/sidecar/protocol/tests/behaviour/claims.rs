@@ -1,25 +1,87 @@
-//! Deliveries that the sidecar must not claim. The simulation of claims covers the others.
+//! Deliveries that the sidecar must not claim, or must return. The simulation of claims covers the others.
 
-use warren_amqp::{BasicProperties, ToClient, ToServer, basic, channel, claim, tx};
+use warren_amqp::{BasicProperties, ToClient, ToServer, basic, channel, claim, connection, tx};
 use warren_sidecar_protocol::Settings;
 
 use super::script::Script;
 
+/// The ways in which a program ends its consumers.
+#[derive(Debug, Clone, Copy)]
+enum Ending {
+    ChannelClose,
+    ConnectionClose,
+    SocketClose,
+}
+
+const ENDINGS: [Ending; 3] = [
+    Ending::ChannelClose,
+    Ending::ConnectionClose,
+    Ending::SocketClose,
+];
+
+const IDENTITY: ToClient<'_> = ToClient::ClaimIdentity(claim::Identity {
+    token: 1,
+    sequence: 0,
+});
+
+fn end(script: &mut Script, ending: Ending) {
+    match ending {
+        Ending::ChannelClose => {
+            let close = channel::Close {
+                reply_code: 200,
+                reply_text: "",
+                class_id: 0,
+                method_id: 0,
+            };
+            script.program(1, &ToServer::ChannelClose(close));
+        }
+        Ending::ConnectionClose => {
+            let close = connection::Close {
+                reply_code: 200,
+                reply_text: "",
+                class_id: 0,
+                method_id: 0,
+            };
+            script.program(0, &ToServer::ConnectionClose(close));
+        }
+        Ending::SocketClose => script.connection.program_left(&mut script.output),
+    }
+}
+
 /// The broker delivers a message that the sidecar can claim.
 fn deliver(script: &mut Script) {
-    let identity = claim::Identity {
-        token: 1,
-        sequence: 0,
-    };
-    script.broker(1, &ToClient::ClaimIdentity(identity));
+    script.broker(1, &IDENTITY);
     script.deliver(1, "c", &BasicProperties::default());
+}
+
+/// The program acknowledges the message of [`deliver`].
+fn acknowledge(script: &mut Script) {
+    let ack = basic::Ack {
+        delivery_tag: 1,
+        multiple: false,
+    };
+    script.program(1, &ToServer::BasicAck(ack));
+}
+
+/// Returns the claims among the methods that the sidecar has sent since the last call.
+fn sent_claims(script: &mut Script) -> Vec<String> {
+    let mut sent = script.sent_to_broker();
+    sent.retain(|it| it.starts_with("claim.request"));
+    sent
 }
 
 /// Reconnects, and returns whether the sidecar claims a message.
 fn claims_after_a_reconnect(script: &mut Script) -> bool {
     script.reconnect();
-    let sent = script.sent_to_broker();
-    sent.iter().any(|it| it.starts_with("claim.request"))
+    !sent_claims(script).is_empty()
+}
+
+/// Returns a program whose consumer has the token 1.
+fn consumer_with_token() -> Script {
+    let mut script = Script::with_channel(Settings::default());
+    script.broker(1, &IDENTITY);
+    script.consume("q", "c");
+    script
 }
 
 fn consumer() -> Script {
@@ -37,18 +99,8 @@ fn acknowledgement_is_repeated_unless_it_belongs_to_a_transaction() {
             script.program(1, &ToServer::TxSelect(tx::Select));
             script.broker(1, &ToClient::TxSelectOk(tx::SelectOk));
         }
-        let ack = basic::Ack {
-            delivery_tag: 1,
-            multiple: false,
-        };
-        script.program(1, &ToServer::BasicAck(ack));
-        let close = channel::Close {
-            reply_code: 200,
-            reply_text: "",
-            class_id: 0,
-            method_id: 0,
-        };
-        script.program(1, &ToServer::ChannelClose(close));
+        acknowledge(&mut script);
+        end(&mut script, Ending::ChannelClose);
         assert_eq!(claims_after_a_reconnect(&mut script), !in_transaction);
     }
 }
@@ -64,21 +116,48 @@ fn delivery_that_has_crossed_basic_recover_is_not_claimed() {
 
 #[test]
 fn messages_of_a_program_that_ends_during_an_outage_are_returned_with_the_reconnect() {
-    let mut script = consumer();
-    deliver(&mut script);
-    script.disconnect();
-    script.publish(b"last words");
-    let close = channel::Close {
-        reply_code: 200,
-        reply_text: "",
-        class_id: 0,
-        method_id: 0,
-    };
-    script.program(1, &ToServer::ChannelClose(close));
-    script.connect();
-    let sent = script.sent_to_broker();
-    assert!(
-        sent.iter().any(|it| it.starts_with("claim.request")),
-        "{sent:?}"
-    );
+    for ending in ENDINGS {
+        let mut script = consumer();
+        deliver(&mut script);
+        script.disconnect();
+        script.publish(b"last words");
+        end(&mut script, ending);
+        script.connect();
+        let claims = sent_claims(&mut script);
+        assert_eq!(claims, ["claim.request token=1 messages=0"], "{ending:?}");
+    }
+}
+
+#[test]
+fn queue_does_not_wait_for_a_consumer_that_has_ended_just_before_an_outage() {
+    for ending in ENDINGS {
+        let mut script = consumer_with_token();
+        script.publish(b"last words");
+        end(&mut script, ending);
+        script.reconnect();
+        let claims = sent_claims(&mut script);
+        assert_eq!(claims, ["claim.request token=1 messages=0"], "{ending:?}");
+    }
+}
+
+/// An empty claim with the first token would return the acknowledged message to its queue.
+#[test]
+fn last_acknowledgement_of_an_ended_program_survives_a_second_outage() {
+    for ending in ENDINGS {
+        let mut script = consumer_with_token();
+        deliver(&mut script);
+        acknowledge(&mut script);
+        end(&mut script, ending);
+        script.reconnect();
+        script.broker(1, &ToClient::ChannelOpenOk(channel::OpenOk));
+        let granted = claim::RequestOk {
+            token: 3,
+            first_tag: 1,
+            granted: &[1],
+        };
+        script.broker(1, &ToClient::ClaimRequestOk(granted));
+        script.reconnect();
+        let claims = sent_claims(&mut script);
+        assert_eq!(claims, ["claim.request token=3 messages=1"], "{ending:?}");
+    }
 }

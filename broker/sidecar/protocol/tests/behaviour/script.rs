@@ -330,6 +330,10 @@ fn describe_request(method: &ToServer<'_>) -> String {
     let name = method.name();
     match method {
         ToServer::BasicAck(ack) => format!("{name} {}", ack.delivery_tag),
+        ToServer::ClaimRequest(claim) => {
+            let messages = claim.sequences.len() / size_of::<u64>();
+            format!("{name} token={} messages={messages}", claim.token)
+        }
         ToServer::QueueDeclare(declare) => format!("{name} {}", declare.queue),
         ToServer::QueueBind(bind) => format!("{name} {} {}", bind.queue, bind.exchange),
         ToServer::BasicQos(qos) if qos.global => format!("{name} {} global", qos.prefetch_count),
