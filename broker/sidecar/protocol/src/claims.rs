@@ -60,6 +60,9 @@ pub(crate) struct Granted {
     pub(crate) settlements: Vec<(u64, Settlement)>,
     /// Number of messages that the program still works on, and that the broker has not granted.
     pub(crate) refused: usize,
+    /// The token that the answer has replaced. The broker resolves it to the new one, so a second claim with it would requeue
+    /// the granted messages.
+    pub(crate) replaced_token: Option<u64>,
 }
 
 impl Settlement {
@@ -246,8 +249,13 @@ impl Claims {
         let Some(claim) = self.requested.pop_front() else {
             return granted;
         };
-        // The old token now leads to the new one, so another empty claim with it would return the granted messages.
-        self.abandoned.remove(&claim.token);
+        // A refused claim has the token 0.
+        if answer.token != 0 {
+            granted.replaced_token = Some(claim.token);
+            if let Some(queue) = self.abandoned.remove(&claim.token) {
+                self.abandoned.insert(answer.token, queue);
+            }
+        }
         let mut next_tag = answer.first_tag;
         for (index, tag) in claim.tags.into_iter().enumerate() {
             let delivery = self.held.remove(&tag);

@@ -58,6 +58,12 @@ impl Connection {
             return;
         };
         let granted = channel.claims.granted(answer);
+        if let Some(old) = granted.replaced_token {
+            let mut consumers = channel.consumers.values_mut();
+            if let Some(consumer) = consumers.find(|it| it.token == Some(old)) {
+                consumer.token = Some(answer.token);
+            }
+        }
         for (tag, settlement) in granted.settlements {
             self.send(number, &settlement.method(tag, false), out);
         }

@@ -10,14 +10,10 @@ use super::script::Script;
 enum Ending {
     ChannelClose,
     ConnectionClose,
-    SocketClose,
+    Exit,
 }
 
-const ENDINGS: [Ending; 3] = [
-    Ending::ChannelClose,
-    Ending::ConnectionClose,
-    Ending::SocketClose,
-];
+const ENDINGS: [Ending; 3] = [Ending::ChannelClose, Ending::ConnectionClose, Ending::Exit];
 
 const IDENTITY: ToClient<'_> = ToClient::ClaimIdentity(claim::Identity {
     token: 1,
@@ -44,7 +40,7 @@ fn end(script: &mut Script, ending: Ending) {
             };
             script.program(0, &ToServer::ConnectionClose(close));
         }
-        Ending::SocketClose => script.connection.program_left(&mut script.output),
+        Ending::Exit => script.connection.program_left(&mut script.output),
     }
 }
 
@@ -61,6 +57,17 @@ fn acknowledge(script: &mut Script) {
         multiple: false,
     };
     script.program(1, &ToServer::BasicAck(ack));
+}
+
+/// After a reconnect, the broker opens the channel and grants the claim of one message with the token 3.
+fn grant(script: &mut Script) {
+    script.broker(1, &ToClient::ChannelOpenOk(channel::OpenOk));
+    let granted = claim::RequestOk {
+        token: 3,
+        first_tag: 1,
+        granted: &[1],
+    };
+    script.broker(1, &ToClient::ClaimRequestOk(granted));
 }
 
 /// Returns the claims among the methods that the sidecar has sent since the last call.
@@ -149,15 +156,35 @@ fn last_acknowledgement_of_an_ended_program_survives_a_second_outage() {
         acknowledge(&mut script);
         end(&mut script, ending);
         script.reconnect();
-        script.broker(1, &ToClient::ChannelOpenOk(channel::OpenOk));
-        let granted = claim::RequestOk {
-            token: 3,
-            first_tag: 1,
-            granted: &[1],
-        };
-        script.broker(1, &ToClient::ClaimRequestOk(granted));
+        grant(&mut script);
         script.reconnect();
         let claims = sent_claims(&mut script);
         assert_eq!(claims, ["claim.request token=3 messages=1"], "{ending:?}");
+    }
+}
+
+#[test]
+fn consumer_has_its_new_token_before_basic_consume_ok() {
+    let mut script = consumer_with_token();
+    deliver(&mut script);
+    script.reconnect();
+    grant(&mut script);
+    script.reconnect();
+    let claims = sent_claims(&mut script);
+    assert_eq!(claims, ["claim.request token=3 messages=1"]);
+}
+
+#[test]
+fn consumer_that_ends_during_its_claim_is_not_awaited_after_a_second_outage() {
+    for ending in ENDINGS {
+        let mut script = consumer_with_token();
+        deliver(&mut script);
+        script.reconnect();
+        script.publish(b"last words");
+        end(&mut script, ending);
+        grant(&mut script);
+        script.reconnect();
+        let claims = sent_claims(&mut script);
+        assert_eq!(claims, ["claim.request token=3 messages=0"], "{ending:?}");
     }
 }
