@@ -43,8 +43,10 @@ edition.workspace = true
 
 [dependencies]
 bytes.workspace = true
+warren-amqp.workspace = true
 warren-core.workspace = true
 warren-replication.workspace = true
+warren-sidecar-protocol.workspace = true
 warren-storage.workspace = true
 warren-testkit = { package = "warren-host", path = "../tools/host" }
 
