@@ -60,7 +60,7 @@ soak: ## Measure consumer scaling and the sidecar on a real Kubernetes, and kill
 	@cargo test --test e2e -- --ignored --nocapture
 
 bench: ## Measure beside RabbitMQ, NATS, and LavinMQ if installed: QUICK=1 for ten minutes, PUBLISH=1 to write docs/benchmarks.md
-	@cargo run --quiet --release --bin bench -- run $(if $(QUICK),--quick) $(if $(PUBLISH),--publish) $(BENCH)
+	@cargo run --quiet --profile $(if $(PUBLISH),dist,release) --bin bench -- run $(if $(QUICK),--quick) $(if $(PUBLISH),--publish) $(BENCH)
 
 conformance: ## Run client suites of other projects against the broker (root): PUBLISH=1 to write docs/conformance.md
 	@cargo run --quiet --bin conformance -- $(if $(PUBLISH),--publish) $(CONFORMANCE)
@@ -83,7 +83,7 @@ image: ## Build the two container images as archives in target/images
 chart: ## Check the Helm chart and its generated files
 	@$(RUNNER) chart
 
-release: ## Build all files of a release into target/dist: IMAGES=ghcr.io/OWNER/REPOSITORY names the registry
+release: ## Build all files of a release into target/distrib: IMAGES=ghcr.io/OWNER/REPOSITORY names the registry
 	@cargo run --quiet --profile quick --bin release -- $(if $(IMAGES),--images $(IMAGES)) $(if $(TAG),--tag $(TAG))
 
 crds: ## Write crds/, the chart's copy and docs/reference from the Rust types

@@ -14,12 +14,12 @@ ENV RUSTUP_TOOLCHAIN=1.95.0
 WORKDIR /src
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
-    cargo build --release --locked -p warren-broker -p warren-sidecar -p warren-operator && \
+    cargo build --profile dist --locked -p warren-broker -p warren-sidecar -p warren-operator && \
     mkdir -p /out/data && \
-    cp "target/$(rustc -vV | sed -n 's/^host: //p')/release/warren-broker" \
-       "target/$(rustc -vV | sed -n 's/^host: //p')/release/warren-sidecar" \
-       "target/$(rustc -vV | sed -n 's/^host: //p')/release/warren-volume" \
-       "target/$(rustc -vV | sed -n 's/^host: //p')/release/warren-operator" /out/
+    cp "target/$(rustc -vV | sed -n 's/^host: //p')/dist/warren-broker" \
+       "target/$(rustc -vV | sed -n 's/^host: //p')/dist/warren-sidecar" \
+       "target/$(rustc -vV | sed -n 's/^host: //p')/dist/warren-volume" \
+       "target/$(rustc -vV | sed -n 's/^host: //p')/dist/warren-operator" /out/
 # This binary creates the data directory in a volume of another user. Without `allowPrivilegeEscalation`, it has no capabilities.
 RUN setcap cap_chown,cap_dac_override+ep /out/warren-volume
 # The broker's binary understands the commands of RabbitMQ's CLI tools if it is called by their names. Health checks run them

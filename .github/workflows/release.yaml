@@ -50,7 +50,7 @@ jobs:
             image=$IMAGES/$part:$version
             platforms=()
             for architecture in amd64 arm64; do
-              docker load --input "target/dist/image-$part-$version-linux-$architecture.tar"
+              docker load --input "target/distrib/image-$part-$version-linux-$architecture.tar"
               docker tag "$image" "$image-$architecture"
               docker push "$image-$architecture"
               platforms+=("$image-$architecture")
@@ -59,7 +59,7 @@ jobs:
             digest=$(docker buildx imagetools inspect "$image" --format '{{.Manifest.Digest}}')
             echo "$part=$digest" >> "$GITHUB_OUTPUT"
             cosign sign --yes "$IMAGES/$part@$digest"
-            cosign attest --yes --type cyclonedx --predicate "target/dist/warren-$part-$version.cdx.json" "$IMAGES/$part@$digest"
+            cosign attest --yes --type cyclonedx --predicate "target/distrib/warren-$part-$version.cdx.json" "$IMAGES/$part@$digest"
           done
       - name: Attest the provenance of the broker's image
         uses: actions/attest-build-provenance@v3
@@ -76,18 +76,18 @@ jobs:
       - name: Push and sign the bundle of the Operator Lifecycle Manager
         run: |
           version=${GITHUB_REF_NAME#v}
-          docker load --input "target/dist/image-bundle-$version.tar"
+          docker load --input "target/distrib/image-bundle-$version.tar"
           docker push "$IMAGES/bundle:$version"
           cosign sign --yes "$(docker inspect "$IMAGES/bundle:$version" --format '{{index .RepoDigests 0}}')"
       - name: Push and sign the chart
         run: |
-          helm push "target/dist/warren-${GITHUB_REF_NAME#v}.tgz" "oci://$IMAGES/charts" 2>&1 | tee pushed.txt
+          helm push "target/distrib/warren-${GITHUB_REF_NAME#v}.tgz" "oci://$IMAGES/charts" 2>&1 | tee pushed.txt
           cosign sign --yes "$IMAGES/charts/warren@$(sed -n 's/^Digest: //p' pushed.txt)"
       - name: Attest the provenance of the files
         uses: actions/attest-build-provenance@v3
         with:
-          subject-path: target/dist/*
+          subject-path: target/distrib/*
       - name: Create the GitHub release
         env:
           GH_TOKEN: ${{ github.token }}
-        run: gh release create "$GITHUB_REF_NAME" target/dist/* --verify-tag --generate-notes
+        run: gh release create "$GITHUB_REF_NAME" target/distrib/* --verify-tag --generate-notes

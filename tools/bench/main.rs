@@ -109,7 +109,7 @@ struct RunArguments {
     /// Distribution of the CPUs.
     #[arg(long, value_enum, default_value = "split")]
     cores: Sharing,
-    /// Path of Warren's binary. The default is a release build of this checkout.
+    /// Path of Warren's binary. The default is a build of this checkout with the profile `release`, or `dist` with --publish.
     #[arg(long)]
     warren: Option<PathBuf>,
     /// Directory for results, and for the brokers' data during the run.
@@ -265,11 +265,16 @@ fn prepare(
         && scenarios
             .iter()
             .any(|scenario| scenario.includes(Product::Nats));
+    let profile = if arguments.publish {
+        Profile::Dist
+    } else {
+        Profile::Release
+    };
     let installation = Installation {
         warren: arguments
             .warren
             .clone()
-            .map_or_else(|| Release::broker_program(Profile::Release), Ok)?,
+            .map_or_else(|| Release::broker_program(profile), Ok)?,
         rabbitmq: Chroot::of_rabbitmq()?,
         lavinmq: find_installed("lavinmq"),
         nats: has_nats.then(Nats::prepare).transpose()?,

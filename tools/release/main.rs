@@ -39,7 +39,7 @@ use warren_images::Architecture;
 use warren_testkit::command::output_of;
 use warren_testkit::release::{BuiltImage, VERSION, target_folder, workspace};
 
-/// Build all files of a release into target/dist.
+/// Build all files of a release into target/distrib.
 #[derive(Parser)]
 struct Arguments {
     /// Registry and path of both images, such as ghcr.io/OWNER/REPOSITORY. The packaged chart refers to it.
@@ -77,9 +77,10 @@ fn main() -> Result<()> {
     write_checksums(&dist)
 }
 
-/// Returns `target/dist` without the files of an earlier run.
+/// Returns `target/distrib` without the files of an earlier run.
 fn empty_folder() -> Result<PathBuf> {
-    let dist = target_folder().join("dist");
+    // `target/dist` belongs to cargo's profile of that name.
+    let dist = target_folder().join("distrib");
     if dist.exists() {
         fs::remove_dir_all(&dist).with_context(|| format!("remove {}", dist.display()))?;
     }

@@ -42,7 +42,7 @@ pub(crate) fn missing(architecture: Architecture) -> Result<Option<String>> {
 pub(crate) fn compile(architecture: Architecture) -> Result<PathBuf> {
     let (target, triple) = (target_folder(), triple(architecture));
     let status = Command::new("cargo")
-        .args(["build", "--release", "--locked", "--target", triple])
+        .args(["build", "--profile", "dist", "--locked", "--target", triple])
         .args(["--package", "warren-broker", "--package", "warren-sidecar"])
         .args(["--package", "warren-operator"])
         .arg("--target-dir")
@@ -51,7 +51,7 @@ pub(crate) fn compile(architecture: Architecture) -> Result<PathBuf> {
         .current_dir(workspace())
         .status()?;
     ensure!(status.success(), "the binaries for {triple} do not compile");
-    Ok(target.join(triple).join("release"))
+    Ok(target.join(triple).join("dist"))
 }
 
 fn linker() -> &'static str {

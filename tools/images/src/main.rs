@@ -10,7 +10,7 @@ fn main() -> Result<()> {
         std::env::args_os().len() == 1,
         "this command takes no arguments; it builds the images into target/images"
     );
-    let Release { broker, operator } = Release::build(Profile::Release)?;
+    let Release { broker, operator } = Release::build(Profile::Dist)?;
     for image in [broker, operator] {
         let megabytes = image.size as f64 / 1e6;
         let (name, digest, archive) = (image.name, image.digest, image.archive.display());

@@ -89,8 +89,22 @@ pub enum Profile {
     Dev,
     /// No optimisation and no debug information, for the fastest first build.
     Quick,
-    /// Settings of a release: optimised, also across crates.
+    /// Optimised, for daily work.
     Release,
+    /// Optimised also across crates, for images, releases and published benchmarks.
+    Dist,
+}
+
+impl Profile {
+    /// Returns the name of the profile's directory in cargo's target directory.
+    fn directory(self) -> &'static str {
+        match self {
+            Self::Dev => "debug",
+            Self::Quick => "quick",
+            Self::Release => "release",
+            Self::Dist => "dist",
+        }
+    }
 }
 
 impl Release {
@@ -101,7 +115,7 @@ impl Release {
     /// output.
     pub fn build(profile: Profile) -> Result<Self> {
         let target = target_folder();
-        let programs = compile(&target, profile)?;
+        let programs = compile(&target, profile, &[BROKER, SIDECAR, OPERATOR])?;
         let images = target.join("images");
         std::fs::create_dir_all(&images).with_context(|| format!("create {}", images.display()))?;
         Ok(Self {
@@ -110,12 +124,12 @@ impl Release {
         })
     }
 
-    /// Returns the path of the broker's program. Builds the program if it is outdated.
+    /// Returns the path of the broker's program. Builds the broker and the sidecar if they are outdated.
     ///
     /// # Errors
     /// The program does not compile.
     pub fn broker_program(profile: Profile) -> Result<PathBuf> {
-        compile(&target_folder(), profile).map(|programs| programs.join(BROKER))
+        compile(&target_folder(), profile, &[BROKER, SIDECAR]).map(|programs| programs.join(BROKER))
     }
 
     /// Returns 24 hexadecimal digits that identify this state of the sources.
@@ -213,43 +227,33 @@ pub fn target_folder() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| workspace().join("target"), PathBuf::from)
 }
 
-/// Builds the two programs with cargo and prints the packages that it compiles. Returns their
-/// directory.
+/// Builds at least the binaries of `packages`, and prints cargo's progress. Returns their directory.
 ///
 /// A test runner that has compiled the programs sets `WARREN_PROGRAMS` to their directory.
-fn compile(target: &Path, profile: Profile) -> Result<PathBuf> {
+fn compile(target: &Path, profile: Profile, packages: &[&str]) -> Result<PathBuf> {
     if let (Profile::Dev, Some(folder)) = (profile, std::env::var_os("WARREN_PROGRAMS")) {
         return Ok(folder.into());
     }
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    let folder = match profile {
+    match profile {
         // The packages on the command line decide the features of dependencies. Tests are built for
         // the whole workspace.
         Profile::Dev => {
             cargo.args(["build", "--workspace", "--bins"]);
-            "debug"
         }
         Profile::Quick => {
             cargo.args(["build", "--workspace", "--profile", "quick"]);
             for program in [BROKER, SIDECAR, VOLUME, OPERATOR] {
                 cargo.args(["--bin", program]);
             }
-            "quick"
         }
-        Profile::Release => {
-            cargo.args([
-                "build",
-                "--release",
-                "--package",
-                BROKER,
-                "--package",
-                SIDECAR,
-                "--package",
-                OPERATOR,
-            ]);
-            "release"
+        Profile::Release | Profile::Dist => {
+            cargo.args(["build", "--profile", profile.directory()]);
+            for package in packages {
+                cargo.args(["--package", package]);
+            }
         }
-    };
+    }
     cargo
         .arg("--target-dir")
         .arg(target)
@@ -274,7 +278,7 @@ fn compile(target: &Path, profile: Profile) -> Result<PathBuf> {
     if !cargo.wait().context("wait for cargo")?.success() {
         bail!("the binaries of the images do not compile:{errors}");
     }
-    Ok(programs_folder(target, folder))
+    Ok(programs_folder(target, profile.directory()))
 }
 
 /// Returns the directory of the programs that cargo has built with `profile`. cargo adds a directory for the target that the

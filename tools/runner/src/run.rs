@@ -178,7 +178,12 @@ impl Runner {
         match &part.work {
             Work::Tests(tests) => self.run_tests(&[*tests], threads(), &[]),
             Work::Measurements(tests) => {
-                let broker = Release::broker_program(Profile::Release)?;
+                let profile = if self.full {
+                    Profile::Dist
+                } else {
+                    Profile::Release
+                };
+                let broker = Release::broker_program(profile)?;
                 let variables = [("WARREN_BROKER", broker.display().to_string())];
                 self.run_tests(&[*tests], 1, &variables)
             }
