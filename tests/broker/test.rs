@@ -49,7 +49,7 @@ use rustix::fs::{CWD, FileType, Mode, mknodat};
 use warren_amqp::content::encode_header;
 use warren_amqp::frame::PROTOCOL_HEADER;
 use warren_amqp::{BasicProperties, Frame, Table, ToClient, ToServer, basic, connection, queue};
-use warren_testkit::{Broker, Connection, DataFolder, Event, HANG, HTTP_OK, to_queue};
+use warren_testkit::{Broker, Connection, DataFolder, HANG, HTTP_OK, to_queue};
 
 const MIB: u64 = 1 << 20;
 
@@ -412,9 +412,7 @@ fn client_that_reads_slowly_uses_no_memory() -> Result<()> {
     });
     let mut most = 0;
     for number in 0..MESSAGES {
-        let Event::Message(_) = reader.receive()? else {
-            bail!("expected a returned message")
-        };
+        reader.receive_message()?;
         if number % 100 == 0 {
             most = most.max(broker.resident_bytes()?.saturating_sub(before));
         }

@@ -48,8 +48,9 @@ fn publish(connection: &mut Connection) -> Result<Option<String>> {
 
 /// Waits for the answer to a publish or commit. Returns the reason if the broker blocks the connection.
 fn confirm_or_block(connection: &mut Connection) -> Result<Option<String>> {
-    let Event::Method { payload, .. } = connection.receive()? else {
-        bail!("expected a confirm");
+    let event = connection.receive()?;
+    let Event::Method { payload, .. } = event else {
+        bail!("expected a confirm, got {event:?}");
     };
     match ToClient::decode(&payload)? {
         ToClient::BasicAck(_) | ToClient::TxCommitOk(_) => Ok(None),

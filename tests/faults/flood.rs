@@ -137,8 +137,9 @@ fn read(
     let mut confirmed = 0;
     while confirmed < MESSAGES {
         // The broker sends no method while the volume is full.
-        let Event::Method { payload, .. } = connection.receive()? else {
-            bail!("expected a confirm")
+        let event = connection.receive()?;
+        let Event::Method { payload, .. } = event else {
+            bail!("expected a confirm, got {event:?}")
         };
         match ToClient::decode(&payload)? {
             ToClient::ConnectionBlocked(_) => _ = blocked.fetch_add(1, Ordering::Relaxed),

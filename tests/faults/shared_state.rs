@@ -293,8 +293,9 @@ fn is_timeout(error: &anyhow::Error) -> bool {
 /// Waits for the next confirm. A broker with too little memory or disk space sends it after its alarm.
 pub(crate) fn next_confirm(connection: &mut Connection) -> Result<basic::Ack> {
     loop {
-        let Event::Method { payload, .. } = connection.receive()? else {
-            bail!("expected a confirm")
+        let event = connection.receive()?;
+        let Event::Method { payload, .. } = event else {
+            bail!("expected a confirm, got {event:?}")
         };
         match ToClient::decode(&payload)? {
             ToClient::BasicAck(ack) => return Ok(ack),

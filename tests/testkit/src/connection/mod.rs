@@ -3,6 +3,7 @@
 
 mod requests;
 
+use std::fmt;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
@@ -34,7 +35,7 @@ pub struct Connection<S = TcpStream> {
 }
 
 /// A method, a message or the end of the connection.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub enum Event {
     /// A method without content.
     Method {
@@ -47,6 +48,20 @@ pub enum Event {
     Message(Message),
     /// The broker has closed the socket.
     End,
+}
+
+/// Decodes methods, so that a failed test shows the broker's reply text.
+impl fmt::Debug for Event {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Method { channel, payload } => match ToClient::decode(payload) {
+                Ok(method) => write!(formatter, "{method:?} on channel {channel}"),
+                Err(error) => write!(formatter, "{payload:?} on channel {channel} ({error})"),
+            },
+            Self::Message(message) => message.fmt(formatter),
+            Self::End => formatter.write_str("the end of the connection"),
+        }
+    }
 }
 
 /// A received message.
@@ -406,15 +421,16 @@ impl<S: Read + Write> Connection<S> {
     /// # Errors
     /// Another event comes first.
     pub fn closed_with(&mut self) -> Result<(u16, String)> {
+        let event = self.receive()?;
         let Event::Method {
             channel: 0,
             payload,
-        } = self.receive()?
+        } = &event
         else {
-            bail!("expected connection.close")
+            bail!("expected connection.close, got {event:?}")
         };
-        let ToClient::ConnectionClose(close) = ToClient::decode(&payload)? else {
-            bail!("expected connection.close, got {payload:?}");
+        let ToClient::ConnectionClose(close) = ToClient::decode(payload)? else {
+            bail!("expected connection.close, got {event:?}");
         };
         self.send(0, ToServer::ConnectionCloseOk(connection::CloseOk))?;
         self.wait_for_end()?;
@@ -496,4 +512,26 @@ fn announced(channel: u16, payload: &[u8]) -> Result<Option<Message>> {
         header: Vec::new(),
         body: Vec::new(),
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Cursor;
+
+    use super::*;
+
+    #[test]
+    fn event_shows_the_reply_text_of_connection_close() {
+        let close = connection::Close {
+            reply_code: 320,
+            reply_text: "CONNECTION_FORCED - the leader has changed",
+            class_id: 0,
+            method_id: 0,
+        };
+        let mut bytes = Vec::new();
+        ToClient::ConnectionClose(close).encode(0, &mut bytes);
+        let event = Connection::over(Cursor::new(bytes)).receive().unwrap();
+        let text = format!("{event:?}");
+        assert!(text.contains("the leader has changed"), "{text}");
+    }
 }

@@ -223,8 +223,9 @@ impl<S: Read + Write> Connection<S> {
     /// As for [`Self::wait_for_confirms`].
     pub fn wait_for_confirms_after(&mut self, mut confirmed: u64, last: u64) -> Result<u64> {
         while confirmed < last {
-            let Event::Method { payload, .. } = self.receive()? else {
-                bail!("expected a confirm")
+            let event = self.receive()?;
+            let Event::Method { payload, .. } = event else {
+                bail!("expected a confirm, got {event:?}")
             };
             let ack = match ToClient::decode(&payload)? {
                 ToClient::BasicAck(ack) => ack,
