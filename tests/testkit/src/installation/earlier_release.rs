@@ -25,7 +25,11 @@ pub fn broker_image(commit: &str) -> Result<PathBuf> {
     )?;
     if !archive.exists() {
         eprintln!("building the broker of commit {commit}");
-        let sources = TempDir::new_in(&folder).context("make a directory for the sources")?;
+        let builds = folder.join("builds");
+        // A killed build leaves some gigabytes.
+        std::fs::remove_dir_all(&builds).ok();
+        std::fs::create_dir_all(&builds)?;
+        let sources = TempDir::new_in(&builds).context("make a directory for the sources")?;
         let programs = build(commit, sources.path())
             .with_context(|| format!("build the broker of commit {commit}"))?;
         let written = folder.join("new.tar");

@@ -168,7 +168,10 @@ impl LocalKubernetes {
         )?;
         let mut taken = Vec::new();
         for entry in std::fs::read_dir(clusters).context("list the clusters")? {
-            taken.extend(State::read(&entry?.path())?.map(|state| state.index));
+            // If a cluster with a damaged state runs, the routes of the machine show its addresses.
+            if let Ok(Some(state)) = State::read(&entry?.path()) {
+                taken.push(state.index);
+            }
         }
         let plan = AddressPlan::free(&taken)?;
         std::fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
@@ -329,14 +332,17 @@ fn lock(folder: &Path, name: &str) -> Result<Lock> {
 }
 
 fn remove(folder: &Path, name: &str) -> Result<()> {
-    let Some(state) = State::read(folder)? else {
+    if !exists(folder) {
         return Ok(());
-    };
-    for number in 1..=state.nodes {
+    }
+    for number in 1..=NODES_MAX {
         Namespace::end(&folder.join(node::name(number)))?;
     }
     Namespace::end(&folder.join(control::FOLDER))?;
-    network::disconnect(state.plan()?)?;
+    // If the state is damaged, the kernel removes the interface with its namespace, only later.
+    if let Ok(Some(state)) = State::read(folder) {
+        network::disconnect(state.plan()?)?;
+    }
     cgroup::remove(&node::cgroup_of(name))?;
     std::fs::remove_dir_all(folder).with_context(|| format!("remove {}", folder.display()))
 }
@@ -368,7 +374,7 @@ impl State {
         };
         serde_json::from_str(&text)
             .map(Some)
-            .with_context(|| format!("{} is damaged", path.display()))
+            .with_context(|| format!("{} is damaged: stop the cluster", path.display()))
     }
 
     /// Replaces the file atomically, so that readers never see a partial state.
@@ -402,4 +408,20 @@ pub(super) fn check_machine(options: &Options) -> Result<()> {
         );
     }
     install_missing(&COMMANDS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cluster_with_a_damaged_state_can_be_removed() -> Result<()> {
+        let clusters = tempfile::tempdir()?;
+        let cluster = clusters.path().join("damaged-state");
+        std::fs::create_dir(&cluster)?;
+        std::fs::write(cluster.join(STATE), "")?;
+        down(&cluster, "damaged-state")?;
+        assert!(!cluster.exists());
+        Ok(())
+    }
 }

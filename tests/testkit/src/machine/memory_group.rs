@@ -35,6 +35,8 @@ impl MemoryGroup {
             folder: parent.join(name),
             limit_file,
         };
+        // A killed test with the same process number may have left the group.
+        std::fs::remove_dir(&group.folder).ok();
         std::fs::create_dir(&group.folder).with_context(|| {
             format!(
                 "make the control group {}: are you root?",

@@ -1,5 +1,6 @@
 //! Debian packages of programs that this machine lacks.
 
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 
@@ -7,6 +8,11 @@ use anyhow::{Result, bail};
 
 use crate::cache::{Lock, cache_folder};
 use crate::command::{is_installed, output_of};
+
+const INSTALL: [&str; 3] = ["install", "--yes", "--no-install-recommends"];
+
+/// The file in the cache that lists the packages of an installation until it ends.
+const UNFINISHED: &str = "packages.unfinished";
 
 /// Installs the Debian packages for missing programs. `commands` has pairs of a program and its
 /// package. A program with a `/` is the path of any file.
@@ -52,16 +58,35 @@ pub fn install_packages(packages: &[&str]) -> Result<()> {
 }
 
 /// apt-get fails if another apt-get runs. Only one process of the tests uses it at a time.
+///
+/// If the previous holder of the lock was killed, this finishes its installation.
 fn lock() -> Result<Lock> {
     let path = cache_folder()?.join("packages.lock");
-    Lock::of(&path, "another run installs packages")
+    let lock = Lock::of(&path, "another run installs packages")?;
+    let Ok(packages) = fs::read_to_string(path.with_file_name(UNFINISHED)) else {
+        return Ok(lock);
+    };
+    eprintln!("finishing the killed installation of {packages}");
+    // apt-get refuses to work before this command. It fails for missing dependencies, which apt-get then installs.
+    let mut dpkg = Command::new("dpkg");
+    dpkg.env("DEBIAN_FRONTEND", "noninteractive");
+    output_of(dpkg.args(["--configure", "--pending"])).ok();
+    let apt_get = AptGet::new(lock)?;
+    output_of(
+        apt_get
+            .command()
+            .args(INSTALL)
+            .args(["--fix-broken", "--no-remove"]),
+    )?;
+    apt_get.install(&packages.split_whitespace().collect::<Vec<_>>())?;
+    Ok(apt_get.lock)
 }
 
 /// Debian's package manager with current lists of packages. No other process of the tests uses it before the
 /// value is dropped.
 #[derive(Debug)]
 pub struct AptGet {
-    _lock: Lock,
+    lock: Lock,
 }
 
 impl AptGet {
@@ -74,7 +99,7 @@ impl AptGet {
     }
 
     fn new(lock: Lock) -> Result<Self> {
-        let apt_get = Self { _lock: lock };
+        let apt_get = Self { lock };
         output_of(apt_get.command().arg("update"))?;
         Ok(apt_get)
     }
@@ -92,7 +117,10 @@ impl AptGet {
     }
 
     fn install(&self, packages: &[&str]) -> Result<()> {
-        let options = ["install", "--yes", "--no-install-recommends"];
-        output_of(self.command().args(options).args(packages)).map(drop)
+        let unfinished = cache_folder()?.join(UNFINISHED);
+        fs::write(&unfinished, packages.join(" "))?;
+        let result = output_of(self.command().args(INSTALL).args(packages));
+        fs::remove_file(unfinished)?;
+        result.map(drop)
     }
 }
