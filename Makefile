@@ -1,7 +1,7 @@
 # Thin recipes over cargo. `make help` lists them.
 
 # The first line appears at once. The runner then compiles in seconds, and prints its plan.
-RUNNER := echo "Compiling the test runner" && cargo run --profile quick --package warren-runner --
+RUNNER := echo "Compiling the test runner" && cargo run --profile quick --package warren-runner -- $(if $(ONLY),--only '$(ONLY)')
 
 .DEFAULT_GOAL := help
 .PHONY: help demo test test-all test-list check imports docs e2e faults overload differential fuzz soak night limits bench conformance management ui kubernetes clean-kubernetes image chart crds release
@@ -15,7 +15,7 @@ demo: ## Start Kubernetes, install the chart, apply a MessageQueue, run pika cli
 	@echo "Compiling the demo. A first run takes about 15 minutes on two CPUs."
 	@cargo run --profile quick --bin demo
 
-test: ## Run the tests for a change, with fixed seeds: PARTS="unit broker" selects parts
+test: ## Run the tests for a change, with fixed seeds: PARTS="unit broker" selects parts, ONLY=module::test one test of a part
 	@$(RUNNER) $(or $(PARTS),test)
 
 test-all: ## Run every test with full samples, for hours: PARTS selects parts, WARREN_SEED other seeds
@@ -25,9 +25,9 @@ test-list: ## List the parts of the tests, and what each needs
 	@$(RUNNER) --list
 
 docs: ## Build the documentation site in target/site, and check its links
-	@$(RUNNER) site
+	@$(RUNNER) links site
 
-check: ## Run the inner loop: format, imports, lints, unit tests
+check: ## Run the inner loop: format, links, imports, lints, unit tests
 	@$(RUNNER) check
 
 imports: ## Check the order of modules in each crate, and the dependencies between crates

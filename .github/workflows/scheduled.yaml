@@ -55,7 +55,7 @@ jobs:
         with:
           name: ${{ matrix.name }}
           path: |
-            target/nextest/*/junit.xml
+            target/test-runs
             target/conformance
             target/management
             broker/*/fuzz/artifacts

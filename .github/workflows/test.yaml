@@ -24,6 +24,11 @@ jobs:
         with:
           cache: test
       - run: bash .ci/run
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: test
+          path: ${{ env.WARREN_CACHE }}/target/test-runs
 
   # Fails if a test needs more than its part declares.
   only-rust:
@@ -35,3 +40,8 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - run: CI=false make test
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: only-rust
+          path: target/test-runs

@@ -174,9 +174,11 @@ impl Container {
 
 impl Drop for Container {
     fn drop(&mut self) {
-        // Both fail only if the process has ended.
+        // This fails only if the process has ended.
         self.process.kill().ok();
-        self.process.wait().ok();
+        if let Ok(log) = self.log() {
+            eprint!("{log}");
+        }
     }
 }
 

@@ -38,6 +38,11 @@ enum Action {
     Down,
     /// Show whether the cluster runs, and its nodes.
     Status,
+    /// Copy the logs of Kubernetes and of its pods.
+    ExportLogs {
+        /// A new directory for the copies.
+        directory: PathBuf,
+    },
     /// Load an image archive into every node.
     LoadImage {
         /// Path of the tar file.
@@ -86,6 +91,7 @@ fn main() -> Result<ExitCode> {
                 .kubectl(&["get", "nodes", "-o", "wide"])?
                 .trim_end(),
         )?,
+        Action::ExportLogs { directory } => Kubernetes::export_logs(&name, &directory)?,
         Action::LoadImage { archive } => Kubernetes::connect(&name)?.load_image(&archive)?,
         Action::Kubectl { arguments } => return client(&name, "kubectl", &arguments),
         Action::Helm { arguments } => return client(&name, "helm", &arguments),

@@ -29,7 +29,7 @@ use serde_json::{Value, json};
 use service_account::pods_log_in_with_the_token_of_their_service_account;
 use warren_testkit::applications::pika_image;
 use warren_testkit::installation::{self, KUBERNETES_HANG, TIMEOUT, install, state_of};
-use warren_testkit::kubernetes::{Kubernetes, Options};
+use warren_testkit::kubernetes::{Kubernetes, KubernetesGuard, Options};
 use warren_testkit::machine::process::wait_until;
 use warren_testkit::release::{Profile, Release, workspace};
 use warren_testkit::sample;
@@ -37,17 +37,6 @@ use warren_testkit::sample;
 /// Keeps the Kubernetes, named `e2e`, after the test if set. Use it to inspect a failure or to run
 /// again.
 const KEEP: &str = "WARREN_KEEP_KUBERNETES";
-
-/// Removes the Kubernetes when dropped, also after a failed assertion.
-struct KubernetesGuard(Option<String>);
-
-impl Drop for KubernetesGuard {
-    fn drop(&mut self) {
-        if let Some(Err(error)) = self.0.as_ref().map(|name| Kubernetes::down(name)) {
-            eprintln!("cannot remove Kubernetes: {error:#}");
-        }
-    }
-}
 
 /// Starts Kubernetes, installs the chart, runs `test`, and removes Kubernetes.
 fn with_kubernetes(test: impl FnOnce(&Kubernetes, &Release) -> Result<()>) -> Result<()> {
@@ -62,7 +51,11 @@ fn with_nodes(nodes: u8, test: impl FnOnce(&Kubernetes, &Release) -> Result<()>)
         format!("e2e-{}", std::process::id())
     };
     let release = Release::build(Profile::Dev)?;
-    let _guard = KubernetesGuard((!keep).then(|| name.clone()));
+    let _guard = if keep {
+        None
+    } else {
+        Some(KubernetesGuard::new(&name)?)
+    };
     let kubernetes = Kubernetes::up(&Options {
         name,
         nodes,

@@ -1,16 +1,14 @@
 //! The chart on Kubernetes 1.34 from conda-forge, which the demo uses.
 
 use anyhow::Result;
-use warren_testkit::kubernetes::{Kubernetes, Options, Provider, Source};
+use warren_testkit::kubernetes::{Kubernetes, KubernetesGuard, Options, Provider, Source};
 use warren_testkit::machine::process::{HANG, wait_until};
 use warren_testkit::release::workspace;
-
-use crate::KubernetesGuard;
 
 #[test]
 fn beta_policy_adds_the_sidecar() -> Result<()> {
     let name = format!("older-{}", std::process::id());
-    let _guard = KubernetesGuard(name.clone());
+    let _guard = KubernetesGuard::new(&name)?;
     Kubernetes::up(&Options {
         name: name.clone(),
         nodes: 0,

@@ -14,18 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use warren_testkit::applications::pika_image;
 use warren_testkit::cache::cache_folder;
-use warren_testkit::kubernetes::{Kubernetes, Options};
-
-/// Stops Kubernetes when dropped, also after a failed assertion.
-struct KubernetesGuard(String);
-
-impl Drop for KubernetesGuard {
-    fn drop(&mut self) {
-        if let Err(error) = Kubernetes::down(&self.0) {
-            eprintln!("cannot stop the cluster {}: {error:#}", self.0);
-        }
-    }
-}
+use warren_testkit::kubernetes::{Kubernetes, KubernetesGuard, Options};
 
 /// The address of the program in test.yaml.
 struct NotesClient(SocketAddr);
@@ -164,7 +153,7 @@ fn traces(name: &str, node: Ipv4Addr) -> Result<Vec<String>> {
 #[test]
 fn volume_survives_its_pod_and_cluster_leaves_no_trace() -> Result<()> {
     let name = format!("test-{}", std::process::id());
-    let taken_down = KubernetesGuard(name.clone());
+    let taken_down = KubernetesGuard::new(&name)?;
     let options = Options {
         name: name.clone(),
         nodes: 2,

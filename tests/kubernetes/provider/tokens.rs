@@ -7,10 +7,8 @@ use http::Method;
 use serde_json::{Value, json};
 use warren_operator::broker_api::credentials::Credentials;
 use warren_operator::broker_api::{BrokerApi, Endpoint, QueueSelector};
-use warren_testkit::kubernetes::{Kubernetes, Options};
+use warren_testkit::kubernetes::{Kubernetes, KubernetesGuard, Options};
 use warren_testkit::{Broker, Connection, DataFolder, Event};
-
-use super::KubernetesGuard;
 
 /// The broker's ServiceAccount may only create TokenReviews.
 const ACCOUNTS: &str = "
@@ -111,7 +109,7 @@ fn base64(text: &str) -> Result<Vec<u8>> {
 #[test]
 fn service_account_token_logs_in_until_the_account_is_deleted() -> Result<()> {
     let name = format!("tokens-{}", std::process::id());
-    let _taken_down = KubernetesGuard(name.clone());
+    let _taken_down = KubernetesGuard::new(&name)?;
     let kubernetes = Kubernetes::up(&Options {
         name,
         nodes: 1,
@@ -185,7 +183,7 @@ fn receive(consumer: &mut Connection) -> Result<()> {
 #[tokio::test]
 async fn pod_is_drained_by_the_uid_in_its_token() -> Result<()> {
     let name = format!("pods-{}", std::process::id());
-    let _taken_down = KubernetesGuard(name.clone());
+    let _taken_down = KubernetesGuard::new(&name)?;
     let kubernetes = Kubernetes::up(&Options {
         name,
         nodes: 0,

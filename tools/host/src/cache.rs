@@ -34,6 +34,14 @@ pub fn cache_folder() -> Result<PathBuf> {
     std::path::absolute(&folder).with_context(|| format!("find {}", folder.display()))
 }
 
+/// The directory of the cache that has a directory for each Kubernetes cluster.
+///
+/// # Errors
+/// As for [`cache_folder`].
+pub fn clusters_directory() -> Result<PathBuf> {
+    Ok(cache_folder()?.join("cluster"))
+}
+
 /// A lock on a file among all processes of the machine. Dropping the value releases it.
 #[derive(Debug)]
 pub struct Lock {

@@ -45,8 +45,15 @@ pub fn has_installer() -> bool {
 impl CondaPackage {
     /// Returns whether this machine has the program or can install it.
     pub fn is_available(&self) -> bool {
-        // Without an installer, `install` only looks in the cache and on the `PATH`.
-        has_installer() || self.install().is_ok()
+        has_installer() || self.is_installed()
+    }
+
+    /// Returns whether [`Self::install`] finds the program without a download.
+    pub fn is_installed(&self) -> bool {
+        let is_cached = self
+            .directory()
+            .is_ok_and(|it| it.join("complete").exists());
+        is_cached || (!has_installer() && is_installed(self.program))
     }
 
     /// Returns the program from the cache, where micromamba, mamba or conda installs it. Without them, returns an
@@ -60,7 +67,7 @@ impl CondaPackage {
             version,
             program,
         } = self;
-        let folder = cache_folder()?.join(format!("{name}-{version}"));
+        let folder = self.directory()?;
         let lock = cache_folder()?.join(format!("{name}.lock"));
         let _lock = Lock::of(&lock, &format!("another run installs {name}"))?;
         let (path, complete) = (folder.join("bin").join(program), folder.join("complete"));
@@ -80,5 +87,9 @@ impl CondaPackage {
         output_of(create.arg(format!("{name}={version}")))?;
         File::create(complete)?;
         Ok(path)
+    }
+
+    fn directory(&self) -> Result<PathBuf> {
+        Ok(cache_folder()?.join(format!("{}-{}", self.name, self.version)))
     }
 }

@@ -1,41 +1,83 @@
 //! Reads the JUnit report of nextest.
 
 use anyhow::{Context, Result};
-use roxmltree::Document;
+use roxmltree::{Document, Node};
 
-use crate::result::TestResult;
+use crate::message;
 
-/// Returns the result of each test in a report.
+/// A test in the report.
+#[derive(Debug)]
+pub(crate) struct TestCase {
+    /// `package` for a library, `package::bin/name` for a binary, and `package::name` for an integration test.
+    pub(crate) binary_id: String,
+    /// The path of the test in its binary, such as `module::test`.
+    pub(crate) name: String,
+    pub(crate) seconds: f64,
+    /// The message, if the test has failed.
+    pub(crate) failure: Option<String>,
+    /// Standard output and standard error of a failed test.
+    pub(crate) output: String,
+}
+
+/// Returns the tests in a report.
 ///
 /// # Errors
 /// The text is not XML.
-pub(crate) fn parse(report: &str) -> Result<Vec<TestResult>> {
+pub(crate) fn parse(report: &str) -> Result<Vec<TestCase>> {
     let document = Document::parse(report).context("parse the JUnit report of nextest")?;
-    let mut results = Vec::new();
+    let mut cases = Vec::new();
     for case in document.descendants() {
         if !case.has_tag_name("testcase") {
             continue;
         }
         let attribute = |name| case.attribute(name).unwrap_or_default();
-        let failure = case
-            .children()
-            .find(|child| child.has_tag_name("failure") || child.has_tag_name("error"));
-        results.push(TestResult {
-            name: format!("{} {}", attribute("classname"), attribute("name")),
-            failure: failure.map(|failure| {
-                // A test that was killed has no text. The type then names the signal or the timeout.
-                let reason = failure.text().or_else(|| failure.attribute("type"));
-                reason.unwrap_or_default().to_owned()
-            }),
+        let child = |name| case.children().find(|child| child.has_tag_name(name));
+        let text = |name| child(name).and_then(|it| it.text()).unwrap_or_default();
+        let failure = child("failure").or_else(|| child("error"));
+        cases.push(TestCase {
+            binary_id: attribute("classname").to_owned(),
+            name: attribute("name").to_owned(),
             seconds: attribute("time").parse().unwrap_or_default(),
+            failure: failure.map(|failure| describe(failure, text("system-err"))),
+            output: [text("system-out"), text("system-err")].concat(),
         });
     }
-    Ok(results)
+    Ok(cases)
+}
+
+fn describe(failure: Node<'_, '_>, stderr: &str) -> String {
+    let kind = failure.attribute("type").unwrap_or_default();
+    let was_killed = matches!(kind, "test timeout" | "test abort");
+    // The text of an abort names the signal, and a timeout has no text.
+    let headline = failure.text().unwrap_or(kind);
+    match message::of_test(stderr) {
+        Some(message) if was_killed => format!("{kind} after this failure:\n{message}"),
+        Some(message) => message,
+        None => message::with_last_lines(headline, stderr),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn timeout_is_reported_with_the_output_before_it() {
+        let message = |stderr: &str| {
+            let report = format!(
+                r#"<testcase><failure type="test timeout"/><system-err>{stderr}</system-err></testcase>"#
+            );
+            parse(&report).unwrap().remove(0).failure.unwrap()
+        };
+        assert_eq!(
+            message("node 1 leads"),
+            "test timeout\nIts output ends with:\nnode 1 leads"
+        );
+        assert_eq!(
+            message("Error: lost"),
+            "test timeout after this failure:\nError: lost"
+        );
+    }
 
     #[test]
     fn failures_and_errors_are_failed_tests() {
@@ -47,6 +89,7 @@ mod tests {
             </testsuite></testsuites>"#,
         )
         .unwrap();
+        assert!(results.iter().all(|test| test.binary_id == "core"));
         let results: Vec<_> = results
             .iter()
             .map(|test| (test.name.as_str(), test.failure.as_deref(), test.seconds))
@@ -54,9 +97,9 @@ mod tests {
         assert_eq!(
             results,
             [
-                ("core passes", None, 1.5),
-                ("core fails", Some("no leader"), 2.0),
-                ("core hangs", Some("test timeout"), 9.0),
+                ("passes", None, 1.5),
+                ("fails", Some("no leader"), 2.0),
+                ("hangs", Some("test timeout"), 9.0),
             ]
         );
     }

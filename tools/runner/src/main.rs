@@ -12,28 +12,36 @@
 //! | --- | --- |
 //! | `run`, `report` | the steps of a run; the plan and the summary on the terminal |
 //! | `plan`, `kubernetes` | the selection of parts; Kubernetes for the tests of the operator |
-//! | `part`, `fuzz`, `mistakes`, `junit` | the table of all parts; the parts with their own steps; the report of nextest |
-//! | `need`, `tool`, `result` | the requirements of parts, installed tools, and results |
+//! | `part`, `fuzz`, `mistakes`, `command`, `junit` | the table of all parts; the parts with their own steps; the report of nextest |
+//! | `artifacts`, `temporary`, `disk` | the directories for logs and for the data of tests, and their free space |
+//! | `need`, `tool`, `options`, `result`, `message` | the requirements of parts, installed tools, options, results, and the messages of failures |
 #![expect(clippy::print_stdout, reason = "the report is the runner's output")]
 
+mod artifacts;
+mod command;
+mod disk;
 mod fuzz;
 mod junit;
 mod kubernetes;
+mod message;
 mod mistakes;
 mod need;
+mod options;
 mod part;
 mod plan;
 mod report;
 mod result;
 mod run;
+mod temporary;
 mod tool;
 
 use std::process::ExitCode;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::Parser;
 
 use need::Need;
+use options::Options;
 use plan::Plan;
 
 /// Run parts of the tests, and count the results.
@@ -47,20 +55,36 @@ struct Arguments {
     /// List the parts with their group and their needs.
     #[arg(long)]
     list: bool,
-    /// Take full samples: more kills, more random scripts, whole suites of other projects.
-    #[arg(long)]
-    full: bool,
+    #[command(flatten)]
+    options: Options,
 }
 
-fn main() -> Result<ExitCode> {
-    let Arguments { parts, list, full } = Arguments::parse();
+fn main() -> ExitCode {
+    execute(Arguments::parse()).unwrap_or_else(|error| {
+        eprintln!("\nerror: {error:#}");
+        ExitCode::FAILURE
+    })
+}
+
+fn execute(arguments: Arguments) -> Result<ExitCode> {
+    let Arguments {
+        parts,
+        list,
+        options,
+    } = arguments;
     if list {
         report::print_parts(part::ALL);
         return Ok(ExitCode::SUCCESS);
     }
     let is_ci = std::env::var("CI").is_ok_and(|value| !["", "0", "false"].contains(&&*value));
     let plan = Plan::new(&parts, is_ci, Need::is_met)?;
+    if let Some(test) = &options.only {
+        ensure!(
+            plan.parts.len() <= 1 && plan.parts.iter().all(|part| part.tests().is_some()),
+            "ONLY={test} needs one part with tests, such as PARTS=broker; `make test-list` shows the parts"
+        );
+    }
     report::print_plan(&plan);
-    let steps = run::run(&plan.parts, full)?;
+    let steps = run::run(&plan.parts, options)?;
     Ok(report::print_summary(&steps, &plan.skipped))
 }

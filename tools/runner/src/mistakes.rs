@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use warren_host::cache::cache_folder;
 use warren_images::release::workspace;
 
-use crate::result::TestResult;
+use crate::result::{Failure, TestResult};
 
 const LIST: &str = "tests/simulation/mistakes.txt";
 
@@ -85,11 +85,11 @@ impl Mistake {
     }
 }
 
-/// Runs the simulation without a mistake, and then with each one.
+/// Runs the simulation without a mistake, and then with each one. `command` runs this part again.
 ///
 /// # Errors
 /// The copy cannot be written or does not compile, or the simulation fails without a mistake.
-pub(crate) fn run() -> Result<Vec<TestResult>> {
+pub(crate) fn run(command: &str) -> Result<Vec<TestResult>> {
     let filter = env::var(FILTER_VARIABLE).unwrap_or_default();
     let mut mistakes = parse(&read(&workspace().join(LIST))?)?;
     mistakes.retain(|mistake| mistake.name.contains(&filter));
@@ -116,7 +116,10 @@ pub(crate) fn run() -> Result<Vec<TestResult>> {
         }
         results.push(TestResult {
             name: format!("mistake {}", mistake.name),
-            failure,
+            failure: failure.map(|message| Failure {
+                command: Some(format!("{FILTER_VARIABLE}='{}' {command}", mistake.name)),
+                ..Failure::new(message)
+            }),
             seconds: start.elapsed().as_secs_f64(),
         });
     }

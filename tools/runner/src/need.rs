@@ -19,6 +19,8 @@ pub(crate) enum Need {
     Clients,
     /// A tool that is on the `PATH`, or can be installed from conda-forge.
     Tool(&'static CondaPackage),
+    /// A tool that needs no download.
+    InstalledTool(&'static CondaPackage),
 }
 
 impl Need {
@@ -31,6 +33,7 @@ impl Need {
             Self::Kubernetes => has_kind() || (Self::Root.is_met() && Self::Go.is_met()),
             Self::Clients => is_installed("curl") && is_installed("openssl") && can_get_pika(),
             Self::Tool(package) => package.is_available(),
+            Self::InstalledTool(package) => package.is_installed(),
         }
     }
 }
@@ -43,6 +46,13 @@ impl fmt::Display for Need {
             Self::Kubernetes => "Docker with kind, kubectl and helm, or root with Go",
             Self::Clients => "curl, openssl, and python3 with venv",
             Self::Tool(package) => return write!(formatter, "{} or micromamba", package.program),
+            Self::InstalledTool(package) => {
+                return write!(
+                    formatter,
+                    "{}, which `make test` installs with micromamba",
+                    package.program
+                );
+            }
         })
     }
 }

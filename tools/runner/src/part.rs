@@ -47,6 +47,8 @@ impl Group {
 /// The work of a part.
 #[derive(Debug)]
 pub(crate) enum Work {
+    /// Runs commands that check the sources, before the tests are compiled. A failure ends the run.
+    Lint(&'static [Call]),
     /// Runs tests, side by side with those of the other parts of this kind.
     Tests(Tests),
     /// Runs tests one at a time with an optimised broker.
@@ -94,8 +96,72 @@ pub(crate) enum Call {
     Tool(&'static CondaPackage, &'static str),
 }
 
-/// All parts. The tests of [`Work::Tests`] run first, then the other parts in this order.
+/// All parts. The lints run first, the fastest at the top. The tests of [`Work::Tests`] follow, then the other parts.
 pub(crate) const ALL: &[Part] = &[
+    Part {
+        name: "fmt",
+        purpose: "the code is formatted",
+        group: Group::Check,
+        needs: &[],
+        work: Work::Lint(&[Call::Cargo("fmt --all --check")]),
+    },
+    Part {
+        name: "links",
+        purpose: "the Markdown files have no broken link",
+        group: Group::Check,
+        needs: &[Need::Tool(&LYCHEE)],
+        work: Work::Lint(&[Call::Tool(
+            &LYCHEE,
+            "--config docs/lychee.toml *.md charts/warren/README.md deploy/shop/README.md docs",
+        )]),
+    },
+    Part {
+        name: "site",
+        purpose: "the documentation site builds, and has no broken link",
+        group: Group::Test,
+        needs: &[Need::Tool(&MDBOOK), Need::Tool(&LYCHEE)],
+        work: Work::Lint(&[
+            Call::Tool(&MDBOOK, "build docs"),
+            Call::Tool(&LYCHEE, "--config docs/lychee.toml target/site"),
+        ]),
+    },
+    Part {
+        name: "deny",
+        purpose: "licences, sources and bans of dependencies",
+        group: Group::Test,
+        needs: &[Need::Tool(&DENY)],
+        work: Work::Lint(&[Call::Tool(
+            &DENY,
+            "--log-level error check bans licenses sources",
+        )]),
+    },
+    Part {
+        name: "imports",
+        purpose: "imports between modules and between crates run in one direction",
+        group: Group::Check,
+        needs: &[],
+        work: Work::Lint(&[Call::Cargo(
+            "run --quiet --profile quick --package warren-imports",
+        )]),
+    },
+    Part {
+        name: "clippy",
+        purpose: "no lint complains",
+        group: Group::Check,
+        needs: &[],
+        work: Work::Lint(&[
+            Call::Cargo("clippy --workspace --all-targets -- -D warnings"),
+            // `--all-targets` excludes tests that run only by name.
+            Call::Cargo("clippy --workspace --test * -- -D warnings"),
+        ]),
+    },
+    Part {
+        name: "rustdoc",
+        purpose: "the documentation of the crates has no broken link",
+        group: Group::Test,
+        needs: &[],
+        work: Work::Lint(&[Call::Cargo("doc --workspace --no-deps")]),
+    },
     Part {
         name: "unit",
         purpose: "unit and property tests, crashes of the storage, fuzz targets with fixed inputs",
@@ -332,65 +398,11 @@ pub(crate) const ALL: &[Part] = &[
         ),
     },
     Part {
-        name: "fmt",
-        purpose: "the code is formatted",
-        group: Group::Check,
-        needs: &[],
-        work: Work::Commands(&[Call::Cargo("fmt --all --check")]),
-    },
-    Part {
-        name: "imports",
-        purpose: "imports between modules and between crates run in one direction",
-        group: Group::Check,
-        needs: &[],
-        work: Work::Commands(&[Call::Cargo(
-            "run --quiet --profile quick --package warren-imports",
-        )]),
-    },
-    Part {
-        name: "clippy",
-        purpose: "no lint complains",
-        group: Group::Check,
-        needs: &[],
-        work: Work::Commands(&[
-            Call::Cargo("clippy --workspace --all-targets -- -D warnings"),
-            // `--all-targets` excludes tests that run only by name.
-            Call::Cargo("clippy --workspace --test * -- -D warnings"),
-        ]),
-    },
-    Part {
-        name: "rustdoc",
-        purpose: "the documentation of the crates has no broken link, and its examples run",
+        name: "doctests",
+        purpose: "the examples in the documentation of the crates run",
         group: Group::Test,
         needs: &[],
-        work: Work::Commands(&[
-            Call::Cargo("doc --workspace --no-deps"),
-            Call::Cargo("test --workspace --doc --quiet"),
-        ]),
-    },
-    Part {
-        name: "site",
-        purpose: "the documentation site builds, and has no broken link",
-        group: Group::Test,
-        needs: &[Need::Tool(&MDBOOK), Need::Tool(&LYCHEE)],
-        work: Work::Commands(&[
-            Call::Tool(&MDBOOK, "build docs"),
-            Call::Tool(&LYCHEE, "--config docs/lychee.toml target/site"),
-            Call::Tool(
-                &LYCHEE,
-                "--config docs/lychee.toml *.md charts/warren/README.md deploy/shop/README.md docs",
-            ),
-        ]),
-    },
-    Part {
-        name: "deny",
-        purpose: "licences, sources and bans of dependencies",
-        group: Group::Test,
-        needs: &[Need::Tool(&DENY)],
-        work: Work::Commands(&[Call::Tool(
-            &DENY,
-            "--log-level error check bans licenses sources",
-        )]),
+        work: Work::Commands(&[Call::Cargo("test --workspace --doc --quiet")]),
     },
     // The answer changes with each new advisory, so this part is not in `make test`.
     Part {
@@ -475,6 +487,36 @@ pub(crate) const ALL: &[Part] = &[
     },
 ];
 
+impl Part {
+    /// Returns the tests that nextest runs for this part, if there are any.
+    pub(crate) fn tests(&self) -> Option<Tests> {
+        match self.work {
+            Work::Tests(tests) | Work::Measurements(tests) | Work::Operator(tests, _) => {
+                Some(tests)
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Returns the name of the part that contains a test. `binary_id` and `test` are the names that nextest prints.
+pub(crate) fn of_test(binary_id: &str, test: &str) -> &'static str {
+    let is_in = |binary: &str| binary_id.ends_with(&format!("::{binary}"));
+    let mut found = "unit";
+    for part in ALL {
+        match part.tests() {
+            Some(Tests::Named(binary, names))
+                if is_in(binary) && names.iter().any(|name| test.contains(name)) =>
+            {
+                return part.name;
+            }
+            Some(Tests::Of(binary)) if is_in(binary) => found = part.name,
+            _ => {}
+        }
+    }
+    found
+}
+
 impl Tests {
     /// Returns the selection as a [filterset](https://nexte.st/docs/filtersets) of nextest.
     ///
@@ -540,10 +582,7 @@ fn integration_test(name: &str) -> String {
 
 /// Returns the tests of all parts.
 fn selections() -> impl Iterator<Item = Tests> {
-    ALL.iter().filter_map(|part| match part.work {
-        Work::Tests(tests) | Work::Measurements(tests) | Work::Operator(tests, _) => Some(tests),
-        _ => None,
-    })
+    ALL.iter().filter_map(Part::tests)
 }
 
 #[cfg(test)]
@@ -593,6 +632,15 @@ mod tests {
         assert_eq!(selection.unmatched(&ran), ["broker renamed"]);
         assert!(Tests::Of("broker").unmatched(&ran).is_empty());
         assert_eq!(Tests::Of("e2e").unmatched(&ran).len(), 1);
+    }
+
+    #[test]
+    fn test_belongs_to_the_part_that_names_it_or_else_its_binary() {
+        assert_eq!(of_test("warren-tests::broker", "pika::sends"), "clients");
+        assert_eq!(of_test("warren-tests::broker", "tls::reloads"), "broker");
+        assert_eq!(of_test("warren-operator::api_server", "creates"), "api");
+        assert_eq!(of_test("warren-broker", "pika::sends"), "unit");
+        assert_eq!(of_test("warren-tools::bin/cluster", "starts"), "unit");
     }
 
     #[test]

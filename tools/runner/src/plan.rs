@@ -50,6 +50,14 @@ impl Plan {
                 continue;
             }
             let mut missing = part.needs.to_vec();
+            // The inner loop must work without a network.
+            if largest_group == Some(Group::Check) && !is_named {
+                for need in &mut missing {
+                    if let Need::Tool(package) = need {
+                        *need = Need::InstalledTool(package);
+                    }
+                }
+            }
             missing.retain(|need| !is_met(*need));
             if missing.is_empty() {
                 plan.parts.push(part);
@@ -99,8 +107,20 @@ mod tests {
     }
 
     #[test]
-    fn check_needs_only_rust() {
-        assert!(with_only_rust("check", true).skipped.is_empty());
+    fn check_needs_only_rust_and_skips_the_links_without_their_tool() {
+        let plan = with_only_rust("check", false);
+        assert!(matches!(&plan.skipped[..], [it] if it.part.name == "links" && !it.is_failure));
+    }
+
+    #[test]
+    fn test_installs_the_tool_for_the_links_and_check_does_not() {
+        let checks_links = |group: &str| {
+            let can_install = |need| matches!(need, Need::Tool(_));
+            let plan = Plan::new(&[group.to_owned()], false, can_install).unwrap();
+            plan.parts.iter().any(|part| part.name == "links")
+        };
+        assert!(checks_links("test"));
+        assert!(!checks_links("check"));
     }
 
     #[test]

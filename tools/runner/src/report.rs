@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use crate::need::Need;
 use crate::part::Part;
 use crate::plan::{Plan, Skipped};
-use crate::result::StepResult;
+use crate::result::{Failure, StepResult};
 
 /// Prints each part with its group and its needs.
 pub(crate) fn print_parts(parts: &[Part]) {
@@ -62,8 +62,8 @@ pub(crate) fn print_summary(steps: &[StepResult], skipped: &[Skipped]) -> ExitCo
     let mut passed = 0;
     let mut failed = 0;
     for test in tests {
-        if let Some(reason) = &test.failure {
-            println!("\nFAILED  {}\n{}", test.name, beginning(reason));
+        if let Some(failure) = &test.failure {
+            print_failure(&test.name, failure);
             failed += 1;
         } else {
             passed += 1;
@@ -85,10 +85,17 @@ pub(crate) fn print_summary(steps: &[StepResult], skipped: &[Skipped]) -> ExitCo
     }
 }
 
-/// Shortens a reason, so that the end of a truncated log explains all failures. nextest has printed the whole output.
-fn beginning(reason: &str) -> &str {
-    const MAX_BYTES: usize = 800;
-    reason[..reason.floor_char_boundary(MAX_BYTES)].trim()
+fn print_failure(name: &str, failure: &Failure) {
+    println!("\nFAILED  {name}");
+    for line in failure.message.lines() {
+        println!("    {line}");
+    }
+    if let Some(command) = &failure.command {
+        println!("  Run again: {command}");
+    }
+    for path in &failure.logs {
+        println!("  Logs:      {}", path.display());
+    }
 }
 
 #[cfg(test)]
@@ -105,7 +112,7 @@ mod tests {
             duration: Duration::ZERO,
             tests: vec![TestResult {
                 name: "test".to_owned(),
-                failure: failure.map(str::to_owned),
+                failure: failure.map(|message| Failure::new(message.to_owned())),
                 seconds: 0.0,
             }],
         }

@@ -1,5 +1,6 @@
 //! The results of tests and commands.
 
+use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::time::Duration;
 
@@ -15,9 +16,34 @@ pub(crate) struct StepResult {
 #[derive(Debug)]
 pub(crate) struct TestResult {
     pub(crate) name: String,
-    /// The reason, if the test has failed.
-    pub(crate) failure: Option<String>,
+    pub(crate) failure: Option<Failure>,
     pub(crate) seconds: f64,
+}
+
+/// The entry of a failed test in the summary.
+#[derive(Debug)]
+pub(crate) struct Failure {
+    pub(crate) message: String,
+    /// The command that runs the test again.
+    pub(crate) command: Option<String>,
+    /// Files and directories with the output of the test, and with the logs of its brokers and pods.
+    pub(crate) logs: Vec<PathBuf>,
+}
+
+impl Failure {
+    pub(crate) fn new(message: String) -> Self {
+        Self {
+            message,
+            command: None,
+            logs: Vec::new(),
+        }
+    }
+}
+
+impl StepResult {
+    pub(crate) fn has_failed(&self) -> bool {
+        self.tests.iter().any(|test| test.failure.is_some())
+    }
 }
 
 impl TestResult {
@@ -25,7 +51,7 @@ impl TestResult {
     pub(crate) fn failed(name: String, reason: String) -> Self {
         Self {
             name,
-            failure: Some(reason),
+            failure: Some(Failure::new(reason)),
             seconds: 0.0,
         }
     }
@@ -35,9 +61,9 @@ impl TestResult {
         let failure = if status.success() {
             None
         } else {
-            Some(format!(
+            Some(Failure::new(format!(
                 "The command ended with {status}. Its output is above."
-            ))
+            )))
         };
         Self {
             name,

@@ -4,11 +4,12 @@ mod pod_files;
 pub mod sidecar;
 
 use std::ffi::OsStr;
-use std::fs;
+use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::thread::JoinHandle;
@@ -20,6 +21,7 @@ use base64::prelude::BASE64_STANDARD;
 use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
 use serde_json::Value;
 use tempfile::{NamedTempFile, TempDir};
+use warren_host::test_logs;
 
 use crate::command::output_of;
 use crate::machine::MemoryGroup;
@@ -55,6 +57,8 @@ pub struct Settings<'a> {
     pub memory: Option<&'a MemoryGroup>,
     /// Addresses for AMQP, metrics and the management API. `None` selects free ports.
     pub addresses: Option<[SocketAddr; 3]>,
+    /// Number of the node in its cluster, for the name of its log file.
+    pub node: Option<usize>,
 }
 
 /// A running broker. Dropping the value kills it.
@@ -256,6 +260,7 @@ impl Broker {
         // A test that needs more descriptors fails when it connects.
         raise_file_limit().ok();
         let mut command = serve(folder, settings)?;
+        let log_file = create_log_file(settings.node)?;
         let begin = Instant::now();
         let mut process = command
             .stdin(Stdio::null())
@@ -265,7 +270,7 @@ impl Broker {
             .context("start the broker")?;
         let errors = process.stderr.take().context("the broker has an output")?;
         let log = Arc::new(Mutex::new(Vec::new()));
-        let (reader, ready) = watch(errors, log.clone());
+        let (reader, ready) = watch(errors, log.clone(), log_file);
         let line = ready.recv_timeout(HANG);
         let start_duration = begin.elapsed();
         let addresses = line.ok().and_then(|line| {
@@ -635,7 +640,11 @@ impl Drop for Broker {
         // Both calls fail only if the process has ended already.
         self.process.kill().ok();
         self.process.wait().ok();
-        if std::thread::panicking() {
+        // The test must not end before the file has the last lines.
+        if let Some(reader) = self.reader.take() {
+            reader.join().ok();
+        }
+        if std::thread::panicking() && test_logs::current_directory().is_none() {
             eprintln!("log of the broker:\n{}", lock(&self.log).join("\n"));
         }
     }
@@ -771,10 +780,27 @@ pub(crate) const PORTS_ARE_OPEN: [&str; 3] = [
 /// The message of a node that serves clients itself.
 pub(crate) const LEADS: &str = "ready";
 
-/// Reads the log in a thread, and sends the line that reports open ports.
+/// Creates the file for the log of a broker, if the runner keeps logs. Its name begins with the number of the start.
+fn create_log_file(node: Option<usize>) -> Result<Option<File>> {
+    static STARTS: AtomicU32 = AtomicU32::new(1);
+    let Some(directory) = test_logs::current_directory() else {
+        return Ok(None);
+    };
+    let start = STARTS.fetch_add(1, Ordering::Relaxed);
+    let path = directory.join(match node {
+        Some(node) => format!("{start:03}-node-{node}.log"),
+        None => format!("{start:03}-broker.log"),
+    });
+    fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
+    let file = File::create(&path).with_context(|| format!("create {}", path.display()))?;
+    Ok(Some(file))
+}
+
+/// Reads the log in a thread, copies it to `file`, and sends the line that reports open ports.
 fn watch(
     errors: impl Read + Send + 'static,
     log: Arc<Mutex<Vec<String>>>,
+    mut file: Option<File>,
 ) -> (JoinHandle<()>, Receiver<Value>) {
     let (sender, ready) = channel();
     let reader = std::thread::spawn(move || {
@@ -785,7 +811,11 @@ fn watch(
                 // The receiver may have timed out.
                 sender.send(value).ok();
             }
-            lock(&log).push(line);
+            lock(&log).push(line.clone());
+            if let Some(file) = &mut file {
+                // A full disk must not close the broker's pipe.
+                file.write_all((line + "\n").as_bytes()).ok();
+            }
         }
     });
     (reader, ready)

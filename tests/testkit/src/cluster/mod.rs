@@ -174,6 +174,7 @@ impl Cluster {
         let settings = Settings {
             config,
             addresses: Some([0, 1, 2].map(|port| ports[port].address)),
+            node: Some(node),
             ..Settings::default()
         };
         *broker = Some(Broker::start_with(folder, settings)?);

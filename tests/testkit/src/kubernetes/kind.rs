@@ -140,6 +140,12 @@ pub(super) fn down(folder: &Path, name: &str) -> Result<()> {
     Ok(())
 }
 
+/// Copies the logs of the nodes and of their present pods.
+pub(super) fn export_logs(name: &str, destination: &Path) -> Result<()> {
+    let arguments = ["export", "logs", "--name", &kind_name(name)];
+    output_of(Command::new("kind").args(arguments).arg(destination)).map(drop)
+}
+
 /// Returns whether `folder` belongs to a kind cluster, complete or not.
 pub(super) fn exists(folder: &Path) -> bool {
     folder.join("kind.yaml").exists()

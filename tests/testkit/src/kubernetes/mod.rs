@@ -15,8 +15,10 @@
 mod cgroup;
 mod container;
 mod control;
+mod guard;
 mod kind;
 mod local;
+mod logs;
 mod namespace;
 mod network;
 mod node;
@@ -29,11 +31,13 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
 pub use container::{Container, TrafficBlock};
+pub use guard::KubernetesGuard;
 use kind::KindKubernetes;
 use local::LocalKubernetes;
+use logs::LogCopy;
 pub use source::Source;
 
-use crate::cache::cache_folder;
+use crate::cache::clusters_directory;
 use crate::command::output_of;
 use crate::machine::process::{HANG, wait_until};
 use crate::machine::programs::Programs;
@@ -197,6 +201,19 @@ impl Kubernetes {
         kind::down(&folder, name)
     }
 
+    /// Copies the logs of the cluster `name` and of its present pods to a new directory. The cluster may be broken.
+    ///
+    /// # Errors
+    /// The cluster does not exist, or the directory is not writable.
+    pub fn export_logs(name: &str, destination: &Path) -> Result<()> {
+        let folder = folder_of(name)?;
+        match provider_of(&folder) {
+            Some(Provider::Kind) => kind::export_logs(name, destination),
+            Some(Provider::Local) => LogCopy::new(folder, destination.to_owned()).update(),
+            None => bail!("there is no Kubernetes cluster {name}"),
+        }
+    }
+
     /// The cluster's name.
     pub fn name(&self) -> &str {
         &self.name
@@ -358,7 +375,7 @@ fn folder_of(name: &str) -> Result<PathBuf> {
             "{name:?} cannot name a cluster: 1 to 30 lower-case letters, digits and hyphens, a letter first"
         );
     }
-    Ok(cache_folder()?.join("cluster").join(name))
+    Ok(clusters_directory()?.join(name))
 }
 
 #[cfg(test)]

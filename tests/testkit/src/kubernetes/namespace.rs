@@ -32,7 +32,7 @@ impl Namespace {
         std::fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
         let (record, log) = (folder.join("holder"), folder.join("holder.log"));
         let output = File::create(&log).with_context(|| format!("create {}", log.display()))?;
-        Command::new("setsid")
+        detached("setsid")
             .args(["sh", "-c", SCRIPT])
             .args([&record, pause])
             .stdin(Stdio::null())
@@ -163,11 +163,18 @@ impl Namespace {
     }
 
     fn command(&self) -> Command {
-        let mut command = Command::new("nsenter");
+        let mut command = detached("nsenter");
         command.arg(format!("--target={}", self.pid()));
         command.args(["--mount", "--uts", "--ipc", "--net", "--pid", "--"]);
         command
     }
+}
+
+/// A command whose processes can outlive the test run. The runner kills all processes with its `TMPDIR`.
+fn detached(binary: &str) -> Command {
+    let mut command = Command::new(binary);
+    command.env_remove("TMPDIR");
+    command
 }
 
 fn recorded_holder(folder: &Path) -> Option<ProcessId> {

@@ -337,6 +337,8 @@ fn install(release: &str, root: &Path) -> Result<()> {
     std::fs::create_dir_all(root).context("make a directory for RabbitMQ")?;
     output_of(
         Command::new("debootstrap")
+            // The temporary directory of the test does not exist in the new root.
+            .env_remove("TMPDIR")
             .args(["--variant=minbase", release])
             .arg(root)
             .args(mirror()?),
@@ -356,6 +358,7 @@ fn install(release: &str, root: &Path) -> Result<()> {
     install
         .args(["--mount", "--", "sh", "-c", SCRIPT])
         .arg(root)
+        .env_remove("TMPDIR")
         .env("DEBIAN_FRONTEND", "noninteractive");
     output_of(&mut install).map(drop)
 }
