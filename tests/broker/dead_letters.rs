@@ -1,6 +1,7 @@
 //! Messages that the broker publishes itself: dead letters, delayed messages and direct replies.
 //! Also queues that expire.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -134,6 +135,44 @@ fn dead_letters_survive_a_kill() -> Result<()> {
         u64::from(work + dead) >= MESSAGES,
         "{work} and {dead} remain of {MESSAGES}"
     );
+    Ok(())
+}
+
+#[test]
+fn dead_letters_that_a_kill_repeats_are_flagged_as_redelivered() -> Result<()> {
+    const MESSAGES: u64 = 100;
+    let folder = DataFolder::new()?;
+    let broker = Broker::start(&folder)?;
+    let mut connection = Connection::with_channel(broker.address)?;
+    connection.declare_queue_with("work", |_| ())?;
+    connection.declare_queue_with("retry", |table| {
+        dead_letters_to("work")(table);
+        table.put("x-message-ttl", 50);
+    })?;
+    connection.consume("work", false, 0)?;
+    for number in 0..MESSAGES {
+        connection.publish(to_queue("retry"), true, &number.to_be_bytes())?;
+    }
+    for _ in 0..MESSAGES {
+        ensure!(!connection.receive_message()?.redelivered);
+    }
+
+    // The log gets the removals from `retry` up to 50 ms later.
+    broker.kill()?;
+    let broker = Broker::start(&folder)?;
+
+    let mut connection = Connection::with_channel(broker.address)?;
+    connection.consume("work", false, 0)?;
+    connection.publish(to_queue("retry"), true, b"new")?;
+    let mut repeated = BTreeSet::new();
+    let mut message = connection.receive_message()?;
+    while message.body != b"new" {
+        ensure!(message.redelivered, "{:?} has no flag", message.body);
+        repeated.insert(message.body);
+        message = connection.receive_message()?;
+    }
+    ensure!(!message.redelivered, "a new message has the flag");
+    assert_eq!(repeated.len() as u64, MESSAGES);
     Ok(())
 }
 

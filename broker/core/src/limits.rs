@@ -197,6 +197,9 @@ pub const PARTIAL_DELIVERIES: usize = 4_096;
 /// consumer timeouts then start again.
 pub const CLOCK_JUMP_MILLIS: u64 = 300_000;
 
+/// Milliseconds by which a shard's clock can be behind that of the previous leader, whose time it continues.
+pub const CLOCK_LAG_MILLIS: u64 = 1_000;
+
 /// Bytes of the header `x-death`. Beyond the limit, its oldest entries are removed. Without an
 /// entry for a rejection, the message is then dropped, because it may be in a cycle.
 pub const X_DEATH_BYTES: usize = 64 << 10;

@@ -23,7 +23,8 @@ impl Extension<'_> {
     pub const MQTT_PROPERTIES: u64 = 2;
     /// Tag of the headers that a client of STOMP has published.
     pub const STOMP_HEADERS: u64 = 3;
-    /// Tag of a message that a client may have received before it was moved or restored to this queue. It has no value.
+    /// Tag of a message that a client may have received before it was moved, restored or dead-lettered to this queue. It has
+    /// no value.
     pub const REDELIVERED: u64 = 4;
 
     /// Appends the extension to a list for [`Extensions::new`].
@@ -60,6 +61,21 @@ impl<'a> Extensions<'a> {
             let value = take_with_len(&mut rest)?;
             Some(Extension { tag, value })
         })
+    }
+
+    /// Returns whether the list has [`Extension::REDELIVERED`].
+    #[inline]
+    pub(crate) fn is_redelivered(&self) -> bool {
+        self.list().any(|it| it.tag == Extension::REDELIVERED)
+    }
+
+    /// Returns the encoding of this list with [`Extension::REDELIVERED`].
+    pub(crate) fn with_redelivered(&self) -> Vec<u8> {
+        if self.is_redelivered() {
+            self.0.to_vec()
+        } else {
+            [Self::REDELIVERED.0, self.0].concat()
+        }
     }
 
     /// Appends the length of the list, and the list.

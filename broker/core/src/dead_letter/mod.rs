@@ -6,7 +6,10 @@
 //! ```
 //!
 //! The source queue keeps a message until the router settles it. The router does that when all next queues have
-//! confirmed the message, so a crash can duplicate a message and cannot lose it. The router drops unroutable messages.
+//! confirmed the message, so a crash can duplicate a message and cannot lose it. The second copy has the flag
+//! `redelivered`, and keeps it in all later queues.
+//!
+//! The router drops unroutable messages.
 //! With the strategy `at-least-once` it returns them to the source queue, which sends them again after
 //! [`DEAD_LETTER_RETRY_MILLIS`](crate::limits::DEAD_LETTER_RETRY_MILLIS). With any strategy, it also returns a message
 //! that has no room to [grow](Growth).

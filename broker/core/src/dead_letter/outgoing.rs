@@ -7,7 +7,7 @@ use warren_amqp::{Header, Properties, PropertyChanges, Table, TableBuilder, Valu
 use super::RouterContext;
 use super::target::DeadLetterTarget;
 use super::x_death::{XDeath, XDeathEntry, routing_keys_in};
-use crate::command::{Attributes, Message, routing_text, short_key};
+use crate::command::{Attributes, Extensions, Message, routing_text, short_key};
 use crate::header;
 use crate::limits::DEAD_LETTER_DOUBLINGS;
 use crate::queue::{DeadLetter, DeadLetterReason};
@@ -23,6 +23,8 @@ pub(super) struct OutgoingMessage<'a> {
     message: &'a Message,
     /// Payload of the content header.
     header: Vec<u8>,
+    /// Replaces the extensions of a message that may be a duplicate.
+    flagged_extensions: Option<Vec<u8>>,
     /// Routing keys. Consumers see the first one.
     routing_keys: Vec<&'a [u8]>,
     /// `None` for delayed messages, which are not dead letters.
@@ -45,12 +47,16 @@ impl<'a> OutgoingMessage<'a> {
         } else {
             XDeath::default()
         };
+        let flagged_extensions = dead_letter
+            .may_be_duplicate
+            .then(|| message.extensions().with_redelivered());
         if dead_letter.reason == DeadLetterReason::DelayElapsed {
             let routing_keys = routing_keys(message, headers, &before, &["CC", "BCC"]);
             return Self {
                 dead_letter_target,
                 message,
                 header: without_delay(message, headers),
+                flagged_extensions,
                 routing_keys,
                 x_death: None,
                 doublings: message.doublings(),
@@ -78,6 +84,7 @@ impl<'a> OutgoingMessage<'a> {
             dead_letter_target,
             message,
             header,
+            flagged_extensions,
             routing_keys,
             x_death: Some(x_death),
             is_repeated: message.is_dead_letter() && !is_caused_by_client(dead_letter.reason),
@@ -171,7 +178,10 @@ impl<'a> OutgoingMessage<'a> {
             priority: properties.priority().ok().flatten(),
             dead_letter: self.x_death.is_some() || self.message.is_dead_letter(),
             doublings: self.doublings,
-            extensions: self.message.extensions(),
+            extensions: match &self.flagged_extensions {
+                Some(encoded) => Extensions::new(encoded),
+                None => self.message.extensions(),
+            },
             ..Attributes::default()
         };
         attributes_for(

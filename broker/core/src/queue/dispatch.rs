@@ -39,6 +39,8 @@ pub(super) struct MessageSource<'a> {
 pub(super) struct QueueContext<'a> {
     /// Clock in milliseconds since the Unix epoch.
     pub(super) now_ms: u64,
+    /// The clock at the start of this epoch.
+    pub(super) started_ms: u64,
     /// See [`Shard::set_claim_timeout`](super::Shard::set_claim_timeout).
     pub(super) claim_timeout: Option<u64>,
     pub(super) source: MessageSource<'a>,

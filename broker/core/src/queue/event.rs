@@ -94,6 +94,8 @@ pub struct DeadLetter {
     pub at_ms: u64,
     /// Number of failed deliveries.
     pub delivery_count: u32,
+    /// Set if an earlier leader may have routed the message, too. The next queues deliver it with the flag `redelivered`.
+    pub may_be_duplicate: bool,
     /// The message.
     pub message: Message,
 }

@@ -8,7 +8,7 @@ use super::store::{Body, FoundMessage, State, Transition};
 use super::{DeadLetterReason, DeadLettering, Overflow, Queue, QueueKind};
 use crate::body_reader::MemoryPurpose;
 use crate::identity::ConnectionId;
-use crate::limits::{DEAD_LETTER_RETRY_MILLIS, DELIVERY_RETRY_MILLIS};
+use crate::limits::{CLOCK_LAG_MILLIS, DEAD_LETTER_RETRY_MILLIS, DELIVERY_RETRY_MILLIS};
 
 /// Holder token of messages that the dead-letter router has.
 pub(super) const HELD_BY_ROUTER: u32 = u32::MAX;
@@ -160,11 +160,34 @@ impl Queue {
             reason,
             at_ms,
             delivery_count,
+            may_be_duplicate: self.may_have_left_before(position, context.started_ms),
             message,
         };
         context
             .out
             .send(ConnectionId::NODE, Event::DeadLetter(forward));
+    }
+
+    /// Returns whether an earlier leader may have routed the message at `position` to its next queues.
+    ///
+    /// The log gets the removal from this queue later than the copies, and a leader can stop in between. It does not
+    /// show which messages were on their way, so each one counts that had a possible reason to leave.
+    fn may_have_left_before(&self, position: u64, started_ms: u64) -> bool {
+        let replayed_below = self.features.as_ref().map_or(0, |it| it.replayed_below);
+        let sequence = self.store.sequence_of(position);
+        let Some(sequence) = sequence.filter(|sequence| *sequence < replayed_below) else {
+            return false;
+        };
+        let had_consumer = sequence < self.store.redelivered_below();
+        let leader_stopped_by = started_ms.saturating_add(CLOCK_LAG_MILLIS);
+        let was_due = self.store.extra(position).is_expired(leader_stopped_by);
+        had_consumer || was_due || self.dead_letters_at_length_limit()
+    }
+
+    fn dead_letters_at_length_limit(&self) -> bool {
+        let settings = &self.settings;
+        let has_limit = settings.max_length.is_some() || settings.max_length_bytes.is_some();
+        has_limit && settings.overflow != Overflow::RejectPublish
     }
 
     /// Takes a large message back from the router until other dead letters have freed their memory.

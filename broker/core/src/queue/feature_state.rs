@@ -22,6 +22,8 @@ pub(super) struct FeatureState {
     pub(super) returning: RetryDelays,
     /// Ends of retry delays by sequence number, until the replay ends.
     pub(super) replayed_delays: LoggedDelays,
+    /// Messages with smaller sequence numbers are from earlier epochs.
+    pub(super) replayed_below: u64,
     /// Messages of a delayed queue: the due time and the position.
     pub(super) delayed: BTreeSet<(u64, u64)>,
     /// Number of rejected messages that stay until the commit of their rejection.

@@ -92,7 +92,7 @@ use alloc::borrow::Cow;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use crate::command::{Extension, Message};
+use crate::command::Message;
 use crate::header::for_delivery;
 use crate::identity::{ConsumerKey, QueueId};
 use crate::queue_settings::SharedSettings;
@@ -171,8 +171,7 @@ impl Delivery {
     /// Returns whether a client may have received the message before, from this queue or from the one that it was moved from.
     #[inline]
     pub fn is_redelivered(&self) -> bool {
-        let mut extensions = self.message.extensions().list();
-        self.redelivered || extensions.any(|extension| extension.tag == Extension::REDELIVERED)
+        self.redelivered || self.message.extensions().is_redelivered()
     }
 
     /// Returns the payload of the content header for the client. It contains the delivery count and the offset.
@@ -645,8 +644,11 @@ impl Queue {
         if let Some(cache) = self.deduplication_cache() {
             cache.end_replay();
         }
-        if let (QueueKind::Delayed, Some(features)) = (self.settings.kind, &mut self.features) {
-            features.delayed = self.store.times().collect();
+        if let Some(features) = &mut self.features {
+            features.replayed_below = self.store.next_sequence();
+            if self.settings.kind == QueueKind::Delayed {
+                features.delayed = self.store.times().collect();
+            }
         }
     }
 }

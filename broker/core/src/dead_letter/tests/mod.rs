@@ -34,6 +34,8 @@ pub(super) struct Node {
     draws: u128,
     /// Decides whether a message may grow.
     pub(super) has_room: fn(&Growth<'_>) -> bool,
+    /// The mark of the next dead letters.
+    may_be_duplicate: bool,
 }
 
 /// A publish of the router.
@@ -67,6 +69,7 @@ impl Node {
             last_queue: 0,
             draws: 0,
             has_room: |_| true,
+            may_be_duplicate: false,
         }
     }
 
@@ -144,6 +147,7 @@ impl Node {
             reason,
             at_ms: 1_700_000_000_999,
             delivery_count: 0,
+            may_be_duplicate: self.may_be_duplicate,
             message,
         };
         self.event(self.shard_of(queue), Event::DeadLetter(forward));

@@ -83,6 +83,32 @@ fn dead_letter_keeps_its_extensions_and_a_long_routing_key() {
 }
 
 #[test]
+fn possible_duplicate_is_flagged_once_and_keeps_the_flag_in_later_queues() {
+    let mut node = Node::new();
+    node.exchange("next", ExchangeKind::Fanout);
+    let delayed = node.queue("amq.delayed.next", &[]);
+    let work = node.queue("work", &[("x-dead-letter-exchange", "next")]);
+    node.bind("next", work, "");
+    let attributes = Attributes {
+        extensions: command::Extensions::new(&[99, 0]),
+        ..Attributes::default()
+    };
+    let original = message_with(attributes, "next", "k", &BasicProperties::default(), b"");
+    let rejected = DeadLetterReason::Rejected;
+    for (source, reason) in [(work, rejected), (delayed, DeadLetterReason::DelayElapsed)] {
+        node.may_be_duplicate = true;
+        let (first, _) = node.route_one(source, reason, &original);
+        let (second, _) = node.route_one(work, rejected, &first);
+        node.may_be_duplicate = false;
+        let (third, _) = node.route_one(work, rejected, &second);
+        for message in [first, second, third] {
+            let tags: Vec<u64> = message.extensions().list().map(|it| it.tag).collect();
+            assert_eq!(tags, [command::Extension::REDELIVERED, 99], "{reason:?}");
+        }
+    }
+}
+
+#[test]
 fn delayed_message_keeps_its_expiration_and_gets_no_x_death() {
     let mut node = Node::new();
     node.exchange("later", ExchangeKind::Direct);

@@ -216,6 +216,7 @@ impl Shard {
         source.reads.loading = self.loads.get(&id).copied();
         let mut context = QueueContext {
             now_ms: self.now_ms,
+            started_ms: self.started_ms,
             claim_timeout: self.claim_timeout,
             source,
             out: shard_context.out,

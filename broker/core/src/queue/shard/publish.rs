@@ -116,6 +116,7 @@ impl Shard {
                         let mut context = QueueContext {
                             claim_timeout: self.claim_timeout,
                             now_ms,
+                            started_ms: self.started_ms,
                             source,
                             out,
                             settlements: &mut self.settlements,

@@ -5,7 +5,7 @@ use crate::limits::{
     DEAD_LETTER_RETRY_MILLIS, DEAD_LETTERS_IN_FLIGHT, DEAD_LETTERS_WAITING, REFUSED_DEAD_LETTERS,
 };
 
-fn dead_lettering(settings: QueueSettings) -> QueueSettings {
+pub(super) fn dead_lettering(settings: QueueSettings) -> QueueSettings {
     QueueSettings {
         dead_lettering: DeadLettering::AtMostOnce,
         ..settings

@@ -11,6 +11,7 @@ mod delayed;
 mod delivery;
 mod delivery_limit;
 mod drain;
+mod duplicate_dead_letters;
 mod flow_control;
 mod head_timestamp;
 mod lifecycle;
