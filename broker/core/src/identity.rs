@@ -16,6 +16,11 @@ impl ConnectionId {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClaimToken(pub u64);
 
+impl ClaimToken {
+    /// Stands for no token, in a refused claim and in snapshots.
+    pub(crate) const NONE: Self = Self(0);
+}
+
 /// A queue of the node. The number of a deleted logged queue is not reused. The number of a deleted
 /// transient queue is reused after all unused numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU16;
 
 use bytes::Bytes;
+use warren_amqp::ReplyCode;
 use warren_core::limits::TopologyLimits;
 use warren_core::queue::{Shard, ShardInput, ShardOutput};
 use warren_core::session::{
@@ -77,6 +78,15 @@ impl Broker {
     pub(super) fn disconnect(&mut self, id: ConnectionId) {
         if let Some(mut link) = self.links.remove(&id) {
             link.session.disconnect(&mut link.output);
+            take_inputs(&mut link.output, &mut self.inputs);
+        }
+    }
+
+    /// Sends `connection.close` to all clients, as a leader does before it stops.
+    pub(super) fn close_connections(&mut self) {
+        for link in self.links.values_mut() {
+            link.session
+                .shut_down(ReplyCode::ConnectionForced, "shutdown", &mut link.output);
             take_inputs(&mut link.output, &mut self.inputs);
         }
     }

@@ -14,6 +14,8 @@ pub(super) struct Promises {
     pub(super) key_order: bool,
     /// Only one application has jobs at a time.
     pub(super) single_active: bool,
+    /// The first runs of all jobs begin in the order of publishing.
+    pub(super) queue_order: bool,
 }
 
 #[derive(Debug, Default)]
@@ -42,6 +44,10 @@ impl Ledger {
         if self.running.contains_key(&job) || self.finished.contains(&job) {
             assert!(!self.promises.once, "job {job} runs twice");
             self.repeated += 1;
+        }
+        if self.promises.queue_order && is_first {
+            let next = self.begun.len() as u64;
+            assert!(job == next, "job {job} overtakes job {next}");
         }
         if self.promises.once {
             self.check_order(job, application);

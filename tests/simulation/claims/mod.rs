@@ -27,6 +27,9 @@ const START: u64 = 1_000_000;
 /// The index of the pod that publishes. No fault kills it.
 const PUBLISHER: usize = 0;
 
+/// The index of the first pod that consumes.
+const CONSUMER: usize = 1;
+
 struct World {
     broker: Broker,
     pods: Vec<Pod>,
@@ -46,6 +49,7 @@ impl World {
             once,
             key_order: kind == 0,
             single_active: kind == 1,
+            queue_order: false,
         };
         let arguments = TableBuilder::build(|table| {
             match kind {
@@ -60,6 +64,32 @@ impl World {
                 _ => table,
             };
         });
+        let last = if kind > 1 {
+            Source::Poll
+        } else {
+            Source::Consumer(2)
+        };
+        let mut world = Self::without_pods(seed, random, promises, arguments);
+        world.add_pods(&[Source::None, Source::Consumer(1), Source::Consumer(5), last]);
+        world
+    }
+
+    /// Returns a world whose only consumer has subscribed to a plain queue.
+    fn with_one_consumer(seed: u64) -> Self {
+        let promises = Promises {
+            once: true,
+            queue_order: true,
+            ..Promises::default()
+        };
+        let mut world = Self::without_pods(seed, Random(seed), promises, Vec::new());
+        let prefetch = world.random.pick(&[1, 5, 250]);
+        world.add_pods(&[Source::None, Source::Consumer(prefetch)]);
+        world.publish();
+        world.finish();
+        world
+    }
+
+    fn without_pods(seed: u64, random: Random, promises: Promises, arguments: Vec<u8>) -> Self {
         let mut world = Self {
             broker: Broker::new(seed, START),
             pods: Vec::new(),
@@ -70,16 +100,14 @@ impl World {
             coverage: Coverage::default(),
         };
         world.ledger.promises = promises;
-        let last = if kind > 1 {
-            Source::Poll
-        } else {
-            Source::Consumer(2)
-        };
-        for source in [Source::None, Source::Consumer(1), Source::Consumer(5), last] {
-            let pod = world.new_pod(world.pods.len(), source);
-            world.pods.push(pod);
-        }
         world
+    }
+
+    fn add_pods(&mut self, sources: &[Source]) {
+        for source in sources {
+            let pod = self.new_pod(self.pods.len(), *source);
+            self.pods.push(pod);
+        }
     }
 
     fn new_pod(&mut self, number: usize, source: Source) -> Pod {
@@ -220,6 +248,7 @@ fn run(seed: u64, once: bool) -> Coverage {
             30..33 => world.publish(),
             33 | 34 => world.survivable_fault(),
             35 if !once => world.severe_fault(),
+            36 => world.broker.close_connections(),
             _ => {}
         }
     }
@@ -247,6 +276,27 @@ fn no_job_runs_twice_if_sidecars_return_in_time() {
         "stopped pods",
     ];
     check("no_job_runs_twice", true, &events);
+}
+
+/// A claimant that no sidecar knows would keep jobs until its timeout, while later ones overtake them.
+#[test]
+fn only_consumer_gets_its_jobs_in_order_through_outages_in_quick_succession() {
+    run_all(seeds(SEEDS), "only_consumer_gets", |seed| {
+        let mut world = World::with_one_consumer(seed);
+        for _ in 0..STEPS {
+            world.step();
+            match world.random.below(300) {
+                0..30 => world.pass_time(5),
+                30..33 => world.publish(),
+                33 | 34 => world.cut_link(CONSUMER),
+                35 => world.fail_over(),
+                36 => world.broker.close_connections(),
+                _ => {}
+            }
+        }
+        world.finish();
+        world.coverage
+    });
 }
 
 #[test]

@@ -213,6 +213,8 @@ impl Claimants {
         // A successor replaces its predecessor, whose end may be missing in the log. Both tokens lead to the successor.
         let continued: Vec<ClaimToken> = self.successors.iter().map(|(token, _)| *token).collect();
         for token in continued {
+            // Without this claimant, no token would lead to them.
+            self.end_other_attempts(token);
             self.remove(token);
         }
         for claimant in self.all.values_mut() {

@@ -46,8 +46,7 @@ impl Queue {
     /// Returns its predecessor.
     pub(super) fn register_claimant(&mut self, request: &ClaimantRequest) -> Option<Predecessor> {
         let claim = request.claim.as_ref();
-        let found = claim.and_then(|claim| self.find_claimed(claim.token, request.holder));
-        let predecessor = found.map(|(_, predecessor)| predecessor);
+        let predecessor = claim.and_then(|claim| self.predecessor(claim.token, request.holder));
         let heads: Vec<u64> = self.store.heads().map(|(position, _)| position).collect();
         let sequences = heads.iter().filter_map(|at| self.store.sequence_of(*at));
         let first = sequences
@@ -78,7 +77,7 @@ impl Queue {
         context: &mut QueueContext<'_>,
     ) -> Vec<Option<u64>> {
         let found = self.find_claimed(claim.token, holder.key);
-        self.connect_claimant(holder, found.map(|(_, predecessor)| predecessor));
+        self.connect_claimant(holder, self.predecessor(claim.token, holder.key));
         let Some((earlier, predecessor)) = found else {
             return alloc::vec![None; claim.sequences.len()];
         };
@@ -100,6 +99,18 @@ impl Queue {
         }
         self.end_claimant(earlier, context);
         positions
+    }
+
+    /// Returns the predecessor of the claimant that `holder` becomes by a claim with `token`.
+    fn predecessor(&self, token: ClaimToken, holder: ConsumerKey) -> Option<Predecessor> {
+        let known = self.claimants.as_ref().and_then(|it| it.find(token));
+        // The claimant of the token has ended, for example because it held no messages. If the client misses the answer,
+        // this token is still its only way to the new claimant.
+        if known.is_none() && token != ClaimToken::NONE {
+            return Some(Predecessor { token, below: 0 });
+        }
+        let (_, predecessor) = self.find_claimed(token, holder)?;
+        Some(predecessor)
     }
 
     /// Returns the claimant whose messages `holder` asks for with `token`.

@@ -135,6 +135,10 @@ impl Session {
         out: &mut SessionOutput,
     ) {
         self.claim_bytes = 0;
+        // The connection has left its queues. They keep these messages for its next claim, or requeue them.
+        if !self.is_open() {
+            return;
+        }
         let has_no_consumer = |waiting: &mut Waiting| match waiting {
             Waiting::Shard { reply, .. } => matches!(reply, Reply::ClaimOk),
             _ => false,
@@ -231,7 +235,7 @@ pub(super) fn send_identity(
 /// Answers a claim that gets no message.
 pub(super) fn refuse_claim(channel: u16, out: &mut SessionOutput) {
     let ok = claim::RequestOk {
-        token: 0,
+        token: ClaimToken::NONE.0,
         first_tag: 0,
         granted: &[],
     };

@@ -104,6 +104,33 @@ fn claim_survives_a_leader_that_fails_while_it_answers() {
 }
 
 #[test]
+fn repeated_claim_of_an_idle_consumer_frees_the_messages_of_its_first_attempt() {
+    let mut first = World::with(logged());
+    first.join_claimant(1, 1);
+    first.handle(disconnect(1));
+    // The client receives neither the token 2 nor the message.
+    first.claim(2, 1, &[]);
+    first.publish_bodies(&["a", "b"]);
+    assert_eq!(first.take_bodies(), ["a"]);
+    let [restarted, restored] = next_leaders(&first);
+    first.handle(disconnect(2));
+    for mut world in [first, restarted, restored] {
+        assert_eq!(world.claim(3, 1, &[0]), [false]);
+        assert_eq!(world.take_bodies(), ["a"]);
+    }
+}
+
+#[test]
+fn claim_with_the_token_0_does_not_damage_the_snapshot() {
+    let mut before = World::with(logged());
+    before.claim(1, 0, &[]);
+    before.publish_bodies(&["a"]);
+    for mut world in next_leaders(&before) {
+        assert_eq!(world.claim(2, 1, &[0]), [true]);
+    }
+}
+
+#[test]
 fn later_messages_do_not_wait_for_a_missing_claimant() {
     let mut bodies = ["backlog"; 1_000];
     bodies[0] = "job";
