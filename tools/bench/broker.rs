@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
+use warren_testkit::broker::remove_inherited_settings;
 use warren_testkit::cluster::members::are_complete;
 use warren_testkit::command::output_of;
 use warren_testkit::connection::Connection;
@@ -190,9 +191,7 @@ impl Broker {
             if let Some(control_group) = &self.control_group {
                 command = control_group.around(&command);
             }
-            command
-                .env_remove("WARREN_CONFIG")
-                .env_remove("WARREN_LOGGING_FILTER");
+            remove_inherited_settings(&mut command);
             self.processes.push(spawn(command)?);
         }
         Ok(())
@@ -236,6 +235,7 @@ impl Broker {
                 return Ok(ports.into_iter().all(is_open));
             }
             let mut members = Command::new(&installation.warren);
+            remove_inherited_settings(&mut members);
             members.args(["cluster", "members", "--format", "json", "--data-dir"]);
             let members = members.arg(&first).output().context("list the members")?;
             // The first node may not answer yet.

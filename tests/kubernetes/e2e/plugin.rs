@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::json;
+use warren_testkit::broker::remove_inherited_settings;
 use warren_testkit::command::output_of;
 use warren_testkit::kubernetes::Kubernetes;
 use warren_testkit::release::{Profile, Release};
@@ -88,6 +89,7 @@ pub(crate) fn plugin(kubernetes: &Kubernetes) -> Result<Command> {
         .into_iter()
         .chain(std::env::split_paths(&path));
     let mut command = Command::new(program);
+    remove_inherited_settings(&mut command);
     command
         .arg0("kubectl-warren")
         .env("KUBECONFIG", kubernetes.kubeconfig())

@@ -8,7 +8,7 @@ use std::time::Instant;
 use std::{env, fs};
 
 use anyhow::{Context, Result, bail, ensure};
-use warren_host::cache::cache_folder;
+use warren_host::cache::{Lock, cache_folder};
 use warren_images::release::workspace;
 
 use crate::result::{Failure, TestResult};
@@ -97,6 +97,8 @@ pub(crate) fn run(command: &str) -> Result<Vec<TestResult>> {
         !mistakes.is_empty(),
         "no mistake in {LIST} has `{filter}` in its name"
     );
+    let lock = cache_folder()?.join("mistakes.lock");
+    let _lock = Lock::of(&lock, "another run plants mistakes")?;
     let copy = copy_checkout()?;
     if let Some(failure) = simulate(&copy)? {
         bail!("the simulation fails without a mistake: {failure}");

@@ -622,14 +622,7 @@ impl Broker {
     /// The program is missing.
     pub fn command(arguments: &[impl AsRef<OsStr>]) -> Result<Command> {
         let mut command = Command::new(program()?);
-        for (name, _) in std::env::vars_os() {
-            if name
-                .to_str()
-                .is_some_and(|name| name.starts_with("WARREN_"))
-            {
-                command.env_remove(name);
-            }
-        }
+        remove_inherited_settings(&mut command);
         command.args(arguments).stdin(Stdio::null());
         Ok(command)
     }
@@ -738,14 +731,8 @@ fn serve(folder: &DataFolder, settings: Settings<'_>) -> Result<Command> {
     }
     command
         .args(["--log-format", "json", "--data-dir"])
-        .arg(folder.path())
-        .env_remove("WARREN_CONFIG")
-        // Variables of the test runner, which are no settings.
-        .env_remove("WARREN_BROKER")
-        .env_remove("WARREN_UPDATE")
-        .env_remove("WARREN_PROGRAMS")
-        .env_remove("WARREN_SEED")
-        .env_remove("WARREN_LOGGING_FILTER");
+        .arg(folder.path());
+    remove_inherited_settings(&mut command);
     if !settings.log.is_empty() {
         command.args(["--log", settings.log]);
     }
@@ -755,6 +742,16 @@ fn serve(folder: &DataFolder, settings: Settings<'_>) -> Result<Command> {
             .arg(folder.configure(settings.config)?);
     }
     Ok(command)
+}
+
+/// Keeps the `WARREN_*` variables of this process from a broker. It would read them as settings, and refuse to start with
+/// one that resembles a setting, such as `WARREN_CACHE`.
+pub fn remove_inherited_settings(command: &mut Command) {
+    for (name, _) in std::env::vars_os() {
+        if name.as_encoded_bytes().starts_with(b"WARREN_") {
+            command.env_remove(name);
+        }
+    }
 }
 
 /// The program: `$WARREN_BROKER`, or the one of this checkout, which cargo builds if it is
