@@ -110,7 +110,7 @@ struct RunArguments {
     #[arg(long, value_enum, default_value = "split")]
     cores: Sharing,
     /// Path of Warren's binary. The default is a build of this checkout with the profile `release`, or `dist` with --publish.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "publish")]
     warren: Option<PathBuf>,
     /// Directory for results, and for the brokers' data during the run.
     #[arg(long, default_value_os_t = target_folder().join("bench"))]

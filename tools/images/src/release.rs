@@ -108,7 +108,8 @@ impl Profile {
 }
 
 impl Release {
-    /// Builds outdated programs and writes the archives to `images` in cargo's target directory.
+    /// Builds outdated programs and writes the archives to `images` in cargo's target directory. Each profile other than
+    /// [`Profile::Dist`] has a subdirectory there.
     ///
     /// # Errors
     /// A program does not compile, or an archive cannot be written. The error contains cargo's
@@ -116,7 +117,11 @@ impl Release {
     pub fn build(profile: Profile) -> Result<Self> {
         let target = target_folder();
         let programs = compile(&target, profile, &[BROKER, SIDECAR, OPERATOR])?;
-        let images = target.join("images");
+        let mut images = target.join("images");
+        // The images have the same tag, so a test must not replace those that a user is about to push.
+        if profile != Profile::Dist {
+            images.push(profile.directory());
+        }
         std::fs::create_dir_all(&images).with_context(|| format!("create {}", images.display()))?;
         Ok(Self {
             broker: BuiltImage::of_host("broker", &programs, &images)?,
