@@ -2,11 +2,10 @@
 //! have an address that is not a loopback address, as through a published port.
 
 use std::fs::File;
-use std::io::Read;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::os::unix::fs::{MetadataExt, chown, symlink};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::thread;
 
@@ -17,7 +16,7 @@ use tempfile::TempDir;
 use warren_amqp::ToClient;
 use warren_images::{Configuration, USER, capability_attribute};
 use warren_testkit::release::{VOLUME, VOLUME_CAPABILITIES, workspace};
-use warren_testkit::{Broker, Connection, HANG, to_queue, wait_until};
+use warren_testkit::{Broker, Connection, HANG, test_logs, to_queue, wait_until};
 
 /// An address of the container that is not a loopback address. Clients that connect to it have it as their own.
 const ADDRESS: &str = "192.0.2.1";
@@ -38,6 +37,7 @@ struct Container {
     root: TempDir,
     image: Configuration,
     process: Child,
+    log: PathBuf,
 }
 
 impl Container {
@@ -98,6 +98,7 @@ impl Container {
         } else {
             arguments.to_vec()
         };
+        let log = test_logs::next_path("broker")?.unwrap_or_else(|| root.path().join("broker.log"));
         let mut container = Command::new("unshare");
         container
             .args(["--net", "--mount", "sh", "-c", START, &image.user])
@@ -107,13 +108,14 @@ impl Container {
         let process = with_environment(&mut container, &image, variables)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(Stdio::piped())
+            .stderr(File::create(&log)?)
             .spawn()
             .context("start a container: this needs root and util-linux")?;
         Ok(Self {
             root,
             image,
             process,
+            log,
         })
     }
 
@@ -165,10 +167,7 @@ impl Container {
     /// Waits for the end of the broker, and returns its log.
     fn log(&mut self) -> Result<String> {
         self.process.wait()?;
-        let mut log = String::new();
-        let stderr = self.process.stderr.as_mut().context("it has a log")?;
-        stderr.read_to_string(&mut log)?;
-        Ok(log)
+        std::fs::read_to_string(&self.log).context("read the log of the container")
     }
 }
 

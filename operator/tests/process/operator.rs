@@ -2,7 +2,6 @@
 
 use std::io::{BufRead, BufReader, Read};
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
@@ -26,8 +25,8 @@ pub(crate) struct Operator {
 impl Operator {
     /// Starts an operator that reaches the API server through `proxy`, and waits for its address.
     pub(crate) fn start(proxy: &Proxy, name: &str, arguments: &[&str]) -> Self {
-        let kubeconfig = PathBuf::from(env!("CARGO_TARGET_TMPDIR"))
-            .join(format!("{name}-{}.json", std::process::id()));
+        let kubeconfig =
+            std::env::temp_dir().join(format!("warren-{name}-{}.json", std::process::id()));
         std::fs::write(&kubeconfig, proxy.kubeconfig()).unwrap();
         let mut process = Command::new(PROGRAM)
             .args([

@@ -42,5 +42,5 @@ pub use machine::MemoryGroup;
 pub use machine::process::{HANG, wait_until};
 pub use services::{AUDIENCE, Browser, IdentityProvider, Key, S3Fault, S3Proxy, Screen};
 // These modules are in small packages of their own, because the test runner needs them and must compile in seconds.
-pub use warren_host::{cache, command, conda, sample};
+pub use warren_host::{cache, command, conda, sample, test_logs};
 pub use warren_images::release;

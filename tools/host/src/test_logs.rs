@@ -1,7 +1,10 @@
 //! The directories in which tests keep the logs of their brokers and pods.
 
-use std::env;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::{env, fs};
+
+use anyhow::{Context, Result};
 
 /// The environment variable with the directory for the logs of all tests. The runner sets it.
 ///
@@ -24,4 +27,18 @@ pub fn current_directory() -> Option<PathBuf> {
     let binary_id = env::var("NEXTEST_BINARY_ID").ok()?;
     let test = env::var("NEXTEST_TEST_NAME").ok()?;
     Some(directory(root.as_ref(), &binary_id, &test))
+}
+
+/// Returns the path `<number>-<name>.log` for the log of a process that the test starts. Returns `None` outside the runner.
+///
+/// # Errors
+/// The directory of the test cannot be created.
+pub fn next_path(name: &str) -> Result<Option<PathBuf>> {
+    static STARTS: AtomicU32 = AtomicU32::new(1);
+    let Some(directory) = current_directory() else {
+        return Ok(None);
+    };
+    fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
+    let start = STARTS.fetch_add(1, Ordering::Relaxed);
+    Ok(Some(directory.join(format!("{start:03}-{name}.log"))))
 }

@@ -12,8 +12,7 @@ pub(crate) struct Scratch(pub(crate) PathBuf);
 
 impl Scratch {
     pub(crate) fn new(name: &str) -> Self {
-        let path = PathBuf::from(env!("CARGO_TARGET_TMPDIR"))
-            .join(format!("{name}-{}", std::process::id()));
+        let path = std::env::temp_dir().join(format!("warren-{name}-{}", std::process::id()));
         Self(path)
     }
 }

@@ -9,7 +9,6 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::thread::JoinHandle;
@@ -777,18 +776,15 @@ pub(crate) const PORTS_ARE_OPEN: [&str; 3] = [
 /// The message of a node that serves clients itself.
 pub(crate) const LEADS: &str = "ready";
 
-/// Creates the file for the log of a broker, if the runner keeps logs. Its name begins with the number of the start.
+/// Creates the file for the log of a broker, if the runner keeps logs.
 fn create_log_file(node: Option<usize>) -> Result<Option<File>> {
-    static STARTS: AtomicU32 = AtomicU32::new(1);
-    let Some(directory) = test_logs::current_directory() else {
+    let name = match node {
+        Some(node) => format!("node-{node}"),
+        None => "broker".to_owned(),
+    };
+    let Some(path) = test_logs::next_path(&name)? else {
         return Ok(None);
     };
-    let start = STARTS.fetch_add(1, Ordering::Relaxed);
-    let path = directory.join(match node {
-        Some(node) => format!("{start:03}-node-{node}.log"),
-        None => format!("{start:03}-broker.log"),
-    });
-    fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
     let file = File::create(&path).with_context(|| format!("create {}", path.display()))?;
     Ok(Some(file))
 }

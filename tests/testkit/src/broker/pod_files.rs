@@ -71,9 +71,12 @@ impl PodFiles {
             .spawn()
             .context("start the sidecar")?;
         let log = process.stderr.take().context("the sidecar has a log")?;
-        let mut lines = BufReader::new(log).lines().map_while(Result::ok);
+        let mut lines = BufReader::new(log)
+            .lines()
+            .map_while(Result::ok)
+            .inspect(|line| eprintln!("sidecar: {line}"));
         let address = lines.find_map(|line| line.split_once("address=")?.1.parse().ok());
-        thread::spawn(move || lines.for_each(|line| eprintln!("sidecar: {line}")));
+        thread::spawn(move || lines.for_each(drop));
         Ok(PodSidecar {
             process,
             address: address.context("the sidecar does not listen")?,

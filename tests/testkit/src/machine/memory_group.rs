@@ -21,6 +21,7 @@ impl MemoryGroup {
     pub fn new(limit_bytes: u64) -> Result<Self> {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
+        // The runner recognises the groups of killed tests by this name.
         let name = format!("warren-test-{}-{number}", std::process::id());
         let version_1 = Path::new("/sys/fs/cgroup/memory");
         let version_2 = Path::new("/sys/fs/cgroup");

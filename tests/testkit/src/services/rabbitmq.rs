@@ -17,6 +17,7 @@ use crate::connection::Connection;
 use crate::machine::packages::install_missing;
 use crate::machine::process::{HANG, wait_until};
 use crate::machine::reserved_port::ReservedPort;
+use crate::test_logs;
 
 /// Pause between connection attempts while RabbitMQ starts.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -208,7 +209,8 @@ pub struct Server {
     pub management: Option<SocketAddr>,
     /// Starts the server again.
     command: Command,
-    folder: TempDir,
+    log: PathBuf,
+    _folder: TempDir,
     _ports: ClusterPorts,
     _management: Option<ReservedPort>,
 }
@@ -264,8 +266,8 @@ impl Server {
         let config = format!("listeners.tcp.default = {address}\n{config}\n");
         std::fs::write(folder.path().join("rabbitmq.conf"), config)
             .context("write rabbitmq.conf")?;
-        let output = File::create(folder.path().join(OUTPUT))
-            .context("make a file for RabbitMQ's output")?;
+        let log = test_logs::next_path("rabbitmq")?.unwrap_or_else(|| folder.path().join("output"));
+        let output = File::create(&log).context("make a file for RabbitMQ's output")?;
         let port = |name: &str, port: u16| format!("{name}={port}");
         let ports = [
             port("ERL_EPMD_PORT", reserved.port_mapper),
@@ -283,7 +285,8 @@ impl Server {
             address,
             management: management.as_ref().map(|port| port.address),
             command,
-            folder,
+            log,
+            _folder: folder,
             _ports: reserved,
             _management: management,
         };
@@ -313,7 +316,7 @@ impl Server {
             if started.elapsed() > HANG || self.process.try_wait()?.is_some() {
                 bail!(
                     "RabbitMQ does not answer; its output:\n{}",
-                    std::fs::read_to_string(self.folder.path().join(OUTPUT))?
+                    std::fs::read_to_string(&self.log)?
                 );
             }
             std::thread::sleep(POLL_INTERVAL);
@@ -321,9 +324,6 @@ impl Server {
         Ok(())
     }
 }
-
-/// The file with the output of a server, in its data directory.
-const OUTPUT: &str = "output";
 
 impl Drop for Server {
     fn drop(&mut self) {
@@ -336,7 +336,9 @@ impl Drop for Server {
 fn install(release: &str, root: &Path) -> Result<()> {
     std::fs::create_dir_all(root).context("make a directory for RabbitMQ")?;
     output_of(
-        Command::new("debootstrap")
+        // A killed debootstrap would leave `/proc` mounted in the new root.
+        Command::new("unshare")
+            .args(["--mount", "--", "debootstrap"])
             // The temporary directory of the test does not exist in the new root.
             .env_remove("TMPDIR")
             .args(["--variant=minbase", release])

@@ -11,9 +11,9 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use crate::command::tail;
-use crate::conda;
 use crate::machine::process::{HANG, retry};
 use crate::machine::reserved_port::ReservedPort;
+use crate::{conda, test_logs};
 
 /// The bucket that the server has at its start.
 pub const BUCKET: &str = "backups";
@@ -36,7 +36,7 @@ pub struct SeaweedFs {
     https: ReservedPort,
     /// The self-signed certificate for HTTPS, in PEM.
     certificate: String,
-    folder: TempDir,
+    _folder: TempDir,
 }
 
 impl SeaweedFs {
@@ -58,7 +58,7 @@ impl SeaweedFs {
             command.arg(format!("-{server}.port.grpc={}", grpc.address.port()));
             ports.push([http, grpc]);
         }
-        let log = folder.path().join("log");
+        let log = test_logs::next_path("seaweedfs")?.unwrap_or_else(|| folder.path().join("log"));
         command.stdin(Stdio::null()).stdout(Stdio::null());
         let process = command.stderr(File::create(&log)?).spawn();
         let server = Self {
@@ -66,7 +66,7 @@ impl SeaweedFs {
             ports,
             https,
             certificate,
-            folder,
+            _folder: folder,
         };
         retry(HANG, || server.create_bucket()).with_context(|| tail(&log))?;
         Ok(server)
@@ -144,9 +144,6 @@ impl Drop for SeaweedFs {
         for (server, [_, grpc]) in SERVERS.iter().zip(&self.ports) {
             let port = grpc.address.port();
             fs::remove_file(format!("/tmp/seaweedfs-{server}-grpc-{port}.sock")).ok();
-        }
-        if std::thread::panicking() {
-            eprintln!("{}", tail(&self.folder.path().join("log")));
         }
     }
 }
