@@ -1,7 +1,8 @@
 # Thin recipes over cargo. `make help` lists them.
 
 # The first line appears at once. The runner then compiles in seconds, and prints its plan.
-RUNNER := echo "Compiling the test runner" && cargo run --profile quick --package warren-runner -- $(if $(ONLY),--only '$(ONLY)')
+# Without `exec`, Ctrl-C would end the shell, and make would return before the summary.
+RUNNER := echo "Compiling the test runner" && exec cargo run --profile quick --package warren-runner -- $(if $(ONLY),--only "$$ONLY")
 
 .DEFAULT_GOAL := help
 .PHONY: help demo test test-all test-list check imports docs e2e faults overload differential fuzz soak night limits bench conformance management ui kubernetes clean-kubernetes image chart crds release
@@ -56,7 +57,7 @@ limits: ## Measure memory and waiting times of an optimised broker
 	@$(RUNNER) limits neighbour ui-limits
 
 soak: ## Measure consumer scaling and the sidecar on a real Kubernetes, and kill brokers 2,000 times: some hours
-	@WARREN_KILLS=2000 $(RUNNER) --full faults
+	@export WARREN_KILLS=2000 && $(RUNNER) --full faults
 	@cargo test --test e2e -- --ignored --nocapture
 
 bench: ## Measure beside RabbitMQ, NATS, and LavinMQ if installed: QUICK=1 for ten minutes, PUBLISH=1 to write docs/benchmarks.md

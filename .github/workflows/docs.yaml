@@ -35,8 +35,8 @@ jobs:
       - name: Build the site and check links
         run: |
           mdbook build docs
-          lychee --config docs/lychee.toml target/site
-          lychee --config docs/lychee.toml '*.md' charts/warren/README.md docs
+          lychee --config docs/lychee.toml --no-ignore target/site
+          lychee --config docs/lychee.toml --extensions md .
       - uses: actions/configure-pages@v5
         id: pages
         if: github.ref == 'refs/heads/main'

@@ -51,7 +51,7 @@ jobs:
           cache: ${{ matrix.name }}
       - run: ${{ matrix.command }}
       - uses: actions/upload-artifact@v4
-        if: failure()
+        if: always()
         with:
           name: ${{ matrix.name }}
           path: |

@@ -25,7 +25,7 @@ jobs:
           cache: test
       - run: bash .ci/run
       - uses: actions/upload-artifact@v4
-        if: failure()
+        if: always()
         with:
           name: test
           path: ${{ env.WARREN_CACHE }}/target/test-runs
@@ -41,7 +41,7 @@ jobs:
       - uses: actions/checkout@v5
       - run: CI=false make test
       - uses: actions/upload-artifact@v4
-        if: failure()
+        if: always()
         with:
           name: only-rust
           path: target/test-runs

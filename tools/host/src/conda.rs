@@ -45,15 +45,17 @@ pub fn has_installer() -> bool {
 impl CondaPackage {
     /// Returns whether this machine has the program or can install it.
     pub fn is_available(&self) -> bool {
-        has_installer() || self.is_installed()
+        has_installer() || self.find().is_some()
     }
 
-    /// Returns whether [`Self::install`] finds the program without a download.
-    pub fn is_installed(&self) -> bool {
-        let is_cached = self
-            .directory()
-            .is_ok_and(|it| it.join("complete").exists());
-        is_cached || (!has_installer() && is_installed(self.program))
+    /// Returns the program from the cache, or else from the `PATH`. Downloads nothing.
+    pub fn find(&self) -> Option<PathBuf> {
+        match self.directory() {
+            Ok(directory) if directory.join("complete").exists() => {
+                Some(directory.join("bin").join(self.program))
+            }
+            _ => find_installed(self.program),
+        }
     }
 
     /// Returns the program from the cache, where micromamba, mamba or conda installs it. Without them, returns an

@@ -34,26 +34,31 @@ pub(crate) fn parse(report: &str) -> Result<Vec<TestCase>> {
         let child = |name| case.children().find(|child| child.has_tag_name(name));
         let text = |name| child(name).and_then(|it| it.text()).unwrap_or_default();
         let failure = child("failure").or_else(|| child("error"));
+        let seconds = attribute("time").parse().unwrap_or_default();
+        let output = [text("system-out"), text("system-err")].concat();
         cases.push(TestCase {
             binary_id: attribute("classname").to_owned(),
             name: attribute("name").to_owned(),
-            seconds: attribute("time").parse().unwrap_or_default(),
-            failure: failure.map(|failure| describe(failure, text("system-err"))),
-            output: [text("system-out"), text("system-err")].concat(),
+            seconds,
+            failure: failure.map(|failure| describe(failure, seconds, text("system-err"), &output)),
+            output,
         });
     }
     Ok(cases)
 }
 
-fn describe(failure: Node<'_, '_>, stderr: &str) -> String {
+fn describe(failure: Node<'_, '_>, seconds: f64, stderr: &str, output: &str) -> String {
     let kind = failure.attribute("type").unwrap_or_default();
     let was_killed = matches!(kind, "test timeout" | "test abort");
-    // The text of an abort names the signal, and a timeout has no text.
-    let headline = failure.text().unwrap_or(kind);
+    let headline = match kind {
+        "test timeout" => format!("The test was killed at its time limit of {seconds:.0} s."),
+        // The text of an abort names the signal.
+        _ => failure.text().unwrap_or(kind).to_owned(),
+    };
     match message::of_test(stderr) {
-        Some(message) if was_killed => format!("{kind} after this failure:\n{message}"),
+        Some(message) if was_killed => format!("{headline}\nIt had failed before:\n{message}"),
         Some(message) => message,
-        None => message::with_last_lines(headline, stderr),
+        None => message::with_last_lines(&headline, output),
     }
 }
 
@@ -65,17 +70,17 @@ mod tests {
     fn timeout_is_reported_with_the_output_before_it() {
         let message = |stderr: &str| {
             let report = format!(
-                r#"<testcase><failure type="test timeout"/><system-err>{stderr}</system-err></testcase>"#
+                r#"<testcase time="300.004"><failure type="test timeout"/><system-out>started&#10;</system-out><system-err>{stderr}</system-err></testcase>"#
             );
             parse(&report).unwrap().remove(0).failure.unwrap()
         };
         assert_eq!(
             message("node 1 leads"),
-            "test timeout\nIts output ends with:\nnode 1 leads"
+            "The test was killed at its time limit of 300 s.\nIts output ends with:\nstarted\nnode 1 leads"
         );
         assert_eq!(
             message("Error: lost"),
-            "test timeout after this failure:\nError: lost"
+            "The test was killed at its time limit of 300 s.\nIt had failed before:\nError: lost"
         );
     }
 
@@ -99,7 +104,11 @@ mod tests {
             [
                 ("passes", None, 1.5),
                 ("fails", Some("no leader"), 2.0),
-                ("hangs", Some("test timeout"), 9.0),
+                (
+                    "hangs",
+                    Some("The test was killed at its time limit of 9 s."),
+                    9.0
+                ),
             ]
         );
     }

@@ -13,14 +13,16 @@
 //! | `run`, `report` | the steps of a run; the plan and the summary on the terminal |
 //! | `plan`, `kubernetes` | the selection of parts; Kubernetes for the tests of the operator |
 //! | `part`, `fuzz`, `mistakes`, `command`, `junit` | the table of all parts; the parts with their own steps; the report of nextest |
-//! | `artifacts`, `temporary`, `disk` | the directories for logs and for the data of tests, and their free space |
-//! | `need`, `tool`, `options`, `result`, `message` | the requirements of parts, installed tools, options, results, and the messages of failures |
+//! | `artifacts`, `temporary`, `disk`, `control_groups` | the directories for logs and for the data of tests, their free space, and the memory limits of tests |
+//! | `need`, `tool`, `options`, `result`, `message`, `interrupt` | the requirements of parts, installed tools, options, results, the messages of failures, and Ctrl-C |
 #![expect(clippy::print_stdout, reason = "the report is the runner's output")]
 
 mod artifacts;
 mod command;
+mod control_groups;
 mod disk;
 mod fuzz;
+mod interrupt;
 mod junit;
 mod kubernetes;
 mod message;
@@ -84,6 +86,10 @@ fn execute(arguments: Arguments) -> Result<ExitCode> {
             "ONLY={test} needs one part with tests, such as PARTS=broker; `make test-list` shows the parts"
         );
     }
+    ensure!(
+        std::env::var_os("WARREN_BROKER").is_none(),
+        "WARREN_BROKER is set, but this command tests only the broker of the checkout: unset it, or use `cargo test`"
+    );
     report::print_plan(&plan);
     let steps = run::run(&plan.parts, options)?;
     Ok(report::print_summary(&steps, &plan.skipped))

@@ -33,7 +33,7 @@ impl Need {
             Self::Kubernetes => has_kind() || (Self::Root.is_met() && Self::Go.is_met()),
             Self::Clients => is_installed("curl") && is_installed("openssl") && can_get_pika(),
             Self::Tool(package) => package.is_available(),
-            Self::InstalledTool(package) => package.is_installed(),
+            Self::InstalledTool(package) => package.find().is_some(),
         }
     }
 }

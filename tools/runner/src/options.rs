@@ -20,7 +20,7 @@ pub(crate) struct Options {
     #[arg(long)]
     pub(crate) full: bool,
     /// Run only the test with this name, such as `module::test`, of one part. A `*` matches any text.
-    #[arg(long)]
+    #[arg(long, value_parser = test_name)]
     pub(crate) only: Option<String>,
     /// The [`SCENARIO_VARIABLES`] that are set, each as `NAME=value`.
     #[arg(skip = scenario())]
@@ -41,6 +41,17 @@ impl Options {
         }
         words.join(" ")
     }
+}
+
+/// Rejects the characters that have a meaning in nextest's filters.
+fn test_name(text: &str) -> Result<String, &'static str> {
+    let is_valid = |character: char| character.is_alphanumeric() || "_:*".contains(character);
+    if !text.chars().all(is_valid) {
+        return Err(
+            "the name of a test has only letters, digits, `_` and `::`; a `*` matches any text",
+        );
+    }
+    Ok(text.to_owned())
 }
 
 fn scenario() -> Vec<String> {

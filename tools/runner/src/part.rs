@@ -103,7 +103,7 @@ pub(crate) const ALL: &[Part] = &[
         purpose: "the code is formatted",
         group: Group::Check,
         needs: &[],
-        work: Work::Lint(&[Call::Cargo("fmt --all --check")]),
+        work: Work::Lint(&[Call::Cargo("fmt --all --check -- --color never")]),
     },
     Part {
         name: "links",
@@ -112,7 +112,7 @@ pub(crate) const ALL: &[Part] = &[
         needs: &[Need::Tool(&LYCHEE)],
         work: Work::Lint(&[Call::Tool(
             &LYCHEE,
-            "--config docs/lychee.toml *.md charts/warren/README.md deploy/shop/README.md docs",
+            "--config docs/lychee.toml --extensions md .",
         )]),
     },
     Part {
@@ -122,7 +122,8 @@ pub(crate) const ALL: &[Part] = &[
         needs: &[Need::Tool(&MDBOOK), Need::Tool(&LYCHEE)],
         work: Work::Lint(&[
             Call::Tool(&MDBOOK, "build docs"),
-            Call::Tool(&LYCHEE, "--config docs/lychee.toml target/site"),
+            // Git ignores target/site, and lychee would do the same.
+            Call::Tool(&LYCHEE, "--config docs/lychee.toml --no-ignore target/site"),
         ]),
     },
     Part {
@@ -402,7 +403,10 @@ pub(crate) const ALL: &[Part] = &[
         purpose: "the examples in the documentation of the crates run",
         group: Group::Test,
         needs: &[],
-        work: Work::Commands(&[Call::Cargo("test --workspace --doc --quiet")]),
+        // nextest cannot run doctests, so `timeout` ends one that hangs.
+        work: Work::Commands(&[Call::Cargo(
+            "test --workspace --doc --quiet --config target.'cfg(unix)'.runner=['timeout','--verbose','300']",
+        )]),
     },
     // The answer changes with each new advisory, so this part is not in `make test`.
     Part {

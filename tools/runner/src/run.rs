@@ -12,14 +12,18 @@ use warren_host::conda::HELM;
 use warren_host::{sample, test_logs};
 use warren_images::release::{Profile, Release, programs_folder, target_folder, workspace};
 
+use crate::artifacts::RunDirectory;
+use crate::interrupt::Interrupt;
 use crate::junit::TestCase;
 use crate::kubernetes::TestKubernetes;
 use crate::need::{Need, has_kind};
 use crate::options::Options;
-use crate::part::{Call, KubernetesSetup, Part, Work};
+use crate::part::{Call, Group, KubernetesSetup, Part, Work};
 use crate::result::{Failure, StepResult, TestResult};
 use crate::temporary::TemporaryDirectory;
-use crate::{artifacts, command, disk, fuzz, junit, kubernetes, mistakes, part, temporary, tool};
+use crate::{
+    command, control_groups, disk, fuzz, junit, kubernetes, mistakes, part, temporary, tool,
+};
 
 /// Selects all tests for cargo. With fewer packages, dependencies would have other features and be compiled again.
 const ALL_TESTS: [&str; 5] = ["--workspace", "--lib", "--bins", "--test", "*"];
@@ -31,7 +35,9 @@ const THREADS_PER_CPU: usize = 6;
 /// nextest's exit code if no test matches the selection.
 const NO_TESTS_RUN: i32 = 4;
 
-/// Runs the lints, and then the other parts. A failed lint ends the run; the failure of another part does not.
+const INTERRUPTED: &str = "Ctrl-C has ended the run. The remaining tests did not run.";
+
+/// Runs the lints, and then the other parts. A failed lint or Ctrl-C ends the run; the failure of another part does not.
 ///
 /// # Errors
 /// A disk is nearly full, a tool cannot be installed, or the workspace does not compile.
@@ -42,11 +48,13 @@ pub(crate) fn run(parts: &[&Part], options: Options) -> Result<Vec<StepResult>> 
     if parts.iter().any(|part| uses_binaries(part)) {
         disk::check()?;
     }
+    let directory = RunDirectory::create(&target_folder().join("test-runs"))?;
     let mut runner = Runner {
         variables: variables(&options),
         options,
-        artifacts: artifacts::create_directory(&target_folder().join("test-runs"))?,
+        artifacts: directory.path.clone(),
         binaries,
+        interrupt: Interrupt::catch()?,
         start: Instant::now(),
         steps: Vec::new(),
     };
@@ -74,12 +82,13 @@ pub(crate) fn run(parts: &[&Part], options: Options) -> Result<Vec<StepResult>> 
     Ok(runner.steps)
 }
 
-/// Removes the processes, data and Kubernetes clusters of finished steps, killed tests and killed runs.
+/// Removes the processes, data, control groups and Kubernetes clusters of finished steps, killed tests and killed runs.
 fn clean_up(binaries: &Path) {
     // A test of a killed run holds the lease on its cluster until this ends the test.
     if let Err(error) = temporary::parent().and_then(|it| temporary::remove_abandoned(&it)) {
         eprintln!("cannot remove the data of earlier tests: {error:#}");
     }
+    control_groups::remove_abandoned();
     // A new checkout has this binary only after the compilation.
     let binary = binaries.join("kubernetes");
     if binary.exists()
@@ -121,6 +130,7 @@ struct Runner {
     binaries: PathBuf,
     /// Environment variables of all commands.
     variables: Vec<(&'static str, String)>,
+    interrupt: Interrupt,
     start: Instant,
     steps: Vec<StepResult>,
 }
@@ -149,6 +159,9 @@ impl Runner {
             });
         }
         for part in others {
+            if self.interrupt.has_arrived() {
+                break;
+            }
             self.step(&[part], |runner| runner.run_part(part));
         }
         Ok(())
@@ -157,7 +170,9 @@ impl Runner {
     /// Runs a step that the later ones depend on.
     fn prepare(&mut self, name: &str, work: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
         let start = self.announce(name);
-        work(self).with_context(|| format!("cannot {name}"))?;
+        let result = work(self);
+        ensure!(!self.interrupt.has_arrived(), INTERRUPTED);
+        result.with_context(|| format!("cannot {name}"))?;
         self.steps.push(StepResult {
             name: name.to_owned(),
             duration: start.elapsed(),
@@ -172,12 +187,24 @@ impl Runner {
         let name = names.join(", ");
         let start = self.announce(&name);
         let mut tests = work(self).unwrap_or_else(|error| failed_step(&name, &error));
+        // A disk that has filled during the step shows only as timeouts. The clean-up would hide it.
+        if tests.iter().any(|test| test.failure.is_some())
+            && let Err(error) = disk::check()
+        {
+            tests.push(TestResult::failed(
+                "free disk space".to_owned(),
+                format!("{error:#}"),
+            ));
+        }
+        clean_up(&self.binaries);
+        if self.interrupt.has_arrived() {
+            tests.push(TestResult::failed(name.clone(), INTERRUPTED.to_owned()));
+        }
         for failure in tests.iter_mut().filter_map(|test| test.failure.as_mut()) {
             failure
                 .command
                 .get_or_insert_with(|| self.options.command(&names, None));
         }
-        clean_up(&self.binaries);
         self.steps.push(StepResult {
             name,
             duration: start.elapsed(),
@@ -248,7 +275,7 @@ impl Runner {
                 self.run_tests(&[part], 1, &variables)
             }
             Work::Operator(_, setup) => self.run_with_kubernetes(part, *setup),
-            Work::Lint(calls) | Work::Commands(calls) => self.run_calls(calls, &log),
+            Work::Lint(calls) | Work::Commands(calls) => self.run_calls(calls, part.group, &log),
             Work::OtherProjects(name) => self.run_other_projects(name, &log),
             Work::Bench => {
                 let mut bench = self.command(self.binaries.join("bench"));
@@ -282,12 +309,19 @@ impl Runner {
     }
 
     /// Runs the calls until one fails.
-    fn run_calls(&self, calls: &[Call], log: &Path) -> Result<Vec<TestResult>> {
+    fn run_calls(&self, calls: &[Call], group: Group, log: &Path) -> Result<Vec<TestResult>> {
         let mut results = Vec::new();
         for call in calls {
             let (name, binary, arguments) = match call {
                 Call::Cargo(arguments) => ("cargo", PathBuf::from("cargo"), arguments),
-                Call::Tool(package, arguments) => (package.program, package.install()?, arguments),
+                Call::Tool(package, arguments) => {
+                    let binary = match package.find() {
+                        // The inner loop must work without a network, so it accepts any version.
+                        Some(binary) if group == Group::Check => binary,
+                        _ => package.install()?,
+                    };
+                    (package.program, binary, arguments)
+                }
             };
             let mut command = self.command(binary);
             command.args(arguments.split(' '));
@@ -351,7 +385,7 @@ impl Runner {
         };
         let cases = self.run_nextest(nextest, name)?;
         let mut results: Vec<_> = cases.into_iter().map(|case| self.record(case)).collect();
-        if self.options.only.is_none() {
+        if self.options.only.is_none() && !self.interrupt.has_arrived() {
             for tests in selections {
                 for name in tests.unmatched(&results) {
                     let reason = "No such test has run. Correct tools/runner/src/part.rs.";

@@ -84,7 +84,7 @@ fn remove(directory: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Kills the processes that were started with `directory` as their `TMPDIR`.
+/// Kills the processes that were started with `directory` as their `TMPDIR`, or from a binary in it.
 fn kill_processes(directory: &Path) -> Result<()> {
     let mut killed = Vec::new();
     // nextest can start another test between the search and the signal.
@@ -113,10 +113,12 @@ fn find_processes(directory: &Path) -> Result<Vec<Pid>> {
         };
         // The process may have ended, or belong to another user.
         let environment = fs::read(entry.path().join("environ")).unwrap_or_default();
-        if environment
+        let has_variable = environment
             .split(|byte| *byte == 0)
-            .any(|it| it == variable)
-        {
+            .any(|it| it == variable);
+        // A container has only the variables of its image, but its root is in the directory.
+        let binary = fs::read_link(entry.path().join("exe")).unwrap_or_default();
+        if has_variable || binary.starts_with(directory) {
             found.extend(Pid::from_raw(number));
         }
     }
@@ -143,10 +145,9 @@ mod tests {
     use super::*;
 
     /// Starts a process that ends by itself when the test waits for it.
-    fn start_process(directory: &Path) -> Child {
-        let mut child = Command::new("sh")
+    fn start_process(shell: &mut Command) -> Child {
+        let mut child = shell
             .args(["-c", "echo; read line; true"])
-            .env(VARIABLE, directory)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
@@ -164,12 +165,16 @@ mod tests {
         let killed = parent.path().join("killed");
         fs::create_dir_all(killed.join("data")).unwrap();
         fs::write(killed.with_extension("used"), "").unwrap();
-        let mut of_running = start_process(&running.path);
-        let mut of_killed = start_process(&killed);
+        let mut of_running = start_process(Command::new("sh").env(VARIABLE, &running.path));
+        let mut of_killed = start_process(Command::new("sh").env(VARIABLE, &killed));
+        // If this process wrote the copy, the children of other tests could inherit the open file and keep it from running.
+        output_of(Command::new("cp").arg("/bin/sh").arg(&killed)).unwrap();
+        let mut container = start_process(Command::new(killed.join("sh")).env_clear());
 
         remove_abandoned(parent.path()).unwrap();
 
         assert_eq!(of_killed.wait().unwrap().signal(), Some(9));
+        assert_eq!(container.wait().unwrap().signal(), Some(9));
         assert!(!killed.exists() && !killed.with_extension("used").exists());
         assert!(of_running.wait().unwrap().success());
         assert!(running.path.exists());
