@@ -98,13 +98,9 @@ impl Flood {
         broker: &mut Broker,
     ) -> Result<String> {
         let begin = Instant::now();
-        while shared.history().confirmed_count() < MESSAGES {
-            let before = shared.history().confirmed_count();
-            wait_until("confirms go on", || {
-                ensure!(broker.is_running()?, "the broker has ended");
-                Ok(shared.history().confirmed_count() > before)
-            })?;
-        }
+        let confirmed = shared.wait_until_confirmed(MESSAGES);
+        ensure!(broker.is_running()?, "the broker has ended");
+        confirmed?;
         let blocked = self.blocked.load(Ordering::Relaxed);
         let mib = (MESSAGES * BODY_BYTES) >> 20;
         Ok(format!(

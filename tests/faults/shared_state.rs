@@ -223,9 +223,14 @@ impl SharedState {
 
     /// Waits until the broker has confirmed `copies` further messages.
     pub(crate) fn wait_for_confirms(&self, copies: u64) -> Result<()> {
-        let last = self.history().confirmed_count() + copies;
+        let total = self.history().confirmed_count() + copies;
+        self.wait_until_confirmed(total)
+    }
+
+    /// Waits until the broker has confirmed `total` messages since the start of the test.
+    pub(crate) fn wait_until_confirmed(&self, total: u64) -> Result<()> {
         self.wait_for_all("confirms", |history| {
-            last.saturating_sub(history.confirmed_count())
+            total.saturating_sub(history.confirmed_count())
         })
     }
 

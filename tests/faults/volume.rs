@@ -78,9 +78,7 @@ fn volume_full_of_other_files_blocks_publishers() -> Result<()> {
     ensure!(broker.is_running()?, "the broker has ended");
     ensure!(shared.history().confirmed_count() < MESSAGES);
     std::fs::remove_file(&filler)?;
-    while shared.history().confirmed_count() < MESSAGES {
-        shared.wait_for_confirms(1)?;
-    }
+    shared.wait_until_confirmed(MESSAGES)?;
     join(vec![flood.sending, flood.reading])?;
     stop_consumer(&shared, &broker, consumer)
 }
