@@ -528,12 +528,6 @@ impl<'a> Publish<'a> {
         }
     }
 
-    /// Bytes of the command that contains the message, without the body.
-    pub(crate) fn overhead(&self) -> u32 {
-        let len = self.link().map_or(self.len() as u32, |stored| stored.len);
-        len - self.body_len
-    }
-
     /// Returns the target queue if there is exactly one.
     pub(crate) fn only_queue(&self) -> Option<QueueId> {
         let mut queues = self.queues();

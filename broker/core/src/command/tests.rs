@@ -496,7 +496,6 @@ fn link_round_trips_and_is_no_message() {
     assert_eq!(publish.check_at(at), Ok(()));
     assert_eq!(publish.link(), Some(link.stored));
     assert_eq!(publish.attributes(), link.attributes);
-    assert_eq!(publish.overhead(), 40);
     assert_eq!(Message::from_log(&command, at), Err(EntryError::Message));
     for cut in 0..command.len() {
         assert!(Publish::decode(&command[..cut]).is_err(), "cut at {cut}");

@@ -33,6 +33,14 @@ impl Queue {
         self.features.is_none() && self.stream.is_none()
     }
 
+    /// Appends a message without attributes to a [plain](Self::is_plain) queue.
+    #[inline]
+    pub(super) fn push_plain(&mut self, publish: &Publish<'_>, body: Body) {
+        let level = self.level(None);
+        self.store
+            .push(level, body, publish.body_len, Extra::default());
+    }
+
     /// Admits a message. Returns false if the queue rejects it.
     ///
     /// If a replay of the log would not reject the message again, the rejection is committed before
@@ -40,7 +48,7 @@ impl Queue {
     pub(super) fn admit(&mut self, arrival: Arrival<'_>, context: &mut QueueContext<'_>) -> bool {
         let attributes = arrival.publish.attributes();
         if let Some(stream) = &mut self.stream {
-            stream.push(&arrival.body, &attributes, arrival.time_ms, &self.settings);
+            stream.push(&arrival.body, &attributes, arrival.time_ms);
             return true;
         }
         let logged = arrival.is_logged();
@@ -67,13 +75,11 @@ impl Queue {
     /// rejected.
     pub(super) fn replay(&mut self, arrival: Arrival<'_>) {
         if arrival.publish.is_plain() && self.is_plain() {
-            self.store
-                .push(self.level(None), arrival.body, Extra::default());
-            return;
+            return self.push_plain(&arrival.publish, arrival.body);
         }
         let attributes = arrival.publish.attributes();
         if let Some(stream) = &mut self.stream {
-            return stream.push(&arrival.body, &attributes, arrival.time_ms, &self.settings);
+            return stream.push(&arrival.body, &attributes, arrival.time_ms);
         }
         let known = self.check_key(&attributes, &arrival);
         if let (Some(key), Some(cache)) = (attributes.deduplication, self.deduplication_cache()) {
@@ -83,21 +89,25 @@ impl Queue {
             self.store.skip_sequence();
             return;
         }
-        let extra = self.extra(&attributes, &arrival);
-        self.store
-            .push(self.level(attributes.priority), arrival.body, extra);
+        self.push(arrival, &attributes);
     }
 
     fn enqueue(&mut self, arrival: Arrival<'_>, attributes: &Attributes<'_>) {
-        let extra = self.extra(attributes, &arrival);
-        let position = self
-            .store
-            .push(self.level(attributes.priority), arrival.body, extra);
+        let position = self.push(arrival, attributes);
         if self.settings.kind == QueueKind::Delayed
             && let Some(features) = &mut self.features
         {
-            features.delayed.insert((extra.time_ms, position));
+            let due_ms = self.store.extra(position).time_ms;
+            features.delayed.insert((due_ms, position));
         }
+    }
+
+    /// Appends a message to the store, and returns its position.
+    fn push(&mut self, arrival: Arrival<'_>, attributes: &Attributes<'_>) -> u64 {
+        let extra = self.extra(attributes, &arrival);
+        let level = self.level(attributes.priority);
+        self.store
+            .push(level, arrival.body, arrival.publish.body_len, extra)
     }
 
     /// Returns the priority in the store for the priority of a message.
@@ -129,16 +139,7 @@ impl Queue {
             self.features = Some(FeatureState::default().into());
         }
         let time_ms = wait.map_or(0, |millis| arrival.time_ms.saturating_add(millis).max(1));
-        let overhead = match (self.settings.max_length_bytes, &arrival.body) {
-            (None, _) => 0,
-            (Some(_), Body::Memory(message)) => (message.size() - message.body().len()) as u32,
-            (Some(_), _) => arrival.publish.overhead(),
-        };
-        Extra {
-            time_ms,
-            overhead,
-            count: 0,
-        }
+        Extra { time_ms, count: 0 }
     }
 
     /// Returns true if the queue must reject the message.
@@ -195,10 +196,7 @@ impl Queue {
             && self.dead_letters_messages();
         let is_logged = arrival.is_logged();
         if dead_letters_messages && waiting < REFUSED_DEAD_LETTERS {
-            let extra = self.extra(attributes, &arrival);
-            let position = self
-                .store
-                .push(self.level(attributes.priority), arrival.body, extra);
+            let position = self.push(arrival, attributes);
             self.dead_letter(position, State::Ready, DeadLetterReason::MaxLength, context);
             if is_logged && let Some(key) = key {
                 context.settlements.forget_key(RefusedKey {
@@ -225,10 +223,7 @@ impl Queue {
         context: &mut QueueContext<'_>,
     ) {
         let sequence = self.store.next_sequence();
-        let extra = self.extra(attributes, &arrival);
-        let position = self
-            .store
-            .push(self.level(attributes.priority), arrival.body, extra);
+        let position = self.push(arrival, attributes);
         let deferred = Transition::Deferred { redelivered: false };
         self.store
             .transition(position, State::Ready, deferred, context.settlements);

@@ -120,8 +120,10 @@ impl Queue {
             body,
             ..
         } = found;
-        let size = bytes.saturating_add(self.store.extra(position).overhead);
-        if !context.source.reserve(size, MemoryPurpose::DeadLetter) {
+        if !context
+            .source
+            .reserve(body.size(), MemoryPurpose::DeadLetter)
+        {
             let dead_letter = PendingDeadLetter {
                 position,
                 bytes,

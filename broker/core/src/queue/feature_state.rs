@@ -38,7 +38,7 @@ pub(super) struct FeatureState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct PendingDeadLetter {
     pub(super) position: u64,
-    /// Size as counted by the length limit of the queue.
+    /// Size of the body in bytes.
     pub(super) bytes: u32,
     pub(super) reason: DeadLetterReason,
 }
@@ -71,7 +71,7 @@ pub(super) struct PendingDeadLetters {
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Load {
     pub(super) messages: u64,
-    /// Size as counted by the length limit of the queue.
+    /// Size of the bodies in bytes.
     pub(super) bytes: u64,
 }
 

@@ -61,13 +61,12 @@ impl PriorityStore {
         self.stores().map(Store::ready).sum()
     }
 
-    /// Size of ready messages in bytes: of their bodies if the queue has a limit in bytes,
-    /// otherwise of the whole messages.
+    /// Size of the bodies of ready messages in bytes.
     pub(super) fn ready_bytes(&self) -> u64 {
         self.stores().map(Store::ready_bytes).sum()
     }
 
-    /// Size of all messages, counted like [`Self::ready_bytes`].
+    /// Size of the bodies of all messages in bytes.
     pub(super) fn live_bytes(&self) -> u64 {
         self.stores().map(Store::live_bytes).sum()
     }
@@ -140,11 +139,11 @@ impl PriorityStore {
         self.redelivered_below = self.next_sequence;
     }
 
-    /// Appends a message and returns its position.
-    pub(super) fn push(&mut self, priority: u8, body: Body, extra: Extra) -> u64 {
+    /// Appends a message whose body has `body_len` bytes, and returns its position.
+    pub(super) fn push(&mut self, priority: u8, body: Body, body_len: u32, extra: Extra) -> u64 {
         let sequence = self.next_sequence;
         self.next_sequence += u64::from(matches!(body, Body::Log { .. }));
-        self.level(priority).push(sequence, body, extra)
+        self.level(priority).push(sequence, body, body_len, extra)
     }
 
     /// Uses up the sequence number of a logged message that does not join the queue.
@@ -158,11 +157,12 @@ impl PriorityStore {
         let LoggedMessage {
             sequence,
             location,
+            body_len,
             shared,
             extra,
         } = message;
         self.level(priority)
-            .push(sequence, Body::Log { location, shared }, extra);
+            .push(sequence, Body::Log { location, shared }, body_len, extra);
     }
 
     /// Marks the start of a publish batch, see [`Store::begin_batch`].

@@ -35,8 +35,7 @@ pub struct QueueStatistics {
     /// Number of messages that are neither ready nor unacknowledged: dead letters, messages in a
     /// retry delay, and rejected messages until the commit of their rejection.
     pub waiting: u64,
-    /// Size of the ready messages in bytes. If the queue has a length limit in bytes, only the
-    /// bodies count.
+    /// Size of the bodies of the ready messages in bytes. For a stream, size of all messages in the log.
     pub ready_bytes: u64,
     /// Size of all messages in bytes, counted like [`Self::ready_bytes`].
     pub bytes: u64,
@@ -44,11 +43,11 @@ pub struct QueueStatistics {
     pub stored_bytes: u64,
     /// Number of transient messages in memory.
     pub memory_messages: u64,
-    /// Size of these messages in bytes.
+    /// Size of their bodies in bytes.
     pub memory_bytes: u64,
     /// Number of transient messages on disk.
     pub paged_messages: u64,
-    /// Size of these messages in bytes.
+    /// Size of their bodies in bytes.
     pub paged_bytes: u64,
     /// Estimated memory of the queue in bytes, including transient messages.
     pub memory: u64,
@@ -174,11 +173,11 @@ pub struct ShardSummary {
     pub bytes: u64,
     /// Number of transient messages in memory.
     pub memory_messages: u64,
-    /// Size of these messages in bytes.
+    /// Size of their bodies in bytes.
     pub memory_bytes: u64,
     /// Number of transient messages on disk.
     pub paged_messages: u64,
-    /// Size of these messages in bytes.
+    /// Size of their bodies in bytes.
     pub paged_bytes: u64,
     /// Memory for all messages in bytes, including their places in the queues and the numbers of
     /// their publishers.

@@ -21,24 +21,14 @@ impl Retention {
 impl Stream {
     /// Appends a message that was logged at `time_ms`. Streams have no transient messages, because
     /// sessions log all publishes to them.
-    pub(super) fn push(
-        &mut self,
-        body: &Body,
-        attributes: &Attributes<'_>,
-        time_ms: u64,
-        settings: &QueueSettings,
-    ) {
+    pub(super) fn push(&mut self, body: &Body, attributes: &Attributes<'_>, time_ms: u64) {
         if let Body::Log { location, shared } = *body {
-            let value = attributes.filter.map(fingerprint);
-            self.messages.push(
-                Record {
-                    location,
-                    shared,
-                    time_ms,
-                    value,
-                },
-                Retention::of(settings),
-            );
+            self.messages.push(Record {
+                location,
+                shared,
+                time_ms,
+                value: attributes.filter.map(fingerprint),
+            });
         }
     }
 

@@ -31,9 +31,6 @@ const STREAM: QueueId = QueueId(1);
 /// A queue without consumers that gets some of the same messages.
 const OTHER: QueueId = QueueId(2);
 
-/// Length of the longest publish command in bytes.
-const COMMAND_BYTES_MAX: u64 = 16 + 2 * 4 + 2 + 8;
-
 #[derive(Debug, Clone, Copy)]
 struct Message {
     id: u64,
@@ -528,12 +525,11 @@ impl World {
         let (max_bytes, max_age) = (self.settings.max_length_bytes, self.settings.max_age);
         if let Some(max) = max_bytes {
             assert!(
-                bytes <= max.max(max / 8 + COMMAND_BYTES_MAX),
+                bytes <= max || kept.len() == 1,
                 "the stream keeps {bytes} bytes, but its limit is {max}"
             );
-            let too_early = dropped.is_some()
-                && max_age.is_none()
-                && bytes + max / 8 + COMMAND_BYTES_MAX <= max;
+            let too_early =
+                dropped.is_some_and(|message| bytes + message.len <= max) && max_age.is_none();
             assert!(
                 !too_early,
                 "the stream keeps only {bytes} bytes, and its limit is {max}"

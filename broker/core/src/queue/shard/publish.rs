@@ -15,7 +15,7 @@ use crate::queue::event::{Event, ShardOutput};
 use crate::queue::input::{PublishBatch, Receipt};
 use crate::queue::outbox::PublishOutcome;
 use crate::queue::publishers::PublishState;
-use crate::queue::store::{Body, Extra};
+use crate::queue::store::Body;
 use crate::queue::{BatchKind, Queue};
 
 impl Shard {
@@ -107,7 +107,7 @@ impl Shard {
                     let BatchedPublish { publish, index, .. } = batched;
                     let body = batched.body(&batch.commands, at);
                     if publish.is_plain() && queue.is_plain() {
-                        queue.store.push(queue.level(None), body, Extra::default());
+                        queue.push_plain(&publish, body);
                     } else {
                         let source =
                             MessageSource::new(&mut self.message_cache, shard_context.bodies);

@@ -297,6 +297,7 @@ impl DeltaBase {
         let LoggedMessage {
             sequence,
             location,
+            body_len,
             shared,
             extra,
         } = message;
@@ -310,7 +311,7 @@ impl DeltaBase {
         let offset = i64::from(location.offset) - self.offset as i64;
         let len = i64::from(location.len) - i64::from(self.len);
         let time = extra.time_ms.wrapping_sub(self.time_ms) as i64;
-        let overhead = i64::from(extra.overhead) - i64::from(self.overhead);
+        let overhead = i64::from(location.len - body_len) - i64::from(self.overhead);
         put_marked(segment, SEGMENT, mark, out);
         put_marked(offset, OFFSET, mark, out);
         put_marked(len, LEN, mark, out);
@@ -349,6 +350,7 @@ impl DeltaBase {
             take_varint(bytes).ok_or(SnapshotError::Truncated)?
         };
         let count = u32::try_from(count).map_err(|_| SnapshotError::Invalid("delivery count"))?;
+        let body_len = len.checked_sub(overhead);
         let message = LoggedMessage {
             sequence: sequence.ok_or(SnapshotError::Invalid("sequence number"))?,
             location: Location {
@@ -356,12 +358,9 @@ impl DeltaBase {
                 offset,
                 len,
             },
+            body_len: body_len.ok_or(SnapshotError::Invalid("body size"))?,
             shared: mark & SHARED != 0,
-            extra: Extra {
-                time_ms,
-                overhead,
-                count,
-            },
+            extra: Extra { time_ms, count },
         };
         self.set_previous(message);
         Ok(message)
@@ -374,7 +373,7 @@ impl DeltaBase {
         let sequence = message.sequence + 1;
         let offset = location.end();
         let time_ms = extra.time_ms;
-        let overhead = extra.overhead;
+        let overhead = location.len - message.body_len;
         *self = Self {
             sequence,
             segment: location.segment,

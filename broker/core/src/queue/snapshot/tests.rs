@@ -28,6 +28,7 @@ fn snapshot(queues: &[(u32, Messages<'_>)]) -> Snapshot {
                 LoggedMessage {
                     sequence,
                     location,
+                    body_len: location.len / 2,
                     shared,
                     extra: Extra::default(),
                 },
@@ -108,7 +109,8 @@ fn snapshot_has_the_documented_format() {
     .encode();
     let million = [0xc0, 0x84, 0x3d];
     let head = [&[VERSION, 5, 0, 1, 2, 1][..], &million, &[3, 1, 0, 2]].concat();
-    let messages = [SKIPS | SEGMENT | OFFSET | LEN, 1, 14, 48, 100, SHARED];
+    let first = SKIPS | SEGMENT | OFFSET | LEN | OVERHEAD;
+    let messages = [first, 1, 14, 48, 100, 50, SHARED];
     assert_eq!(bytes, [&head[..], &messages].concat());
 }
 
@@ -122,6 +124,7 @@ fn consecutive_messages_of_similar_size_take_one_byte() {
                 location: location(1, 100 * number, 100),
                 shared: false,
             },
+            60,
             Extra::default(),
         );
     }

@@ -57,9 +57,11 @@ pub(super) struct Slot {
     /// Location of the publish command. For a transient message, `len` is its size, and either `segment` its
     /// index in memory or `offset` its offset in its page.
     pub(super) location: Location,
+    /// Size of the body in bytes, which length limits count. At most the length of `location`.
+    pub(super) body_len: u32,
     /// Sequence number relative to the chunk. A transient message has the number of the next logged
     /// one.
-    pub(super) sequence: u32,
+    pub(super) sequence: u16,
     /// Token of the holder, valid only in the state [`State::Held`].
     holder: u32,
     pub(super) state: State,
@@ -70,9 +72,10 @@ const _: () = assert!(size_of::<Slot>() == 24);
 
 impl Slot {
     /// The slot of a message that no client holds.
-    pub(super) fn ready(location: Location, sequence: u32, flags: u8) -> Self {
+    pub(super) fn ready(location: Location, body_len: u32, sequence: u16, flags: u8) -> Self {
         Self {
             location,
+            body_len,
             sequence,
             holder: 0,
             state: State::Ready,
@@ -101,7 +104,7 @@ pub(super) struct Scan {
     pub(super) batch_start: u64,
 }
 
-/// Number and size of messages.
+/// Number of messages, and the size of their bodies in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(in crate::queue) struct Amount {
     pub(in crate::queue) messages: u64,
@@ -137,10 +140,10 @@ pub(super) struct Chunk {
     /// Number of ready slots, and of all that are not removed.
     pub(super) ready: u16,
     pub(super) live: u16,
-    /// Size of ready messages.
+    /// Size of the bodies of ready messages.
     pub(super) ready_bytes: u64,
-    /// Sum of [`Extra::overhead`] over all slots, also removed ones.
-    overhead: u32,
+    /// Size of all messages that are not removed, with their properties and names.
+    pub(super) stored_bytes: u64,
     pub(super) slots: Slots,
     /// Attributes by slot. `None` until a message has attributes.
     pub(super) extras: Option<Arc<Vec<Extra>>>,
@@ -155,7 +158,7 @@ impl Chunk {
             ready: 0,
             live: 0,
             ready_bytes: 0,
-            overhead: 0,
+            stored_bytes: 0,
             slots: Slots::with_capacity(capacity),
             extras: None,
             transient: TransientMessages::default(),
@@ -170,12 +173,11 @@ impl Chunk {
             _ => self.extras = None,
         }
         self.transient.clear();
-        self.overhead = 0;
         (self.position, self.sequence) = (position, sequence);
     }
 
     /// Returns true if the chunk has a free slot and can store the sequence number as a difference
-    /// of 32 bits.
+    /// of 16 bits.
     ///
     /// A chunk that a snapshot shares has no room. One message to thousands of queues would otherwise double their memory.
     pub(super) fn has_room_for(&self, sequence: u64) -> bool {
@@ -184,11 +186,11 @@ impl Chunk {
             && (len < COPIED_SLOTS || !self.slots.is_shared())
             && sequence
                 .checked_sub(self.sequence)
-                .is_some_and(|distance| distance <= u32::MAX.into())
+                .is_some_and(|distance| distance <= u16::MAX.into())
     }
 
     /// Adds a ready message. The caller has checked [`Self::has_room_for`].
-    pub(super) fn push(&mut self, sequence: u64, body: Body, extra: Extra) {
+    pub(super) fn push(&mut self, sequence: u64, body: Body, body_len: u32, extra: Extra) {
         let (location, flags) = match body {
             Body::Log {
                 location,
@@ -198,20 +200,19 @@ impl Chunk {
                 location,
                 shared: false,
             } => (location, LOGGED),
-            Body::Memory(message) => (self.transient.push(message, extra.overhead), 0),
+            Body::Memory(message) => (self.transient.push(message, body_len), 0),
             Body::Paged(_) => unreachable!("a new message is in memory or in the log"),
         };
         if extra != Extra::default() || self.extras.is_some() {
             self.extras_mut().push(extra);
         }
-        let sequence = (sequence - self.sequence) as u32;
-        let slot = Slot::ready(location, sequence, flags);
+        let sequence = (sequence - self.sequence) as u16;
+        let slot = Slot::ready(location, body_len, sequence, flags);
         self.slots.to_mut().push(slot);
         self.ready += 1;
         self.live += 1;
-        let bytes = u64::from(location.len.saturating_sub(extra.overhead));
-        self.ready_bytes += bytes;
-        self.overhead = self.overhead.saturating_add(extra.overhead);
+        self.ready_bytes += u64::from(body_len);
+        self.stored_bytes += u64::from(location.len);
     }
 
     /// Returns the attributes of all current slots.
@@ -264,32 +265,15 @@ impl Chunk {
         has_changed
     }
 
-    /// Size of messages that are held or deferred.
+    /// Size of the bodies of messages that are held or deferred.
     pub(super) fn unready_bytes(&self) -> u64 {
         if self.live == self.ready {
             return 0;
         }
-        let slots = self
-            .slots
+        self.slots
             .iter()
-            .enumerate()
-            .filter(|(_, slot)| matches!(slot.state, State::Held | State::Deferred));
-        slots
-            .map(|(index, slot)| {
-                u64::from(slot.location.len.saturating_sub(self.extra(index).overhead))
-            })
-            .sum()
-    }
-
-    /// Bytes of all messages that the length limit does not count.
-    pub(super) fn overhead_bytes(&self) -> u64 {
-        if self.overhead == 0 || usize::from(self.live) == self.slots.len() {
-            return self.overhead.into();
-        }
-        let slots = self.slots.iter().enumerate();
-        slots
-            .filter(|(_, slot)| slot.state != State::Removed)
-            .map(|(index, _)| u64::from(self.extra(index).overhead))
+            .filter(|slot| matches!(slot.state, State::Held | State::Deferred))
+            .map(|slot| u64::from(slot.body_len))
             .sum()
     }
 
@@ -347,7 +331,7 @@ impl Chunk {
             };
             let redelivered =
                 slot.has(REDELIVERED) || slot.has(LOGGED) && sequence < scan.redelivered_below;
-            let bytes = slot.location.len.saturating_sub(extra.overhead);
+            let bytes = slot.body_len;
             self.ready -= 1;
             self.ready_bytes -= u64::from(bytes);
             if let AckMode::Hold(holder) = ack_mode {
@@ -355,6 +339,7 @@ impl Chunk {
             } else {
                 slot.state = State::Removed;
                 self.live -= 1;
+                self.stored_bytes -= u64::from(slot.location.len);
             }
             let body = if slot.has(LOGGED) {
                 if ack_mode == AckMode::Automatic {
@@ -366,7 +351,7 @@ impl Chunk {
                 }
             } else {
                 let body = if ack_mode == AckMode::Automatic {
-                    self.transient.remove(index, slot, bytes)
+                    self.transient.remove(index, slot)
                 } else {
                     self.transient.get(index, slot)
                 };
@@ -445,7 +430,7 @@ impl Chunk {
             position: self.position + index as u64,
             redelivered: slot.has(REDELIVERED) || is_older,
             delivery_count: extra.count,
-            bytes: slot.location.len.saturating_sub(extra.overhead),
+            bytes: slot.body_len,
             body: self.body(index)?,
         })
     }
@@ -477,7 +462,7 @@ impl Chunk {
             .get_mut(index)
             .filter(|slot| slot.state == from)?;
         let sequence = self.sequence + u64::from(slot.sequence);
-        let bytes = slot.location.len.saturating_sub(extra.overhead);
+        let bytes = slot.body_len;
         if from.is_ready() {
             self.ready -= 1;
             self.ready_bytes -= u64::from(bytes);
@@ -501,6 +486,7 @@ impl Chunk {
             Transition::Removed => {
                 slot.state = State::Removed;
                 self.live -= 1;
+                self.stored_bytes -= u64::from(slot.location.len);
             }
         }
         let body = if slot.has(LOGGED) {
@@ -512,7 +498,7 @@ impl Chunk {
                 shared: slot.has(SHARED),
             }
         } else if slot.state == State::Removed {
-            self.transient.remove(index, slot, bytes)?
+            self.transient.remove(index, slot)?
         } else {
             self.transient.get(index, slot)?
         };
@@ -538,23 +524,17 @@ impl Chunk {
             return;
         }
         let range = self.indices(first, end);
-        let extras = self
-            .extras
-            .as_ref()
-            .map(|extras| &extras[..])
-            .unwrap_or_default();
         for (index, slot) in range.clone().zip(&mut self.slots.to_mut()[range]) {
             if slot.state != State::Held || !release(self.position + index as u64, slot.holder) {
                 continue;
             }
             slot.state = State::Removed;
             self.live -= 1;
+            self.stored_bytes -= u64::from(slot.location.len);
             if slot.has(LOGGED) {
                 settlements.push(self.sequence + u64::from(slot.sequence));
             } else {
-                let overhead = extras.get(index).map_or(0, |extra| extra.overhead);
-                let bytes = slot.location.len.saturating_sub(overhead);
-                self.transient.remove(index, slot, bytes);
+                self.transient.remove(index, slot);
             }
         }
     }
@@ -572,19 +552,13 @@ impl Chunk {
             return None;
         }
         let range = self.indices(first, end);
-        let extras = self
-            .extras
-            .as_ref()
-            .map(|extras| &extras[..])
-            .unwrap_or_default();
         let mut first = None;
         for (index, slot) in range.clone().zip(&mut self.slots.to_mut()[range]) {
             if slot.state == State::Held && returns(slot.holder) {
                 slot.state = State::Ready;
                 slot.flags |= if redelivered { REDELIVERED } else { 0 };
-                let overhead = extras.get(index).map_or(0, |extra| extra.overhead);
                 self.ready += 1;
-                self.ready_bytes += u64::from(slot.location.len.saturating_sub(overhead));
+                self.ready_bytes += u64::from(slot.body_len);
                 first = first.or(Some(self.position + index as u64));
             }
         }
@@ -612,21 +586,17 @@ impl Chunk {
     /// Removes ready messages by sequence number.
     pub(super) fn forget(&mut self, first: u64, end: u64) {
         let sequence = self.sequence;
-        let start = self
-            .slots
-            .partition_point(|slot| sequence + u64::from(slot.sequence) < first);
-        for index in start..self.slots.len() {
+        for index in self.slots_below(first)..self.slots.len() {
             let slot = &mut self.slots.to_mut()[index];
             if sequence + u64::from(slot.sequence) >= end {
                 return;
             }
             if slot.state == State::Ready && slot.has(LOGGED) {
                 slot.state = State::Removed;
-                let len = slot.location.len;
-                let bytes = u64::from(len.saturating_sub(self.extra(index).overhead));
                 self.ready -= 1;
                 self.live -= 1;
-                self.ready_bytes -= bytes;
+                self.ready_bytes -= u64::from(slot.body_len);
+                self.stored_bytes -= u64::from(slot.location.len);
             }
         }
     }
@@ -645,7 +615,7 @@ impl Chunk {
     /// Returns the number of slots with smaller sequence numbers.
     pub(super) fn slots_below(&self, sequence: u64) -> usize {
         self.slots
-            .partition_point(|slot| self.sequence_of(slot) < sequence)
+            .count_below(sequence.saturating_sub(self.sequence))
     }
 
     /// Returns the slot of a logged message that is not removed.
@@ -662,7 +632,10 @@ impl Chunk {
 
     pub(super) fn set_location(&mut self, sequence: u64, location: Location) {
         if let Some(index) = self.index_of(sequence) {
-            self.slots.to_mut()[index].location = location;
+            // The copy has the length of the original.
+            let slot = &mut self.slots.to_mut()[index];
+            slot.location.segment = location.segment;
+            slot.location.offset = location.offset;
             // Compaction moves the messages in order.
             if index + 1 == self.slots.len() {
                 self.slots.pack();
@@ -700,10 +673,8 @@ impl Chunk {
             return false;
         };
         for (index, paged) in indices.into_iter().zip(paged) {
-            let overhead = self.extra(index).overhead;
             let slot = &mut self.slots.to_mut()[index];
-            let bytes = slot.location.len.saturating_sub(overhead);
-            self.transient.replace(index, slot, bytes, paged);
+            self.transient.replace(index, slot, paged);
         }
         if self.slots.len() == CHUNK_SLOTS {
             self.slots.pack();
@@ -748,6 +719,7 @@ impl SharedChunk {
         live.map(|(index, slot)| LoggedMessage {
             sequence: self.sequence + u64::from(slot.sequence),
             location: slot.location,
+            body_len: slot.body_len,
             shared: slot.has(SHARED),
             extra: extras.get(index).copied().unwrap_or_default(),
         })

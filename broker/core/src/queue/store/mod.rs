@@ -44,8 +44,6 @@ const PRIORITY_SHIFT: u32 = 56;
 pub(super) struct Extra {
     /// Expiry time in milliseconds since the Unix epoch, or 0.
     pub(super) time_ms: u64,
-    /// Bytes of the message that do not count towards the length limit of the queue.
-    pub(super) overhead: u32,
     /// Number of failed deliveries.
     pub(super) count: u32,
 }
@@ -87,6 +85,15 @@ impl Body {
             },
         }
     }
+
+    /// Size of the message in bytes, with its properties and names.
+    pub(super) fn size(&self) -> u32 {
+        match self {
+            Self::Memory(message) => message.size() as u32,
+            Self::Paged(paged) => paged.size,
+            Self::Log { location, .. } => location.len,
+        }
+    }
 }
 
 /// A message that leaves the store.
@@ -95,7 +102,7 @@ pub(super) struct FoundMessage {
     pub(super) position: u64,
     pub(super) redelivered: bool,
     pub(super) delivery_count: u32,
-    /// Size as counted by the length limit of the queue.
+    /// Size of the body.
     pub(super) bytes: u32,
     pub(super) body: Body,
 }
@@ -157,6 +164,8 @@ pub(super) struct LoggedMessage {
     pub(super) sequence: u64,
     /// Location of the publish command.
     pub(super) location: Location,
+    /// Size of the body in bytes.
+    pub(super) body_len: u32,
     /// Set if the command has other target queues too.
     pub(super) shared: bool,
     pub(super) extra: Extra,
@@ -228,7 +237,7 @@ impl Store {
         self.ready
     }
 
-    /// Size of ready messages as counted by the length limit.
+    /// Size of the bodies of ready messages.
     pub(super) fn ready_bytes(&self) -> u64 {
         self.ready_bytes
     }
@@ -238,18 +247,17 @@ impl Store {
         self.live
     }
 
-    /// Size of all messages, counted like [`Self::ready_bytes`]. Scans unacknowledged messages.
+    /// Size of the bodies of all messages. Scans unacknowledged messages.
     pub(super) fn live_bytes(&self) -> u64 {
         self.ready_bytes + self.chunks.iter().map(Chunk::unready_bytes).sum::<u64>()
     }
 
     /// Size of all messages with their properties and names, and the unused space of their pages. Scans all chunks.
     pub(super) fn stored_bytes(&self) -> u64 {
-        let mut bytes = self.live_bytes();
-        for chunk in &self.chunks {
-            bytes += chunk.overhead_bytes() + chunk.transient.unused_page_bytes();
-        }
-        bytes
+        self.chunks
+            .iter()
+            .map(|chunk| chunk.stored_bytes + chunk.transient.unused_page_bytes())
+            .sum()
     }
 
     /// Number and size of transient messages in memory. Scans all chunks.
@@ -291,7 +299,11 @@ impl Store {
     pub(super) fn memory_bytes(&self) -> u64 {
         let chunks: usize = self.chunks.iter().map(Chunk::memory_bytes).sum();
         let arrivals = self.arrivals.as_deref().map_or(0, Arrivals::memory_bytes);
-        (chunks + arrivals) as u64 + self.in_memory().bytes
+        let transient = self
+            .chunks
+            .iter()
+            .map(|chunk| chunk.transient.message_bytes());
+        (chunks + arrivals) as u64 + transient.sum::<u64>()
     }
 
     /// Marks the start of a publish batch. Its messages do not expire before consumers had a chance
@@ -326,16 +338,14 @@ impl Store {
         self.batch_start
     }
 
-    /// Appends a message and returns its position.
-    pub(super) fn push(&mut self, sequence: u64, body: Body, extra: Extra) -> u64 {
+    /// Appends a message whose body has `body_len` bytes, and returns its position.
+    pub(super) fn push(&mut self, sequence: u64, body: Body, body_len: u32, extra: Extra) -> u64 {
         let chunk = self.open_chunk(sequence);
-        let ready_before = chunk.ready_bytes;
         let pageable_before = chunk.transient.pageable_bytes;
-        chunk.push(sequence, body, extra);
-        let bytes = chunk.ready_bytes - ready_before;
+        chunk.push(sequence, body, body_len, extra);
         let pageable = chunk.transient.pageable_bytes - pageable_before;
         self.pageable_bytes += pageable;
-        self.ready_bytes += bytes;
+        self.ready_bytes += u64::from(body_len);
         self.ready += 1;
         self.live += 1;
         self.next_position += 1;

@@ -1,4 +1,4 @@
-//! The slots of a chunk. A waiting message takes 8 bytes, and one that a client holds 24 bytes.
+//! The slots of a chunk. A waiting message takes 8 or 10 bytes, and one that a client holds 24 bytes.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -21,6 +21,16 @@ struct PackedSlots {
     segment: u32,
     flags: u8,
     slots: Box<[PackedSlot]>,
+    overheads: Overheads,
+}
+
+/// The bytes of each message besides its body: properties, names, and the framing of the log.
+#[derive(Debug)]
+enum Overheads {
+    /// All messages have this overhead, which is usual for the messages of one application.
+    Equal(u16),
+    /// The overhead by slot.
+    Different(Box<[u16]>),
 }
 
 /// The fields of a [`Slot`] that differ.
@@ -56,8 +66,7 @@ impl Slots {
     /// Bytes of memory that the slots use.
     pub(super) fn memory_bytes(&self) -> usize {
         let packed = self.packed.as_ref();
-        self.open.capacity() * size_of::<Slot>()
-            + packed.map_or(0, |packed| size_of_val(&*packed.slots))
+        self.open.capacity() * size_of::<Slot>() + packed.map_or(0, |packed| packed.memory_bytes())
     }
 
     /// Returns true if a change would have to copy the slots, because a snapshot has them.
@@ -77,21 +86,22 @@ impl Slots {
         (0..self.len()).filter_map(|index| self.get(index))
     }
 
-    /// Returns the index of the first slot for which `is_before` returns false. It must return true for all slots before
-    /// that one, and for none after it.
-    pub(super) fn partition_point(&self, is_before: impl Fn(&Slot) -> bool) -> usize {
+    /// Returns the number of slots whose [`Slot::sequence`] is below `sequence`.
+    pub(super) fn count_below(&self, sequence: u64) -> usize {
         match &self.packed {
             Some(packed) => packed
                 .slots
-                .partition_point(|slot| is_before(&packed.unpack(slot))),
-            None => self.open.partition_point(is_before),
+                .partition_point(|slot| u64::from(slot.sequence) < sequence),
+            None => self
+                .open
+                .partition_point(|slot| u64::from(slot.sequence) < sequence),
         }
     }
 
     /// Returns the slots for a change, and unpacks them before.
     pub(super) fn to_mut(&mut self) -> &mut Vec<Slot> {
         if let Some(packed) = self.packed.take() {
-            let slots = packed.slots.iter().map(|slot| packed.unpack(slot));
+            let slots = (0..packed.slots.len()).map(|index| packed.unpack(index));
             self.open = Arc::new(slots.collect());
         }
         Arc::make_mut(&mut self.open)
@@ -115,7 +125,7 @@ impl Slots {
 }
 
 impl PackedSlot {
-    /// Returns `None` if the slot is not ready, differs from the `first` one in a shared field, or has too large numbers.
+    /// Returns `None` if the slot is not ready, differs from the `first` one in a shared field, or is too long.
     fn new(slot: &Slot, first: &Slot) -> Option<Self> {
         let is_alike = slot.state == State::Ready
             && slot.flags == first.flags
@@ -126,7 +136,7 @@ impl PackedSlot {
         Some(Self {
             offset: slot.location.offset,
             len: slot.location.len.try_into().ok()?,
-            sequence: slot.sequence.try_into().ok()?,
+            sequence: slot.sequence,
         })
     }
 }
@@ -142,19 +152,50 @@ impl PackedSlots {
                 .iter()
                 .map(|slot| PackedSlot::new(slot, first))
                 .collect::<Option<_>>()?,
+            overheads: Overheads::new(slots)?,
         })
     }
 
-    fn get(&self, index: usize) -> Option<Slot> {
-        self.slots.get(index).map(|slot| self.unpack(slot))
+    fn memory_bytes(&self) -> usize {
+        let overheads = match &self.overheads {
+            Overheads::Equal(_) => 0,
+            Overheads::Different(overheads) => size_of_val(&**overheads),
+        };
+        size_of_val(&*self.slots) + overheads
     }
 
-    fn unpack(&self, slot: &PackedSlot) -> Slot {
+    fn get(&self, index: usize) -> Option<Slot> {
+        (index < self.slots.len()).then(|| self.unpack(index))
+    }
+
+    fn unpack(&self, index: usize) -> Slot {
+        let slot = &self.slots[index];
+        let overhead = match &self.overheads {
+            Overheads::Equal(overhead) => *overhead,
+            Overheads::Different(overheads) => overheads[index],
+        };
         let location = Location {
             segment: self.segment,
             offset: slot.offset,
             len: slot.len.into(),
         };
-        Slot::ready(location, slot.sequence.into(), self.flags)
+        let body_len = u32::from(slot.len - overhead);
+        Slot::ready(location, body_len, slot.sequence, self.flags)
     }
+}
+
+impl Overheads {
+    /// Returns `None` if an overhead is too large, or if there are no slots.
+    fn new(slots: &[Slot]) -> Option<Self> {
+        let first = overhead_of(slots.first()?)?;
+        if slots.iter().all(|slot| overhead_of(slot) == Some(first)) {
+            return Some(Self::Equal(first));
+        }
+        let overheads = slots.iter().map(overhead_of).collect::<Option<_>>()?;
+        Some(Self::Different(overheads))
+    }
+}
+
+fn overhead_of(slot: &Slot) -> Option<u16> {
+    u16::try_from(slot.location.len - slot.body_len).ok()
 }

@@ -32,6 +32,7 @@ fn push_logged(store: &mut PriorityStore, count: u64) {
                 location,
                 shared: false,
             },
+            60,
             Extra::default(),
         );
     }
@@ -56,7 +57,7 @@ fn push_memory(store: &mut PriorityStore, count: u8) -> usize {
     for publish in 0..usize::from(count) {
         let message = Message::from_publish(commands.slice(publish * 21..publish * 21 + 21))
             .expect("each command has 21 bytes");
-        store.push(0, Body::Memory(message), Extra::default());
+        store.push(0, Body::Memory(message), 1, Extra::default());
     }
     commands.len()
 }
@@ -283,6 +284,7 @@ fn distant_sequence_numbers_start_a_new_chunk() {
             LoggedMessage {
                 sequence,
                 location: location_of(1),
+                body_len: 60,
                 shared: false,
                 extra: Extra::default(),
             },
@@ -344,6 +346,7 @@ fn attributes_use_memory_only_if_present() {
             location: location_of(0),
             shared: false,
         },
+        60,
         timed,
     );
     assert_eq!(
@@ -467,6 +470,7 @@ fn different_messages_keep_their_attributes() {
                 sequence
             },
             location,
+            body_len: sequence as u32 % 7,
             shared: sequence % 600 == 7,
             extra: Extra::default(),
         };

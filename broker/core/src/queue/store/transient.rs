@@ -19,10 +19,12 @@ pub(super) struct TransientMessages {
     memory: Vec<Option<Message>>,
     /// Ascending by slot.
     runs: Vec<PageRun>,
-    /// Number and size of the messages in memory, as the length limit counts them.
+    /// The messages in memory.
     pub(super) in_memory: Amount,
-    /// The same for paged messages.
+    /// The paged messages.
     pub(super) paged: Amount,
+    /// Size of the paged messages with their properties and names.
+    paged_size: u64,
     /// Bytes that paging would free.
     pub(super) pageable_bytes: u64,
 }
@@ -38,16 +40,16 @@ struct PageRun {
 }
 
 impl TransientMessages {
-    /// Adds a message, of which the length limit does not count `overhead` bytes. Returns the location for its slot.
+    /// Adds a message whose body has `body_len` bytes. Returns the location for its slot.
     #[inline]
-    pub(super) fn push(&mut self, message: Message, overhead: u32) -> Location {
+    pub(super) fn push(&mut self, message: Message, body_len: u32) -> Location {
         let location = Location {
             segment: self.memory.len() as u32,
             offset: 0,
             len: message.size() as u32,
         };
         self.memory.push(Some(message));
-        self.in_memory.add(location.len.saturating_sub(overhead));
+        self.in_memory.add(body_len);
         self.pageable_bytes += u64::from(location.len) + MESSAGE_OVERHEAD;
         location
     }
@@ -63,22 +65,22 @@ impl TransientMessages {
         message.clone().map(Body::Memory)
     }
 
-    /// Removes and returns the message of the slot at `index`. `bytes`: its size as the length limit counts it.
+    /// Removes and returns the message of the slot at `index`.
     #[inline]
-    pub(super) fn remove(&mut self, index: usize, slot: &Slot, bytes: u32) -> Option<Body> {
+    pub(super) fn remove(&mut self, index: usize, slot: &Slot) -> Option<Body> {
         if slot.has(PAGED) {
-            return self.remove_paged(index, slot, bytes);
+            return self.remove_paged(index, slot);
         }
         let message = self
             .memory
             .get_mut(slot.location.segment as usize)?
             .take()?;
-        self.in_memory.subtract(bytes);
+        self.in_memory.subtract(slot.body_len);
         self.pageable_bytes -= u64::from(slot.location.len) + MESSAGE_OVERHEAD;
         Some(Body::Memory(message))
     }
 
-    fn remove_paged(&mut self, index: usize, slot: &Slot, bytes: u32) -> Option<Body> {
+    fn remove_paged(&mut self, index: usize, slot: &Slot) -> Option<Body> {
         let run = self.run_of(index)?;
         let run = &mut self.runs[run];
         let page = run.page.clone()?;
@@ -86,19 +88,14 @@ impl TransientMessages {
         if run.live == 0 {
             run.page = None;
         }
-        self.paged.subtract(bytes);
+        self.paged.subtract(slot.body_len);
+        self.paged_size -= u64::from(slot.location.len);
         Some(paged_body(page, slot))
     }
 
     /// Replaces the first message in memory, that of the slot at `index`, by its place on disk.
-    pub(super) fn replace(
-        &mut self,
-        index: usize,
-        slot: &mut Slot,
-        bytes: u32,
-        paged: PagedMessage,
-    ) {
-        self.remove(index, slot, bytes);
+    pub(super) fn replace(&mut self, index: usize, slot: &mut Slot, paged: PagedMessage) {
+        self.remove(index, slot);
         if self.in_memory.messages == 0 {
             self.memory = Vec::new();
         }
@@ -114,7 +111,8 @@ impl TransientMessages {
                 page: Some(paged.page),
             }),
         }
-        self.paged.add(bytes);
+        self.paged.add(slot.body_len);
+        self.paged_size += u64::from(slot.location.len);
         slot.flags |= PAGED;
         (slot.location.segment, slot.location.offset) = (0, paged.offset);
     }
@@ -143,7 +141,12 @@ impl TransientMessages {
         let share: u64 = pages
             .map(|page| page.size() / Arc::strong_count(page) as u64)
             .sum();
-        share.saturating_sub(self.paged.bytes)
+        share.saturating_sub(self.paged_size)
+    }
+
+    /// Size of the messages in memory with their properties and names.
+    pub(super) fn message_bytes(&self) -> u64 {
+        self.pageable_bytes - self.in_memory.messages * MESSAGE_OVERHEAD
     }
 
     /// Bytes of memory without the messages.

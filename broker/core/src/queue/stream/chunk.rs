@@ -17,7 +17,7 @@ pub(super) struct Chunk {
     pub(super) offset: u64,
     /// Number of messages.
     pub(super) count: u32,
-    /// Size of the messages in the log, in bytes.
+    /// Size of the messages in the log in bytes, without dropped ones.
     pub(super) bytes: u64,
     /// Time of the first message in milliseconds since the Unix epoch.
     pub(super) oldest_ms: u64,
@@ -27,6 +27,25 @@ pub(super) struct Chunk {
     pub(super) values: u64,
     /// Encoded messages, see [`super::record`].
     pub(super) records: Arc<Vec<u8>>,
+}
+
+/// The place of a record in a chunk. The default is the first record.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct RecordCursor {
+    /// Byte offset of the record.
+    at: usize,
+    /// Fields of the previous record.
+    base: DeltaBase,
+}
+
+impl RecordCursor {
+    /// Decodes the record and advances to the next one. Returns `None` at the end of the chunk.
+    pub(super) fn next(&mut self, chunk: &Chunk) -> Option<Record> {
+        let mut rest = chunk.records.get(self.at..)?;
+        let record = self.base.decode(&mut rest)?;
+        self.at = chunk.records.len() - rest.len();
+        Some(record)
+    }
 }
 
 impl Chunk {
@@ -95,14 +114,13 @@ impl Chunk {
         (self.offset..self.end()).map_while(move |offset| Some((offset, base.decode(&mut rest)?)))
     }
 
-    /// Returns a chunk with the messages from `offset` on, and the base for its next record.
-    pub(super) fn starting_at(&self, offset: u64) -> (Self, DeltaBase) {
-        let mut rest = Self::new(offset);
-        let mut base = DeltaBase::default();
-        for (_, record) in self.messages().skip_while(|(found, _)| *found < offset) {
-            rest.push(&record, &mut base);
+    /// Returns a cursor at the message with this offset.
+    pub(super) fn cursor_at(&self, offset: u64) -> RecordCursor {
+        let mut cursor = RecordCursor::default();
+        for _ in self.offset..offset {
+            cursor.next(self);
         }
-        (rest, base)
+        cursor
     }
 
     /// Updates the locations of messages that compaction has moved. `moved` is ascending by offset.

@@ -2,7 +2,7 @@
 
 use alloc::collections::VecDeque;
 
-use super::chunk::{CHUNK_MESSAGES, Chunk};
+use super::chunk::{CHUNK_MESSAGES, Chunk, RecordCursor};
 use super::record::{DeltaBase, Record};
 use super::snapshot::SharedStream;
 use crate::command::SequenceRange;
@@ -10,9 +10,8 @@ use crate::location::Location;
 use crate::queue::StreamOffset;
 use crate::queue::settlement_log::SettlementLog;
 
-/// Chunks of a stream at its retention limit. Retention drops whole chunks, so a stream may differ
-/// from its limit by one eighth.
-const CHUNKS_PER_LIMIT: u64 = 8;
+/// Longest time for which an idle stream keeps a message beyond its maximum age, in milliseconds.
+const EXPIRY_INTERVAL_MILLIS: u64 = 1_000;
 
 /// Retention limits of a stream.
 #[derive(Debug, Clone, Copy, Default)]
@@ -32,8 +31,10 @@ pub(in crate::queue) struct Messages {
     dropped_chunks: u64,
     /// Offset of the oldest message.
     first_offset: u64,
+    /// The record of the oldest message. The first chunk keeps those of dropped messages before it.
+    front: RecordCursor,
     next_offset: u64,
-    /// Size of all chunks in the log, in bytes.
+    /// Size of all messages in the log, in bytes.
     bytes: u64,
     /// Fields of the newest message, which the next record is encoded relative to.
     end: DeltaBase,
@@ -126,7 +127,7 @@ impl Messages {
 
     /// Appends a message. If the clock has gone back, the message gets the time of the previous
     /// one.
-    pub(in crate::queue) fn push(&mut self, record: Record, retention: Retention) {
+    pub(in crate::queue) fn push(&mut self, record: Record) {
         let newest = self.chunks.back().map_or(0, |last| last.newest_ms);
         let record = Record {
             time_ms: record.time_ms.max(newest),
@@ -135,7 +136,7 @@ impl Messages {
         if self
             .chunks
             .back()
-            .is_none_or(|last| retention.ends(last, record.time_ms))
+            .is_none_or(|last| last.count >= CHUNK_MESSAGES)
         {
             self.chunks.back_mut().map(Chunk::shrink);
             self.end = DeltaBase::default();
@@ -148,7 +149,7 @@ impl Messages {
         self.next_offset += 1;
     }
 
-    /// Drops chunks beyond the retention limits and adds their messages to `settlements`.
+    /// Drops the messages beyond the retention limits and adds them to `settlements`.
     pub(in crate::queue) fn retain(
         &mut self,
         now_ms: u64,
@@ -156,15 +157,11 @@ impl Messages {
         settlements: &mut SettlementLog,
     ) {
         let from = self.first_offset;
-        while self.chunks.front().is_some_and(|first| {
-            let too_many =
-                self.chunks.len() > 1 && retention.max_bytes.is_some_and(|max| self.bytes > max);
-            too_many || retention.expires(first).is_some_and(|at| at <= now_ms)
-        }) {
-            self.drop_first();
+        while self.is_first_chunk_beyond(retention, now_ms) {
+            self.drop_first_chunk();
         }
-        if let Some(max_bytes) = retention.max_bytes {
-            self.shorten_newest_chunk(max_bytes);
+        while self.is_oldest_beyond(retention, now_ms) {
+            self.drop_oldest();
         }
         if self.first_offset > from {
             settlements.push_range(SequenceRange {
@@ -174,21 +171,27 @@ impl Messages {
         }
     }
 
-    /// Drops messages of the only chunk if it exceeds `max_bytes`, as it can after the limit was lowered.
-    fn shorten_newest_chunk(&mut self, max_bytes: u64) {
-        if self.bytes <= max_bytes {
-            return;
+    /// Returns true if all messages of the first chunk are beyond a limit.
+    fn is_first_chunk_beyond(&self, retention: Retention, now_ms: u64) -> bool {
+        let Some(first) = self.chunks.front() else {
+            return false;
+        };
+        retention.is_too_old(first.newest_ms, now_ms)
+            || self.chunks.len() > 1 && retention.is_too_large(self.bytes - first.bytes)
+    }
+
+    /// Returns true if the oldest message is beyond a limit.
+    fn is_oldest_beyond(&self, retention: Retention, now_ms: u64) -> bool {
+        if self.len() > 1 && retention.is_too_large(self.bytes) {
+            return true;
         }
-        let mut bytes = self.bytes;
-        let mut first = self.first_offset;
-        for (offset, record) in self.starting_at(first) {
-            if bytes <= max_bytes || offset + 1 == self.next_offset {
-                break;
-            }
-            bytes -= u64::from(record.location.len);
-            first = offset + 1;
-        }
-        self.drop_before(first);
+        self.oldest()
+            .is_some_and(|oldest| retention.is_too_old(oldest.time_ms, now_ms))
+    }
+
+    fn oldest(&self) -> Option<Record> {
+        let mut front = self.front;
+        front.next(self.chunks.front()?)
     }
 
     /// Drops all messages, adds them to `settlements`, and returns their number. Offsets continue.
@@ -204,9 +207,13 @@ impl Messages {
         range.len
     }
 
-    /// Returns the time at which the oldest chunk exceeds the maximum age.
+    /// Returns the time at which an idle stream drops its oldest message.
     pub(in crate::queue) fn expires(&self, retention: Retention) -> Option<u64> {
-        retention.expires(self.chunks.front()?)
+        let max_age = retention.max_age?;
+        let exact = self.oldest()?.time_ms.saturating_add(max_age);
+        // With the exact time, a stream that was busy would write to the log each millisecond.
+        let interval = (max_age / 8).clamp(1, EXPIRY_INTERVAL_MILLIS);
+        Some(exact.checked_next_multiple_of(interval).unwrap_or(exact))
     }
 
     /// Drops all messages before the end of `range`.
@@ -217,26 +224,31 @@ impl Messages {
     /// Drops the messages before the offset `end`.
     fn drop_before(&mut self, end: u64) {
         while self.chunks.front().is_some_and(|first| first.end() <= end) {
-            self.drop_first();
+            self.drop_first_chunk();
         }
-        self.first_offset = self.first_offset.max(end);
-        if let Some(first) = self.chunks.front_mut()
-            && first.offset < end
-        {
-            let (rest, base) = first.starting_at(end);
-            self.bytes -= first.bytes - rest.bytes;
-            *first = rest;
-            if self.chunks.len() == 1 {
-                self.end = base;
-            }
-            self.rewrites = self.rewrites.wrapping_add(1);
+        for _ in self.first_offset..end {
+            self.drop_oldest();
         }
     }
 
-    fn drop_first(&mut self) {
+    fn drop_oldest(&mut self) {
+        let Some(first) = self.chunks.front_mut() else {
+            return;
+        };
+        let bytes = self.front.next(first).map_or(0, |it| it.location.len);
+        first.bytes -= u64::from(bytes);
+        self.bytes -= u64::from(bytes);
+        self.first_offset += 1;
+        if self.first_offset == first.end() {
+            self.drop_first_chunk();
+        }
+    }
+
+    fn drop_first_chunk(&mut self) {
         if let Some(first) = self.chunks.pop_front() {
             self.bytes -= first.bytes;
             self.first_offset = first.end();
+            self.front = RecordCursor::default();
             self.dropped_chunks += 1;
         }
     }
@@ -253,6 +265,9 @@ impl Messages {
                 rest.split_at(rest.partition_point(|(offset, _)| *offset < chunk.end()));
             rest = behind;
             let end = chunk.set_location(within);
+            if index == 0 {
+                self.front = chunk.cursor_at(self.first_offset);
+            }
             if index + 1 == self.chunks.len() {
                 self.end = end;
             }
@@ -286,19 +301,12 @@ impl Messages {
 }
 
 impl Retention {
-    /// Returns true if a message with this time starts a new chunk after `last`.
-    fn ends(self, last: &Chunk, time_ms: u64) -> bool {
-        last.count >= CHUNK_MESSAGES
-            || self
-                .max_bytes
-                .is_some_and(|max| last.bytes >= max / CHUNKS_PER_LIMIT)
-            || self
-                .max_age
-                .is_some_and(|max| time_ms - last.oldest_ms > max / CHUNKS_PER_LIMIT)
+    fn is_too_large(self, bytes: u64) -> bool {
+        self.max_bytes.is_some_and(|max| bytes > max)
     }
 
-    /// Returns the time at which all messages of `chunk` exceed the maximum age.
-    fn expires(self, chunk: &Chunk) -> Option<u64> {
-        self.max_age.map(|max| chunk.newest_ms.saturating_add(max))
+    fn is_too_old(self, time_ms: u64, now_ms: u64) -> bool {
+        self.max_age
+            .is_some_and(|max| time_ms.saturating_add(max) <= now_ms)
     }
 }

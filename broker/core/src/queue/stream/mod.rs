@@ -11,8 +11,8 @@
 //! The *offset* of a message is its sequence number. It starts at 0 and has no gaps, because all
 //! messages of a stream are logged. Each message takes a few bytes of memory (see [`record`]).
 //!
-//! Retention drops whole chunks, oldest first, and logs them as a settlement. Only the newest chunk loses single messages. Readers of dropped
-//! messages continue with the oldest remaining one.
+//! Retention drops the oldest messages and logs them as a settlement. It drops only those beyond a limit, so the result does not
+//! depend on when the limit was set. Readers of dropped messages continue with the oldest remaining one.
 //!
 //! A *reader* is the read position of one consumer. It returns all messages that match the filter
 //! of the consumer, in order. Acknowledgements only free the prefetch window of the consumer. Each

@@ -4,10 +4,10 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::chunk::Chunk;
+use super::chunk::{Chunk, RecordCursor};
 use super::filter::Filter;
 use super::messages::Messages;
-use super::record::{DeltaBase, Record};
+use super::record::Record;
 use crate::limits::{READ_AHEAD_SCAN, STREAM_CONSUMERS, STREAM_SCAN};
 use crate::location::Location;
 use crate::queue::dispatch::MessageSource;
@@ -52,12 +52,9 @@ pub(super) struct Reader {
 struct Cursor {
     /// Offset of the message.
     offset: u64,
-    /// Number of the chunk. This field and the next two are valid only if `rewrites` is current.
+    /// Number of the chunk. This field and the next one are valid only if `rewrites` is current.
     chunk: u64,
-    /// Byte offset of the record in the chunk.
-    at: usize,
-    /// Fields of the previous record in the chunk.
-    base: DeltaBase,
+    record: RecordCursor,
     /// Value of [`Messages::rewrites`] at the last search. `None` before the first search.
     rewrites: Option<u32>,
 }
@@ -281,24 +278,18 @@ impl Cursor {
         let offset = self.offset.max(messages.first_offset());
         let number = messages.chunk_number(offset);
         let found = messages.chunk(number)?;
-        let rewrites = Some(messages.rewrites());
         *self = Self {
-            offset: found.0.offset,
+            offset,
             chunk: number,
-            rewrites,
-            ..Self::default()
+            record: found.0.cursor_at(offset),
+            rewrites: Some(messages.rewrites()),
         };
-        while self.offset < offset {
-            self.step(found.0)?;
-        }
         Some(found)
     }
 
     /// Decodes the record at the cursor and advances the cursor.
     fn step(&mut self, chunk: &Chunk) -> Option<(u64, Record)> {
-        let mut rest = chunk.records.get(self.at..)?;
-        let record = self.base.decode(&mut rest)?;
-        self.at = chunk.records.len() - rest.len();
+        let record = self.record.next(chunk)?;
         self.offset += 1;
         Some((self.offset - 1, record))
     }
@@ -306,6 +297,6 @@ impl Cursor {
     /// Moves the cursor to the chunk after `chunk`.
     fn skip_chunk(&mut self, chunk: &Chunk) {
         (self.chunk, self.offset) = (self.chunk + 1, chunk.end());
-        (self.at, self.base) = (0, DeltaBase::default());
+        self.record = RecordCursor::default();
     }
 }

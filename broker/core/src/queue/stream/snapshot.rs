@@ -31,6 +31,8 @@ impl SharedStream {
         kept.map(|(sequence, record)| LoggedMessage {
             sequence,
             location: record.location,
+            // The limit of a stream counts whole messages.
+            body_len: record.location.len,
             shared: record.shared,
             extra: Extra::default(),
         })
@@ -77,7 +79,7 @@ impl SharedStream {
 mod tests {
     use alloc::vec;
 
-    use super::super::{Record, Retention};
+    use super::super::Record;
     use super::*;
     use crate::location::Location;
 
@@ -96,7 +98,7 @@ mod tests {
                 time_ms: u64::from(offset / 5),
                 value: Some(offset),
             };
-            messages.push(record, Retention::default());
+            messages.push(record);
         }
         messages.forget(SequenceRange { first: 0, len: 20 });
         messages
@@ -123,7 +125,7 @@ mod tests {
                 time_ms: 0,
                 value: None,
             };
-            messages.push(record, Retention::default());
+            messages.push(record);
         }
         let mut again = [vec![], vec![]];
         before.share().encode(&mut again[0]);

@@ -39,17 +39,16 @@ fn record(offset: u64, time_ms: u64, value: Option<&str>) -> Record {
 impl Stream {
     /// Creates a stream with `count` messages of 100 bytes. The first one has the time 1,000 ms,
     /// each later one is 1 ms newer.
-    fn with(count: u64, retention: Retention) -> Self {
+    fn with(count: u64) -> Self {
         let mut stream = Self::default();
-        stream.publish(count, retention);
+        stream.publish(count);
         stream
     }
 
-    fn publish(&mut self, count: u64, retention: Retention) {
+    fn publish(&mut self, count: u64) {
         for _ in 0..count {
             let offset = self.messages.next_offset();
-            self.messages
-                .push(record(offset, 1_000 + offset, None), retention);
+            self.messages.push(record(offset, 1_000 + offset, None));
         }
     }
 
@@ -98,11 +97,11 @@ fn reading_starts_at_the_requested_offset() {
         (StreamOffset::Interval(0), 600),
     ];
     for (from, first) in cases {
-        let mut stream = Stream::with(600, UNLIMITED);
+        let mut stream = Stream::with(600);
         stream.attach(0, from, &[]);
         assert_eq!(stream.lag(0), 600_u64.saturating_sub(first), "{from:?}");
         let before = stream.offsets(0);
-        stream.publish(5, UNLIMITED);
+        stream.publish(5);
         let all = [before, stream.offsets(0)].concat();
         assert!(
             all.iter().copied().eq(first..605),
@@ -114,13 +113,13 @@ fn reading_starts_at_the_requested_offset() {
 }
 
 #[test]
-fn newest_chunk_is_never_dropped() {
+fn byte_limit_never_drops_the_newest_message() {
     for max in [0, 1, 99] {
         let limits = Retention {
             max_bytes: Some(max),
             ..UNLIMITED
         };
-        let mut stream = Stream::with(3, limits);
+        let mut stream = Stream::with(3);
         stream.retain(limits);
         assert_eq!(
             (stream.messages.first_offset(), stream.messages.len()),
@@ -136,7 +135,7 @@ fn readers_of_dropped_messages_continue_with_the_oldest() {
         max_bytes: Some(80_000),
         ..UNLIMITED
     };
-    let mut stream = Stream::with(500, limits);
+    let mut stream = Stream::with(500);
     stream.attach(0, StreamOffset::First, &[]);
     stream.attach(1, StreamOffset::First, &[]);
     assert_eq!(
@@ -147,7 +146,7 @@ fn readers_of_dropped_messages_continue_with_the_oldest() {
         Some(0)
     );
     assert_eq!(stream.offsets(1).len(), 500);
-    stream.publish(2_000, limits);
+    stream.publish(2_000);
     stream.retain(limits);
     let first = stream.messages.first_offset();
     assert!(first > 1_500);
@@ -161,7 +160,7 @@ fn readers_of_dropped_messages_continue_with_the_oldest() {
 
 #[test]
 fn settlement_within_a_chunk_hides_earlier_messages() {
-    let mut stream = Stream::with(600, UNLIMITED);
+    let mut stream = Stream::with(600);
     stream.messages.forget(SequenceRange { first: 0, len: 300 });
     assert_eq!(
         (stream.messages.first_offset(), stream.messages.len()),
@@ -189,17 +188,12 @@ fn long_scans_pause_and_continue() {
             .map(|number: u32| number.to_le_bytes())
             .find(|it| fingerprint(it) % 63 == fingerprint(b"wanted") % 63);
         let value = same_bit.map(|it| fingerprint(&it));
-        stream.messages.push(
-            Record {
-                value,
-                ..record(0, 0, None)
-            },
-            UNLIMITED,
-        );
+        stream.messages.push(Record {
+            value,
+            ..record(0, 0, None)
+        });
         if offset + 1 == scan || offset == scan {
-            stream
-                .messages
-                .push(record(0, 0, Some("wanted")), UNLIMITED);
+            stream.messages.push(record(0, 0, Some("wanted")));
         }
     }
     stream.attach(0, StreamOffset::First, &["wanted"]);
@@ -232,7 +226,7 @@ fn long_scans_pause_and_continue() {
 
 #[test]
 fn settlement_frees_prefetch_only_for_the_reader_of_the_message() {
-    let mut stream = Stream::with(10, UNLIMITED);
+    let mut stream = Stream::with(10);
     let last = STREAM_CONSUMERS - 1;
     stream.attach(0, StreamOffset::First, &[]);
     stream.attach(last, StreamOffset::First, &[]);
@@ -317,15 +311,12 @@ fn million_stream_messages_take_less_than_three_megabytes() {
                 len: 300 + number % 3,
             };
             offset += 300 + number % 3;
-            stream.messages.push(
-                Record {
-                    location,
-                    shared: false,
-                    time_ms: u64::from(entry) * 7,
-                    value: None,
-                },
-                UNLIMITED,
-            );
+            stream.messages.push(Record {
+                location,
+                shared: false,
+                time_ms: u64::from(entry) * 7,
+                value: None,
+            });
         }
         offset += 40;
     }

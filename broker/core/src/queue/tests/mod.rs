@@ -26,6 +26,7 @@ mod ordering_dead_letters;
 mod ordering_keys;
 mod paging;
 mod peek;
+mod policy_changes;
 mod priorities;
 mod publish_once;
 mod read_ahead;

@@ -363,12 +363,9 @@ fn reduced_retention_applies_immediately() {
     };
     world.handle(create_queue(settings));
     world.commit();
-    assert_eq!(
-        world.shard.totals().ready,
-        1_000 - 3 * 256,
-        "retention drops whole chunks of messages of 21 bytes"
-    );
-    assert_eq!(world.restarted().shard.totals().ready, 1_000 - 3 * 256);
+    let fit = 6_000 / 23;
+    assert_eq!(world.ready(), fit, "each message has 23 bytes");
+    assert_eq!(world.ready_after_restarts(), [fit; 2]);
 }
 
 #[test]

@@ -17,6 +17,21 @@ Arguments that are not on this page have no effect. Warren stores them, and the 
 
 ";
 
+const BACKLOG: &str = "
+## A policy and a backlog
+
+A new or changed policy applies at once, also to the messages that the queue holds. A length limit with the overflow `drop-head`
+deletes or dead-letters the oldest ones, and so does the retention of a stream. The result is the same as if the policy had come first,
+with these exceptions:
+
+| Policy key | Effect on a backlog | In RabbitMQ |
+| --- | --- | --- |
+| `message-ttl` | None. A message keeps the TTL that its queue had when it arrived. | the same |
+| `max-length`, `max-length-bytes` with the overflow `reject-publish` or `reject-publish-dlx` | None. The queue rejects publishes until it is below the limit. | the same |
+| `max-length-bytes` with the overflow `drop-head`, and priorities | The queue drops messages by priority until the rest fits. An earlier limit would have chosen among fewer messages. | the same |
+| `ordering-key`, and priorities | Messages keep their priorities, which take precedence over [their order](ordering.md#a-queue-in-use). | no such key |
+";
+
 const WITHOUT_EFFECT: &str = "
 ## Arguments without effect
 
@@ -48,6 +63,7 @@ pub fn queue_arguments_page() -> String {
             argument.description,
         ));
     }
+    page.push_str(BACKLOG);
     page.push_str(WITHOUT_EFFECT);
     page.push_str("| Argument | Queue types | Value | Reason |\n");
     page.push_str("| --- | --- | --- | --- |\n");

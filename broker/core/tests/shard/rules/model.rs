@@ -30,7 +30,7 @@ pub(crate) struct Message {
     pub(crate) level: u8,
     /// Expiry time.
     pub(crate) time_ms: Option<u64>,
-    /// Size as counted by the length limit.
+    /// Size of the body.
     pub(crate) size: u64,
     pub(crate) count: u32,
     /// Set after a requeue.
@@ -62,8 +62,6 @@ pub(crate) struct Incoming {
     pub(crate) key: Option<u128>,
     pub(crate) delay: Option<u64>,
     pub(crate) body: u64,
-    /// Size in bytes with headers. Queues without a limit in bytes count this size.
-    pub(crate) total_bytes: u64,
 }
 
 #[derive(Debug, Clone)]
@@ -225,11 +223,7 @@ impl Model {
                 .flatten()
                 .min(),
         };
-        let size = if self.settings.max_length_bytes.is_some() {
-            incoming.body
-        } else {
-            incoming.total_bytes
-        };
+        let size = incoming.body;
         let time_ms = wait.map(|wait| time + wait);
         let (count, redelivered, old) = (0, false, false);
         Message {

@@ -321,7 +321,6 @@ impl World {
             key: attributes.deduplication,
             delay: attributes.delay,
             body: body as u64,
-            total_bytes: (commands.len() - if logged { start } else { message }) as u64,
         }
     }
 
