@@ -2,6 +2,7 @@
 //! use pika.
 
 mod audit;
+mod backlogs;
 mod cli;
 mod cli_files;
 mod cli_lists;

@@ -532,7 +532,7 @@ impl Leader {
     /// Returns the number of ready messages.
     pub(crate) fn ready(&self) -> u64 {
         let totals = self.shards.values().map(|task| task.shard.totals());
-        totals.map(|totals| totals.ready).sum()
+        totals.map(|totals| totals.messages.ready).sum()
     }
 }
 

@@ -194,7 +194,7 @@ fn messages_are_read_without_a_change_and_purged_after_a_question() -> Result<()
     ui.browser.wait_for("for good")?;
     ui.browser
         .click_at("//dialog//button[starts-with(., 'Delete')]")?;
-    ui.browser.wait_for("The ready messages are deleted.")?;
+    ui.browser.wait_for("The queue is purged.")?;
     ensure!(ui.ready("orders")? == 0);
     ensure!(ui.browser.problems()?.is_empty());
     Ok(())

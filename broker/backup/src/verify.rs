@@ -88,7 +88,7 @@ pub(crate) fn replay(
     let mut verified = Verified {
         time: rfc3339(point.moment.time),
         queues: state.topology.queues().count() as u64,
-        messages: totals.map(|totals| totals.ready + totals.unacked).sum(),
+        messages: totals.map(|totals| totals.messages.total()).sum(),
         bytes: log_bytes(point),
         lost: losses.clone(),
     };

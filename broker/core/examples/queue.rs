@@ -91,7 +91,7 @@ fn backlog(body_len: usize) {
     });
     world.subscribe(false);
     step("drain", &mut || {
-        while world.shard.totals().ready + world.shard.totals().unacked > 0 {
+        while world.shard.totals().messages.total() > 0 {
             world.take_deliveries(false);
             world.commit();
         }

@@ -44,7 +44,7 @@ fn check_snapshot(shard: &Shard) {
     let encoded = snapshot.encode();
     let again = Shard::restore(&encoded).expect("an encoded snapshot is valid");
     assert_eq!(again.snapshot().encode(), encoded);
-    assert_eq!(again.totals().ready, shard.totals().ready);
+    assert_eq!(again.totals().messages.ready, shard.totals().messages.ready);
     let live = snapshot.live();
     let live_records = snapshot.live_records(&live.keys().copied().collect());
     assert_eq!(
@@ -52,6 +52,6 @@ fn check_snapshot(shard: &Shard) {
             .iter()
             .map(|record| record.references.len() as u64)
             .sum::<u64>(),
-        shard.totals().ready
+        shard.totals().messages.ready
     );
 }

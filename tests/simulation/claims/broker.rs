@@ -254,7 +254,7 @@ impl Broker {
     /// Returns the number of ready and unacknowledged messages.
     pub(super) fn messages(&self) -> u64 {
         let totals = self.shard.totals();
-        totals.ready + totals.unacked
+        totals.messages.total()
     }
 }
 

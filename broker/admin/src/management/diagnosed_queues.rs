@@ -52,7 +52,7 @@ pub(super) fn condition(
     rates: &Rates,
     collectors: &BTreeSet<QueueId>,
 ) -> QueueCondition {
-    let is_empty = report.statistics.ready + report.statistics.unacked == 0;
+    let is_empty = report.statistics.messages.total() == 0;
     // Most queues are empty, and their settings take longer to compute than the rest.
     let settings = if is_empty {
         QueueSettings::default()
@@ -110,10 +110,10 @@ impl Order {
         Ok(match name {
             "attention" => Self::Attention,
             "name" => Self::Name,
-            "messages_ready" => Self::Statistics(|queue| queue.ready),
-            "messages_unacknowledged" => Self::Statistics(|queue| queue.unacked),
+            "messages_ready" => Self::Statistics(|queue| queue.messages.ready),
+            "messages_unacknowledged" => Self::Statistics(|queue| queue.messages.unacked),
             "consumers" => Self::Statistics(|queue| queue.consumer_count),
-            "message_bytes" => Self::Statistics(|queue| queue.bytes),
+            "message_bytes" => Self::Statistics(|queue| queue.bytes.total()),
             "memory" => Self::Statistics(|queue| queue.memory),
             "publish" => Self::Rate(|counters| counters.published),
             "ack" => Self::Rate(|counters| counters.acknowledged),
@@ -132,7 +132,7 @@ impl Order {
             report.map_or(0, |report| figure(&report.statistics))
         };
         match self {
-            Self::Attention => of(|queue| queue.ready),
+            Self::Attention => of(|queue| queue.messages.ready),
             Self::Name => 0,
             Self::Statistics(figure) => of(figure),
             Self::Rate(count) => rates

@@ -1,7 +1,7 @@
 //! Diagnosis of a queue: the condition that an operator has to know first, in one sentence.
 
 use serde::Serialize;
-use warren_core::queue::{KeyStatistics, Overflow, QueueKind, QueueSettings};
+use warren_core::queue::{Contents, KeyStatistics, Overflow, QueueKind, QueueSettings};
 use warren_node::statistics::{QueueReport, Rates};
 
 /// Time without settlements after which consumers are stuck while messages wait, in milliseconds.
@@ -47,10 +47,13 @@ pub(super) struct ExplainedDiagnosis {
 #[derive(Debug, Clone, Default)]
 pub(super) struct QueueCondition {
     pub(super) settings: QueueSettings,
-    pub(super) ready: u64,
-    pub(super) unacked: u64,
-    /// Messages in a retry delay, and dead letters that have not reached their next queues.
-    pub(super) waiting: u64,
+    pub(super) messages: Contents,
+    /// Number of messages that count towards the length limits.
+    pub(super) length: u64,
+    /// True if a length limit leaves no room for a message of the average size.
+    pub(super) is_full: bool,
+    /// True if no other queue accepts the dead letters of this one.
+    pub(super) has_undeliverable_dead_letters: bool,
     pub(super) consumers: u64,
     /// Consumers behind sidecars for whose return the queue waits.
     pub(super) absent_claimants: u64,
@@ -80,6 +83,7 @@ pub(super) enum Diagnosis {
     Paused,
     AwaitsClaims,
     Retries,
+    UndeliverableDeadLetters,
     RejectsPublishes,
     DropsOldest,
     DeadLetters,
@@ -105,9 +109,10 @@ impl QueueCondition {
             recent.acknowledged + recent.rejected + recent.delivered_no_ack + recent.got_no_ack;
         Self {
             settings,
-            ready: of.ready,
-            unacked: of.unacked,
-            waiting: of.waiting,
+            messages: of.messages,
+            length: of.length.messages,
+            is_full: of.is_full,
+            has_undeliverable_dead_letters: of.has_undeliverable_dead_letters,
             consumers: of.consumer_count,
             absent_claimants: of.absent_claimants,
             unsettled_ms: of
@@ -123,33 +128,31 @@ impl QueueCondition {
 
     /// Returns the most urgent condition.
     pub(super) fn diagnosis(&self) -> Diagnosis {
-        let is_full = self
-            .settings
-            .max_length
-            .is_some_and(|limit| limit > 0 && self.ready >= limit);
         if self.settings.kind == QueueKind::Stream {
             Diagnosis::Stream
         } else if self.settings.kind == QueueKind::Delayed {
             Diagnosis::Delayed
-        } else if is_full && self.settings.overflow != Overflow::DropHead {
+        } else if self.has_undeliverable_dead_letters {
+            Diagnosis::UndeliverableDeadLetters
+        } else if self.is_full && self.settings.overflow != Overflow::DropHead {
             Diagnosis::RejectsPublishes
-        } else if self.settings.paused && self.ready > 0 {
+        } else if self.settings.paused && self.messages.ready > 0 {
             Diagnosis::Paused
-        } else if self.absent_claimants > 0 && self.ready + self.unacked > 0 {
+        } else if self.absent_claimants > 0 && self.messages.ready + self.messages.unacked > 0 {
             Diagnosis::AwaitsClaims
-        } else if self.consumers == 0 && self.ready > 0 && self.collects_dead_letters {
+        } else if self.consumers == 0 && self.messages.ready > 0 && self.collects_dead_letters {
             Diagnosis::DeadLetters
-        } else if self.consumers == 0 && self.ready > 0 {
+        } else if self.consumers == 0 && self.messages.ready > 0 {
             Diagnosis::NoConsumers
         } else if self.is_stuck() {
             Diagnosis::NoAcknowledgements
         } else if self.redelivered > 1.0 && self.redelivered > self.settled {
             Diagnosis::Requeues
-        } else if is_full {
+        } else if self.is_full {
             Diagnosis::DropsOldest
-        } else if self.ready > 0 {
+        } else if self.messages.ready > 0 {
             self.backlog()
-        } else if self.waiting > 0 {
+        } else if self.messages.delayed + self.messages.dead_letters > 0 {
             Diagnosis::Retries
         } else if self.consumers > 0 {
             Diagnosis::KeepsUp
@@ -160,25 +163,25 @@ impl QueueCondition {
 
     /// Returns whether clients hold messages and settle none.
     fn is_stuck(&self) -> bool {
-        let limit = if self.ready > 0 {
+        let limit = if self.messages.ready > 0 {
             STUCK_MS
         } else {
             STUCK_ALONE_MS
         };
-        self.unacked > 0 && self.unsettled_ms >= limit
+        self.messages.unacked > 0 && self.unsettled_ms >= limit
     }
 
     /// Returns the condition of a queue whose consumers are all at their prefetch limit.
     fn backlog(&self) -> Diagnosis {
         let growth = self.published - self.settled;
         let keys = self.keys.as_ref();
-        if keys.is_some_and(|keys| keys.behind * 2 > self.ready) {
+        if keys.is_some_and(|keys| keys.behind * 2 > self.messages.ready) {
             Diagnosis::BusyKeys
         } else if growth > GROWTH {
             Diagnosis::Grows
         } else if growth < -GROWTH {
             Diagnosis::Drains {
-                seconds: self.ready as f64 / -growth,
+                seconds: self.messages.ready as f64 / -growth,
             }
         } else {
             Diagnosis::PrefetchLimit
@@ -187,8 +190,14 @@ impl QueueCondition {
 
     /// Returns the sentence for people, which names the figures.
     pub(super) fn explanation(&self) -> String {
-        let (ready, unacked) = (messages(self.ready), messages(self.unacked));
-        let (wait, hold) = (verb(self.ready, "wait"), verb(self.consumers, "hold"));
+        let (ready, unacked) = (
+            messages(self.messages.ready),
+            messages(self.messages.unacked),
+        );
+        let (wait, hold) = (
+            verb(self.messages.ready, "wait"),
+            verb(self.consumers, "hold"),
+        );
         let consumers = counted(self.consumers, "consumer");
         let growth = self.published - self.settled;
         match self.diagnosis() {
@@ -206,18 +215,25 @@ impl QueueCondition {
                 "The queue keeps the messages of {} until their sidecars have connected again.",
                 counted(self.absent_claimants, "consumer")
             ),
-            Diagnosis::Retries => format!(
-                "{} {} for the end of a retry delay, or as dead letters for their next queue.",
-                messages(self.waiting),
-                verb(self.waiting, "wait")
-            ),
-            Diagnosis::RejectsPublishes => {
-                format!("The queue is at its length limit of {ready} and rejects new ones.")
+            Diagnosis::Retries => {
+                let count = self.messages.delayed + self.messages.dead_letters;
+                format!(
+                    "{} {} for the end of a retry delay, or as dead letters for their next queue.",
+                    messages(count),
+                    verb(count, "wait")
+                )
             }
-            Diagnosis::DropsOldest => format!(
-                "The queue is at its length limit of {ready}: each new message removes the oldest one."
+            Diagnosis::UndeliverableDeadLetters => self.explain_undeliverable_dead_letters(),
+            Diagnosis::RejectsPublishes => format!(
+                "The queue is at its length limit with {} and rejects new ones.",
+                messages(self.length)
             ),
-            Diagnosis::DeadLetters => format!("{} {wait}.", counted(self.ready, "dead letter")),
+            Diagnosis::DropsOldest => format!(
+                "The queue is at its length limit with {ready}: each new message removes the oldest one."
+            ),
+            Diagnosis::DeadLetters => {
+                format!("{} {wait}.", counted(self.messages.ready, "dead letter"))
+            }
             Diagnosis::NoConsumers if self.published > 0.0 => format!(
                 "No consumer is connected. {ready} {wait}, and {} arrive each second.",
                 rate(self.published)
@@ -259,6 +275,19 @@ impl QueueCondition {
         }
     }
 
+    fn explain_undeliverable_dead_letters(&self) -> String {
+        let count = self.messages.dead_letters;
+        let mut text = format!(
+            "{} {}, because no queue accepts dead letters from this one.",
+            counted(count, "dead letter"),
+            verb(count, "wait")
+        );
+        if self.is_full && self.settings.overflow != Overflow::DropHead {
+            text.push_str(" The queue is at its length limit and rejects new messages.");
+        }
+        text
+    }
+
     /// Returns the diagnosis for the management API.
     pub(super) fn explained(&self) -> ExplainedDiagnosis {
         let diagnosis = self.diagnosis();
@@ -286,6 +315,7 @@ impl Diagnosis {
             Self::NoConsumers
             | Self::NoAcknowledgements
             | Self::Requeues
+            | Self::UndeliverableDeadLetters
             | Self::RejectsPublishes => Severity::Critical,
         }
     }
@@ -297,6 +327,9 @@ impl Diagnosis {
             Self::AwaitsClaims => "Other consumers get the messages after the claim timeout.",
             Self::Retries => {
                 "If the number grows, check why consumers return messages, and that the dead-letter queues accept them."
+            }
+            Self::UndeliverableDeadLetters => {
+                "Bind a queue to the dead-letter exchange, or make room in its queues. A purge deletes the dead letters."
             }
             Self::Paused => "Resume the queue.",
             Self::RejectsPublishes | Self::DropsOldest => {
@@ -369,8 +402,11 @@ mod tests {
 
     fn condition(ready: u64, unacked: u64, consumers: u64) -> QueueCondition {
         QueueCondition {
-            ready,
-            unacked,
+            messages: Contents {
+                ready,
+                unacked,
+                ..Contents::default()
+            },
             consumers,
             ..QueueCondition::default()
         }
@@ -397,9 +433,9 @@ mod tests {
     #[test]
     fn messages_that_wait_for_a_retry_or_a_claim_are_named() {
         let mut queue = condition(0, 0, 1);
-        queue.waiting = 6_380;
+        queue.messages.delayed = 6_380;
         assert_eq!(queue.diagnosis(), Diagnosis::Retries);
-        queue.ready = 3;
+        queue.messages.ready = 3;
         queue.absent_claimants = 2;
         assert_eq!(
             queue.explanation(),
@@ -417,7 +453,7 @@ mod tests {
             queue.explanation(),
             "1 consumer holds 1 message and acknowledged none for 4 min."
         );
-        queue.ready = 0;
+        queue.messages.ready = 0;
         assert_eq!(
             queue.diagnosis(),
             Diagnosis::KeepsUp,
@@ -459,7 +495,7 @@ mod tests {
             queue.explanation(),
             "6,000 messages wait. At this rate the queue is empty in 2 min."
         );
-        queue.ready = 600_000;
+        queue.messages.ready = 600_000;
         assert_eq!(queue.diagnosis().severity(), Severity::Warning);
     }
 
@@ -475,11 +511,27 @@ mod tests {
     #[test]
     fn full_queue_rejects_publishes_or_drops_the_oldest_message() {
         let mut queue = condition(10, 0, 1);
-        queue.settings.max_length = Some(10);
+        queue.is_full = true;
         assert_eq!(queue.diagnosis(), Diagnosis::DropsOldest);
         queue.settings.overflow = Overflow::RejectPublish;
         assert_eq!(queue.diagnosis().severity(), Severity::Critical);
-        queue.ready = 9;
+        queue.is_full = false;
         assert_eq!(queue.diagnosis(), Diagnosis::PrefetchLimit);
+    }
+
+    #[test]
+    fn undeliverable_dead_letters_are_named_as_the_cause_of_a_full_queue() {
+        let mut queue = condition(0, 0, 1);
+        queue.messages.dead_letters = 50;
+        assert_eq!(queue.diagnosis(), Diagnosis::Retries);
+        queue.has_undeliverable_dead_letters = true;
+        assert_eq!(queue.diagnosis().severity(), Severity::Critical);
+        queue.is_full = true;
+        queue.settings.overflow = Overflow::RejectPublish;
+        assert_eq!(
+            queue.explanation(),
+            "50 dead letters wait, because no queue accepts dead letters from this one. \
+             The queue is at its length limit and rejects new messages."
+        );
     }
 }

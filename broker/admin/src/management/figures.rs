@@ -392,8 +392,8 @@ impl FigureWriter {
         let counters = &statistics.counters;
         let consumers = statistics.consumers.iter();
         Figures {
-            ready: statistics.ready,
-            unacked: statistics.unacked,
+            ready: statistics.messages.ready,
+            unacked: statistics.messages.unacked,
             published: counters.published,
             delivered: counters.delivered + counters.delivered_no_ack,
             redelivered: counters.redelivered,
@@ -402,7 +402,7 @@ impl FigureWriter {
             parallel: statistics
                 .keys
                 .as_ref()
-                .map(|keys| statistics.ready + statistics.unacked - keys.behind),
+                .map(|keys| statistics.messages.ready + statistics.messages.unacked - keys.behind),
             single_active_consumer: settings.single_active_consumer,
             stream: settings.kind == QueueKind::Stream,
             paused: settings.paused,

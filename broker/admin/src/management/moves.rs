@@ -120,7 +120,7 @@ fn check_replacement(
     content: &QueueStatistics,
     publishers_are_stopped: bool,
 ) -> Result<(), String> {
-    let messages = content.ready + content.unacked + content.waiting;
+    let messages = content.messages.total();
     if messages > 0 && (old.expires.is_some() || new.expires.is_some()) {
         let reason = "an argument or a policy lets the queue expire, so it could end with its messages while they move; \
                       consume them first";
@@ -128,7 +128,11 @@ fn check_replacement(
     }
     for (name, limit, used) in [
         ("max-length", new.max_length, messages),
-        ("max-length-bytes", new.max_length_bytes, content.bytes),
+        (
+            "max-length-bytes",
+            new.max_length_bytes,
+            content.bytes.total(),
+        ),
     ] {
         if let Some(limit) = limit.filter(|limit| used > *limit) {
             return Err(format!(

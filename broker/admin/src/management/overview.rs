@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value as Json, json};
 use warren_contract::node::{self, RABBITMQ_VERSION};
-use warren_core::queue::{QueueCounters, QueueFilter, QueueSample};
+use warren_core::queue::{Contents, QueueCounters, QueueFilter};
 use warren_core::session::ChannelCounters;
 use warren_core::topology::Vhost;
 use warren_node::network::port::ListeningPort;
@@ -17,7 +17,7 @@ use super::request::ApiRequest;
 use super::response::{ApiResponse, ApiResult};
 use super::route_types::Handler::Async;
 use super::route_types::{Access, ResponseSize, Route, get};
-use super::statistics_json::{Count, Fields, MessageStats, put_depth, rated};
+use super::statistics_json::{Count, Fields, Growth, MessageStats, put_depth, rated};
 use crate::cluster_name::cluster_name;
 
 pub(super) const ROUTES: &[Route] = &[get(
@@ -41,7 +41,7 @@ async fn overview(request: ApiRequest) -> ApiResult {
     out.insert("message_stats".to_owned(), json!({}));
     stats.put_into(&mut out, &rates);
     let mut depth = Fields::new();
-    put_depth(&mut depth, totals.messages, totals.more, &rates);
+    put_depth(&mut depth, totals.messages, totals.growth, &rates);
     out.insert("queue_totals".to_owned(), Json::Object(depth));
     out.insert(
         "object_totals".to_owned(),
@@ -113,30 +113,23 @@ fn of_node(request: &ApiRequest, rates: &Rates) -> Fields {
 /// Messages and bytes in queues, with their growth.
 #[derive(Debug, Default)]
 struct Totals {
-    messages: [u64; 2],
-    more: [i128; 2],
+    messages: Contents,
+    growth: Growth,
     consumers: u64,
-}
-
-impl Totals {
-    fn add_growth(&mut self, sample: &QueueSample) {
-        self.more[0] += i128::from(sample.ready);
-        self.more[1] += i128::from(sample.unacked);
-    }
 }
 
 /// Returns the totals of all queues, and of all operations since the start.
 async fn all(request: &ApiRequest, rates: &Rates) -> (Totals, MessageStats) {
     let summary = request.handles.statistics.summary().await;
     let mut totals = Totals {
-        messages: [summary.totals.ready, summary.totals.unacked],
-        more: [0; 2],
+        messages: summary.totals.messages,
+        growth: Growth::default(),
         consumers: summary.totals.consumers,
     };
     let (mut done, mut more) = (QueueCounters::default(), QueueCounters::default());
     summary.by_kind.iter().for_each(|kind| done.add(kind));
     for sample in rates.queues.values() {
-        totals.add_growth(sample);
+        totals.growth.add(sample);
         more.add(&sample.counters);
     }
     let traffic = request.handles.statistics.traffic();
@@ -184,10 +177,9 @@ fn sum(reports: &[QueueReport]) -> (Totals, MessageStats) {
         QueueCounters::default(),
     );
     for report in reports {
-        totals.messages[0] += report.statistics.ready;
-        totals.messages[1] += report.statistics.unacked;
+        totals.messages.add(&report.statistics.messages);
         totals.consumers += report.statistics.consumer_count;
-        totals.add_growth(&report.sample);
+        totals.growth.add(&report.sample);
         done.add(&report.statistics.counters);
         more.add(&report.sample.counters);
     }
@@ -219,7 +211,7 @@ pub(super) fn put_vhost(
     rates: &Rates,
 ) {
     let (totals, stats) = sum(reports);
-    put_depth(out, totals.messages, totals.more, rates);
+    put_depth(out, totals.messages, totals.growth, rates);
     stats.and("publish", published).put_into(out, rates);
 }
 

@@ -19,7 +19,7 @@ use warren_amqp::{BasicProperties, Header, Table, content, queue};
 use warren_backup::{Backup, StoredMoment, StoredQueues};
 use warren_config::parse_time;
 use warren_core::command::Message;
-use warren_core::queue::{QueueFilter, QueueKind, QueueSettings};
+use warren_core::queue::{Amount, QueueFilter, QueueKind, QueueSettings, QueueStatistics};
 use warren_core::session::{ALL_REDELIVERED, KEEP_ADDRESSES};
 use warren_core::topology::{Identity, QueueRecord, TokenIdentity};
 use warren_node::amqp_server::connect_inside;
@@ -231,10 +231,11 @@ impl Restore {
             {
                 continue;
             }
-            let (ready, _) = self.length(queue)?;
+            let messages = self.statistics(queue)?.messages;
+            let waiting = messages.ready + messages.delayed;
             ensure!(
-                ready == 0,
-                "queue '{}' has {ready} messages, and some may be the same as those in the backup. To add the restored \
+                waiting == 0,
+                "queue '{}' has {waiting} messages, and some may be the same as those in the backup. To add the restored \
                  messages behind them, use --append",
                 queue.name
             );
@@ -343,7 +344,7 @@ impl Restore {
         if settings.kind == QueueKind::Stream {
             return Ok((BATCH_MESSAGES, u64::MAX));
         }
-        let (messages, bytes) = self.length(queue)?;
+        let Amount { messages, bytes } = self.statistics(queue)?.length;
         let left =
             |limit: Option<u64>, used| limit.map_or(u64::MAX, |limit| limit.saturating_sub(used));
         Ok((
@@ -352,8 +353,8 @@ impl Restore {
         ))
     }
 
-    /// Returns the number and the bytes of the ready messages in the running queue with this name.
-    fn length(&self, queue: &QueueRecord) -> anyhow::Result<(u64, u64)> {
+    /// Returns the statistics of the running queue with this name.
+    fn statistics(&self, queue: &QueueRecord) -> anyhow::Result<QueueStatistics> {
         let topology = self.handles.topology.load_full();
         let current = topology
             .queue(&queue.vhost, &queue.name)
@@ -366,7 +367,7 @@ impl Restore {
             .runtime
             .block_on(self.handles.statistics.queues(&topology, &filter));
         let statistics = &reports.first().context("it was deleted")?.statistics;
-        Ok((statistics.ready, statistics.ready_bytes))
+        Ok(statistics.clone())
     }
 
     /// Returns the settings of the running queue with this name.

@@ -245,11 +245,11 @@ async fn to_json_list(
         let mut object = to_json(request, request.topology.vhost(&record.vhost)?, record);
         match reports.get(&record.id) {
             Some(report) if is_static => {
-                let (ready, unacked) = (report.statistics.ready, report.statistics.unacked);
+                let messages = report.statistics.messages;
                 let totals = [
-                    ("messages", ready + unacked),
-                    ("messages_ready", ready),
-                    ("messages_unacknowledged", unacked),
+                    ("messages", messages.total()),
+                    ("messages_ready", messages.ready),
+                    ("messages_unacknowledged", messages.unacked),
                 ];
                 object.extend(totals.map(|(name, count)| (name.to_owned(), count.into())));
             }

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value as Json, json};
 use warren_amqp::Table;
 use warren_contract::node;
-use warren_core::queue::QueueCounters;
+use warren_core::queue::{Contents, QueueCounters, QueueSample};
 use warren_core::session::{ChannelCounters, SessionStatistics};
 use warren_node::connections::info::{ConnectionInfo, MeterReading};
 use warren_node::statistics::exchange::ExchangeCounters;
@@ -122,16 +122,28 @@ fn sent_on(counters: &ChannelCounters) -> u64 {
     counters.delivered + counters.delivered_no_ack + counters.got + counters.got_no_ack
 }
 
+/// The change of the numbers of messages in the last interval, of one queue or several.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Growth {
+    total: i128,
+    ready: i128,
+    unacked: i128,
+}
+
+impl Growth {
+    pub(super) fn add(&mut self, sample: &QueueSample) {
+        self.total += i128::from(sample.total);
+        self.ready += i128::from(sample.ready);
+        self.unacked += i128::from(sample.unacked);
+    }
+}
+
 /// Adds the numbers of messages by state, with rates.
-pub(super) fn put_depth(
-    out: &mut Fields,
-    [ready, unacked]: [u64; 2],
-    more: [i128; 2],
-    rates: &Rates,
-) {
-    rated(out, "messages", ready + unacked, more[0] + more[1], rates);
-    rated(out, "messages_ready", ready, more[0], rates);
-    rated(out, "messages_unacknowledged", unacked, more[1], rates);
+pub(super) fn put_depth(out: &mut Fields, messages: Contents, growth: Growth, rates: &Rates) {
+    rated(out, "messages", messages.total(), growth.total, rates);
+    rated(out, "messages_ready", messages.ready, growth.ready, rates);
+    let name = "messages_unacknowledged";
+    rated(out, name, messages.unacked, growth.unacked, rates);
 }
 
 /// Adds the statistics of a queue.
@@ -142,13 +154,10 @@ pub(super) fn put_queue(out: &mut Fields, report: &QueueReport, rates: &Rates) {
         sample,
         consumer_capacity,
     } = report;
-    put_depth(
-        out,
-        [of.ready, of.unacked],
-        [sample.ready.into(), sample.unacked.into()],
-        rates,
-    );
-    let messages = of.ready + of.unacked;
+    let mut growth = Growth::default();
+    growth.add(sample);
+    put_depth(out, of.messages, growth, rates);
+    let messages = of.messages.total();
     let fields = [
         ("consumers", of.consumer_count.into()),
         ("consumer_capacity", (*consumer_capacity).into()),
@@ -162,18 +171,18 @@ pub(super) fn put_queue(out: &mut Fields, report: &QueueReport, rates: &Rates) {
                 .saturating_sub(of.memory_messages + of.paged_messages)
                 .into(),
         ),
-        ("messages_dlx", of.waiting.into()),
-        ("message_bytes", of.bytes.into()),
-        ("message_bytes_ready", of.ready_bytes.into()),
-        (
-            "message_bytes_unacknowledged",
-            of.bytes.saturating_sub(of.ready_bytes).into(),
-        ),
+        ("messages_delayed", of.messages.delayed.into()),
+        ("messages_dlx", of.messages.dead_letters.into()),
+        ("message_bytes", of.bytes.total().into()),
+        ("message_bytes_ready", of.bytes.ready.into()),
+        ("message_bytes_unacknowledged", of.bytes.unacked.into()),
+        ("message_bytes_dlx", of.bytes.dead_letters.into()),
         ("message_bytes_ram", of.memory_bytes.into()),
         ("message_bytes_paged_out", of.paged_bytes.into()),
         (
             "message_bytes_persistent",
             of.bytes
+                .total()
                 .saturating_sub(of.memory_bytes + of.paged_bytes)
                 .into(),
         ),

@@ -4,7 +4,7 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 
 use super::flow_control::CompletionRate;
-use super::{DeadLetterReason, DeadLettering, Delivery, Queue, QueueKind};
+use super::{Contents, DeadLetterReason, DeadLettering, Delivery, Queue, QueueKind};
 use crate::identity::QueueId;
 use crate::limits::IMMEDIATE_SETTLEMENT_MILLIS;
 
@@ -139,6 +139,8 @@ pub struct QueueSample {
     pub queue: QueueId,
     /// Increase of the counters.
     pub counters: QueueCounters,
+    /// Change of the number of messages in all states.
+    pub total: i64,
     /// Change of the number of ready messages.
     pub ready: i64,
     /// Change of the number of unacknowledged messages.
@@ -206,8 +208,7 @@ struct ActivityRecord {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ActivityBaseline {
     counters: QueueCounters,
-    ready: u64,
-    unacked: u64,
+    messages: Contents,
     stalled_ms: u64,
 }
 
@@ -361,7 +362,7 @@ impl Queue {
     /// Records activity after an input was handled.
     pub(super) fn record_activity(&mut self, now_ms: u64) {
         let stalled = self.is_stalled();
-        let unacked = self.unacked();
+        let unacked = self.messages().unacked;
         let record = self.activity.record();
         record.stalled(stalled, now_ms);
         record.await_settlement(unacked, now_ms);
@@ -376,7 +377,7 @@ impl Queue {
         used: &mut BTreeMap<QueueId, ActivityBaseline>,
         now_ms: u64,
     ) {
-        let unacked = self.unacked();
+        let unacked = self.messages().unacked;
         let record = self.activity.record();
         record.hold(unacked, now_ms);
         if !record.has_baseline {
@@ -388,8 +389,7 @@ impl Queue {
     fn baseline(&self, now_ms: u64) -> ActivityBaseline {
         ActivityBaseline {
             counters: self.activity.counters(),
-            ready: self.ready(),
-            unacked: self.unacked(),
+            messages: self.messages(),
             stalled_ms: self
                 .activity
                 .0
@@ -405,9 +405,14 @@ impl Queue {
         QueueSample {
             queue: self.id,
             counters: now.counters.since(&before.counters),
-            ready: now.ready.cast_signed() - before.ready.cast_signed(),
-            unacked: now.unacked.cast_signed() - before.unacked.cast_signed(),
+            total: change(before.messages.total(), now.messages.total()),
+            ready: change(before.messages.ready, now.messages.ready),
+            unacked: change(before.messages.unacked, now.messages.unacked),
             stalled_ms: now.stalled_ms - before.stalled_ms,
         }
     }
+}
+
+fn change(before: u64, now: u64) -> i64 {
+    now.cast_signed() - before.cast_signed()
 }

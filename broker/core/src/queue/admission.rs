@@ -2,10 +2,9 @@
 
 use super::deduplication::{DeduplicationCache, KeyLookup, KeyState};
 use super::dispatch::QueueContext;
-use super::expiry::exceeds;
 use super::feature_state::FeatureState;
 use super::settlement_log::{RefusedKey, SettlementLog};
-use super::store::{Body, Extra, State, Transition};
+use super::store::{Amount, Body, Extra, State, Transition};
 use super::{DeadLetterReason, Overflow, Queue, QueueKind};
 use crate::command::{Attributes, Publish};
 use crate::limits::{QUORUM_PRIORITY_MAX, REFUSED_DEAD_LETTERS};
@@ -144,29 +143,16 @@ impl Queue {
 
     /// Returns true if the queue must reject the message.
     fn is_full(&mut self, arrival: &Arrival<'_>, context: &mut QueueContext<'_>) -> bool {
-        let bytes = u64::from(arrival.publish.body_len);
-        if self.settings.overflow == Overflow::DropHead || !self.would_overflow(bytes) {
+        let message = Amount {
+            messages: 1,
+            bytes: arrival.publish.body_len.into(),
+        };
+        if self.settings.overflow == Overflow::DropHead || !self.would_exceed_limit(message) {
             return false;
         }
         // Deliveries to free consumers may make room.
         self.dispatch(context);
-        self.would_overflow(bytes)
-    }
-
-    /// Returns true if a message of `bytes` would exceed a length limit. Some dead letters count,
-    /// too.
-    fn would_overflow(&self, bytes: u64) -> bool {
-        let features = self.features.as_ref();
-        let dead = features
-            .map(|features| features.dead.load(self.settings.dead_lettering))
-            .unwrap_or_default();
-        exceeds(
-            self.settings.max_length,
-            self.store.ready() + dead.messages + 1,
-        ) || exceeds(
-            self.settings.max_length_bytes,
-            self.store.ready_bytes() + dead.bytes + bytes,
-        )
+        self.would_exceed_limit(message)
     }
 
     /// Rejects a message and frees its deduplication key. With
@@ -223,12 +209,13 @@ impl Queue {
         context: &mut QueueContext<'_>,
     ) {
         let sequence = self.store.next_sequence();
+        let body_len = arrival.publish.body_len;
         let position = self.push(arrival, attributes);
         let deferred = Transition::Deferred { redelivered: false };
         self.store
             .transition(position, State::Ready, deferred, context.settlements);
         if let Some(features) = &mut self.features {
-            features.refused += 1;
+            features.refused.add(body_len);
         }
         context.settlements.forget_key(RefusedKey {
             key,
@@ -242,14 +229,14 @@ impl Queue {
         self.forget_key(refused_keys.key);
         if let Some((_, position)) = refused_keys.message {
             // The rejection is in the log already, so drop the settlement.
-            self.store.transition(
+            let removed = self.store.transition(
                 position,
                 State::Deferred,
                 Transition::Removed,
                 &mut SettlementLog::default(),
             );
-            if let Some(features) = &mut self.features {
-                features.refused -= 1;
+            if let (Some(removed), Some(features)) = (removed, &mut self.features) {
+                features.refused.subtract(removed.bytes);
             }
         }
     }

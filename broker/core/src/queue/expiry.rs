@@ -4,7 +4,7 @@ use super::dead_letter_budget::DeadLetterBudget;
 use super::dispatch::QueueContext;
 use super::event::{DeadLetter, Event};
 use super::feature_state::PendingDeadLetter;
-use super::store::{Body, FoundMessage, State, Transition};
+use super::store::{Amount, Body, FoundMessage, State, Transition};
 use super::{DeadLetterReason, DeadLettering, Overflow, Queue, QueueKind};
 use crate::body_reader::MemoryPurpose;
 use crate::identity::ConnectionId;
@@ -77,9 +77,7 @@ impl Queue {
             self.count_dead_letters(reason, 1, context);
         }
         if !self.dead_letters_messages() {
-            self.store
-                .transition(position, from, Transition::Removed, context.settlements);
-            self.finish_key(position);
+            self.remove(position, from, context);
         } else if self.can_leave(context.budget) {
             self.send_to_router(position, from, reason, context);
         } else if let Some(features) = &mut self.features
@@ -208,31 +206,6 @@ impl Queue {
         }
     }
 
-    /// Deletes waiting dead letters if the router refuses them, because nothing else might ever free their space.
-    /// At-least-once dead letters stay.
-    pub(super) fn purge_refused_dead_letters(&mut self, context: &mut QueueContext<'_>) {
-        let Some(features) = &mut self.features else {
-            return;
-        };
-        if !features.dead.has_returned()
-            || self.settings.dead_lettering == DeadLettering::AtLeastOnce
-        {
-            return;
-        }
-        features.dead.resume(u64::MAX);
-        while let Some(dead_letter) = features.dead.pop_waiting() {
-            self.store.transition(
-                dead_letter.position,
-                State::Deferred,
-                Transition::Removed,
-                context.settlements,
-            );
-            if let Some(order) = &mut features.key_order {
-                order.finish(dead_letter.position);
-            }
-        }
-    }
-
     /// Schedules another attempt for a message that the router returned. It frees its budget until
     /// then.
     pub(super) fn retry_later(&mut self, position: u64, context: &mut QueueContext<'_>) {
@@ -242,6 +215,7 @@ impl Queue {
         let Some(dead_letter) = features.dead.finish(position, context.budget) else {
             return;
         };
+        features.dead.record_return(context.now_ms);
         self.schedule_retry(dead_letter, context);
     }
 
@@ -366,8 +340,18 @@ impl Queue {
     }
 
     fn is_too_long(&self) -> bool {
-        exceeds(self.settings.max_length, self.store.ready())
-            || exceeds(self.settings.max_length_bytes, self.store.ready_bytes())
+        self.would_exceed_limit(Amount::default())
+    }
+
+    /// Returns true if the queue would exceed a length limit with these messages.
+    pub(super) fn would_exceed_limit(&self, more: Amount) -> bool {
+        let settings = &self.settings;
+        if settings.max_length.is_none() && settings.max_length_bytes.is_none() {
+            return false;
+        }
+        let length = self.length().and(more);
+        exceeds(settings.max_length, length.messages)
+            || exceeds(settings.max_length_bytes, length.bytes)
     }
 
     /// Returns the time of the next expiry, delay or retry.
@@ -403,6 +387,6 @@ impl Queue {
 }
 
 /// Returns true if `used` exceeds the limit.
-pub(super) fn exceeds(limit: Option<u64>, used: u64) -> bool {
+fn exceeds(limit: Option<u64>, used: u64) -> bool {
     limit.is_some_and(|limit| used > limit)
 }

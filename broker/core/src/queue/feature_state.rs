@@ -7,8 +7,12 @@ use super::dead_letter_budget::DeadLetterBudget;
 use super::deduplication::DeduplicationCache;
 use super::key_order::KeyOrder;
 use super::retry_delays::{LoggedDelays, RetryDelays};
+use super::store::{Amount, FoundMessage};
 use super::{DeadLetterReason, DeadLettering, QueueKind, QueueSettings};
-use crate::limits::{DEAD_LETTERS_IN_FLIGHT, DEAD_LETTERS_WAITING, DEAD_LETTERS_WAITING_MIN};
+use crate::limits::{
+    DEAD_LETTER_RETRY_MILLIS, DEAD_LETTERS_IN_FLIGHT, DEAD_LETTERS_WAITING,
+    DEAD_LETTERS_WAITING_MIN,
+};
 use crate::spare_capacity::SpareCapacity;
 
 /// State of expiry, delays, retries, deduplication and dead-lettering.
@@ -20,14 +24,16 @@ pub(super) struct FeatureState {
     expired: bool,
     pub(super) dead: PendingDeadLetters,
     pub(super) returning: RetryDelays,
+    /// Size of the bodies of the messages in `returning`, in bytes.
+    pub(super) returning_bytes: u64,
     /// Ends of retry delays by sequence number, until the replay ends.
     pub(super) replayed_delays: LoggedDelays,
     /// Messages with smaller sequence numbers are from earlier epochs.
     pub(super) replayed_below: u64,
     /// Messages of a delayed queue: the due time and the position.
     pub(super) delayed: BTreeSet<(u64, u64)>,
-    /// Number of rejected messages that stay until the commit of their rejection.
-    pub(super) refused: usize,
+    /// Rejected messages that stay until the commit of their rejection.
+    pub(super) refused: Amount,
     /// Set if the queue has an ordering key.
     pub(super) key_order: Option<Box<KeyOrder>>,
     /// Set if the queue drops duplicates.
@@ -58,7 +64,9 @@ pub(super) struct PendingDeadLetters {
     /// Total size of all messages.
     bytes: u64,
     /// Part of `waiting` that counts towards the queue length.
-    waiting_load: Load,
+    waiting_load: Amount,
+    /// Time at which the router last returned a message.
+    returned_at: Option<u64>,
     /// Time of the next attempt, while the first waiting message is too large for the free memory.
     paused_until: Option<u64>,
     /// Set while the queue waits for the shard's budget.
@@ -67,38 +75,10 @@ pub(super) struct PendingDeadLetters {
     pub(super) waiting_share: Option<usize>,
 }
 
-/// Number and size of messages.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Load {
-    pub(super) messages: u64,
-    /// Size of the bodies in bytes.
-    pub(super) bytes: u64,
-}
-
-impl Load {
-    /// Rejected publishes were never part of the queue, so they do not count.
-    fn of(dead_letter: &PendingDeadLetter) -> Self {
-        let messages = u64::from(dead_letter.reason != DeadLetterReason::MaxLength);
-        Self {
-            messages,
-            bytes: messages * u64::from(dead_letter.bytes),
-        }
-    }
-
-    fn add(&mut self, dead_letter: &PendingDeadLetter) {
-        let Self { messages, bytes } = Self::of(dead_letter);
-        *self = Self {
-            messages: self.messages + messages,
-            bytes: self.bytes + bytes,
-        };
-    }
-
-    fn subtract(&mut self, dead_letter: &PendingDeadLetter) {
-        let Self { messages, bytes } = Self::of(dead_letter);
-        *self = Self {
-            messages: self.messages - messages,
-            bytes: self.bytes - bytes,
-        };
+impl PendingDeadLetter {
+    /// Returns false for a rejected publish, which was never part of the queue.
+    fn was_queued(&self) -> bool {
+        self.reason != DeadLetterReason::MaxLength
     }
 }
 
@@ -155,9 +135,10 @@ impl FeatureState {
         self.expired = true;
     }
 
-    /// Number of messages that are neither ready nor with a client.
-    pub(super) fn deferred_count(&self) -> u64 {
-        self.returning.count() + self.dead.count() + self.refused as u64
+    /// Records that a deferred message waits for the `end` of its retry delay.
+    pub(super) fn start_retry_delay(&mut self, end: u64, message: &FoundMessage) {
+        self.returning.insert(end, message.position);
+        self.returning_bytes += u64::from(message.bytes);
     }
 }
 
@@ -173,14 +154,19 @@ impl PendingDeadLetters {
         (self.in_flight.len() + self.retrying.len() + self.waiting.len()) as u64
     }
 
+    /// Size of the bodies of all messages in bytes.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     /// Returns the dead letters that count towards the queue length.
     ///
     /// Like in RabbitMQ, at-least-once dead letters count until they arrive. Otherwise a queue
     /// whose dead letters are undeliverable would grow without limit. At-most-once dead letters
     /// count only while they wait.
-    pub(super) fn load(&self, dead_lettering: DeadLettering) -> Load {
+    pub(super) fn load(&self, dead_lettering: DeadLettering) -> Amount {
         match dead_lettering {
-            DeadLettering::AtLeastOnce => Load {
+            DeadLettering::AtLeastOnce => Amount {
                 messages: self.count(),
                 bytes: self.bytes,
             },
@@ -226,7 +212,13 @@ impl PendingDeadLetters {
     /// Adds a message that has to wait.
     pub(super) fn push_waiting(&mut self, dead_letter: PendingDeadLetter) {
         self.bytes += u64::from(dead_letter.bytes);
-        self.waiting_load.add(&dead_letter);
+        self.append_waiting(dead_letter);
+    }
+
+    fn append_waiting(&mut self, dead_letter: PendingDeadLetter) {
+        if dead_letter.was_queued() {
+            self.waiting_load.add(dead_letter.bytes);
+        }
         self.waiting.push_back(dead_letter);
     }
 
@@ -242,12 +234,45 @@ impl PendingDeadLetters {
         !self.retrying.is_empty()
     }
 
+    /// Records that no queue has accepted a message.
+    pub(super) fn record_return(&mut self, now_ms: u64) {
+        self.returned_at = Some(now_ms);
+    }
+
+    /// Returns true if the router keeps returning messages. Unlike [`Self::has_returned`], this stays true during an attempt.
+    pub(super) fn are_undeliverable(&self, now_ms: u64) -> bool {
+        let is_recent = |at_ms: u64| now_ms.saturating_sub(at_ms) < 2 * DEAD_LETTER_RETRY_MILLIS;
+        self.count() > 0 && self.returned_at.is_some_and(is_recent)
+    }
+
+    /// Removes all messages. Returns the positions of those that the router has, and of the others.
+    pub(super) fn take_all(
+        &mut self,
+        budget: &mut DeadLetterBudget,
+    ) -> (
+        impl Iterator<Item = u64> + use<>,
+        impl Iterator<Item = u64> + use<>,
+    ) {
+        budget.release(self.budget_bytes());
+        let empty = Self {
+            awaits_budget: self.awaits_budget,
+            waiting_share: self.waiting_share,
+            ..Self::default()
+        };
+        let taken = core::mem::replace(self, empty);
+        let retrying = taken.retrying.into_iter().map(|(_, it)| it);
+        let others = retrying.chain(taken.waiting).map(|it| it.position);
+        (taken.in_flight.into_keys(), others)
+    }
+
     /// Removes the next waiting message.
     pub(super) fn pop_waiting(&mut self) -> Option<PendingDeadLetter> {
         let dead_letter = self.waiting.pop_front()?;
         self.waiting.release_spare();
         self.bytes -= u64::from(dead_letter.bytes);
-        self.waiting_load.subtract(&dead_letter);
+        if dead_letter.was_queued() {
+            self.waiting_load.subtract(dead_letter.bytes);
+        }
         Some(dead_letter)
     }
 
@@ -270,8 +295,7 @@ impl PendingDeadLetters {
         }
         while let Some((_, dead_letter)) = self.retrying.pop_front_if(|(at_ms, _)| *at_ms <= now_ms)
         {
-            self.waiting_load.add(&dead_letter);
-            self.waiting.push_back(dead_letter);
+            self.append_waiting(dead_letter);
         }
         self.retrying.release_spare();
     }

@@ -32,8 +32,8 @@ pub struct Receipt {
 pub struct DeleteConditions {
     /// The queue has no consumers.
     pub unused: bool,
-    /// The queue has no ready messages. Like in RabbitMQ, unacknowledged messages and messages of
-    /// streams do not count.
+    /// The queue has no messages that are ready, are in a retry delay, or wait as dead letters. Like in RabbitMQ,
+    /// unacknowledged messages and messages of streams do not count.
     pub empty: bool,
     /// The queue has no messages at all, including unacknowledged ones, dead letters and messages
     /// of streams.

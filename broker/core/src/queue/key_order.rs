@@ -422,16 +422,8 @@ impl Queue {
             .key_order()
             .and_then(|order| order.take_older(u64::MAX))
         {
-            self.remove_behind_key(position, context);
+            self.remove(position, State::BehindKey, context);
         }
-    }
-
-    fn remove_behind_key(&mut self, position: u64, context: &mut QueueContext<'_>) {
-        let from = State::BehindKey;
-        let to = Transition::Removed;
-        self.store
-            .transition(position, from, to, context.settlements);
-        self.finish_key(position);
     }
 
     /// Acknowledges a message that `basic.get` has taken without acknowledgement.

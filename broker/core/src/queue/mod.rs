@@ -27,6 +27,7 @@ mod claims;
 mod compaction;
 mod consumer;
 mod consumers;
+mod contents;
 mod dead_letter_budget;
 mod deduplication;
 mod dispatch;
@@ -70,6 +71,7 @@ pub use crate::queue_settings::{
 pub use activity::{DeadLetterCounts, FirstSettlements, QueueCounters, QueueSample};
 pub use compaction::{CompactionLimits, CompactionPlan, CompactionPlanner, RunLimits, live_bytes};
 pub use consumer::{StreamOffset, StreamSubscription, Subscription};
+pub use contents::Contents;
 pub use event::{
     ClaimAnswer, DeadLetter, DeadLetterReason, DeleteError, Deleted, Event, GotMessage,
     ShardOutput, SubscribeError,
@@ -87,6 +89,7 @@ pub use statistics::{
     ConsumerStatistics, ConsumerStatus, OldestMessage, QueueFilter, QueueStatistics, ShardSummary,
     ShardTotals,
 };
+pub use store::Amount;
 
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
@@ -305,25 +308,6 @@ impl Queue {
             features.expire();
             context.out.unused.push(self.id);
         }
-    }
-
-    /// Number of ready messages, or of all messages in a stream.
-    fn ready(&self) -> u64 {
-        self.stream
-            .as_ref()
-            .map_or_else(|| self.store.ready(), |stream| stream.messages.len())
-    }
-
-    /// Number of unacknowledged messages.
-    fn unacked(&self) -> u64 {
-        if self.stream.is_some() {
-            return self.consumers.held();
-        }
-        self.store.held()
-            - self
-                .features
-                .as_ref()
-                .map_or(0, |features| features.deferred_count())
     }
 
     /// Expires messages and delivers ready ones to consumers in turn.
@@ -573,23 +557,6 @@ impl Queue {
         if removed.is_some() {
             context.out.damaged.push(self.id);
         }
-    }
-
-    /// Deletes all ready messages and returns their number.
-    fn purge(&mut self, context: &mut QueueContext<'_>) -> u64 {
-        if let Some(stream) = &mut self.stream {
-            return stream.messages.purge(context.settlements);
-        }
-        if let Some(features) = &mut self.features {
-            features.delayed.clear();
-        }
-        self.end_lost_claimants(context);
-        let count = self.store.ready();
-        self.purge_refused_dead_letters(context);
-        self.purge_behind_keys(context);
-        self.store.purge(context.settlements);
-        context.source.reads.has_skipped = true;
-        count
     }
 
     fn subscribe(&mut self, key: ConsumerKey, subscription: Subscription, now_ms: u64) {

@@ -66,9 +66,9 @@ impl PriorityStore {
         self.stores().map(Store::ready_bytes).sum()
     }
 
-    /// Size of the bodies of all messages in bytes.
-    pub(super) fn live_bytes(&self) -> u64 {
-        self.stores().map(Store::live_bytes).sum()
+    /// Size of the bodies of the messages that are not ready, in bytes.
+    pub(super) fn unready_bytes(&self) -> u64 {
+        self.stores().map(Store::unready_bytes).sum()
     }
 
     /// Size of all messages with their properties and names, and the memory of each further priority with messages.
@@ -118,7 +118,7 @@ impl PriorityStore {
     }
 
     /// Number of messages that are not ready.
-    pub(super) fn held(&self) -> u64 {
+    pub(super) fn unready(&self) -> u64 {
         self.stores()
             .map(|store| store.live() - store.ready())
             .sum()

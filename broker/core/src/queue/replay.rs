@@ -348,8 +348,8 @@ impl Queue {
             let found = self
                 .store
                 .transition(position, State::Ready, deferred, settlements);
-            if found.is_some() {
-                features.returning.insert(end, position);
+            if let Some(found) = found {
+                features.start_retry_delay(end, &found);
             }
         }
     }

@@ -194,13 +194,7 @@ impl Queue {
                     self.features
                         .as_mut()
                         .and_then(|features| features.dead.finish(position, context.budget));
-                    self.store.transition(
-                        position,
-                        State::Held,
-                        Transition::Removed,
-                        context.settlements,
-                    );
-                    self.finish_key(position);
+                    self.remove(position, State::Held, context);
                 }
                 Settlement::Requeue | Settlement::Fail | Settlement::Return => {
                     self.retry_later(position, context)
@@ -208,13 +202,7 @@ impl Queue {
             };
         }
         match settlement {
-            Settlement::Ack => {
-                let from = State::Held;
-                let to = Transition::Removed;
-                self.store
-                    .transition(position, from, to, context.settlements);
-                self.finish_key(position);
-            }
+            Settlement::Ack => self.remove(position, State::Held, context),
             Settlement::Reject => {
                 self.dead_letter(position, State::Held, DeadLetterReason::Rejected, context)
             }
@@ -284,8 +272,8 @@ impl Queue {
         let found = self
             .store
             .transition(position, State::Held, to, context.settlements);
-        if let (Some(_), Some(end), Some(features)) = (found, ready_at, &mut self.features) {
-            features.returning.insert(end, position);
+        if let (Some(found), Some(end), Some(features)) = (found, ready_at, &mut self.features) {
+            features.start_retry_delay(end, &found);
         }
     }
 
@@ -296,8 +284,12 @@ impl Queue {
             && let Some(position) = features.returning.pop_ended(now_ms)
         {
             let to = self.returned(position, true);
-            self.store
+            let found = self
+                .store
                 .transition(position, State::Deferred, to, context.settlements);
+            if let (Some(found), Some(features)) = (found, &mut self.features) {
+                features.returning_bytes -= u64::from(found.bytes);
+            }
         }
     }
 }

@@ -7,7 +7,7 @@ use super::activity::{DeadLetterCounts, FirstSettlements, QueueCounters, QueueSa
 use super::expiry::HELD_BY_ROUTER;
 use super::key_order::KeyStatistics;
 use super::publishers::Publishers;
-use super::{Queue, QueueKind, Shard};
+use super::{Amount, Contents, Queue, QueueKind, Shard};
 use crate::identity::{ConsumerKey, QueueId};
 
 /// Selects the queues and details that [`Shard::statistics`] returns.
@@ -28,18 +28,17 @@ pub struct QueueFilter {
 pub struct QueueStatistics {
     /// The queue.
     pub queue: QueueId,
-    /// Number of ready messages. For a stream, number of all messages.
-    pub ready: u64,
-    /// Number of unacknowledged messages.
-    pub unacked: u64,
-    /// Number of messages that are neither ready nor unacknowledged: dead letters, messages in a
-    /// retry delay, and rejected messages until the commit of their rejection.
-    pub waiting: u64,
-    /// Size of the bodies of the ready messages in bytes. For a stream, size of all messages in the log.
-    pub ready_bytes: u64,
-    /// Size of all messages in bytes, counted like [`Self::ready_bytes`].
-    pub bytes: u64,
-    /// Size of all messages in bytes, always with their properties and names.
+    /// Numbers of messages.
+    pub messages: Contents,
+    /// Sizes of the messages in bytes.
+    pub bytes: Contents,
+    /// The messages that count towards the length limits.
+    pub length: Amount,
+    /// Set if the queue has messages, and a length limit leaves no room for another one of their average size.
+    pub is_full: bool,
+    /// Set if the queue has dead letters that no other queue accepts.
+    pub has_undeliverable_dead_letters: bool,
+    /// Size of all messages in bytes, with their properties and names.
     pub stored_bytes: u64,
     /// Number of transient messages in memory.
     pub memory_messages: u64,
@@ -154,10 +153,8 @@ impl ConsumerStatus {
 pub struct ShardTotals {
     /// Number of queues.
     pub queues: u64,
-    /// Number of ready messages.
-    pub ready: u64,
-    /// Number of unacknowledged messages.
-    pub unacked: u64,
+    /// Numbers of messages.
+    pub messages: Contents,
     /// Number of consumers.
     pub consumers: u64,
 }
@@ -167,10 +164,8 @@ pub struct ShardTotals {
 pub struct ShardSummary {
     /// Numbers of queues, messages and consumers.
     pub totals: ShardTotals,
-    /// Size of the ready messages in bytes, see [`QueueStatistics::ready_bytes`].
-    pub ready_bytes: u64,
-    /// Size of all messages in bytes.
-    pub bytes: u64,
+    /// Sizes of the messages in bytes.
+    pub bytes: Contents,
     /// Number of transient messages in memory.
     pub memory_messages: u64,
     /// Size of their bodies in bytes.
@@ -192,13 +187,11 @@ impl ShardTotals {
     fn add(&mut self, more: &Self) {
         let Self {
             queues,
-            ready,
-            unacked,
+            messages,
             consumers,
         } = more;
         self.queues += queues;
-        self.ready += ready;
-        self.unacked += unacked;
+        self.messages.add(messages);
         self.consumers += consumers;
     }
 }
@@ -208,7 +201,6 @@ impl ShardSummary {
     pub fn add(&mut self, more: &Self) {
         let Self {
             totals,
-            ready_bytes,
             bytes,
             memory_messages,
             memory_bytes,
@@ -219,8 +211,7 @@ impl ShardSummary {
             dead_letters,
         } = more;
         self.totals.add(totals);
-        self.ready_bytes += ready_bytes;
-        self.bytes += bytes;
+        self.bytes.add(bytes);
         self.memory_messages += memory_messages;
         self.memory_bytes += memory_bytes;
         self.paged_messages += paged_messages;
@@ -295,17 +286,14 @@ impl Shard {
 
 impl Queue {
     fn add_to(&self, summary: &mut ShardSummary) {
-        let stream_bytes = self.stream.as_ref().map(|stream| stream.messages.bytes());
         let in_memory = self.store.in_memory();
         let consumers = self.consumers.consumer_count() as u64;
         summary.totals.add(&ShardTotals {
             queues: 1,
-            ready: self.ready(),
-            unacked: self.unacked(),
+            messages: self.messages(),
             consumers,
         });
-        summary.ready_bytes += stream_bytes.unwrap_or_else(|| self.store.ready_bytes());
-        summary.bytes += stream_bytes.unwrap_or_else(|| self.store.live_bytes());
+        summary.bytes.add(&self.bytes());
         summary.memory_messages += in_memory.messages;
         summary.memory_bytes += in_memory.bytes;
         let paged = self.store.paged();
@@ -324,19 +312,17 @@ impl Queue {
         let consumer_count = self.consumers.consumer_count() as u64;
         let in_memory = self.store.in_memory();
         let paged = self.store.paged();
-        let ready = self.ready();
-        let unacked = self.unacked();
+        let messages = self.messages();
+        let features = self.features.as_ref();
         let stream_bytes = self.stream.as_ref().map(|stream| stream.messages.bytes());
         QueueStatistics {
             queue: self.id,
-            ready,
-            unacked,
-            waiting: self
-                .features
-                .as_ref()
-                .map_or(0, |features| features.deferred_count()),
-            ready_bytes: stream_bytes.unwrap_or_else(|| self.store.ready_bytes()),
-            bytes: stream_bytes.unwrap_or_else(|| self.store.live_bytes()),
+            messages,
+            bytes: self.bytes(),
+            length: self.length(),
+            is_full: self.has_no_room(),
+            has_undeliverable_dead_letters: features
+                .is_some_and(|features| features.dead.are_undeliverable(now_ms)),
             stored_bytes: stream_bytes.unwrap_or_else(|| self.store.stored_bytes()),
             memory_messages: in_memory.messages,
             memory_bytes: in_memory.bytes,
@@ -353,7 +339,7 @@ impl Queue {
             oldest: self.oldest_message(started_ms, now_ms),
             last_active_ms: self.activity.last_active_ms(),
             counters: self.activity.counters(),
-            unacked_message_ms: self.activity.held_message_ms(unacked, now_ms),
+            unacked_message_ms: self.activity.held_message_ms(messages.unacked, now_ms),
             unsettled_since_ms: self.activity.unsettled_since_ms(),
             absent_claimants: self.absent_claimants(),
             first_settlements: self.activity.first_settlements(),
@@ -377,8 +363,16 @@ impl Queue {
         })
     }
 
+    fn has_no_room(&self) -> bool {
+        let length = self.length();
+        let Some(bytes) = length.bytes.checked_div(length.messages) else {
+            return false;
+        };
+        self.would_exceed_limit(Amount { messages: 1, bytes })
+    }
+
     fn is_in_use(&self) -> bool {
-        self.ready() + self.unacked() > 0 || self.consumers.consumer_count() > 0
+        self.messages().total() > 0 || self.consumers.consumer_count() > 0
     }
 
     fn consumer_statistics(&self) -> Vec<ConsumerStatistics> {

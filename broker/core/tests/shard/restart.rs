@@ -115,7 +115,7 @@ impl World {
         }
         let expected: usize = self.queues.values().map(Vec::len).sum();
         assert_eq!(
-            self.process.shard.totals().ready,
+            self.process.shard.totals().messages.ready,
             expected as u64,
             "a restart finds what was logged and not settled"
         );

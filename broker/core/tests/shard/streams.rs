@@ -438,8 +438,8 @@ impl World {
         self.process.restart(earlier);
         let whole = self.process.recovered(None, 0);
         assert_eq!(
-            self.process.shard.totals().ready,
-            whole.totals().ready,
+            self.process.shard.totals().messages.ready,
+            whole.totals().messages.ready,
             "a snapshot must not lose messages"
         );
         self.process.shard.become_leader();
@@ -456,7 +456,7 @@ impl World {
     /// Updates `first` from the number of messages in the shard.
     fn update_first(&mut self) {
         let others = self.messages.iter().filter(|message| message.both).count() as u64;
-        let kept = self.process.shard.totals().ready - others;
+        let kept = self.process.shard.totals().messages.ready - others;
         let first = self.messages.len() as u64 - kept;
         assert!(first >= self.first, "deleted messages must not come back");
         self.first = first;

@@ -44,12 +44,12 @@ pub(super) const HEAD_TIMESTAMP: &str = "queue_head_message_timestamp";
 /// Current contents of queues.
 pub(super) const GAUGES: [QueueFamily; 17] = gauges! {
     "queue_messages_ready", COARSE, "Messages ready for delivery; for a stream, all messages",
-        |queue| Some(queue.statistics.ready as f64), Some(|all| all.totals.ready as f64);
+        |queue| Some(queue.statistics.messages.ready as f64), Some(|all| all.totals.messages.ready as f64);
     "queue_messages_unacked", COARSE, "Messages delivered to clients and not yet acknowledged",
-        |queue| Some(queue.statistics.unacked as f64), Some(|all| all.totals.unacked as f64);
-    "queue_messages", COARSE, "Ready and unacknowledged messages",
-        |queue| Some((queue.statistics.ready + queue.statistics.unacked) as f64),
-        Some(|all| (all.totals.ready + all.totals.unacked) as f64);
+        |queue| Some(queue.statistics.messages.unacked as f64), Some(|all| all.totals.messages.unacked as f64);
+    "queue_messages", COARSE, "Messages in all states: ready, unacknowledged, in a retry delay, or waiting as dead letters",
+        |queue| Some(queue.statistics.messages.total() as f64),
+        Some(|all| all.totals.messages.total() as f64);
     "queue_consumers", CONSUMERS, "Consumers of queues",
         |queue| Some(queue.statistics.consumer_count as f64), Some(|all| all.totals.consumers as f64);
     "queue_consumer_capacity", METRICS, "Fraction of the last five seconds in which consumers could have received more messages",
@@ -60,25 +60,25 @@ pub(super) const GAUGES: [QueueFamily; 17] = gauges! {
         |queue| Some(queue.statistics.memory as f64), None;
     "queue_messages_ram", METRICS, "Messages that are only in memory",
         |queue| Some(queue.statistics.memory_messages as f64), Some(|all| all.memory_messages as f64);
-    "queue_messages_ram_bytes", METRICS, "Size of the messages that are only in memory, in bytes",
+    "queue_messages_ram_bytes", METRICS, "Size of the bodies of the messages that are only in memory, in bytes",
         |queue| Some(queue.statistics.memory_bytes as f64), Some(|all| all.memory_bytes as f64);
     "queue_messages_paged_out", METRICS, "Transient messages on disk",
         |queue| Some(queue.statistics.paged_messages as f64), Some(|all| all.paged_messages as f64);
-    "queue_messages_paged_out_bytes", METRICS, "Size of the transient messages on disk, in bytes",
+    "queue_messages_paged_out_bytes", METRICS, "Size of the bodies of the transient messages on disk, in bytes",
         |queue| Some(queue.statistics.paged_bytes as f64), Some(|all| all.paged_bytes as f64);
     "queue_messages_persistent", METRICS, "Messages in the log",
         |queue| Some(queue.persistent_messages() as f64),
-        Some(|all| (all.totals.ready + all.totals.unacked).saturating_sub(all.memory_messages + all.paged_messages) as f64);
-    "queue_messages_persistent_bytes", METRICS, "Size of the messages in the log, in bytes",
-        |queue| Some(queue.statistics.bytes.saturating_sub(queue.statistics.memory_bytes + queue.statistics.paged_bytes) as f64),
-        Some(|all| all.bytes.saturating_sub(all.memory_bytes + all.paged_bytes) as f64);
-    "queue_messages_bytes", METRICS, "Size of all messages in queues, in bytes",
-        |queue| Some(queue.statistics.bytes as f64), Some(|all| all.bytes as f64);
-    "queue_messages_ready_bytes", METRICS, "Size of the ready messages, in bytes",
-        |queue| Some(queue.statistics.ready_bytes as f64), Some(|all| all.ready_bytes as f64);
-    "queue_messages_unacked_bytes", METRICS, "Size of the unacknowledged messages, in bytes",
-        |queue| Some(queue.statistics.bytes.saturating_sub(queue.statistics.ready_bytes) as f64),
-        Some(|all| all.bytes.saturating_sub(all.ready_bytes) as f64);
+        Some(|all| all.totals.messages.total().saturating_sub(all.memory_messages + all.paged_messages) as f64);
+    "queue_messages_persistent_bytes", METRICS, "Size of the bodies of the messages in the log, in bytes",
+        |queue| Some(queue.statistics.bytes.total().saturating_sub(queue.statistics.memory_bytes + queue.statistics.paged_bytes) as f64),
+        Some(|all| all.bytes.total().saturating_sub(all.memory_bytes + all.paged_bytes) as f64);
+    "queue_messages_bytes", METRICS, "Size of the bodies of all messages in queues, in bytes",
+        |queue| Some(queue.statistics.bytes.total() as f64), Some(|all| all.bytes.total() as f64);
+    "queue_messages_ready_bytes", METRICS, "Size of the bodies of the ready messages, in bytes",
+        |queue| Some(queue.statistics.bytes.ready as f64), Some(|all| all.bytes.ready as f64);
+    "queue_messages_unacked_bytes", METRICS, "Size of the bodies of the unacknowledged messages, in bytes",
+        |queue| Some(queue.statistics.bytes.unacked as f64),
+        Some(|all| all.bytes.unacked as f64);
     HEAD_TIMESTAMP, METRICS, "Timestamp property of the oldest ready or unacknowledged message in the queue, in seconds since 1970",
         |queue| queue.statistics.head_timestamp.map(|seconds| seconds as f64), None;
 };
@@ -139,7 +139,7 @@ pub(super) const DELAYED: [DelayedFamily; 2] = [
             "exchange_messages_delayed",
             "Messages that wait in a delayed exchange, by exchange",
         ),
-        |queue| queue.ready + queue.waiting,
+        |queue| queue.messages.total(),
     ),
     (
         Family::gauge(

@@ -79,7 +79,7 @@ impl Statistics {
         if !rates.queues.is_empty() || last.at_ms == 0 {
             let shards = self.shards().await;
             let totals = super::sum(&shards).totals;
-            (sample.ready, sample.unacked) = (totals.ready, totals.unacked);
+            (sample.ready, sample.unacked) = (totals.messages.ready, totals.messages.unacked);
             let latencies = shards.iter().map(|shard| shard.raft.commit_latency);
             sample.commit_latency = latencies.max().unwrap_or_default();
         }

@@ -487,19 +487,21 @@ impl QueueReport {
     /// Returns the number of messages in the log.
     pub(crate) fn persistent_messages(&self) -> u64 {
         let QueueStatistics {
-            ready,
-            unacked,
+            messages,
             memory_messages,
             paged_messages,
             ..
         } = self.statistics;
-        (ready + unacked).saturating_sub(memory_messages + paged_messages)
+        messages
+            .total()
+            .saturating_sub(memory_messages + paged_messages)
     }
 
     fn new(record: Arc<QueueRecord>, statistics: QueueStatistics, rates: &Rates) -> Self {
         let idle = QueueSample {
             queue: record.id,
             counters: Default::default(),
+            total: 0,
             ready: 0,
             unacked: 0,
             stalled_ms: 0,

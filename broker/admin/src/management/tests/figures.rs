@@ -111,6 +111,25 @@ async fn changed_figures_of_a_queue_are_streamed() {
     world.stop().await;
 }
 
+/// The operator starts a worker for a ready message, and no client causes this change.
+#[tokio::test(flavor = "multi_thread")]
+async fn end_of_a_retry_delay_is_streamed() {
+    let world = World::start().await;
+    let arguments = json!({"x-queue-type": "quorum", "x-delayed-retry-type": "all", "x-delayed-retry-min": 1_000});
+    let queue = json!({"durable": true, "arguments": arguments});
+    world.put("/queues/%2F/jobs", queue).await;
+    let message = json!({"routing_key": "jobs", "payload": "x", "payload_encoding": "string", "properties": {}});
+    world
+        .post("/exchanges/%2F/amq.default/publish", message)
+        .await;
+    let get = json!({"count": 1, "ackmode": "reject_requeue_true", "encoding": "auto"});
+    world.post("/queues/%2F/jobs/get", get).await;
+    let mut lines = Lines::read(&world, "queue=%252F/jobs").await;
+    let ready = lines.until(|line| line["ready"] == 1).await;
+    assert_eq!(ready["unacked"], 0);
+    world.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn figures_have_the_queue_type_without_consumers() {
     let world = World::start().await;

@@ -187,7 +187,10 @@ impl Shard {
             ShardInput::Count { queue, connection } => {
                 let counts = self.visit::<false, _>(queue, shard_context, |queue, context| {
                     queue.record_use(context.now_ms);
-                    (queue.ready(), queue.consumers.consumer_count() as u64)
+                    (
+                        queue.messages().ready,
+                        queue.consumers.consumer_count() as u64,
+                    )
                 });
                 shard_context.out.send(connection, Event::Counted(counts));
             }
@@ -196,6 +199,7 @@ impl Shard {
                 shard_context
                     .out
                     .send(connection, Event::Purged(count.unwrap_or(0)));
+                self.resume_dead_lettering(shard_context);
             }
             ShardInput::ExtendAckTimeout { queue, channel } => {
                 self.update(queue, shard_context, |queue, context| {

@@ -47,8 +47,8 @@ impl Shard {
         if in_use || conditions.still_unused && !queue.is_unused() && !queue.has_expired() {
             return Some(DeleteError::InUse);
         }
-        let is_full = conditions.empty && queue.store.ready() > 0
-            || conditions.no_messages && queue.ready() + queue.store.held() > 0;
+        let is_full = conditions.empty && queue.backlog().messages > 0
+            || conditions.no_messages && queue.messages().total() > 0;
         is_full.then_some(DeleteError::NotEmpty)
     }
 

@@ -94,7 +94,7 @@ fn assert_truncated_are_rejected(bytes: &[u8]) {
 fn snapshot_round_trips() {
     let shard = assert_round_trips(&sample_snapshot().encode());
     assert!(shard.queue_ids().eq([3, 4, 900].map(QueueId)));
-    assert_eq!(shard.totals().ready, 6);
+    assert_eq!(shard.totals().messages.ready, 6);
 }
 
 #[test]

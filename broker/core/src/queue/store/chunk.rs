@@ -104,11 +104,13 @@ pub(super) struct Scan {
     pub(super) batch_start: u64,
 }
 
-/// Number of messages, and the size of their bodies in bytes.
+/// Number and size of messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(in crate::queue) struct Amount {
-    pub(in crate::queue) messages: u64,
-    pub(in crate::queue) bytes: u64,
+pub struct Amount {
+    /// Number of messages.
+    pub messages: u64,
+    /// Size of their bodies in bytes.
+    pub bytes: u64,
 }
 
 impl Amount {
@@ -119,12 +121,12 @@ impl Amount {
         }
     }
 
-    pub(super) fn add(&mut self, bytes: u32) {
+    pub(in crate::queue) fn add(&mut self, bytes: u32) {
         self.messages += 1;
         self.bytes += u64::from(bytes);
     }
 
-    pub(super) fn subtract(&mut self, bytes: u32) {
+    pub(in crate::queue) fn subtract(&mut self, bytes: u32) {
         self.messages -= 1;
         self.bytes -= u64::from(bytes);
     }

@@ -29,8 +29,9 @@ use crate::command::{Message, Publish, SequenceRange};
 use crate::limits::READ_AHEAD_SCAN;
 use crate::location::Location;
 use arrivals::Arrivals;
-pub(super) use chunk::{Amount, SharedStore, State};
+pub use chunk::Amount;
 use chunk::{CHUNK_SLOTS, Chunk, Scan};
+pub(super) use chunk::{SharedStore, State};
 
 /// Transient messages share the buffer of their publish batch. If a few messages of a buffer larger
 /// than this remain, [`Store::unpin`] copies them, so that the buffer can be freed.
@@ -247,9 +248,9 @@ impl Store {
         self.live
     }
 
-    /// Size of the bodies of all messages. Scans unacknowledged messages.
-    pub(super) fn live_bytes(&self) -> u64 {
-        self.ready_bytes + self.chunks.iter().map(Chunk::unready_bytes).sum::<u64>()
+    /// Size of the bodies of the messages that are not ready. Scans these messages.
+    pub(super) fn unready_bytes(&self) -> u64 {
+        self.chunks.iter().map(Chunk::unready_bytes).sum()
     }
 
     /// Size of all messages with their properties and names, and the unused space of their pages. Scans all chunks.

@@ -136,7 +136,7 @@ fn messages_are_in_order_across_chunks() {
             (0..count).collect::<Vec<_>>(),
             "{count}"
         );
-        assert_eq!((store.ready(), store.held()), (0, count));
+        assert_eq!((store.ready(), store.unready()), (0, count));
         let ranges = settle(&mut store, 0, count, Settlement::Ack);
         assert_eq!(
             ranges,
@@ -145,7 +145,7 @@ fn messages_are_in_order_across_chunks() {
                 len: count
             }]
         );
-        assert_eq!((store.ready(), store.held()), (0, 0));
+        assert_eq!((store.ready(), store.unready()), (0, 0));
     }
 }
 
@@ -184,7 +184,7 @@ fn requeued_messages_are_delivered_first() {
     assert_eq!(hold(&mut store, 1_500, 7).len(), 1_500);
     settle(&mut store, 600, 1, Settlement::Requeue);
     settle(&mut store, 3, 1, Settlement::Requeue);
-    assert_eq!((store.ready(), store.held()), (502, 1_498));
+    assert_eq!((store.ready(), store.unready()), (502, 1_498));
     let again = take(&mut store, 3, AckMode::Hold(8));
     let expected = [(3, true), (600, true), (1_500, false)];
     assert_eq!(
@@ -207,7 +207,7 @@ fn settling_other_messages_has_no_effect() {
             "{range:?}"
         );
     }
-    assert_eq!((store.ready(), store.held()), (598, 2));
+    assert_eq!((store.ready(), store.unready()), (598, 2));
 }
 
 #[test]
@@ -217,7 +217,7 @@ fn requeue_affects_one_holder() {
         hold(&mut store, 1, index % 2);
     }
     store.requeue_held(700, |holder| holder == 1);
-    assert_eq!((store.ready(), store.held()), (800, 700));
+    assert_eq!((store.ready(), store.unready()), (800, 700));
     let odd = hold(&mut store, 700, 3);
     assert!(odd.iter().all(|position| position % 2 == 1));
 }
@@ -403,7 +403,7 @@ fn transition_requires_the_expected_state() {
             .is_some()
     );
     assert_eq!(
-        (store.ready(), store.held(), hold(&mut store, 9, 7)),
+        (store.ready(), store.unready(), hold(&mut store, 9, 7)),
         (2, 1, vec![0, 2])
     );
     assert!(
@@ -418,7 +418,7 @@ fn transition_requires_the_expected_state() {
             .is_some()
     );
     assert_eq!(settlements.ranges(), [SequenceRange { first: 1, len: 1 }]);
-    assert_eq!((store.ready_bytes(), store.held()), (0, 2));
+    assert_eq!((store.ready_bytes(), store.unready()), (0, 2));
 }
 
 #[test]

@@ -40,8 +40,11 @@ fn ack_timeout_cancels_the_consumer_and_requeues_its_messages() {
         world.shard.totals(),
         ShardTotals {
             queues: 1,
-            ready: 3,
-            unacked: 0,
+            messages: Contents {
+                ready: 3,
+                unacked: 0,
+                ..Contents::default()
+            },
             consumers: 0
         }
     );
@@ -148,10 +151,10 @@ fn ack_timeout_covers_get_and_cancelled_consumers() {
         holder,
         no_ack: false,
     });
-    assert_eq!(world.shard.totals().unacked, 2);
+    assert_eq!(world.shard.totals().messages.unacked, 2);
     world.tick(NOW + 2_000);
     assert_eq!(timed_out(&world), [consumer(1), holder]);
-    assert_eq!(world.shard.totals().ready, 2);
+    assert_eq!(world.shard.totals().messages.ready, 2);
 }
 
 #[test]
@@ -252,8 +255,11 @@ fn late_settlement_does_not_affect_the_next_holder() {
             world.shard.totals(),
             ShardTotals {
                 queues: 1,
-                ready: 0,
-                unacked: 1,
+                messages: Contents {
+                    ready: 0,
+                    unacked: 1,
+                    ..Contents::default()
+                },
                 consumers: 1
             },
             "{what}"
@@ -286,7 +292,7 @@ fn late_settlement_does_not_affect_dead_letters() {
             "{settlement:?}"
         );
         world.settle_by(ChannelKey::NODE, &[position], Settlement::Ack);
-        assert_eq!(world.shard.queues[&QUEUE].store.held(), 0);
+        assert_eq!(world.shard.queues[&QUEUE].store.unready(), 0);
     }
 }
 
@@ -328,7 +334,7 @@ fn range_settles_only_messages_of_its_channel() {
                 settlement: Settlement::Ack,
             });
             left -= 2;
-            assert_eq!(world.shard.totals().unacked, left);
+            assert_eq!(world.shard.totals().messages.unacked, left);
         }
     }
 }

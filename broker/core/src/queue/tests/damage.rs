@@ -32,7 +32,10 @@ fn consumers_get_the_messages_around_a_damaged_one() {
             .map(|(_, body, _)| body)
             .collect();
         assert_eq!(bodies, ["aaaa", "cccc"], "no_ack: {no_ack}");
-        assert_eq!(world.shard.totals().unacked, if no_ack { 0 } else { 2 });
+        assert_eq!(
+            world.shard.totals().messages.unacked,
+            if no_ack { 0 } else { 2 }
+        );
         if !no_ack {
             world.settle(&[0, 2], Settlement::Ack);
         }
@@ -50,7 +53,7 @@ fn basic_get_returns_the_message_behind_a_damaged_one() {
             world.settle_position(position, Settlement::Ack);
         }
         assert_eq!(world.get_one(), None);
-        assert_eq!(world.shard.totals().unacked, 0);
+        assert_eq!(world.shard.totals().messages.unacked, 0);
         assert_removed(world);
     }
 }

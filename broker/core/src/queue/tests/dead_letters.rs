@@ -42,8 +42,12 @@ fn dead_letters_stay_in_the_queue_until_the_router_settles_them() {
         world.shard.totals(),
         ShardTotals {
             queues: 1,
-            ready: 0,
-            unacked: 0,
+            messages: Contents {
+                ready: 0,
+                unacked: 0,
+                dead_letters: 3,
+                ..Contents::default()
+            },
             consumers: 0
         }
     );
@@ -131,7 +135,7 @@ fn dead_letters_in_flight_are_limited_per_queue() {
         (DEAD_LETTERS_IN_FLIGHT, None)
     );
     assert_eq!(
-        (world.ready(), world.shard.totals().unacked),
+        (world.ready(), world.shard.totals().messages.unacked),
         (0, 0),
         "waiting dead letters are neither ready nor unacknowledged"
     );
@@ -162,7 +166,7 @@ fn rejected_messages_beyond_the_limit_wait() {
         Settlement::Reject,
     );
     assert_eq!(world.take_dead_letters().len(), DEAD_LETTERS_IN_FLIGHT);
-    assert_eq!(world.shard.totals().unacked, 0);
+    assert_eq!(world.shard.totals().messages.unacked, 0);
     let positions = |world: &mut World| {
         world
             .take_dead_letters()
@@ -200,7 +204,7 @@ fn rejected_publishes_are_dead_lettered_up_to_a_limit() {
     for bodies in bodies.chunks(500) {
         world.publish_bodies(bodies);
     }
-    let live = |world: &World| world.shard.queues[&QUEUE].store.held() + world.ready();
+    let live = |world: &World| world.shard.queues[&QUEUE].store.unready() + world.ready();
     assert_eq!((live(&world), world.ready()), (count as u64, 1));
     world.publish_bodies(&["one more"]);
     assert_eq!(world.take_confirms().last(), Some(&(true, 1, 1)));
@@ -260,7 +264,7 @@ fn purge_does_not_dead_letter() {
 }
 
 /// A queue with `more` dead letters than fit in flight. The router returns all of them at each attempt.
-fn with_undeliverable_dead_letters(settings: QueueSettings, more: usize) -> World {
+pub(super) fn with_undeliverable_dead_letters(settings: QueueSettings, more: usize) -> World {
     let must_arrive = QueueSettings {
         dead_lettering: DeadLettering::AtLeastOnce,
         ..settings
@@ -277,7 +281,7 @@ fn with_undeliverable_dead_letters(settings: QueueSettings, more: usize) -> Worl
     world
 }
 
-fn return_all_dead_letters(world: &mut World) -> Vec<u64> {
+pub(super) fn return_all_dead_letters(world: &mut World) -> Vec<u64> {
     let positions: Vec<u64> = world
         .take_dead_letters()
         .into_iter()
@@ -297,13 +301,19 @@ fn undeliverable_dead_letters_do_not_block_later_messages() {
         ("over", with_expiration(0)),
         ("alive too", no_attributes()),
     ]);
-    assert_eq!((world.ready(), world.shard.totals().unacked), (3, 0));
+    assert_eq!(
+        (world.ready(), world.shard.totals().messages.unacked),
+        (3, 0)
+    );
     world.subscribe(consumer(1), false, 0);
     assert_eq!(
         world.take_deliveries(),
         [(1, "alive".into(), false), (1, "alive too".into(), false)]
     );
-    assert_eq!((world.ready(), world.shard.totals().unacked), (0, 2));
+    assert_eq!(
+        (world.ready(), world.shard.totals().messages.unacked),
+        (0, 2)
+    );
     world.commit();
     for mut world in world.after_restarts() {
         assert_eq!(
@@ -419,26 +429,6 @@ fn waiting_dead_letters_count_towards_max_length() {
     world.take_confirms();
     world.publish_bodies(&["last", "beyond the limit"]);
     assert_eq!(world.take_confirms(), [(false, 1, 1), (true, 2, 1)]);
-}
-
-#[test]
-fn purge_keeps_waiting_dead_letters() {
-    let mut world = with_undeliverable_dead_letters(logged(), 50);
-    world.publish_bodies(&["ready"]);
-    world.handle(ShardInput::Purge {
-        queue: QUEUE,
-        connection: ConnectionId(3),
-    });
-    world.commit();
-    world.tick(NOW + 10 + DEAD_LETTER_RETRY_MILLIS);
-    assert_eq!(
-        (world.take_dead_letters().len(), world.ready()),
-        (DEAD_LETTERS_IN_FLIGHT, 0)
-    );
-    assert_eq!(
-        world.ready_after_restarts(),
-        [DEAD_LETTERS_IN_FLIGHT as u64 + 50; 2]
-    );
 }
 
 #[test]

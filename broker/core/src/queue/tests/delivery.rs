@@ -194,8 +194,11 @@ fn messages_of_a_closed_connection_are_requeued() {
     });
     let totals = ShardTotals {
         queues: 1,
-        ready: 2,
-        unacked: 0,
+        messages: Contents {
+            ready: 2,
+            unacked: 0,
+            ..Contents::default()
+        },
         consumers: 0,
     };
     assert_eq!(world.shard.totals(), totals);

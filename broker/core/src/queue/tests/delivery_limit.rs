@@ -119,8 +119,12 @@ fn retry_delay_grows_with_the_delivery_count() {
         world.settle_position(position, settlement);
         let totals = ShardTotals {
             queues: 1,
-            ready: 1,
-            unacked: 0,
+            messages: Contents {
+                ready: 1,
+                unacked: 0,
+                delayed: 1,
+                ..Contents::default()
+            },
             consumers: 0,
         };
         assert_eq!(

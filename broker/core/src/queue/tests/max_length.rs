@@ -147,8 +147,8 @@ fn publish_to_several_queues_is_rejected_if_one_is_full() {
     world.handle(ShardInput::Publish(both));
     world.commit();
     assert_eq!(world.take_confirms(), [(true, 70, 1), (true, 80, 1)]);
-    assert_eq!(world.shard.queues[&other].ready(), 3);
-    assert_eq!(world.shard.queues[&QUEUE].ready(), 1);
+    assert_eq!(world.shard.queues[&other].messages().ready, 3);
+    assert_eq!(world.shard.queues[&QUEUE].messages().ready, 1);
 }
 
 #[test]
@@ -215,7 +215,10 @@ fn rejection_is_reported_after_its_commit() {
             true,
         )));
         assert!(world.commit_one());
-        assert_eq!((world.ready(), world.shard.totals().unacked), (0, 0));
+        assert_eq!(
+            (world.ready(), world.shard.totals().messages.unacked),
+            (0, 0)
+        );
         assert_eq!(
             (world.take_confirms(), world.shard.has_urgent()),
             (vec![], true),

@@ -4,6 +4,7 @@ mod ack_timeout;
 mod claims;
 mod compaction;
 mod consumers;
+mod contents;
 mod damage;
 mod dead_letters;
 mod deduplication;
@@ -504,7 +505,7 @@ impl World {
     }
 
     pub(super) fn ready(&self) -> u64 {
-        self.shard.totals().ready
+        self.shard.totals().messages.ready
     }
 
     /// The shard after a restart, from the log and from a snapshot.

@@ -59,7 +59,10 @@ fn message_waits_for_earlier_ones_with_its_key() {
             world.subscribe(consumer(connection), false, 1);
         }
         assert_eq!(bodies(&mut world), ["a1", "b1"]);
-        assert_eq!((world.ready(), world.shard.totals().unacked), (3, 2));
+        assert_eq!(
+            (world.ready(), world.shard.totals().messages.unacked),
+            (3, 2)
+        );
         world.settle(&[0], Settlement::Ack);
         assert_eq!(bodies(&mut world), ["a2"]);
         // A returned message stays ahead of later ones.
@@ -159,7 +162,10 @@ fn limits_and_purge_include_messages_behind_keys() {
         connection: ConnectionId(5),
     });
     world.commit();
-    assert_eq!((world.ready(), world.shard.totals().unacked), (0, 1));
+    assert_eq!(
+        (world.ready(), world.shard.totals().messages.unacked),
+        (0, 1)
+    );
     assert!(world.restarted().ready() == 1);
     world.settle(&[2], Settlement::Ack);
     publish_keyed(&mut world, &["a6"]);
@@ -395,7 +401,7 @@ proptest! {
             world.commit();
             seen.receive(&mut world);
         }
-        prop_assert_eq!((world.ready(), world.shard.totals().unacked), (0, 0));
+        prop_assert_eq!((world.ready(), world.shard.totals().messages.unacked), (0, 0));
         prop_assert_eq!(seen.numbers.len(), published);
     }
 }

@@ -256,7 +256,7 @@ proptest! {
         }
         run.finish();
         let statistics = run.world.shard.statistics(&QueueFilter::default()).remove(0);
-        prop_assert_eq!((statistics.ready, statistics.unacked, statistics.waiting), (0, 0, 0));
+        prop_assert_eq!(statistics.messages, Contents::default());
         prop_assert_eq!(statistics.keys, Some(KeyStatistics::default()));
     }
 }

@@ -154,7 +154,10 @@ fn message_that_keeps_its_page_counts_with_the_size_of_the_page() {
     assert!(world.shard.page_out(0, &mut pager));
     let sizes = |world: &World| {
         let store = &world.shard.queues[&QUEUE].store;
-        (store.live_bytes(), store.stored_bytes())
+        (
+            store.ready_bytes() + store.unready_bytes(),
+            store.stored_bytes(),
+        )
     };
     assert_eq!(sizes(&world), (2_005, 2_005));
     world.subscribe(consumer(1), false, 0);

@@ -328,12 +328,7 @@ impl Client {
     fn note_sizes(&mut self) {
         let statistics = self.world.shard.statistics(&QueueFilter::default());
         let queue = &statistics[0];
-        let sizes = [
-            queue.ready,
-            queue.ready_bytes,
-            queue.bytes,
-            queue.stored_bytes,
-        ];
+        let sizes = (queue.messages, queue.bytes, queue.stored_bytes);
         self.seen.push(format!("{sizes:?}"));
     }
 

@@ -3,7 +3,7 @@
 use super::*;
 use alloc::collections::BTreeSet;
 
-fn statistics(world: &mut World) -> QueueStatistics {
+pub(super) fn statistics(world: &mut World) -> QueueStatistics {
     let filter = QueueFilter {
         consumers: true,
         ..QueueFilter::default()
@@ -82,28 +82,46 @@ fn statistics_report_message_bytes_in_memory_and_log() {
     put(&mut world, &["abc", "defgh"], true);
     put(&mut world, &["in memory"], false);
     let all = statistics(&mut world);
-    assert_eq!((all.ready, all.unacked, all.memory_messages), (3, 0, 1));
-    assert_eq!(all.ready_bytes, all.bytes);
-    assert!(all.memory_bytes > 0 && all.bytes > all.memory_bytes);
+    assert_eq!(
+        (
+            all.messages.ready,
+            all.messages.unacked,
+            all.memory_messages
+        ),
+        (3, 0, 1)
+    );
+    assert_eq!(all.bytes.ready, all.bytes.total());
+    assert!(all.memory_bytes > 0 && all.bytes.total() > all.memory_bytes);
     world.subscribe(consumer(2), false, 2);
     let held = statistics(&mut world);
-    assert_eq!((held.ready, held.unacked, held.bytes), (1, 2, all.bytes));
     assert_eq!(
-        held.ready_bytes, all.memory_bytes,
+        (
+            held.messages.ready,
+            held.messages.unacked,
+            held.bytes.total()
+        ),
+        (1, 2, all.bytes.total())
+    );
+    assert_eq!(
+        held.bytes.ready, all.memory_bytes,
         "the transient message is ready"
     );
     world.settle(&[0, 1], Settlement::Ack);
     let rest = statistics(&mut world);
     assert_eq!(
-        (rest.bytes, rest.memory_messages, rest.unacked),
+        (
+            rest.bytes.total(),
+            rest.memory_messages,
+            rest.messages.unacked
+        ),
         (all.memory_bytes, 1, 1)
     );
     world.settle(&[2], Settlement::Ack);
     let empty = statistics(&mut world);
     assert_eq!(
         (
-            empty.bytes,
-            empty.ready_bytes,
+            empty.bytes.total(),
+            empty.bytes.ready,
             empty.memory_messages,
             empty.memory_bytes
         ),
@@ -119,14 +137,14 @@ fn purged_and_requeued_messages_update_the_byte_counts() {
     let all = statistics(&mut world);
     world.subscribe(consumer(2), false, 1);
     world.settle(&[0], Settlement::Requeue);
-    assert_eq!(statistics(&mut world).bytes, all.bytes);
+    assert_eq!(statistics(&mut world).bytes.total(), all.bytes.total());
     leave(&mut world, 2);
     world.handle(detach(2));
     world.commit();
     let back = statistics(&mut world);
     assert_eq!(
-        (back.ready, back.ready_bytes, back.bytes),
-        (3, all.bytes, all.bytes)
+        (back.messages.ready, back.bytes.ready, back.bytes.total()),
+        (3, all.bytes.total(), all.bytes.total())
     );
     world.handle(ShardInput::Purge {
         queue: QUEUE,
@@ -136,8 +154,8 @@ fn purged_and_requeued_messages_update_the_byte_counts() {
     let purged = statistics(&mut world);
     assert_eq!(
         (
-            purged.ready,
-            purged.bytes,
+            purged.messages.ready,
+            purged.bytes.total(),
             purged.memory_messages,
             purged.memory_bytes
         ),
@@ -154,8 +172,8 @@ fn restart_keeps_byte_counts_and_resets_counters() {
     for mut world in [world.restarted(), world.restored()] {
         let after = statistics(&mut world);
         assert_eq!(
-            (after.ready, after.bytes, after.ready_bytes),
-            (1, before.bytes, before.ready_bytes)
+            (after.messages.ready, after.bytes.total(), after.bytes.ready),
+            (1, before.bytes.total(), before.bytes.ready)
         );
         assert_eq!(after.counters, QueueCounters::default());
     }
@@ -259,6 +277,7 @@ fn sample_holds_the_changes_of_active_queues() {
         [QueueSample {
             queue: QUEUE,
             counters,
+            total: 3,
             ready: 2,
             unacked: 1,
             stalled_ms: 0
@@ -275,6 +294,7 @@ fn sample_holds_the_changes_of_active_queues() {
         [QueueSample {
             queue: QUEUE,
             counters,
+            total: -1,
             ready: 0,
             unacked: -1,
             stalled_ms: 0

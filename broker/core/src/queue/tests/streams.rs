@@ -158,8 +158,11 @@ fn consumers_read_a_stream_independently() {
         world.shard.totals(),
         ShardTotals {
             queues: 1,
-            ready: 3,
-            unacked: 6,
+            messages: Contents {
+                ready: 3,
+                unacked: 6,
+                ..Contents::default()
+            },
             consumers: 3
         }
     );
@@ -214,7 +217,11 @@ fn every_settlement_only_frees_prefetch() {
         });
         assert_eq!(world.take_bodies_of(1).len(), 2);
         world.commit();
-        assert_eq!(world.restarted().shard.totals().ready, 5, "{settlement:?}");
+        assert_eq!(
+            world.restarted().shard.totals().messages.ready,
+            5,
+            "{settlement:?}"
+        );
     }
 }
 
@@ -262,7 +269,7 @@ fn offsets_and_timestamps_survive_a_restart() {
         world.restored(),
         world.restored().restored(),
     ] {
-        assert_eq!(world.shard.totals().ready, 10);
+        assert_eq!(world.shard.totals().messages.ready, 10);
         world.tick(NOW + 5 * 3_600_000);
         world.read_stream(1, StreamOffset::Timestamp(NOW + 1), 100, &[]);
         assert_eq!(
@@ -297,7 +304,7 @@ fn retention_drops_messages_permanently() {
         world.append(&[body]);
     }
     world.commit();
-    let kept = world.shard.totals().ready;
+    let kept = world.shard.totals().messages.ready;
     assert!(
         (80..105).contains(&kept),
         "messages of 21 to 23 bytes remain: {kept}"
@@ -306,7 +313,7 @@ fn retention_drops_messages_permanently() {
     world.settle(&[position], Settlement::Ack);
     assert_eq!(world.take_deliveries_of(1)[0].0, 500 - kept);
     for mut world in [world.restarted(), world.restored()] {
-        assert_eq!(world.shard.totals().ready, kept);
+        assert_eq!(world.shard.totals().messages.ready, kept);
         world.read_stream(2, StreamOffset::First, 1_000, &[]);
         let got = world.take_deliveries_of(2);
         assert!(got.iter().map(|(offset, ..)| *offset).eq(500 - kept..500));
@@ -328,22 +335,28 @@ fn max_age_drops_messages_of_an_idle_stream() {
     world.append(&["b"]);
     assert_eq!(world.shard.next_deadline(), Some(NOW + 8_000));
     world.tick(NOW + 7_999);
-    assert_eq!(world.shard.totals().ready, 2);
+    assert_eq!(world.shard.totals().messages.ready, 2);
     world.tick(NOW + 8_000);
     assert_eq!(
-        (world.shard.totals().ready, world.shard.next_deadline()),
+        (
+            world.shard.totals().messages.ready,
+            world.shard.next_deadline()
+        ),
         (1, Some(NOW + 13_000))
     );
     world.commit();
     let mut world = world.restarted();
-    assert_eq!(world.shard.totals().ready, 1);
+    assert_eq!(world.shard.totals().messages.ready, 1);
     world.tick(NOW + 13_000);
     world.handle(create_queue(QueueSettings {
         max_age: Some(8_000),
         ..stream()
     }));
     assert_eq!(
-        (world.shard.totals().ready, world.shard.next_deadline()),
+        (
+            world.shard.totals().messages.ready,
+            world.shard.next_deadline()
+        ),
         (0, None)
     );
     world.append(&["c"]);
@@ -375,16 +388,16 @@ fn settlement_of_a_cancelled_consumer_does_not_affect_others() {
     world.read_stream(1, StreamOffset::First, 2, &[]);
     let first = world.take_deliveries_of(1);
     leave(&mut world, 1);
-    assert_eq!(world.shard.totals().unacked, 2);
+    assert_eq!(world.shard.totals().messages.unacked, 2);
     world.settle(&[first[0].1, first[1].1], Settlement::Fail);
-    assert_eq!(world.shard.totals().unacked, 0);
+    assert_eq!(world.shard.totals().messages.unacked, 0);
     world.read_stream(2, StreamOffset::First, 2, &[]);
     assert_eq!(world.take_deliveries_of(2).len(), 2);
     world.settle(&[first[0].1, first[1].1], Settlement::Ack);
     assert_eq!(
         (
             world.take_deliveries_of(2).len(),
-            world.shard.totals().unacked
+            world.shard.totals().messages.unacked
         ),
         (0, 2)
     );
@@ -393,8 +406,11 @@ fn settlement_of_a_cancelled_consumer_does_not_affect_others() {
         world.shard.totals(),
         ShardTotals {
             queues: 1,
-            ready: 4,
-            unacked: 0,
+            messages: Contents {
+                ready: 4,
+                unacked: 0,
+                ..Contents::default()
+            },
             consumers: 0
         }
     );

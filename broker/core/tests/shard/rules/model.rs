@@ -286,13 +286,14 @@ impl Model {
                 .is_some_and(|most| bytes > most)
     }
 
-    /// Number and size of the dead letters that count towards the queue length.
+    /// Number and size of the messages that are not ready, and count towards the queue length.
     fn dead(&self) -> (usize, u64) {
         let must_arrive = self.settings.dead_lettering == DeadLettering::AtLeastOnce;
         let dead = self.which(|message| match message.state {
             State::Leaving(_) | State::Retrying(..) => must_arrive,
             State::Waiting(_, reason) => must_arrive || reason != DeadLetterReason::MaxLength,
-            State::Ready | State::Held(_) | State::Returning(_) => false,
+            State::Returning(_) => true,
+            State::Ready | State::Held(_) => false,
         });
         (
             dead.len(),

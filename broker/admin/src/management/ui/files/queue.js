@@ -63,6 +63,8 @@ function figures(details) {
     ['Acknowledged', rate(stats.ack_details?.rate), '/s'],
     ['Size', bytes(details.message_bytes)],
   ];
+  if (details.messages_dlx) shown.splice(2, 0, ['Waiting dead letters', count(details.messages_dlx)]);
+  if (details.messages_delayed) shown.splice(2, 0, ['In a retry delay', count(details.messages_delayed)]);
   const age = details.oldest_message_age_seconds;
   if (typeof age === 'number') shown.push(['Oldest message', duration(age)]);
   return tiles(shown);

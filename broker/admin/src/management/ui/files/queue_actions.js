@@ -15,7 +15,7 @@ export function queueActions({ details, target, bindings }, { user, refresh }) {
     notify(text);
     refresh();
   };
-  const purgeButton = button('Purge', purge(details, change('DELETE', `${target}/contents`, 'The ready messages are deleted.')));
+  const purgeButton = button('Purge', purge(details, change('DELETE', `${target}/contents`, 'The queue is purged.')));
   // The queue of a delayed exchange allows no other change.
   if (details.delayed_exchange) return element('div', { class: 'actions' }, purgeButton);
   return element('div', { class: 'actions' },
@@ -85,12 +85,14 @@ function resume({ name, messages_ready: ready, consumers }, run) {
   };
 }
 
-function purge({ name, messages_ready: ready, messages_unacknowledged: held }, run) {
+function purge({ name, messages, messages_ready: ready, messages_unacknowledged: held }, run) {
+  const waiting = messages - ready - held;
+  const others = waiting ? ` It also deletes up to ${counted(waiting, 'message')} in a retry delay or waiting as dead letters.` : '';
   const rest = held ? ` ${counted(held, 'message')} that consumers hold will stay.` : '';
   return {
     title: `Purge ${name}?`,
-    consequence: `This deletes ${counted(ready, 'ready message')} for good.${rest}`,
-    action: `Delete ${counted(ready, 'message')}`,
+    consequence: `This deletes ${counted(ready, 'ready message')} for good.${others}${rest}`,
+    action: `Delete ${counted(ready + waiting, 'message')}`,
     isDangerous: true,
     run,
   };

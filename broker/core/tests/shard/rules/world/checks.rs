@@ -54,9 +54,16 @@ impl World {
         let totals = self.process.shard.totals();
         let held: usize = self.models.values().map(|model| model.held().len()).sum();
         assert_eq!(
-            (totals.ready, totals.unacked),
+            (totals.messages.ready, totals.messages.unacked),
             (ready as u64, held as u64),
             "{what}: ready and unacknowledged"
+        );
+        let all = self.models.values().flat_map(|model| &model.messages);
+        let bytes = self.process.shard.summary().bytes;
+        assert_eq!(
+            (totals.messages.total(), bytes.total()),
+            (all.clone().count() as u64, all.map(|it| it.size).sum()),
+            "{what}: number and size of the messages in all states"
         );
         let deadline = self.models.values().filter_map(Model::deadline).min();
         assert_eq!(

@@ -562,11 +562,11 @@ impl World {
         let model = self.models.get_mut(&queue).unwrap();
         let mut states = model.messages.iter().map(|message| message.state);
         let purges_dead_letters = states.any(|state| matches!(state, State::Retrying(..)))
-            && model.settings.dead_lettering != DeadLettering::AtLeastOnce;
+            || model.settings.dead_lettering == DeadLettering::AtLeastOnce;
         let is_purged = |message: &Message| match message.state {
-            State::Ready => true,
-            State::Retrying(..) | State::Waiting(..) => purges_dead_letters,
-            State::Held(_) | State::Returning(_) | State::Leaving(_) => false,
+            State::Ready | State::Returning(_) => true,
+            State::Leaving(_) | State::Retrying(..) | State::Waiting(..) => purges_dead_letters,
+            State::Held(_) => false,
         };
         while let Some(at) = model.messages.iter().position(is_purged) {
             model.remove(at);

@@ -1,0 +1,178 @@
+//! The messages that a queue holds, by state. Statistics, length limits, purges and deletions all use these definitions.
+//!
+//! | state | [total](Contents::total) | [length](Queue::length) | purge |
+//! | --- | --- | --- | --- |
+//! | ready, also behind an ordering key | yes | yes | yes |
+//! | unacknowledged | yes | no | no |
+//! | in a retry delay | yes | unless the overflow is `drop-head` | yes |
+//! | at-least-once dead letter | yes | yes | yes |
+//! | at-most-once dead letter | yes | while it waits for the router, unless the overflow is `drop-head` | if the router refuses dead letters |
+//!
+//! A rejected publish can stay in the store until its rejection is committed. It is in none of these states.
+
+use super::dispatch::QueueContext;
+use super::store::{Amount, State, Transition};
+use super::{DeadLettering, Overflow, Queue};
+
+/// Numbers of messages by state, or their sizes in bytes.
+///
+/// A size counts the bodies. For a stream, it counts the messages as the log stores them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Contents {
+    /// Messages that wait for a consumer. For a stream, all messages; for a delayed exchange, those that are not due.
+    pub ready: u64,
+    /// Messages that clients hold.
+    pub unacked: u64,
+    /// Messages in a retry delay.
+    pub delayed: u64,
+    /// Dead letters that have not reached their next queues. For a delayed exchange, the due messages on their way.
+    pub dead_letters: u64,
+}
+
+impl Contents {
+    /// Returns the sum over all states.
+    pub const fn total(&self) -> u64 {
+        self.ready + self.unacked + self.delayed + self.dead_letters
+    }
+
+    /// Adds the contents of another queue.
+    pub const fn add(&mut self, more: &Self) {
+        self.ready += more.ready;
+        self.unacked += more.unacked;
+        self.delayed += more.delayed;
+        self.dead_letters += more.dead_letters;
+    }
+}
+
+impl Queue {
+    /// Returns the numbers of messages.
+    #[inline]
+    pub(super) fn messages(&self) -> Contents {
+        if let Some(stream) = &self.stream {
+            return Contents {
+                ready: stream.messages.len(),
+                unacked: self.consumers.held(),
+                ..Contents::default()
+            };
+        }
+        let mut messages = Contents {
+            ready: self.store.ready(),
+            unacked: self.store.unready(),
+            ..Contents::default()
+        };
+        if let Some(features) = &self.features {
+            messages.delayed = features.returning.count();
+            messages.dead_letters = features.dead.count();
+            messages.unacked -=
+                messages.delayed + messages.dead_letters + features.refused.messages;
+        }
+        messages
+    }
+
+    /// Returns the sizes of the messages. Scans those that are not ready.
+    pub(super) fn bytes(&self) -> Contents {
+        if let Some(stream) = &self.stream {
+            return Contents {
+                ready: stream.messages.bytes(),
+                ..Contents::default()
+            };
+        }
+        let mut bytes = Contents {
+            ready: self.store.ready_bytes(),
+            unacked: self.store.unready_bytes(),
+            ..Contents::default()
+        };
+        if let Some(features) = &self.features {
+            bytes.delayed = features.returning_bytes;
+            bytes.dead_letters = features.dead.bytes();
+            bytes.unacked -= bytes.delayed + bytes.dead_letters + features.refused.bytes;
+        }
+        bytes
+    }
+
+    /// Returns the messages that count towards the length limits. A stream has its retention instead.
+    pub(super) fn length(&self) -> Amount {
+        // Only ready messages can be dropped. If others counted, newer messages would be dropped in their place.
+        if self.settings.overflow == Overflow::DropHead {
+            return self.ready_amount();
+        }
+        self.backlog()
+    }
+
+    /// Returns the messages that no client holds and that the queue still has to deliver. A stream has none.
+    pub(super) fn backlog(&self) -> Amount {
+        let Some(features) = &self.features else {
+            return self.ready_amount();
+        };
+        let delayed = Amount {
+            messages: features.returning.count(),
+            bytes: features.returning_bytes,
+        };
+        let dead_letters = features.dead.load(self.settings.dead_lettering);
+        self.ready_amount().and(delayed).and(dead_letters)
+    }
+
+    fn ready_amount(&self) -> Amount {
+        Amount {
+            messages: self.store.ready(),
+            bytes: self.store.ready_bytes(),
+        }
+    }
+
+    /// Deletes the messages that no client holds, and returns their number.
+    pub(super) fn purge(&mut self, context: &mut QueueContext<'_>) -> u64 {
+        if let Some(stream) = &mut self.stream {
+            return stream.messages.purge(context.settlements);
+        }
+        if let Some(features) = &mut self.features {
+            features.delayed.clear();
+        }
+        self.end_lost_claimants(context);
+        let before = self.messages().total();
+        // These messages can hold ordering keys, so they go before the messages behind the keys.
+        self.purge_retry_delays(context);
+        self.purge_dead_letters(context);
+        self.purge_behind_keys(context);
+        self.store.purge(context.settlements);
+        context.source.reads.has_skipped = true;
+        before - self.messages().total()
+    }
+
+    fn purge_retry_delays(&mut self, context: &mut QueueContext<'_>) {
+        let Some(features) = &mut self.features else {
+            return;
+        };
+        features.returning_bytes = 0;
+        for (_, position) in core::mem::take(&mut features.returning).iter() {
+            self.remove(position, State::Deferred, context);
+        }
+    }
+
+    fn purge_dead_letters(&mut self, context: &mut QueueContext<'_>) {
+        let Some(features) = &mut self.features else {
+            return;
+        };
+        // In RabbitMQ, at-most-once dead letters have left their queue at once, so a purge must not lose them. If the router
+        // refuses them, however, nothing else might ever free their space.
+        if self.settings.dead_lettering != DeadLettering::AtLeastOnce
+            && !features.dead.has_returned()
+        {
+            return;
+        }
+        let (in_flight, waiting) = features.dead.take_all(context.budget);
+        // The router still settles its messages, and the queue then ignores their positions.
+        for position in in_flight {
+            self.remove(position, State::Held, context);
+        }
+        for position in waiting {
+            self.remove(position, State::Deferred, context);
+        }
+    }
+
+    /// Deletes the message at `position` if its state is `from`, and frees its ordering key.
+    pub(super) fn remove(&mut self, position: u64, from: State, context: &mut QueueContext<'_>) {
+        self.store
+            .transition(position, from, Transition::Removed, context.settlements);
+        self.finish_key(position);
+    }
+}

@@ -1,0 +1,121 @@
+//! A backlog under a later policy, and messages that are neither ready nor unacknowledged.
+
+use anyhow::{Context, Result, ensure};
+use serde_json::json;
+use warren_amqp::{BasicProperties, Table, TableBuilder, ToClient};
+use warren_testkit::{Broker, Connection, DataFolder, HANG, to_queue, wait_until};
+
+use crate::dead_letters::{confirmed, publish};
+
+fn confirming(broker: &Broker) -> Result<Connection> {
+    let mut connection = Connection::with_channel(broker.address)?;
+    connection.confirm_select()?;
+    Ok(connection)
+}
+
+#[test]
+fn later_byte_limit_keeps_a_backlog_whose_bodies_fit() -> Result<()> {
+    const QUEUES: [&str; 2] = ["classic", "quorum"];
+    let folder = DataFolder::new()?;
+    let broker = Broker::start(&folder)?;
+    let mut connection = confirming(&broker)?;
+    let headers = TableBuilder::build(|table| {
+        table.put("context", "h".repeat(600).as_str());
+    });
+    let properties = BasicProperties {
+        delivery_mode: Some(2),
+        headers: Some(Table::new(&headers)),
+        ..BasicProperties::default()
+    };
+    for queue in QUEUES {
+        connection.declare_queue_with(queue, |arguments| {
+            arguments.put("x-queue-type", queue);
+        })?;
+        for _ in 0..500 {
+            publish(&mut connection, to_queue(queue), &properties)?;
+        }
+    }
+    connection.wait_for_confirms(1_000)?;
+    // Each body has 4 bytes.
+    let policy = json!({"pattern": "", "definition": {"max-length-bytes": 2_004}});
+    broker.put("/api/policies/%2F/limit", &policy)?;
+    for queue in QUEUES {
+        publish(&mut connection, to_queue(queue), &properties)?;
+        confirmed(&mut connection)?;
+    }
+    drop(connection);
+    broker.stop()?;
+    let broker = Broker::start(&folder)?;
+    for queue in QUEUES {
+        let shown = broker.api(&format!("/api/queues/%2F/{queue}"))?;
+        ensure!(
+            shown["messages"] == 501 && shown["message_bytes"] == 2_004,
+            "{shown}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn dead_letters_without_a_binding_are_counted_diagnosed_and_purged() -> Result<()> {
+    let folder = DataFolder::new()?;
+    let broker = Broker::start(&folder)?;
+    let mut connection = confirming(&broker)?;
+    connection.declare_queue_with("orders", |arguments| {
+        arguments
+            .put("x-queue-type", "quorum")
+            .put("x-max-length", 50)
+            .put("x-overflow", "reject-publish")
+            .put("x-dead-letter-exchange", "amq.direct")
+            .put("x-dead-letter-strategy", "at-least-once");
+    })?;
+    let expiring = BasicProperties {
+        expiration: Some("0"),
+        ..BasicProperties::default()
+    };
+    for _ in 0..50 {
+        publish(&mut connection, to_queue("orders"), &expiring)?;
+    }
+    connection.wait_for_confirms(50)?;
+    wait_until(HANG, || {
+        let queue = &broker.api("/api/warren/queues")?["items"][0];
+        Ok(queue["diagnosis"]["condition"] == "undeliverable_dead_letters")
+    })?;
+    let queue = broker.api("/api/queues/%2F/orders")?;
+    ensure!(
+        queue["messages"] == 50 && queue["messages_dlx"] == 50 && queue["messages_ready"] == 0,
+        "{queue}"
+    );
+    ensure!(broker.api("/api/overview")?["queue_totals"]["messages"] == 50);
+    broker.wait_for_metric("rabbitmq_queue_messages", |count| count == 50.0)?;
+    connection.publish(to_queue("orders"), true, b"more")?;
+    connection.expect(1, |method| matches!(method, ToClient::BasicNack(_)))?;
+
+    ensure!(connection.purge_queue("orders")? == 50);
+    connection.publish(to_queue("orders"), true, b"more")?;
+    confirmed(&mut connection)
+}
+
+#[test]
+fn messages_in_a_retry_delay_are_counted_and_purged() -> Result<()> {
+    let folder = DataFolder::new()?;
+    let broker = Broker::start(&folder)?;
+    let mut connection = confirming(&broker)?;
+    connection.declare_queue_with("retries", |arguments| {
+        arguments
+            .put("x-queue-type", "quorum")
+            .put("x-delayed-retry-type", "all")
+            .put("x-delayed-retry-min", 3_600_000);
+    })?;
+    connection.publish(to_queue("retries"), true, b"job")?;
+    confirmed(&mut connection)?;
+    let job = connection.get_to_acknowledge("retries")?;
+    connection.requeue(job.context("the job is ready")?.delivery_tag, false)?;
+    wait_until(HANG, || {
+        let queue = broker.api("/api/queues/%2F/retries")?;
+        Ok(queue["messages_delayed"] == 1 && queue["messages"] == 1)
+    })?;
+    ensure!(connection.purge_queue("retries")? == 1);
+    ensure!(broker.api("/api/queues/%2F/retries")?["messages"] == 0);
+    Ok(())
+}
