@@ -70,15 +70,8 @@ pub(crate) const KNOWN_DIFFERENCES: [KnownDifference; 4] = [
         reason: "a message, and the one that it pushed out of another queue, come to a third in any order; it is chance in \
                  RabbitMQ too",
         matches: |script, warren, rabbitmq| {
-            let pushes_out = |step: &Step| {
-                matches!(
-                    step.action,
-                    Action::DeclareQueue {
-                        arguments: Arguments::DeadLettersOfShortQueue,
-                        ..
-                    }
-                )
-            };
+            let pushes_out =
+                |step: &Step| step.action.arguments() == Arguments::DeadLettersOfShortQueue;
             let is_message =
                 |line: &str| line.contains("BasicDeliver(") || line.contains("BasicGetOk(");
             let is_dead = |line: &str| line.contains("reason=\"maxlen\"");

@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use serde_json::json;
 use warren_amqp::content::{encode_body_frames, encode_header};
 use warren_amqp::{
     Table, ToClient, ToServer, basic, channel, confirm, connection, exchange, queue, tx,
 };
-use warren_testkit::{Connection, Event, Message};
+use warren_testkit::{Connection, Event, Message, request_as};
 
 use crate::script::{Action, Arguments, CONNECTIONS, ChannelId, QUEUES, Settlement, Step, Target};
 use crate::text;
@@ -34,9 +35,16 @@ struct ConnectionState {
     channels: BTreeMap<u16, ChannelState>,
 }
 
+/// The addresses of a broker.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Addresses {
+    pub(crate) amqp: SocketAddr,
+    pub(crate) management: SocketAddr,
+}
+
 /// A run of a script.
 pub(crate) struct Player {
-    address: SocketAddr,
+    addresses: Addresses,
     names: Names,
     connections: [Option<ConnectionState>; CONNECTIONS],
     observer: Connection,
@@ -54,16 +62,16 @@ impl Player {
     /// # Errors
     /// The broker does not accept connections.
     pub(crate) fn new(
-        address: SocketAddr,
+        addresses: Addresses,
         prefix: &str,
         script: &[Step],
         settle_time: Duration,
     ) -> Result<Self> {
         Ok(Self {
-            address,
+            addresses,
             names: Names::new(prefix),
             connections: [const { None }; CONNECTIONS],
-            observer: Connection::with_channel(address)?,
+            observer: Connection::with_channel(addresses.amqp)?,
             has_dead_letters: script
                 .iter()
                 .any(|step| declares_dead_letters(&step.action)),
@@ -110,7 +118,7 @@ impl Player {
         let connection_state = match connection_state {
             Some(connection_state) => connection_state,
             None => connection_state.insert(ConnectionState {
-                connection: Connection::open(self.address)?,
+                connection: Connection::open(self.addresses.amqp)?,
                 channels: BTreeMap::new(),
             }),
         };
@@ -199,7 +207,29 @@ impl Player {
             Action::TxSelect => self.call(channel_id, &ToServer::TxSelect(tx::Select)),
             Action::TxCommit => self.call(channel_id, &ToServer::TxCommit(tx::Commit)),
             Action::TxRollback => self.call(channel_id, &ToServer::TxRollback(tx::Rollback)),
+            Action::SetPolicy { queue, definition } => self.set_policy(*queue, *definition),
         }
+    }
+
+    fn set_policy(&self, queue: usize, definition: Arguments) -> Result<()> {
+        // All runs use the same names, so that their policies do not add up.
+        let path = format!("/api/policies/%2F/q{queue}");
+        let policy = json!({
+            "pattern": format!("^{}$", self.names.queue(queue)),
+            "definition": values::policy_definition(&self.names, definition)?,
+            "apply-to": "queues",
+        });
+        let (method, body) = match definition {
+            Arguments::None => ("DELETE", None),
+            _ => ("PUT", Some(&policy)),
+        };
+        let management = self.addresses.management;
+        let (status, answer) = request_as("guest:guest", management, method, &path, body)?;
+        ensure!(
+            status < 300 || body.is_none() && status == 404,
+            "{method} {path}: {status} {answer}"
+        );
+        Ok(())
     }
 
     fn queue_method(&mut self, channel_id: ChannelId, action: &Action) -> Result<()> {
@@ -783,11 +813,8 @@ fn open_connection(
 }
 
 fn declares_dead_letters(action: &Action) -> bool {
-    let Action::DeclareQueue { arguments, .. } = action else {
-        return false;
-    };
     matches!(
-        arguments,
+        action.arguments(),
         Arguments::DeadLetters | Arguments::DeadLettersOfShortQueue | Arguments::DeadLettersAtOnce
     )
 }

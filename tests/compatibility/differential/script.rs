@@ -8,6 +8,21 @@ const EXCHANGES: usize = 3;
 /// Connections, each with two channels.
 pub(crate) const CONNECTIONS: usize = 2;
 
+/// Changes of policies in a script.
+const POLICY_CHANGES: usize = 6;
+
+/// The arguments that a policy can set.
+const POLICIES: [Arguments; 8] = [
+    Arguments::None,
+    Arguments::MaxLength,
+    Arguments::MaxLengthReject,
+    Arguments::MaxLengthBytes,
+    Arguments::ExpiresAtOnce,
+    Arguments::DeadLetters,
+    Arguments::DeadLettersOfShortQueue,
+    Arguments::DeadLettersAtOnce,
+];
+
 /// Routing keys and binding keys, some of which match each other. The first ones are names of
 /// queues.
 const KEYS: [&str; 9] = ["", "a", "a.b", "a.b.c", "*", "a.*", "#", "a.#", "#.b.#"];
@@ -158,9 +173,25 @@ pub(crate) enum Action {
     TxSelect,
     TxCommit,
     TxRollback,
+    /// Sets the policy of a queue through the management API. [`Arguments::None`] deletes it.
+    SetPolicy {
+        queue: usize,
+        definition: Arguments,
+    },
 }
 
-/// Returns a script with this number of steps. Equal random numbers give equal scripts.
+impl Action {
+    /// Returns the arguments that this action gives to a queue, by a declaration or by a policy.
+    pub(crate) fn arguments(&self) -> Arguments {
+        match *self {
+            Self::DeclareQueue { arguments, .. } => arguments,
+            Self::SetPolicy { definition, .. } => definition,
+            _ => Arguments::None,
+        }
+    }
+}
+
+/// Returns a script with this number of steps, and with changes of policies between them. Equal random numbers give equal scripts.
 pub(crate) fn script(random: &mut Random, steps: usize) -> Vec<Step> {
     // Most scripts are about messages, so they start with queues.
     let mut script = Vec::new();
@@ -191,6 +222,18 @@ pub(crate) fn script(random: &mut Random, steps: usize) -> Vec<Step> {
             action: action(random),
         }
     }));
+    for _ in 0..POLICY_CHANGES {
+        // In the second half, the queues have had time for a backlog.
+        let at = script.len() - random.below(script.len() / 2);
+        let step = Step {
+            channel_id: script[at - 1].channel_id,
+            action: Action::SetPolicy {
+                queue: random.below(QUEUES),
+                definition: random.pick(&POLICIES),
+            },
+        };
+        script.insert(at, step);
+    }
     script
 }
 

@@ -16,11 +16,10 @@ mod values;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use player::Player;
+use anyhow::{Context, Result, ensure};
+use player::{Addresses, Player};
 use script::Step;
 use warren_storage::Random;
 use warren_testkit::sample::{first_seed, sample_size};
@@ -46,8 +45,8 @@ const LONG_SETTLE_TIME: Duration = Duration::from_secs(1);
 
 /// Warren and RabbitMQ.
 struct Brokers {
-    warren: SocketAddr,
-    rabbitmq: SocketAddr,
+    warren: Addresses,
+    rabbitmq: Addresses,
     /// Number of runs, which gives each run its own names.
     runs: u64,
 }
@@ -136,12 +135,18 @@ fn random_scripts_get_the_same_answers_as_from_rabbitmq() -> Result<()> {
     let seed = first_seed(SEED);
     let scripts = number("WARREN_SCRIPTS").unwrap_or_else(|| sample_size(SCRIPTS.0, SCRIPTS.1));
     println!("seed {seed}; to repeat: WARREN_SEED={seed} cargo test --test differential");
-    let rabbitmq = Server::start(&Chroot::of_rabbitmq()?, CONFIG)?;
+    let rabbitmq = Server::start_with_management_and(&Chroot::of_rabbitmq()?, CONFIG)?;
     let folder = DataFolder::new()?;
     let broker = Broker::start(&folder)?;
     let mut pair = Brokers {
-        warren: broker.address,
-        rabbitmq: rabbitmq.address,
+        warren: Addresses {
+            amqp: broker.address,
+            management: broker.management,
+        },
+        rabbitmq: Addresses {
+            amqp: rabbitmq.address,
+            management: rabbitmq.management.context("it has a management API")?,
+        },
         runs: 0,
     };
     let (mut known, mut different, mut steps, mut unsteady) = (BTreeMap::new(), Vec::new(), 0, 0);

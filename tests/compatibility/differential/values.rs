@@ -1,5 +1,7 @@
 //! Names, arguments and properties of a script in AMQP's encoding.
 
+use anyhow::{Context, Result};
+use serde_json::{Map, Value as Json};
 use warren_amqp::{BasicProperties, Table, TableBuilder, Value};
 
 use crate::script::{Arguments, Properties};
@@ -89,6 +91,21 @@ pub(crate) fn queue_arguments(names: &Names, arguments: Arguments) -> Vec<u8> {
             }
         }
     })
+}
+
+/// Returns the definition of a policy with the effect of these arguments.
+pub(crate) fn policy_definition(names: &Names, arguments: Arguments) -> Result<Json> {
+    let table = queue_arguments(names, arguments);
+    let mut definition = Map::new();
+    for entry in Table::new(&table) {
+        let (name, value) = entry?;
+        let value = match value.as_integer() {
+            Some(number) => Json::from(number),
+            None => Json::from(value.as_str().context("a number or a text")?),
+        };
+        definition.insert(name.trim_start_matches("x-").to_owned(), value);
+    }
+    Ok(definition.into())
 }
 
 pub(crate) fn exchange_arguments(names: &Names, alternate: Option<usize>) -> Vec<u8> {

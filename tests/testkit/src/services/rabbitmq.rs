@@ -238,6 +238,14 @@ impl Server {
     /// # Errors
     /// As for [`Self::start`].
     pub fn start_with_management(chroot: &Chroot) -> Result<Self> {
+        Self::start_with_management_and(chroot, "")
+    }
+
+    /// Like [`Self::start_with_management`], and adds `config` to `rabbitmq.conf`.
+    ///
+    /// # Errors
+    /// As for [`Self::start`].
+    pub fn start_with_management_and(chroot: &Chroot, config: &str) -> Result<Self> {
         let folder = data_folder()?;
         std::fs::write(
             folder.path().join("enabled_plugins"),
@@ -247,7 +255,7 @@ impl Server {
         let port = ReservedPort::new()?;
         let address = port.address;
         let config = format!(
-            "management.tcp.ip = {}\nmanagement.tcp.port = {}",
+            "management.tcp.ip = {}\nmanagement.tcp.port = {}\n{config}",
             address.ip(),
             address.port()
         );
