@@ -127,6 +127,17 @@ fn is_served(connection: &mut Connection) -> Result<()> {
 }
 
 #[test]
+fn password_mechanism_that_is_not_listed_is_refused() -> Result<()> {
+    let folder = DataFolder::new()?;
+    let broker = Broker::start_with_config(&folder, "password_mechanisms = ['AMQPLAIN']")?;
+    let mut client = Connection::raw(broker.address)?;
+    ensure!(client.greet()? == "AMQPLAIN");
+    send_password_of_guest(&mut client)?;
+    client.wait_for_end()?;
+    warren_testkit::wait_until(HANG, || Ok(broker.has_logged("password_mechanisms")))
+}
+
+#[test]
 fn malformed_input_closes_only_its_connection() -> Result<()> {
     let (_folder, broker) = broker()?;
     let mut bystander = bystander(&broker)?;

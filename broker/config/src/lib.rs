@@ -32,10 +32,11 @@ pub use error::{ConfigError, InvalidSettings};
 pub use layers::{FILE_VARIABLE, Flag, Settings, Sources, overview};
 pub use origin::Origin;
 pub use sections::{
-    AcceptConfig, AuthenticationConfig, BackupConfig, BackupUrl, CertificateLogin,
+    AcceptConfig, AuthenticationConfig, BackupConfig, BackupUrl, CertificateLogin, CipherSuite,
     ClientCertificates, ClusterConfig, Config, DefaultCredentials, DefaultUserConfig,
     DefaultVariables, IfExists, IssuerConfig, KubernetesConfig, LimitsConfig, ListenersConfig,
     LogConfig, LoggingConfig, ManagementConfig, MemoryConfig, MemoryWatermark, MetricsConfig,
-    Network, Provider, RestoreConfig, RightsFrom, ShutdownConfig, SignatureAlgorithm,
-    TelemetryConfig, TlsConfig, TlsVersion, TracesConfig, WATERMARK_MAX, parse_time,
+    Network, PasswordMechanism, Provider, RestoreConfig, RightsFrom, ShutdownConfig,
+    SignatureAlgorithm, TelemetryConfig, TlsConfig, TlsVersion, TracesConfig, WATERMARK_MAX,
+    parse_time,
 };

@@ -171,10 +171,10 @@ async fn to_json(request: &ApiRequest) -> Json {
         disk_limit: disk.reserve,
         ..NodeResources::of(&report)
     });
-    let is_enabled = !handles.amqp.requires_certificate_login;
-    let mechanisms = ["PLAIN", "AMQPLAIN"].map(
-        |name| json!({"name": name, "description": format!("SASL {name}"), "enabled": is_enabled}),
-    );
+    let mechanisms = ["PLAIN", "AMQPLAIN"].map(|name| {
+        let is_enabled = !handles.amqp.password_mechanisms.excludes(name);
+        json!({"name": name, "description": format!("SASL {name}"), "enabled": is_enabled})
+    });
     let alarms = handles.alarms.current();
     for (name, value) in [
         ("name", node::name().into()),

@@ -32,6 +32,16 @@ impl Default for AuthenticationConfig {
     }
 }
 
+/// A SASL mechanism that carries a password or token.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "UPPERCASE")]
+pub enum PasswordMechanism {
+    /// RFC 4616.
+    Plain,
+    /// RabbitMQ's mechanism with a field table.
+    Amqplain,
+}
+
 /// Settings for tokens of Kubernetes ServiceAccounts, which the API server reviews.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]

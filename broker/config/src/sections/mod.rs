@@ -33,7 +33,8 @@ use crate::limits::{
 
 pub use accept::{AcceptConfig, Network};
 pub use authentication::{
-    AuthenticationConfig, IssuerConfig, KubernetesConfig, RightsFrom, SignatureAlgorithm,
+    AuthenticationConfig, IssuerConfig, KubernetesConfig, PasswordMechanism, RightsFrom,
+    SignatureAlgorithm,
 };
 pub use backup::{BackupConfig, IfExists, RestoreConfig, parse_time};
 pub use backup_url::{BackupUrl, Provider};
@@ -48,7 +49,7 @@ pub use management::ManagementConfig;
 pub use memory::{MemoryConfig, MemoryWatermark, WATERMARK_MAX};
 pub use metrics::MetricsConfig;
 pub use shutdown::ShutdownConfig;
-pub use tls::{CertificateLogin, ClientCertificates, TlsConfig, TlsVersion};
+pub use tls::{CertificateLogin, CipherSuite, ClientCertificates, TlsConfig, TlsVersion};
 pub use traces::{TelemetryConfig, TracesConfig};
 
 /// The settings of a broker.
@@ -66,6 +67,8 @@ pub struct Config {
     /// Heartbeat interval that the broker proposes, in seconds. Clients may choose another one. 0 proposes no
     /// heartbeats. Default: 60, as in RabbitMQ.
     pub heartbeat_seconds: u16,
+    /// SASL mechanisms with which AMQP clients can send a password or token. Default: `PLAIN` and `AMQPLAIN`.
+    pub password_mechanisms: Vec<PasswordMechanism>,
     /// Milliseconds in which a consumer of a quorum queue must acknowledge a message, unless an argument or a policy sets
     /// another time. 0 disables the timeout. Default: 1800000 (30 minutes), as in RabbitMQ.
     pub consumer_timeout_ms: u64,
@@ -120,6 +123,7 @@ impl Default for Config {
             max_message_bytes: MESSAGE_BYTES,
             max_header_bytes: FRAME_MAX as usize,
             heartbeat_seconds: HEARTBEAT_SECS,
+            password_mechanisms: vec![PasswordMechanism::Plain, PasswordMechanism::Amqplain],
             consumer_timeout_ms: CONSUMER_TIMEOUT_MILLIS,
             claim_timeout_ms: CLAIM_TIMEOUT_MILLIS,
             definitions: None,
@@ -157,6 +161,7 @@ impl Config {
             max_message_bytes,
             max_header_bytes,
             heartbeat_seconds: _,
+            password_mechanisms,
             consumer_timeout_ms: _,
             claim_timeout_ms: _,
             definitions: _,
@@ -189,6 +194,10 @@ impl Config {
         if !header_bytes.contains(max_header_bytes) {
             let text = format!("is {max_header_bytes}; must be from {FRAME_MIN} to {FRAME_MAX}");
             invalid.add("max_header_bytes", text);
+        }
+        if password_mechanisms.is_empty() {
+            let text = "must not be empty; to accept only certificates, set tls.login_required";
+            invalid.add("password_mechanisms", text);
         }
         self.check_listeners(invalid);
         accept.check(invalid);

@@ -31,6 +31,9 @@ pub struct TlsConfig {
     /// The oldest TLS version that the broker accepts. Default: `1.2`.
     #[serde(default)]
     pub min_version: TlsVersion,
+    /// The cipher suites that the broker accepts. A TLS version without a listed suite is off. Default: all.
+    #[serde(default = "all_cipher_suites")]
+    pub cipher_suites: Vec<CipherSuite>,
     /// The name in a client certificate that is the user's name (SASL EXTERNAL). Default: none, and
     /// certificates do not log in.
     pub login_from: Option<CertificateLogin>,
@@ -43,7 +46,7 @@ pub struct TlsConfig {
 }
 
 /// A version of TLS.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub enum TlsVersion {
     /// RFC 5246, with ephemeral keys and authenticated ciphers only.
     #[default]
@@ -52,6 +55,65 @@ pub enum TlsVersion {
     /// RFC 8446.
     #[serde(rename = "1.3")]
     Tls13,
+}
+
+/// A cipher suite, with the name that OpenSSL and RabbitMQ use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+pub enum CipherSuite {
+    /// TLS 1.3 with AES-256-GCM.
+    #[serde(rename = "TLS_AES_256_GCM_SHA384")]
+    Aes256Gcm,
+    /// TLS 1.3 with AES-128-GCM.
+    #[serde(rename = "TLS_AES_128_GCM_SHA256")]
+    Aes128Gcm,
+    /// TLS 1.3 with ChaCha20-Poly1305.
+    #[serde(rename = "TLS_CHACHA20_POLY1305_SHA256")]
+    ChaCha20,
+    /// TLS 1.2 with an ECDSA key and AES-256-GCM.
+    #[serde(rename = "ECDHE-ECDSA-AES256-GCM-SHA384")]
+    EcdsaAes256Gcm,
+    /// TLS 1.2 with an ECDSA key and AES-128-GCM.
+    #[serde(rename = "ECDHE-ECDSA-AES128-GCM-SHA256")]
+    EcdsaAes128Gcm,
+    /// TLS 1.2 with an ECDSA key and ChaCha20-Poly1305.
+    #[serde(rename = "ECDHE-ECDSA-CHACHA20-POLY1305")]
+    EcdsaChaCha20,
+    /// TLS 1.2 with an RSA key and AES-256-GCM.
+    #[serde(rename = "ECDHE-RSA-AES256-GCM-SHA384")]
+    RsaAes256Gcm,
+    /// TLS 1.2 with an RSA key and AES-128-GCM.
+    #[serde(rename = "ECDHE-RSA-AES128-GCM-SHA256")]
+    RsaAes128Gcm,
+    /// TLS 1.2 with an RSA key and ChaCha20-Poly1305.
+    #[serde(rename = "ECDHE-RSA-CHACHA20-POLY1305")]
+    RsaChaCha20,
+}
+
+impl CipherSuite {
+    /// All suites, in the order of the broker's preference.
+    pub const ALL: [Self; 9] = [
+        Self::Aes256Gcm,
+        Self::Aes128Gcm,
+        Self::ChaCha20,
+        Self::EcdsaAes256Gcm,
+        Self::EcdsaAes128Gcm,
+        Self::EcdsaChaCha20,
+        Self::RsaAes256Gcm,
+        Self::RsaAes128Gcm,
+        Self::RsaChaCha20,
+    ];
+
+    /// Returns the TLS version that uses the suite.
+    pub fn version(self) -> TlsVersion {
+        match self {
+            Self::Aes256Gcm | Self::Aes128Gcm | Self::ChaCha20 => TlsVersion::Tls13,
+            _ => TlsVersion::Tls12,
+        }
+    }
+}
+
+fn all_cipher_suites() -> Vec<CipherSuite> {
+    CipherSuite::ALL.to_vec()
 }
 
 /// A name in a certificate, as in RabbitMQ's `ssl_cert_login_from`. The broker uses the first of several
@@ -97,6 +159,12 @@ pub enum ClientCertificates {
 }
 
 impl TlsConfig {
+    /// Returns whether the broker accepts a version of TLS.
+    pub fn accepts(&self, version: TlsVersion) -> bool {
+        let mut suites = self.cipher_suites.iter();
+        version >= self.min_version && suites.any(|suite| suite.version() == version)
+    }
+
     pub(super) fn check(&self, invalid: &mut InvalidSettings) {
         let Self {
             client_certificates,
@@ -122,6 +190,10 @@ impl TlsConfig {
             let text = "needs tls.client_certificates or tls.https_client_certificates to be \
                         optional or required";
             invalid.add("tls.crl", text);
+        }
+        if !self.accepts(TlsVersion::Tls12) && !self.accepts(TlsVersion::Tls13) {
+            let text = "has no suite for tls.min_version or later; add one, such as TLS_AES_256_GCM_SHA384";
+            invalid.add("tls.cipher_suites", text);
         }
         if self.login_required && self.login_from.is_none() {
             invalid.add(

@@ -38,7 +38,7 @@ impl Session {
                     version_major: 0,
                     version_minor: 9,
                     server_properties: Table::new(&properties),
-                    mechanisms: mechanisms(self.certified_user.is_some(), self.accepts_passwords),
+                    mechanisms: mechanisms(self.certified_user.is_some(), self.passwords),
                     locales: b"en_US",
                 };
                 out.send(0, &ToClient::ConnectionStart(start));
@@ -131,8 +131,12 @@ impl Session {
         self.client_properties = Arc::from(start_ok.client_properties.as_bytes());
         self.client_table_bytes = self.client_properties.len();
         self.mechanism = start_ok.mechanism.to_string();
-        if !self.accepts_passwords && start_ok.mechanism != "EXTERNAL" {
-            self.close_socket("the client sent a password, but tls.login_required allows only the mechanism EXTERNAL", out);
+        if self.passwords.excludes(start_ok.mechanism) {
+            let why = format!(
+                "the client sent a password with the mechanism {}, which password_mechanisms or tls.login_required excludes",
+                start_ok.mechanism
+            );
+            self.close_socket(&why, out);
             return Ok(());
         }
         match read_response(

@@ -64,6 +64,7 @@ pub use output::{
     SessionOutput,
 };
 pub(crate) use properties::attributes_for;
+pub use sasl::PasswordMechanisms;
 pub use statistics::{
     ChannelCounters, ChannelStatistics, ConnectionState, ExchangeCounts, SessionStatistics,
     SubscriberStatistics,
@@ -195,8 +196,7 @@ pub struct Session {
     message_limits: MessageLimits,
     /// Heartbeat interval in `connection.tune`, in seconds.
     proposed_heartbeat_secs: u16,
-    /// False if EXTERNAL is the only mechanism.
-    accepts_passwords: bool,
+    passwords: PasswordMechanisms,
     /// Unconfirmed publishes on all channels.
     unconfirmed: u64,
     /// Bytes of publishes that wait for `tx.commit` on all channels.
@@ -257,7 +257,7 @@ impl Session {
             unfinished_bytes: 0,
             message_limits: MessageLimits::default(),
             proposed_heartbeat_secs: HEARTBEAT_SECS,
-            accepts_passwords: true,
+            passwords: PasswordMechanisms::ALL,
             unconfirmed: 0,
             uncommitted_bytes: 0,
             alarm: Alarm::default(),
@@ -305,13 +305,10 @@ impl Session {
         }
     }
 
-    /// Sets whether the session offers the mechanisms with a password or token. Default: true.
+    /// Sets the mechanisms with a password or token. Default: all.
     #[must_use]
-    pub fn with_passwords(self, accepts_passwords: bool) -> Self {
-        Self {
-            accepts_passwords,
-            ..self
-        }
+    pub fn with_passwords(self, passwords: PasswordMechanisms) -> Self {
+        Self { passwords, ..self }
     }
 
     /// Sets the user name from the client certificate, for the mechanism EXTERNAL.

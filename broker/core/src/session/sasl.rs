@@ -9,12 +9,48 @@ use warren_amqp::{Table, Value, limits};
 use super::{Login, LoginRequest};
 use crate::Secret;
 
+/// The mechanisms with a password or token that a session accepts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PasswordMechanisms {
+    /// PLAIN.
+    pub plain: bool,
+    /// AMQPLAIN.
+    pub amqplain: bool,
+}
+
+impl PasswordMechanisms {
+    /// Both mechanisms.
+    pub const ALL: Self = Self {
+        plain: true,
+        amqplain: true,
+    };
+
+    /// No mechanism: clients log in only with a certificate.
+    pub const NONE: Self = Self {
+        plain: false,
+        amqplain: false,
+    };
+
+    /// Returns whether `mechanism` is a mechanism with a password that the session does not accept.
+    pub fn excludes(self, mechanism: &str) -> bool {
+        match mechanism {
+            "PLAIN" => !self.plain,
+            "AMQPLAIN" => !self.amqplain,
+            _ => false,
+        }
+    }
+}
+
 /// Returns the mechanisms for `connection.start`.
-pub(super) fn mechanisms(is_certified: bool, accepts_passwords: bool) -> &'static [u8] {
-    match (accepts_passwords, is_certified) {
-        (false, _) => b"EXTERNAL",
-        (true, true) => b"PLAIN AMQPLAIN EXTERNAL",
-        (true, false) => b"PLAIN AMQPLAIN",
+pub(super) fn mechanisms(is_certified: bool, passwords: PasswordMechanisms) -> &'static [u8] {
+    match (passwords.plain, passwords.amqplain, is_certified) {
+        (true, true, true) => b"PLAIN AMQPLAIN EXTERNAL",
+        (true, true, false) => b"PLAIN AMQPLAIN",
+        (true, false, true) => b"PLAIN EXTERNAL",
+        (true, false, false) => b"PLAIN",
+        (false, true, true) => b"AMQPLAIN EXTERNAL",
+        (false, true, false) => b"AMQPLAIN",
+        (false, false, _) => b"EXTERNAL",
     }
 }
 

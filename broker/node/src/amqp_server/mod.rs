@@ -15,6 +15,7 @@ use arc_swap::ArcSwap;
 use tokio_util::task::TaskTracker;
 use warren_core::ConnectionId;
 use warren_core::limits::{FRAME_MAX, MessageLimits};
+use warren_core::session::PasswordMechanisms;
 use warren_core::topology::Topology;
 use warren_platform::limits::INCOMPLETE_FRAME_BYTES;
 
@@ -58,8 +59,8 @@ pub struct AmqpServer {
     /// Connections that have not opened a virtual host.
     pub(crate) handshakes: Handshakes,
     pub(crate) authentication: Arc<Authenticator>,
-    /// True if clients can log in only with a certificate.
-    pub requires_certificate_login: bool,
+    /// The mechanisms with which clients can send a password or token.
+    pub password_mechanisms: PasswordMechanisms,
     /// Heartbeat interval that the node proposes to clients.
     pub heartbeat_secs: u16,
     /// Addresses whose consumers get no new messages.

@@ -11,9 +11,10 @@ use futures::FutureExt;
 use tokio::sync::{mpsc, watch};
 use tokio_util::task::TaskTracker;
 use tracing::error;
-use warren_config::Config;
+use warren_config::{Config, PasswordMechanism};
 use warren_core::ShardId;
 use warren_core::limits::MessageLimits;
+use warren_core::session::PasswordMechanisms;
 use warren_core::topology::Topology;
 use warren_platform::logging;
 use warren_replication::RecordId;
@@ -245,7 +246,7 @@ fn create_handles(
         last_connection: AtomicU64::new(0),
         handshakes: Handshakes::default(),
         authentication: Arc::clone(&authentication),
-        requires_certificate_login: config.tls.as_ref().is_some_and(|tls| tls.login_required),
+        password_mechanisms: password_mechanisms(config),
         heartbeat_secs: config.heartbeat_seconds,
         drains: Arc::clone(&drains),
         tasks: TaskTracker::new(),
@@ -282,6 +283,17 @@ fn create_handles(
         log: log.retention.clone(),
         backup_needs: BackupNeeds::new(config.backup.is_some()),
         stopping,
+    }
+}
+
+fn password_mechanisms(config: &Config) -> PasswordMechanisms {
+    if config.tls.as_ref().is_some_and(|tls| tls.login_required) {
+        return PasswordMechanisms::NONE;
+    }
+    let listed = &config.password_mechanisms;
+    PasswordMechanisms {
+        plain: listed.contains(&PasswordMechanism::Plain),
+        amqplain: listed.contains(&PasswordMechanism::Amqplain),
     }
 }
 

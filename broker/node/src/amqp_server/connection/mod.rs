@@ -24,7 +24,9 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, error, info, warn};
 use warren_amqp::ReplyCode;
 use warren_core::queue::ShardInput;
-use warren_core::session::{MetadataRequest, Session, SessionContext, SessionOutput};
+use warren_core::session::{
+    MetadataRequest, PasswordMechanisms, Session, SessionContext, SessionOutput,
+};
 use warren_core::topology::{Action, Identity, Request};
 use warren_core::{ConnectionId, Exception};
 use warren_platform::limits::CLOSE_TIMEOUT;
@@ -177,14 +179,18 @@ impl<S: ClientStream> Connection<S> {
         let mut alarms = server.alarms.subscribe();
         // Marks the value as changed, so that the session learns of alarms that are already on.
         alarms.mark_changed();
+        // The node's own clients, such as shovels, have no certificate and use PLAIN.
+        let passwords = match facts.inside {
+            Some(_) => PasswordMechanisms::ALL,
+            None => server.password_mechanisms,
+        };
         Self {
             alarms,
             publishes: false,
             session: Session::new(facts.id, handshake.accepted)
                 .with_message_limits(server.message_limits)
                 .with_heartbeat(server.heartbeat_secs)
-                // The node's own clients, such as shovels, have no certificate.
-                .with_passwords(!server.requires_certificate_login || facts.inside.is_some())
+                .with_passwords(passwords)
                 .with_tracing(server.traces.as_ref().map(|traces| traces.one_in))
                 .with_certified_user(
                     facts

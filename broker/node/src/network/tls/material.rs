@@ -12,9 +12,9 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
-use rustls::{CertRevocationListError, RootCertStore, ServerConfig, SupportedProtocolVersion};
+use rustls::{CertRevocationListError, RootCertStore, ServerConfig, SupportedCipherSuite};
 use sha2::{Digest, Sha256};
-use warren_config::{ClientCertificates, TlsConfig, TlsVersion};
+use warren_config::{CipherSuite, ClientCertificates, TlsConfig, TlsVersion};
 use warren_core::Secret;
 
 use super::error::TlsError;
@@ -49,9 +49,6 @@ pub(super) struct ConfiguredFile<'a> {
     pub(super) path: &'a Path,
     pub(super) setting: &'static str,
 }
-
-const FROM_TLS12: &[&SupportedProtocolVersion] = &[&TLS13, &TLS12];
-const FROM_TLS13: &[&SupportedProtocolVersion] = &[&TLS13];
 
 /// Returns the errors in the TLS files. Combinations are checked only if each file is valid. `now`:
 /// the time at which the certificates have to be valid.
@@ -230,17 +227,23 @@ impl ParsedMaterial {
         config: &TlsConfig,
         clients: ClientCertificates,
     ) -> Result<ServerConfig, TlsError> {
-        let provider = Arc::new(if config.allow_x509_version_1 {
+        let mut provider = if config.allow_x509_version_1 {
             version_1::provider()
         } else {
             aws_lc_rs::default_provider()
-        });
-        let versions = match config.min_version {
-            TlsVersion::Tls12 => FROM_TLS12,
-            TlsVersion::Tls13 => FROM_TLS13,
         };
+        let suites = config.cipher_suites.iter().copied();
+        provider.cipher_suites = suites.map(cipher_suite).collect();
+        let provider = Arc::new(provider);
+        let mut versions = Vec::new();
+        if config.accepts(TlsVersion::Tls13) {
+            versions.push(&TLS13);
+        }
+        if config.accepts(TlsVersion::Tls12) {
+            versions.push(&TLS12);
+        }
         let builder = ServerConfig::builder_with_provider(provider.clone())
-            .with_protocol_versions(versions)
+            .with_protocol_versions(&versions)
             .map_err(|error| TlsError::Other(error.to_string()))?;
         let verifier = match clients {
             ClientCertificates::None => None,
@@ -480,5 +483,20 @@ fn unusable(certificate: &Path, key: &Path, error: rustls::Error) -> TlsError {
             reason,
         },
         other => TlsError::Other(other.to_string()),
+    }
+}
+
+fn cipher_suite(suite: CipherSuite) -> SupportedCipherSuite {
+    use aws_lc_rs::cipher_suite as suites;
+    match suite {
+        CipherSuite::Aes256Gcm => suites::TLS13_AES_256_GCM_SHA384,
+        CipherSuite::Aes128Gcm => suites::TLS13_AES_128_GCM_SHA256,
+        CipherSuite::ChaCha20 => suites::TLS13_CHACHA20_POLY1305_SHA256,
+        CipherSuite::EcdsaAes256Gcm => suites::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,
+        CipherSuite::EcdsaAes128Gcm => suites::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
+        CipherSuite::EcdsaChaCha20 => suites::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
+        CipherSuite::RsaAes256Gcm => suites::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,
+        CipherSuite::RsaAes128Gcm => suites::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
+        CipherSuite::RsaChaCha20 => suites::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
     }
 }

@@ -58,6 +58,7 @@ impl Files {
             client_certificates: ClientCertificates::Required,
             https_client_certificates: ClientCertificates::None,
             min_version: TlsVersion::default(),
+            cipher_suites: warren_config::CipherSuite::ALL.to_vec(),
             login_from: None,
             login_required: false,
             allow_x509_version_1: false,
