@@ -28,6 +28,7 @@ mod prometheus;
 mod proxies;
 mod publish_once;
 mod rabbitmq_commands;
+mod rabbitmq_conf;
 mod rejected_publishes;
 mod shovels;
 mod sidecar;

@@ -62,8 +62,7 @@ impl Defaults {
             return Vec::new();
         }
         let mut values = CONTAINER_VALUES.to_vec();
-        let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-        values.push(("data_dir", container_data_dir(&mounts)));
+        values.push(("data_dir", container_data_dir(&mounts())));
         values
     }
 }
@@ -74,14 +73,23 @@ pub fn container_data_dirs() -> impl Iterator<Item = &'static str> {
     of_rabbitmq.chain([CONTAINER_DATA_DIR])
 }
 
-/// Returns the data directory for a container with these mounts, in the format of `/proc/self/mountinfo` (man 5 proc).
+/// Returns the mounts of this process, in the format of `/proc/self/mountinfo` (man 5 proc).
+pub(crate) fn mounts() -> String {
+    std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default()
+}
+
+/// Returns whether [`mounts`] has a volume at this path.
+pub(crate) fn is_mounted(mounts: &str, path: &str) -> bool {
+    mounts
+        .lines()
+        .any(|line| line.split(' ').nth(4) == Some(path))
+}
+
+/// Returns the data directory for a container with these mounts.
 fn container_data_dir(mounts: &str) -> &'static str {
-    let is_volume = |path| {
-        mounts
-            .lines()
-            .any(|line| line.split(' ').nth(4) == Some(path))
-    };
-    let volume = RABBITMQ_VOLUMES.iter().find(|(path, _)| is_volume(*path));
+    let volume = RABBITMQ_VOLUMES
+        .iter()
+        .find(|(path, _)| is_mounted(mounts, path));
     volume.map_or(CONTAINER_DATA_DIR, |(_, data_dir)| data_dir)
 }
 

@@ -34,9 +34,9 @@ pub use origin::Origin;
 pub use sections::{
     AcceptConfig, AuthenticationConfig, BackupConfig, BackupUrl, CertificateLogin, CipherSuite,
     ClientCertificates, ClusterConfig, Config, DefaultCredentials, DefaultUserConfig,
-    DefaultVariables, IfExists, IssuerConfig, KubernetesConfig, LimitsConfig, ListenersConfig,
-    LogConfig, LoggingConfig, ManagementConfig, MemoryConfig, MemoryWatermark, MetricsConfig,
-    Network, PasswordMechanism, Provider, RestoreConfig, RightsFrom, ShutdownConfig,
-    SignatureAlgorithm, TelemetryConfig, TlsConfig, TlsVersion, TracesConfig, WATERMARK_MAX,
-    parse_time,
+    DefaultVariables, FirstUser, IfExists, IssuerConfig, KubernetesConfig, LimitsConfig,
+    ListenersConfig, LogConfig, LoggingConfig, ManagementConfig, MemoryConfig, MemoryWatermark,
+    MetricsConfig, Network, PasswordMechanism, Provider, RestoreConfig, RightsFrom, ShutdownConfig,
+    SignatureAlgorithm, StoredUser, TelemetryConfig, TlsConfig, TlsVersion, TracesConfig,
+    WATERMARK_MAX, parse_time,
 };

@@ -594,7 +594,15 @@ fn default_user_and_vhost_come_from_variables() {
         }
         assert!(!format!("{settings:?}").contains("canary"));
         assert!(settings.ignored_variables.is_empty());
-        let DefaultVariables { user, vhost } = settings.config.default_variables;
+        let DefaultVariables {
+            user,
+            vhost,
+            first_user,
+        } = settings.config.default_variables;
+        let user = match first_user {
+            FirstUser::Stored(stored) => user.or(Some(stored.credentials)),
+            FirstUser::BuiltIn | FirstUser::Absent => user,
+        };
         let user = user.map(|user| {
             let password = String::from_utf8_lossy(user.password()).into_owned();
             format!("{}:{password}", user.name)

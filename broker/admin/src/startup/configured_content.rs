@@ -1,12 +1,13 @@
-//! Creates the virtual host and the definitions that the configuration names.
+//! Creates the virtual host, the first user and the definitions that the configuration names.
 
 use std::sync::Arc;
 
+use serde_json::json;
 use tracing::{error, info, warn};
-use warren_config::Config;
+use warren_config::{Config, FirstUser, StoredUser};
 use warren_core::ConnectionId;
 use warren_core::session::MetadataRequest;
-use warren_core::topology::{Action, Administration, Identity, Request};
+use warren_core::topology::{Action, Administration, DEFAULT_VHOST, Identity, Request};
 use warren_node::authentication::check_default_user_files;
 
 use crate::definitions::{self, Definitions, Importer};
@@ -45,6 +46,13 @@ pub(super) async fn create(definitions: Definitions, config: &Config, importer: 
     if let Some(vhost) = &config.default_variables.vhost {
         create_vhost(Arc::from(&**vhost), importer).await;
     }
+    if let FirstUser::Stored(user) = &config.default_variables.first_user
+        && !importer.authentication.configures_node_user()
+        && !importer.topology.load().has_had_users()
+    {
+        let vhost = config.default_variables.vhost.as_deref();
+        create_user(user, vhost.unwrap_or(DEFAULT_VHOST), importer).await;
+    }
     apply_definitions(definitions, importer).await;
     let default_user = config.default_user.as_ref();
     if let Some(Err(error)) = default_user.map(check_default_user_files) {
@@ -77,6 +85,25 @@ async fn create_vhost(name: Arc<str>, importer: &Importer) {
         .request(MetadataRequest::Topology(request));
     if let Ok(Err(refusal)) = answer.await {
         warn!(vhost = %name, ?refusal, "the virtual host of WARREN_DEFAULT_VHOST cannot be created");
+    }
+}
+
+/// Creates RabbitMQ's default user, with permissions in one virtual host.
+async fn create_user(user: &StoredUser, vhost: &str, importer: &Importer) {
+    let name = &user.credentials.name;
+    let password = String::from_utf8_lossy(user.credentials.password());
+    let [configure, write, read] = &user.permissions;
+    let document = json!({
+        "users": [{"name": name, "password": password, "tags": user.tags}],
+        "permissions": [{"user": name, "vhost": vhost, "configure": configure, "write": write, "read": read}],
+    });
+    let definitions = definitions::read(document.to_string().as_bytes(), None)
+        .expect("the document is a JSON object");
+    let Ok(skipped) = definitions::apply(definitions, &Arc::from("node"), importer).await else {
+        return;
+    };
+    for line in definitions::report(&skipped) {
+        warn!("default_user: {line}");
     }
 }
 

@@ -15,7 +15,7 @@ use serde_path_to_error::Segment;
 use toml::de::{DeTable, DeValue};
 use toml::{Table, Value};
 
-use crate::defaults::{CONTAINER_AMQPS, DEFAULTS_VARIABLE, Defaults};
+use crate::defaults::{CONTAINER_AMQPS, DEFAULTS_VARIABLE, Defaults, mounts};
 use crate::error::{ConfigError, InvalidSettings};
 use crate::layers::schema::{Kind, Setting, VARIABLE_PREFIX};
 use crate::origin::Origin;
@@ -96,9 +96,12 @@ impl Settings {
         }
         layers.set_tls_defaults(defaults);
         let mut config = layers.config();
-        let variables = [&sources.variables[..], &rabbitmq.default_variables].concat();
-        config.default_variables =
-            DefaultVariables::read(&variables, defaults, &mut layers.invalid);
+        let own = DefaultVariables::read(&sources.variables, defaults, &mut layers.invalid);
+        config.default_variables = DefaultVariables {
+            user: own.user,
+            vhost: own.vhost.or(rabbitmq.default_vhost),
+            first_user: rabbitmq.first_user,
+        };
         let Layers {
             origins,
             mut invalid,
@@ -194,7 +197,7 @@ impl Layers {
         if defaults == Defaults::Host {
             return rabbitmq::Converted::default();
         }
-        let mut converted = rabbitmq::read(variables, &mut self.invalid);
+        let mut converted = rabbitmq::read(variables, &mounts(), &mut self.invalid);
         for (key, value, origin) in converted.settings.drain(..) {
             self.set(key, value, origin);
         }

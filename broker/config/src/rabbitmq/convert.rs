@@ -1,58 +1,39 @@
 //! Converts RabbitMQ's settings to settings of Warren.
+//!
+//! The meanings of the keys for access depend on each other, so a module converts each subject as a whole. It takes the keys
+//! whose effect it provides. [`unsupported`] decides about the keys that remain.
 
-use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::collections::{BTreeMap, BTreeSet};
 
+use serde::Serialize;
 use toml::Value;
 
-use super::{Converted, Entry, InvalidSettings, Origin, plugins, unsupported};
+use super::unsupported::{self, Verdict};
+use super::{Converted, Entry, InvalidSettings, Origin, listeners, logins, plugins, tls, users};
 use crate::limits::{CHANNEL_MAX, FRAME_MAX, MESSAGE_BYTES_MAX};
 
-/// Settings whose value has the same meaning in Warren.
-const SAME_VALUES: [(&str, &str); 7] = [
-    ("ssl_options.cacertfile", "tls.ca"),
-    ("ssl_options.certfile", "tls.certificate"),
-    ("ssl_options.keyfile", "tls.key"),
-    ("load_definitions", "definitions"),
-    ("management.load_definitions", "definitions"),
-    ("definitions.local.path", "definitions"),
-    ("management.path_prefix", "management.path_prefix"),
-];
-
 /// Settings that describe what Warren always does.
-const FIXED_VALUES: [(&str, &str); 18] = [
-    ("auth_backends.1", "internal"),
-    ("auth_backends.1", "rabbit_auth_backend_internal"),
-    ("default_permissions.configure", ".*"),
-    ("default_permissions.read", ".*"),
-    ("default_permissions.write", ".*"),
-    ("default_user_tags.administrator", "true"),
+const FIXED_VALUES: [(&str, &str); 16] = [
+    (
+        "credential_validator.validation_backend",
+        "rabbit_credential_validator_accept_everything",
+    ),
     ("definitions.import_backend", "local_filesystem"),
     ("hipe_compile", "false"),
     ("log.console", "true"),
     ("log.file", "-"),
     ("log.file", "false"),
     ("management.disable_stats", "false"),
-    ("management.listener.ssl", "false"),
+    ("management.listener", "none"),
+    ("management.ssl", "none"),
+    ("management.tcp", "none"),
     ("management_agent.disable_metrics_collector", "false"),
     ("prometheus.return_per_object_metrics", "false"),
+    ("prometheus.ssl", "none"),
     ("ssl_cert_login_san_index", "0"),
+    ("ssl_options", "none"),
     ("ssl_options.honor_cipher_order", "true"),
-    ("ssl_options.versions.1", "tlsv1.2"),
 ];
-
-/// Ports of HTTP servers: the prefix of the keys, Warren's setting and the default port.
-const HTTP_PORTS: [(&str, &str, u16); 5] = [
-    ("management.tcp.", "listeners.management", 15672),
-    ("management.listener.", "listeners.management", 15672),
-    ("management.ssl.", "listeners.management_https", 15671),
-    ("prometheus.tcp.", "listeners.metrics", 15692),
-    ("prometheus.ssl.", "listeners.metrics_https", 15691),
-];
-
-/// The valid values of `auth_mechanisms` if no client could log in with a certificate.
-const WITHOUT_CERTIFICATE_NAME: &str = "listed with PLAIN, or used with `ssl_options.verify = verify_peer` and the subject or the \
-                                        first alternative name of type dns, email or uri";
 
 /// The highest fraction of the memory limit for `memory.high_watermark`.
 const WATERMARK_MAX: f64 = 0.8;
@@ -61,20 +42,18 @@ const WATERMARK_MAX: f64 = 0.8;
 pub(super) fn convert(entries: &[Entry], invalid: &mut InvalidSettings) -> Converted {
     let mut converter = Converter {
         entries,
+        taken: BTreeSet::new(),
         values: BTreeMap::new(),
         converted: Converted::default(),
+        invalid,
     };
+    let https = listeners::convert(&mut converter);
+    tls::convert(&mut converter, &https);
+    logins::convert(&mut converter);
+    converter.converted.first_user = users::convert(&mut converter);
     for entry in entries {
-        match converter.add(entry) {
-            Ok(true) => {}
-            Ok(false) => {
-                let line = unsupported::describe(entry);
-                converter.converted.unsupported.push(line);
-            }
-            Err(expected) => {
-                let text = format!("is {:?}; must be {expected}", entry.value);
-                invalid.add_at(entry.origin.clone(), &entry.key, text);
-            }
+        if !converter.taken.contains(entry.key.as_str()) {
+            converter.add_remaining(entry);
         }
     }
     let values = converter.values.into_iter();
@@ -83,180 +62,129 @@ pub(super) fn convert(entries: &[Entry], invalid: &mut InvalidSettings) -> Conve
     converter.converted
 }
 
-struct Converter<'e> {
+/// RabbitMQ's settings, and the result so far.
+pub(super) struct Converter<'e> {
     entries: &'e [Entry],
+    /// The keys that are converted or refused.
+    taken: BTreeSet<&'e str>,
     values: BTreeMap<&'static str, (Value, Origin)>,
-    converted: Converted,
+    pub(super) converted: Converted,
+    invalid: &'e mut InvalidSettings,
 }
 
-impl Converter<'_> {
-    /// Adds a setting. Returns false if Warren does not have it, or a description of valid values.
-    fn add(&mut self, entry: &Entry) -> Result<bool, String> {
-        let (key, value) = (entry.key.as_str(), entry.value.as_str());
-        if FIXED_VALUES.contains(&(key, value)) {
-            return Ok(true);
-        }
-        if let Some((_, setting)) = SAME_VALUES.iter().find(|(name, _)| *name == key) {
-            self.set(setting, value, entry);
-            return Ok(true);
-        }
-        if key == "mnesia_base" {
-            // The default data directory is in the volume at this path.
-            if !value.starts_with("/var/lib/rabbitmq") {
-                self.set("data_dir", format!("{value}/warren"), entry);
-            }
-            return Ok(true);
-        }
-        let known = self.add_port(entry)? || self.add_tls(entry)? || self.add_user(entry)?;
-        let known = known || self.add_certificate_login(entry)?;
-        Ok(known || self.add_proxy(entry)? || self.add_limit(entry)? || self.add_log(entry)?)
+impl<'e> Converter<'e> {
+    pub(super) fn get(&self, key: &str) -> Option<&'e Entry> {
+        self.entries.iter().find(|entry| entry.key == key)
     }
 
-    fn set(&mut self, setting: &'static str, value: impl Into<Value>, entry: &Entry) {
+    pub(super) fn value(&self, key: &str) -> Option<&'e str> {
+        self.get(key).map(|entry| entry.value.as_str())
+    }
+
+    pub(super) fn section(&self, section: &str) -> Vec<&'e Entry> {
+        let entries = self.entries.iter();
+        entries.filter(|entry| entry.is_in(section)).collect()
+    }
+
+    /// Returns an entry whose effect the caller provides.
+    pub(super) fn take(&mut self, key: &str) -> Option<&'e Entry> {
+        let entry = self.get(key)?;
+        self.taken.insert(&entry.key);
+        Some(entry)
+    }
+
+    /// Returns the entries of a section, whose effect the caller provides.
+    pub(super) fn take_section(&mut self, section: &str) -> Vec<&'e Entry> {
+        let entries = self.section(section);
+        self.taken
+            .extend(entries.iter().map(|entry| entry.key.as_str()));
+        entries
+    }
+
+    /// Returns the list of enabled plugins if there is one, and if it has no plugin that matches.
+    pub(super) fn list_without_plugin(&self, matches: impl Fn(&str) -> bool) -> Option<&'e Entry> {
+        let entries = self.entries.iter();
+        let mut plugins = entries.filter_map(|entry| entry.key.strip_prefix("plugins."));
+        if plugins.any(matches) {
+            return None;
+        }
+        self.get("plugins")
+    }
+
+    pub(super) fn set(&mut self, setting: &'static str, value: impl Into<Value>, entry: &Entry) {
         let value = (value.into(), entry.origin.clone());
         self.values.insert(setting, value);
     }
 
-    /// Adds an element to a list, which is empty without an element.
-    fn push(&mut self, setting: &'static str, element: Option<String>, entry: &Entry) {
-        let empty = || (Value::Array(Vec::new()), entry.origin.clone());
-        let (list, _) = self.values.entry(setting).or_insert_with(empty);
-        if let (Value::Array(list), Some(element)) = (list, element) {
-            list.push(element.into());
+    /// Sets a variant of an enum, or a list of them.
+    pub(super) fn set_serialized(
+        &mut self,
+        setting: &'static str,
+        value: impl Serialize,
+        entry: &Entry,
+    ) {
+        let value = Value::try_from(value).expect("the name of a variant is valid TOML");
+        self.set(setting, value, entry);
+    }
+
+    /// Parses a value, or refuses it with the parser's description of valid values.
+    pub(super) fn parse<T>(
+        &mut self,
+        entry: &Entry,
+        parser: fn(&str) -> Result<T, String>,
+    ) -> Option<T> {
+        match parser(&entry.value) {
+            Ok(value) => Some(value),
+            Err(expected) => {
+                self.refuse_value(entry, &expected);
+                None
+            }
         }
     }
 
-    fn value_of(&self, key: &str) -> Option<&str> {
-        let entry = self.entries.iter().find(|entry| entry.key == key);
-        entry.map(|entry| entry.value.as_str())
+    /// Prevents the start of the broker. `text` has the reason and the remedy.
+    pub(super) fn refuse(&mut self, entry: &Entry, text: impl Into<String>) {
+        self.invalid
+            .add_at(entry.origin.clone(), entry.name(), text);
     }
 
-    fn add_proxy(&mut self, entry: &Entry) -> Result<bool, String> {
-        if entry.key != "proxy_protocol" {
-            return Ok(false);
-        }
-        // RabbitMQ expects the header from all clients.
-        if boolean(&entry.value)? {
-            self.set("accept.proxy_sources", vec!["0.0.0.0/0", "::/0"], entry);
-        }
-        Ok(true)
+    pub(super) fn refuse_value(&mut self, entry: &Entry, expected: &str) {
+        self.refuse(entry, format!("is {:?}; must be {expected}", entry.value));
     }
 
-    fn add_port(&mut self, entry: &Entry) -> Result<bool, String> {
-        for (prefix, setting) in [
-            ("listeners.tcp", "listeners.amqp"),
-            ("listeners.ssl", "listeners.amqps"),
-        ] {
-            if entry.key.starts_with(prefix) {
-                let is_none = entry.value == "none";
-                let address = (!is_none).then(|| address(&entry.value)).transpose()?;
-                self.push(setting, address.map(|address| address.to_string()), entry);
-                return Ok(true);
-            }
+    /// Adds a warning to the log.
+    pub(super) fn note(&mut self, line: String) {
+        self.converted.unsupported.push(line);
+    }
+
+    /// Converts, reports or refuses a setting that does not depend on others.
+    fn add_remaining(&mut self, entry: &Entry) {
+        match self.add(entry) {
+            Ok(true) => {}
+            Ok(false) => match unsupported::judge(entry) {
+                Verdict::Warning(line) => self.note(line),
+                Verdict::Error(text) => self.refuse(entry, text),
+                Verdict::Off => {}
+            },
+            Err(expected) => self.refuse_value(entry, &expected),
         }
-        for (prefix, setting, default) in HTTP_PORTS {
-            let name = entry.key.strip_prefix(prefix);
-            if !matches!(name, Some("port" | "ip")) {
-                continue;
-            }
-            let part = |name| self.value_of(&format!("{prefix}{name}"));
-            let port = part("port").map_or(Ok(default), port)?;
-            let ip = part("ip").map_or_else(|| Ok(Ipv6Addr::UNSPECIFIED.into()), ip)?;
-            let address = SocketAddr::new(ip, port).to_string();
-            if setting.ends_with("_https") {
-                self.set(setting, vec![address], entry);
-            } else {
-                self.set(setting, address, entry);
-            }
+    }
+
+    /// Adds a setting. Returns false if Warren does not have it, or a description of valid values.
+    fn add(&mut self, entry: &Entry) -> Result<bool, String> {
+        let (key, value) = (entry.key.as_str(), entry.value.as_str());
+        if FIXED_VALUES.contains(&(key, value)) || key == "plugins" {
             return Ok(true);
         }
-        Ok(false)
-    }
-
-    fn add_tls(&mut self, entry: &Entry) -> Result<bool, String> {
-        let (setting, value) = match (entry.key.as_str(), entry.value.as_str()) {
-            ("ssl_options.fail_if_no_peer_cert", _) => return Ok(true),
-            ("ssl_options.verify", "verify_none") => ("tls.client_certificates", "none"),
-            ("ssl_options.verify", "verify_peer") => {
-                let is_required = self.value_of("ssl_options.fail_if_no_peer_cert") == Some("true");
-                let mode = if is_required { "required" } else { "optional" };
-                ("tls.client_certificates", mode)
-            }
-            ("ssl_options.verify", _) => return Err("verify_peer or verify_none".to_owned()),
-            ("ssl_options.versions.1", "tlsv1.3") => {
-                // A second version is an older one.
-                let is_only = self.value_of("ssl_options.versions.2").is_none();
-                ("tls.min_version", if is_only { "1.3" } else { "1.2" })
-            }
-            ("ssl_options.versions.2", "tlsv1.2" | "tlsv1.3") => return Ok(true),
-            _ => return Ok(false),
-        };
-        self.set(setting, value, entry);
-        Ok(true)
-    }
-
-    /// Adds a setting about logins with client certificates.
-    fn add_certificate_login(&mut self, entry: &Entry) -> Result<bool, String> {
-        let is_mechanism = entry.key.starts_with("auth_mechanisms");
-        let name = self.certificate_name().filter(|_| self.offers("EXTERNAL"));
-        match (entry.key.as_str(), entry.value.as_str()) {
-            (_, "PLAIN" | "AMQPLAIN") if is_mechanism => return Ok(true),
-            (_, "EXTERNAL") if is_mechanism => {
-                if !self.offers("PLAIN") && !self.offers("AMQPLAIN") {
-                    name.ok_or(WITHOUT_CERTIFICATE_NAME)?;
-                    self.set("tls.login_required", true, entry);
-                }
-            }
-            ("ssl_cert_login_from" | "ssl_cert_login_san_type", _) => {}
-            _ => return Ok(false),
+        if let Some(plugin) = key.strip_prefix("plugins.") {
+            return Ok(plugins::is_contained(plugin));
         }
-        Ok(name
-            .map(|name| self.set("tls.login_from", name, entry))
-            .is_some())
-    }
-
-    /// Returns whether `auth_mechanisms` lists the mechanism.
-    fn offers(&self, mechanism: &str) -> bool {
-        let mut entries = self.entries.iter();
-        entries.any(|entry| entry.key.starts_with("auth_mechanisms") && entry.value == mechanism)
-    }
-
-    /// Returns the value of `tls.login_from`. `None`: clients have no certificates, or Warren cannot read the name.
-    fn certificate_name(&self) -> Option<&'static str> {
-        let verifies = self.value_of("ssl_options.verify") == Some("verify_peer");
-        if !verifies && self.value_of("ssl_cert_login_from").is_none() {
-            return None;
-        }
-        let kind = self.value_of("ssl_cert_login_san_type").unwrap_or("dns");
-        // Another index would select another user than in RabbitMQ.
-        let is_first = matches!(self.value_of("ssl_cert_login_san_index"), None | Some("0"));
-        match (self.value_of("ssl_cert_login_from"), kind) {
-            (None | Some("distinguished_name"), _) => Some("distinguished_name"),
-            (Some("common_name"), _) => Some("common_name"),
-            (Some(from), _) if !from.starts_with("subject_alt") || !is_first => None,
-            (_, "dns") => Some("san_dns"),
-            (_, "email") => Some("san_email"),
-            (_, "uri") => Some("san_uri"),
-            _ => None,
-        }
-    }
-
-    fn add_user(&mut self, entry: &Entry) -> Result<bool, String> {
-        match (entry.key.as_str(), entry.value.as_str()) {
-            ("default_user" | "default_pass" | "default_vhost", value) => {
-                let variable = (entry.key.clone().into(), value.into());
-                self.converted.default_variables.push(variable);
-            }
-            ("loopback_users", "none") => self.push("authentication.loopback_users", None, entry),
-            (key, value) if key.starts_with("loopback_users.") => {
-                let user = key.trim_start_matches("loopback_users.").to_owned();
-                let is_listed = boolean(value)?.then_some(user);
-                self.push("authentication.loopback_users", is_listed, entry);
-            }
-            (key, _) if key.starts_with("plugins.") => {
-                return Ok(plugins::is_contained(key.trim_start_matches("plugins.")));
-            }
-            _ => return Ok(false),
+        match key {
+            "management.path_prefix" => self.set("management.path_prefix", value, entry),
+            // The default data directory is in the volume at this path.
+            "mnesia_base" if value.starts_with("/var/lib/rabbitmq") => {}
+            "mnesia_base" => self.set("data_dir", format!("{value}/warren"), entry),
+            _ => return Ok(self.add_limit(entry)? || self.add_log(entry)?),
         }
         Ok(true)
     }
@@ -281,6 +209,12 @@ impl Converter<'_> {
             }
             "consumer_timeout" => {
                 self.set("consumer_timeout_ms", timeout_millis(value)?, entry);
+                Ok(true)
+            }
+            "vhost_max" if value == "infinity" => Ok(true),
+            "vhost_max" => {
+                let count: u32 = value.parse().map_err(|_| "a number, or infinity")?;
+                self.set("limits.vhosts", count, entry);
                 Ok(true)
             }
             "channel_max" => Ok(value == CHANNEL_MAX.to_string()),
@@ -310,33 +244,7 @@ impl Converter<'_> {
     }
 }
 
-/// Parses a port, or an address and a port such as `127.0.0.1:5672` or `:::5672`.
-fn address(text: &str) -> Result<SocketAddr, String> {
-    let (ip, port) = match text.rsplit_once(':') {
-        Some((address, number)) => (ip(address)?, port(number)?),
-        None => (Ipv6Addr::UNSPECIFIED.into(), port(text)?),
-    };
-    Ok(SocketAddr::new(ip, port))
-}
-
-fn ip(text: &str) -> Result<IpAddr, String> {
-    let text = text.trim_start_matches('[').trim_end_matches(']');
-    let text = if text == "localhost" {
-        "127.0.0.1"
-    } else {
-        text
-    };
-    text.parse()
-        .map_err(|_| "an IP address such as 0.0.0.0".to_owned())
-}
-
-fn port(text: &str) -> Result<u16, String> {
-    text.parse().map_err(|_| {
-        "a port from 0 to 65535, such as 5672, or an address such as 127.0.0.1:5672".to_owned()
-    })
-}
-
-fn boolean(text: &str) -> Result<bool, String> {
+pub(super) fn boolean(text: &str) -> Result<bool, String> {
     text.parse().map_err(|_| "true or false".to_owned())
 }
 

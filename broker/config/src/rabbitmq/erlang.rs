@@ -1,6 +1,7 @@
 //! Erlang terms: `rabbitmq.config`, `advanced.config`, `enabled_plugins` and the arguments of the Erlang runtime.
 //!
-//! The settings get the keys that they have in `rabbitmq.conf`.
+//! The settings get the keys that they have in `rabbitmq.conf`. A parameter such as `ssl_options` replaces all earlier keys of
+//! its section, as in RabbitMQ.
 
 use super::files::File;
 use super::{Entry, InvalidSettings, Origin};
@@ -14,44 +15,64 @@ enum Term {
     Tuple(Vec<Self>, usize),
 }
 
+impl Term {
+    /// Returns the name, the value and the line of `{name, value}`.
+    fn as_pair(&self) -> Option<(&str, &Self, usize)> {
+        let Self::Tuple(parts, line) = self else {
+            return None;
+        };
+        match &parts[..] {
+            [Self::Text(name), value] => Some((name, value, *line)),
+            _ => None,
+        }
+    }
+}
+
+const NOT_A_PAIR: &str =
+    "an element is not a pair; write the file as `[{rabbit, [{heartbeat, 60}]}].`";
+
 /// Deepest nesting of lists and tuples. RabbitMQ's settings need six levels.
 const DEPTH: usize = 32;
 
 /// Reads `[{rabbit, [{tcp_listeners, [5672]}]}].` as `listeners.tcp.1 = 5672`.
-pub(super) fn parse(file: &File, invalid: &mut InvalidSettings) -> Vec<Entry> {
+pub(super) fn parse(file: &File, entries: &mut Vec<Entry>, invalid: &mut InvalidSettings) {
     let mut settings = Settings {
         origin: &|line| file.origin(line),
-        entries: Vec::new(),
+        entries,
     };
     for application in terms(file, invalid) {
-        if let Term::Tuple(parts, line) = application
-            && let [Term::Text(name), term] = &parts[..]
-        {
-            settings.add(&prefix(name), term, line);
+        let Some((name, Term::List(parameters), _)) = application.as_pair() else {
+            invalid.add_at(file.origin(1), "syntax error", NOT_A_PAIR);
+            continue;
+        };
+        for parameter in parameters {
+            match parameter.as_pair() {
+                Some((key, term, line)) => settings.replace(&join(&prefix(name), key), term, line),
+                None => invalid.add_at(file.origin(1), "syntax error", NOT_A_PAIR),
+            }
         }
     }
-    settings.entries
 }
 
 /// Reads `[rabbitmq_management,rabbitmq_prometheus].` as settings `plugins.NAME`.
-pub(super) fn parse_plugins(file: &File, invalid: &mut InvalidSettings) -> Vec<Entry> {
+pub(super) fn parse_plugins(file: &File, entries: &mut Vec<Entry>, invalid: &mut InvalidSettings) {
     let mut settings = Settings {
         origin: &|line| file.origin(line),
-        entries: Vec::new(),
+        entries,
     };
+    settings.push("plugins".to_owned(), "", 1);
     for term in terms(file, invalid) {
         if let Term::Text(name) = term {
             settings.push(format!("plugins.{name}"), "true", 1);
         }
     }
-    settings.entries
 }
 
 /// Reads `-rabbit consumer_timeout 1000` as `consumer_timeout = 1000`. Several settings can follow an application.
-pub(super) fn parse_arguments(arguments: &str, variable: &str) -> Vec<Entry> {
+pub(super) fn parse_arguments(arguments: &str, variable: &str, entries: &mut Vec<Entry>) {
     let mut settings = Settings {
         origin: &|_| Origin::Variable(variable.to_owned()),
-        entries: Vec::new(),
+        entries,
     };
     // The variable of a Compose file can contain the escaped quotes of a shell.
     let arguments = arguments.replace("\\\"", "\"");
@@ -67,11 +88,10 @@ pub(super) fn parse_arguments(arguments: &str, variable: &str) -> Vec<Entry> {
         }
         while let Some((name, value)) = rest.trim_start().split_once(' ') {
             let (term, next) = first_term(value.trim_start());
-            settings.add(&join(&prefix(application), name), &term, 1);
+            settings.replace(&join(&prefix(application), name), &term, 1);
             rest = next;
         }
     }
-    settings.entries
 }
 
 /// Returns the first value of a command line, and the text behind it. If the value is not an Erlang term, its first
@@ -115,6 +135,12 @@ fn join(key: &str, name: &str) -> String {
     let name = match name {
         "tcp_listeners" => "listeners.tcp",
         "ssl_listeners" => "listeners.ssl",
+        "tcp_config" => "tcp",
+        "ssl_config" => "ssl",
+        "ssl_opts" if key == "prometheus.ssl" => return key.to_owned(),
+        "local_path" if key == "definitions" => "local.path",
+        "url" if key == "definitions" => "https.url",
+        "ssl_options" if key == "definitions" => "tls",
         name => name,
     };
     if key.is_empty() {
@@ -126,7 +152,7 @@ fn join(key: &str, name: &str) -> String {
 /// Collects the settings in terms.
 struct Settings<'f> {
     origin: &'f dyn Fn(usize) -> Origin,
-    entries: Vec<Entry>,
+    entries: &'f mut Vec<Entry>,
 }
 
 impl Settings<'_> {
@@ -138,6 +164,12 @@ impl Settings<'_> {
         });
     }
 
+    /// Adds a parameter of an application.
+    fn replace(&mut self, key: &str, term: &Term, line: usize) {
+        self.entries.retain(|entry| !entry.is_in(key));
+        self.add(key, term, line);
+    }
+
     fn add(&mut self, key: &str, term: &Term, line: usize) {
         match term {
             Term::Text(value) => self.push(key.to_owned(), value, line),
@@ -145,8 +177,10 @@ impl Settings<'_> {
             Term::List(terms) => {
                 for (index, term) in terms.iter().enumerate() {
                     match term {
-                        Term::Text(user) if key == "loopback_users" => {
-                            self.push(join(key, user), "true", line);
+                        Term::Text(name)
+                            if matches!(key, "loopback_users" | "default_user_tags") =>
+                        {
+                            self.push(format!("{key}.{name}"), "true", line);
                         }
                         Term::Text(_) => self.add(&join(key, &(index + 1).to_string()), term, line),
                         term => self.add(key, term, line),
@@ -158,6 +192,11 @@ impl Settings<'_> {
                     self.push(join(key, address), &format!("{address}:{port}"), *line);
                 }
                 [Term::Text(name), term] => self.add(&join(key, name), term, *line),
+                [Term::Text(a), Term::Text(b), Term::Text(c), Term::Text(d)]
+                    if key.ends_with(".ip") =>
+                {
+                    self.push(key.to_owned(), &format!("{a}.{b}.{c}.{d}"), *line);
+                }
                 _ => self.push(key.to_owned(), "", *line),
             },
         }

@@ -1,12 +1,14 @@
-//! The files and variables of RabbitMQ's container image.
+//! The files of RabbitMQ's container image, in the order in which RabbitMQ reads them.
 
 use std::ffi::OsString;
 use std::fs;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::variables::Variables;
 use super::{Entry, InvalidSettings, Origin, conf, erlang};
+use crate::defaults::is_mounted;
 
 /// A configuration file.
 pub(super) struct File {
@@ -21,130 +23,191 @@ impl File {
     }
 }
 
-/// Variables that contain one setting.
-const VARIABLES: [(&str, &str); 8] = [
-    ("RABBITMQ_LOGS", "log.file"),
-    ("RABBITMQ_MNESIA_BASE", "mnesia_base"),
-    ("RABBITMQ_MNESIA_DIR", "mnesia_base"),
-    ("RABBITMQ_NODE_PORT", "listeners.tcp.default"),
-    (
-        "RABBITMQ_VM_MEMORY_HIGH_WATERMARK",
-        "vm_memory_high_watermark",
-    ),
-    ("RABBITMQ_ERLANG_COOKIE", "erlang_cookie"),
-    ("RABBITMQ_NODENAME", "nodename"),
-    ("RABBITMQ_USE_LONGNAME", "nodename.long"),
-];
+const DIRECTORY: &str = "/etc/rabbitmq";
+const FRAGMENTS: &str = "/etc/rabbitmq/conf.d";
+
+/// The file of RabbitMQ's image that lets `guest` log in from other hosts.
+const IMAGE_DEFAULTS: &str = "/etc/rabbitmq/conf.d/10-defaults.conf";
 
 /// Variables with the name of a configuration file.
-const VARIABLES_OF_PATHS: [&str; 5] = [
+const VARIABLES_OF_PATHS: [&str; 3] = [
     "RABBITMQ_CONFIG_FILE",
     "RABBITMQ_ADVANCED_CONFIG_FILE",
     "RABBITMQ_ENABLED_PLUGINS_FILE",
-    "RABBITMQ_DEFAULT_USER_FILE",
-    "RABBITMQ_DEFAULT_PASS_FILE",
 ];
 
 /// Variables with the name of a file that contains one setting, such as a secret of Docker.
-const VARIABLES_OF_FILES: [(&str, &str); 2] = [
+const VARIABLES_OF_SECRETS: [(&str, &str); 2] = [
     ("RABBITMQ_DEFAULT_USER_FILE", "default_user"),
     ("RABBITMQ_DEFAULT_PASS_FILE", "default_pass"),
 ];
 
-/// The variable with arguments of the Erlang runtime, which can contain settings.
-pub(super) const ARGUMENTS: &str = "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS";
+/// Variables with arguments of the Erlang runtime, which can contain settings.
+pub(super) const ARGUMENTS: [&str; 3] = [
+    "RABBITMQ_SERVER_ERL_ARGS",
+    "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS",
+    "RABBITMQ_SERVER_START_ARGS",
+];
 
 /// Returns all settings. A later one replaces an earlier one with the same key.
 pub(super) fn entries(
-    variables: &[(OsString, OsString)],
+    environment: &[(OsString, OsString)],
+    mounts: &str,
     invalid: &mut InvalidSettings,
 ) -> Vec<Entry> {
-    let mut files = Files { variables, invalid };
-    let mut entries = files.of_variables();
-    for path in files.configuration_files() {
-        let Some(file) = files.read(&path) else {
-            continue;
-        };
-        entries.extend(match path.extension().and_then(|end| end.to_str()) {
-            Some("config") => erlang::parse(&file, files.invalid),
-            _ => conf::parse(&file, variables, files.invalid),
-        });
+    let mut files = Files {
+        environment,
+        variables: Variables::new(environment, invalid),
+        mounts,
+        entries: Vec::new(),
+        invalid,
+    };
+    let path = files.path("RABBITMQ_CONF_ENV_FILE", "/etc/rabbitmq/rabbitmq-env.conf");
+    if let Some(file) = files.read(&path) {
+        files.variables.add_file(&file, files.invalid);
     }
-    let plugins = files.path(
-        "RABBITMQ_ENABLED_PLUGINS_FILE",
-        "/etc/rabbitmq/enabled_plugins",
-    );
-    if let Some(file) = files.read(&plugins) {
-        entries.extend(erlang::parse_plugins(&file, files.invalid));
+    files.entries.extend(files.variables.defaults());
+    files.add_missing_files();
+    files.add_configuration();
+    files.add_plugins();
+    for name in ARGUMENTS {
+        if let Some(arguments) = files.variables.get(name) {
+            erlang::parse_arguments(arguments, name, &mut files.entries);
+        }
     }
-    if let Some(arguments) = files.variable(ARGUMENTS) {
-        entries.extend(erlang::parse_arguments(arguments, ARGUMENTS));
-    }
-    entries
+    files.add_secrets();
+    files.entries.extend(files.variables.overrides());
+    files.add_default_loopback_users();
+    files.entries
 }
 
 struct Files<'f> {
-    variables: &'f [(OsString, OsString)],
+    environment: &'f [(OsString, OsString)],
+    variables: Variables,
+    /// The content of `/proc/self/mountinfo`.
+    mounts: &'f str,
+    entries: Vec<Entry>,
     invalid: &'f mut InvalidSettings,
 }
 
-impl<'f> Files<'f> {
-    fn variable(&self, name: &str) -> Option<&'f str> {
-        let variable = self.variables.iter().find(|(other, _)| other == name);
-        let value = variable.and_then(|(_, value)| value.to_str());
-        // Kubernetes sets `RABBITMQ_NODE_PORT` to such a URL for a Service named `rabbitmq-node`.
-        value.filter(|value| !value.is_empty() && !value.starts_with("tcp://"))
-    }
-
+impl Files<'_> {
     fn path(&self, variable: &str, default: &str) -> PathBuf {
-        self.variable(variable).unwrap_or(default).into()
+        self.variables.get(variable).unwrap_or(default).into()
     }
 
-    /// Returns the settings of environment variables.
-    fn of_variables(&mut self) -> Vec<Entry> {
-        let mut entries = Vec::new();
-        for (name, key) in VARIABLES {
-            entries.extend(self.variable(name).map(|value| Entry {
-                key: key.to_owned(),
-                value: value.to_owned(),
-                origin: Origin::Variable(name.to_owned()),
-            }));
+    fn add_missing_files(&mut self) {
+        for name in VARIABLES_OF_PATHS {
+            if let Some(path) = self.variables.get(name)
+                && existing_file(path.as_ref()).is_none()
+            {
+                let key = format!("missing_file.{name}");
+                self.entries.push(Entry::of_variable(name, &key, path));
+            }
         }
-        for (name, key) in VARIABLES_OF_FILES {
-            let path = self.variable(name).map(PathBuf::from);
-            entries.extend(path.and_then(|path| self.read(&path)).map(|file| Entry {
-                key: key.to_owned(),
-                value: file.text.trim_end().to_owned(),
-                origin: Origin::Variable(name.to_owned()),
-            }));
-        }
-        let named = VARIABLES_OF_PATHS.iter();
-        let named = named.filter_map(|name| Some((*name, self.variable(name)?)));
-        entries.extend(
-            named
-                .filter(|(_, path)| !candidates(path.as_ref()).iter().any(|path| path.exists()))
-                .map(|(name, path)| Entry {
-                    key: format!("missing_file.{name}"),
-                    value: path.to_owned(),
-                    origin: Origin::Variable(name.to_owned()),
-                }),
-        );
-        entries
     }
 
-    /// Returns the paths of existing files in the order in which RabbitMQ reads them.
-    fn configuration_files(&self) -> Vec<PathBuf> {
-        let main = self.path("RABBITMQ_CONFIG_FILE", "/etc/rabbitmq/rabbitmq");
-        let mut paths = candidates(&main).to_vec();
-        paths.extend(files_of(
-            &self.path("RABBITMQ_CONFIG_FILES", "/etc/rabbitmq/conf.d"),
-        ));
-        paths.push(self.path(
+    /// Adds the files with `key = value`, and then one file with Erlang terms.
+    fn add_configuration(&mut self) {
+        let main = existing_file(&self.path("RABBITMQ_CONFIG_FILE", "/etc/rabbitmq/rabbitmq"));
+        let advanced = self.path(
             "RABBITMQ_ADVANCED_CONFIG_FILE",
             "/etc/rabbitmq/advanced.config",
-        ));
-        paths.retain(|path| path.is_file());
-        paths
+        );
+        // A main file in the old format takes the place of `advanced.config`.
+        let (main, terms) = match main {
+            Some(path) if path.extension().is_some_and(|end| end == "config") => (None, path),
+            main => (main, advanced),
+        };
+        for path in main.into_iter().chain(self.fragments()) {
+            if let Some(file) = self.read(&path) {
+                let entries = conf::parse(&file, self.environment, self.invalid);
+                self.entries.extend(entries);
+            }
+        }
+        if may_be_file(&terms)
+            && let Some(file) = self.read(&terms)
+        {
+            erlang::parse(&file, &mut self.entries, self.invalid);
+        }
+    }
+
+    /// Returns the files of `conf.d` in the order of their names.
+    fn fragments(&mut self) -> Vec<PathBuf> {
+        let pattern = self.path("RABBITMQ_CONFIG_FILES", "/etc/rabbitmq/conf.d/*.conf");
+        matching_files(&pattern).unwrap_or_else(|error| {
+            let text = format!(
+                "cannot be listed: {error}; name a readable directory, or a pattern such as {FRAGMENTS}/*.conf"
+            );
+            let name = pattern.display().to_string();
+            self.invalid.add_at(Origin::Default, name, text);
+            Vec::new()
+        })
+    }
+
+    /// Adds `plugins.NAME` for each enabled plugin, and `plugins` if the configuration replaces the list of the image.
+    fn add_plugins(&mut self) {
+        const LIST: &str = "RABBITMQ_ENABLED_PLUGINS";
+        const FILE: &str = "RABBITMQ_ENABLED_PLUGINS_FILE";
+        if let Some(list) = self.variables.get(LIST) {
+            if list != "ALL" {
+                self.entries.push(Entry::of_variable(LIST, "plugins", ""));
+                for name in list.split(',').filter(|name| !name.is_empty()) {
+                    let key = format!("plugins.{name}");
+                    self.entries.push(Entry::of_variable(LIST, &key, "true"));
+                }
+            }
+            return;
+        }
+        let path = self.path(FILE, "/etc/rabbitmq/enabled_plugins");
+        if let Some(file) = self.read(&path) {
+            erlang::parse_plugins(&file, &mut self.entries, self.invalid);
+        } else if self.variables.get(FILE).is_some() || is_mounted(self.mounts, DIRECTORY) {
+            // Without the file, RabbitMQ enables no plugin.
+            let path = Arc::new(path);
+            let origin = Origin::File { path, line: 1 };
+            self.entries.push(Entry::new("plugins", "", origin));
+        }
+    }
+
+    fn add_secrets(&mut self) {
+        for (name, key) in VARIABLES_OF_SECRETS {
+            let Some(path) = self.variables.get(name) else {
+                continue;
+            };
+            match fs::read_to_string(path) {
+                Ok(text) => self
+                    .entries
+                    .push(Entry::of_variable(name, key, text.trim_end())),
+                Err(error) => {
+                    let text = format!(
+                        "{path} cannot be read: {error}; mount the file, or remove the variable"
+                    );
+                    self.invalid
+                        .add_at(Origin::Variable(name.to_owned()), name, text);
+                }
+            }
+        }
+    }
+
+    /// Restricts `guest` to this host, which is RabbitMQ's default outside its image.
+    fn add_default_loopback_users(&mut self) {
+        let mut entries = self.entries.iter();
+        if !entries.any(|entry| entry.is_in("loopback_users")) && !self.has_image_defaults() {
+            let entry = Entry::new("loopback_users.guest", "true", Origin::Default);
+            self.entries.push(entry);
+        }
+    }
+
+    /// Returns whether RabbitMQ would read the unchanged [`IMAGE_DEFAULTS`] beside this configuration.
+    fn has_image_defaults(&self) -> bool {
+        // A main file in another directory may come from an installation without the image.
+        let main = self.path("RABBITMQ_CONFIG_FILE", DIRECTORY);
+        let fragments = self.path("RABBITMQ_CONFIG_FILES", FRAGMENTS);
+        main.starts_with(DIRECTORY)
+            && fragments == Path::new(FRAGMENTS)
+            && !is_mounted(self.mounts, DIRECTORY)
+            && !is_mounted(self.mounts, FRAGMENTS)
+            && !Path::new(IMAGE_DEFAULTS).exists()
     }
 
     /// Returns the content of a file, or `None` if it does not exist.
@@ -165,20 +228,52 @@ impl<'f> Files<'f> {
     }
 }
 
-/// Returns the files that a path can mean, because the name can lack its ending.
-fn candidates(path: &Path) -> [PathBuf; 3] {
-    ["", ".conf", ".config"].map(|ending| {
+/// Returns the file that a path means, whose name can lack its ending. RabbitMQ prefers the old format.
+fn existing_file(path: &Path) -> Option<PathBuf> {
+    let candidates = ["", ".config", ".conf"].map(|ending| {
         let mut path = path.as_os_str().to_owned();
         path.push(ending);
-        path.into()
-    })
+        PathBuf::from(path)
+    });
+    candidates.into_iter().find(|path| may_be_file(path))
 }
 
-/// Returns the files `*.conf` of a directory in the order of their names.
-fn files_of(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    let mut paths: Vec<_> = entries.map(|entry| entry.path()).collect();
-    paths.retain(|path| path.extension().is_some_and(|end| end == "conf"));
+/// Returns true also for a file in a directory that the broker cannot enter, so that reading it reports the error.
+fn may_be_file(path: &Path) -> bool {
+    match fs::metadata(path) {
+        Ok(metadata) => metadata.is_file(),
+        Err(error) => error.kind() == ErrorKind::PermissionDenied,
+    }
+}
+
+/// Returns the sorted files of a directory, or those that match a path with at most one `*` in its last part.
+fn matching_files(pattern: &Path) -> io::Result<Vec<PathBuf>> {
+    let pattern = if pattern.is_dir() {
+        pattern.join("*")
+    } else {
+        pattern.to_owned()
+    };
+    let pattern = pattern.to_string_lossy();
+    let (directory, name) = pattern.rsplit_once('/').unwrap_or((".", &pattern));
+    if pattern.contains(['?', '[', '{']) || directory.contains('*') || name.matches('*').count() > 1
+    {
+        return Err(io::Error::other("the pattern is not supported"));
+    }
+    let Some((start, end)) = name.split_once('*') else {
+        return Ok(vec![PathBuf::from(&*pattern)]);
+    };
+    let files = match fs::read_dir(format!("{directory}/")) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        files => files?,
+    };
+    let mut paths = Vec::new();
+    for file in files {
+        let file = file?;
+        let name = file.file_name().to_string_lossy().into_owned();
+        if name.starts_with(start) && name.ends_with(end) && may_be_file(&file.path()) {
+            paths.push(file.path());
+        }
+    }
     paths.sort();
-    paths
+    Ok(paths)
 }

@@ -1,16 +1,21 @@
 //! The configuration of RabbitMQ's container image, as a layer above the defaults.
 //!
-//! Settings that Warren has apply. The log names all others. On a host these files may belong to another
-//! program, so only a container reads them.
+//! Settings that Warren has apply. Any other setting that restricts access is an error, so that the broker is never more open
+//! than RabbitMQ. The log names the rest. On a host these files may belong to another program, so only a container reads them.
 
 mod conf;
 mod convert;
 mod erlang;
 mod files;
+mod listeners;
+mod logins;
 pub mod plugins;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod unsupported;
+mod users;
+mod variables;
 
 use std::ffi::OsString;
 
@@ -18,6 +23,7 @@ use toml::Value;
 
 use crate::error::InvalidSettings;
 use crate::origin::Origin;
+use crate::sections::FirstUser;
 
 /// A setting of RabbitMQ.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,21 +34,61 @@ struct Entry {
     origin: Origin,
 }
 
+impl Entry {
+    fn new(key: &str, value: &str, origin: Origin) -> Self {
+        Self {
+            key: key.to_owned(),
+            value: value.to_owned(),
+            origin,
+        }
+    }
+
+    fn of_variable(name: &str, key: &str, value: &str) -> Self {
+        Self::new(key, value, Origin::Variable(name.to_owned()))
+    }
+
+    /// Returns the name that the user wrote: the variable if it has only this setting, otherwise the key.
+    fn name(&self) -> &str {
+        match &self.origin {
+            Origin::Variable(name) if !files::ARGUMENTS.contains(&name.as_str()) => name,
+            _ => &self.key,
+        }
+    }
+
+    /// Returns whether the key is `section`, or begins with it and a dot.
+    fn is_in(&self, section: &str) -> bool {
+        let rest = self.key.strip_prefix(section);
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+    }
+
+    /// Returns false for the values that switch a feature or a limit off.
+    fn is_enabled(&self) -> bool {
+        !matches!(
+            self.value.as_str(),
+            "false" | "no" | "none" | "verify_none" | "infinity" | "-1"
+        )
+    }
+}
+
 /// RabbitMQ's configuration as settings of Warren.
 #[derive(Debug, Default)]
 pub(super) struct Converted {
     /// Keys with their section, such as `listeners.amqp`.
     pub(super) settings: Vec<(&'static str, Value, Origin)>,
-    /// `default_user`, `default_pass` and `default_vhost`.
-    pub(super) default_variables: Vec<(OsString, OsString)>,
+    pub(super) first_user: FirstUser,
+    pub(super) default_vhost: Option<String>,
     /// A line for each setting without effect, with the reason or the replacement.
     pub(super) unsupported: Vec<String>,
 }
 
-/// Reads the files and variables of RabbitMQ's image.
-pub(super) fn read(variables: &[(OsString, OsString)], invalid: &mut InvalidSettings) -> Converted {
+/// Reads the files and variables of RabbitMQ's image. `mounts` is the content of `/proc/self/mountinfo`.
+pub(super) fn read(
+    variables: &[(OsString, OsString)],
+    mounts: &str,
+    invalid: &mut InvalidSettings,
+) -> Converted {
     let mut entries: Vec<Entry> = Vec::new();
-    for entry in files::entries(variables, invalid) {
+    for entry in files::entries(variables, mounts, invalid) {
         // The last value of a key applies.
         entries.retain(|earlier| earlier.key != entry.key);
         entries.push(entry);

@@ -1,10 +1,97 @@
-//! RabbitMQ's settings that Warren does not have, with the reason or a replacement.
+//! RabbitMQ's settings that Warren does not have: which of them prevent the start, and the reason or a replacement.
+//!
+//! A key is an error if it is in [`RESTRICTIONS`], or if it is in one of the [`ACCESS_SECTIONS`] and not in [`HARMLESS`].
+//! Each pattern is the beginning of a key, and a `*` in it stands for any text. The first match applies.
 
-use super::files::ARGUMENTS;
-use super::{Entry, Origin, plugins};
+use super::{Entry, plugins};
 
-/// Beginnings of keys. The first match applies.
-const REASONS: &[(&str, &str)] = &[
+/// The effect of a setting that Warren does not have.
+pub(super) enum Verdict {
+    /// The broker starts, and logs this line.
+    Warning(String),
+    /// The broker would be more open than RabbitMQ. The text has the reason and the remedy.
+    Error(String),
+    /// The value switches a restriction off.
+    Off,
+}
+
+/// Sections in which an unknown key may restrict access.
+const ACCESS_SECTIONS: [&str; 14] = [
+    "anonymous",
+    "auth",
+    "credential",
+    "default_pass",
+    "default_perm",
+    "default_user",
+    "definitions",
+    "http_dispatch",
+    "listener",
+    "loopback",
+    "management",
+    "prometheus",
+    "ssl",
+    "web_dispatch",
+];
+
+/// Keys that restrict access, with the remedy.
+const RESTRICTIONS: &[(&str, &str)] = &[
+    ("connection_max", CONNECTIONS),
+    ("max_connections", CONNECTIONS),
+    ("ranch_connection_max", CONNECTIONS),
+    ("default_limits.*max_connections", CONNECTIONS),
+    (
+        "listener_option.max_connections",
+        "remove it; the broker limits HTTP connections itself, see docs/overload.md",
+    ),
+    (
+        "credential_validator.validation_backend",
+        "remove it, and check passwords in the tool that creates users",
+    ),
+    (
+        "management.disable_basic_auth",
+        "remove it, and give users with a password no tags, so that only tokens reach the management API",
+    ),
+    (
+        "management.restrictions.operator_policy_changes",
+        "remove it; each administrator can change operator policies",
+    ),
+    (
+        "prometheus.authentication",
+        "remove it, and protect the metrics with WARREN_METRICS_TOKEN_FILE or prometheus.tcp.ip; see docs/metrics.md",
+    ),
+    ("tcp_listen_options.ip", ADDRESS),
+    ("tcp_listen_options.ifaddr", ADDRESS),
+    ("tcp_listen_options.bind_to_device", ADDRESS),
+    (
+        "plugins.rabbitmq_trust_store",
+        "disable the plugin, and issue client certificates from a CA of their own in ssl_options.cacertfile",
+    ),
+    ("erlang.config", ERLANG_FILE),
+    ("erlang.args_file", ERLANG_FILE),
+    (
+        "other_image.ldap",
+        "remove it; see docs/authentication.md for other logins",
+    ),
+    (
+        "other_image.tls",
+        "remove it, and set ssl_options or management.ssl in rabbitmq.conf",
+    ),
+];
+
+/// Sections with the options of a listener. The tables name such an option `listener_option.NAME`.
+const LISTENERS: [&str; 8] = [
+    "ssl_options.",
+    "management.tcp.",
+    "management.ssl.",
+    "management.listener.ssl_opts.",
+    "management.listener.server.",
+    "management.listener.",
+    "prometheus.tcp.",
+    "prometheus.ssl.",
+];
+
+/// Keys without which no further client can log in or has further permissions, with the reason or a replacement.
+const HARMLESS: &[(&str, &str)] = &[
     ("missing_file", "the file does not exist"),
     ("channel_max", "a connection has at most 2047 channels"),
     ("frame_max", "a frame has at most 131072 bytes"),
@@ -34,57 +121,109 @@ const REASONS: &[(&str, &str)] = &[
         "set the default queue type of a virtual host with the management API",
     ),
     (
-        "default_permissions",
-        "the default user has all permissions; create a user with fewer ones",
+        "default_users.",
+        "create users with definitions; see docs/definitions.md",
     ),
     (
-        "default_user_tags",
-        "the default user is an administrator; create a user with other tags",
+        "anonymous_login_",
+        "the broker refuses the mechanism ANONYMOUS",
     ),
     (
-        "auth_mechanisms",
-        "the broker offers PLAIN, AMQPLAIN and, with `ssl_options.verify = verify_peer`, EXTERNAL",
+        "auth_mechanisms.",
+        "the broker has PLAIN, AMQPLAIN and EXTERNAL, which needs `ssl_options.verify = verify_peer` and the plugin rabbitmq_auth_mechanism_ssl",
     ),
-    ("auth_oauth2", TOKENS),
-    (
-        "auth_backends",
-        "passwords, tokens and certificates log in; see docs/authentication.md",
-    ),
-    (
-        "auth_",
-        "passwords, tokens and certificates log in; see docs/authentication.md",
-    ),
+    // `logins` has checked that the backend `internal` accepts the stored users. Further backends only add users.
+    ("auth_backends.", LOGINS),
+    ("http_dispatch.auth_backends.", LOGINS),
+    ("web_dispatch.auth_backends.", LOGINS),
+    ("auth_oauth2.", TOKENS),
+    ("auth_backend_oauth2.", TOKENS),
+    ("auth_backend_", LOGINS),
+    ("auth_ldap.", LOGINS),
+    ("auth_http.", LOGINS),
+    ("auth_cache.", LOGINS),
+    ("credential_validator.min_length", NO_VALIDATOR),
+    ("credential_validator.regexp", NO_VALIDATOR),
+    ("credentials_obfuscation", MISSING),
+    ("definitions.skip_if_unchanged", DEFINITIONS),
+    ("definitions.hashing", DEFINITIONS),
+    ("definitions.import_backend", DEFINITIONS),
+    ("definitions.https.", DEFINITIONS),
+    ("definitions.tls.", DEFINITIONS),
+    ("http_dispatch.access_log_dir", LOG),
+    ("web_dispatch.access_log_dir", LOG),
+    ("management.http_log_dir", LOG),
     ("management.oauth", TOKENS),
+    ("management.cors", HEADERS),
+    ("management.csp.", HEADERS),
+    ("management.content_security_policy", HEADERS),
+    ("management.hsts.", HEADERS),
+    ("management.strict_transport_security", HEADERS),
+    ("management.headers.", HEADERS),
+    ("management.http.hide_allow_header", HEADERS),
     (
-        "management.ssl",
-        "the certificates of `ssl_options` apply to all ports",
+        "management.*body_size",
+        "docs/overload.md has the limits of the management API",
     ),
-    ("management", "the management API always has all statistics"),
+    ("management.login_session_timeout", MISSING),
+    ("management.credential_encryption_secret", MISSING),
+    ("management.definitions.require_json_extension", MISSING),
     (
-        "collect_statistics",
-        "the management API always has all statistics",
+        "management.require_auth_for_api_reference",
+        "the broker serves no API reference",
     ),
     (
-        "prometheus",
-        "see docs/metrics.md for the metrics and their paths",
+        "management.restrictions.quorum_queue_replica_operations",
+        "queues have no replicas of their own",
     ),
-    ("ssl_options.versions", "the broker accepts TLS 1.2 and 1.3"),
+    ("management.*stats", STATISTICS),
+    ("management.*db_cache_multiplier", STATISTICS),
+    ("management.delegate_count", STATISTICS),
+    ("management.enable_queue_totals", STATISTICS),
+    ("management.rates_mode", STATISTICS),
+    ("management.sample_retention_policies", STATISTICS),
+    ("management_agent.", STATISTICS),
+    ("collect_statistics", STATISTICS),
+    ("prometheus.path", METRICS),
+    ("prometheus.return_per_object_metrics", METRICS),
     (
-        "ssl_options.password",
+        "prometheus.filter_aggregated_queue_metrics_pattern",
+        METRICS,
+    ),
+    ("listener_option.certfile", ONE_CERTIFICATE),
+    ("listener_option.keyfile", ONE_CERTIFICATE),
+    (
+        "listener_option.password",
         "the key must not be encrypted; `openssl pkey` removes its password",
     ),
+    ("listener_option.crl_sources", REVOCATION),
+    ("listener_option.crl_cache", REVOCATION),
+    ("listener_option.honor_", TLS),
+    ("listener_option.dh", TLS),
+    ("listener_option.reuse_sessions", TLS),
+    ("listener_option.secure_renegotiate", TLS),
+    ("listener_option.client_renegotiation", TLS),
+    ("listener_option.bypass_pem_cache", TLS),
+    ("listener_option.hibernate_after", TLS),
+    ("listener_option.log_", LOG),
+    ("listener_option.*timeout", SOCKETS),
+    ("listener_option.backlog", SOCKETS),
+    ("listener_option.compress", SOCKETS),
+    ("listener_option.cowboy_opts", SOCKETS),
+    ("listener_option.max_keepalive", SOCKETS),
     (
-        "ssl_options",
-        "the broker accepts only ciphers with forward secrecy",
+        "ssl.versions",
+        "`ssl_options.versions` selects the versions",
     ),
+    ("ssl.bypass_pem_cache", TLS),
+    ("ssl_allow_poodle_attack", TLS),
+    ("ssl_apps", TLS),
+    ("ssl_handshake_timeout", SOCKETS),
     (
-        "ssl_cert_login",
+        "ssl_cert_login_",
         "it needs EXTERNAL in `auth_mechanisms`, and the subject or the first alternative name of type dns, email or uri",
     ),
-    (
-        "log.",
-        "the broker logs to standard error; `docker logs` prints it",
-    ),
+    ("log.", LOG),
     ("cluster_formation", CLUSTER),
     ("cluster_", CLUSTER),
     ("nodename", "the node's name is the name of the host"),
@@ -106,23 +245,12 @@ const REASONS: &[(&str, &str)] = &[
     ("shovel", COPY),
     ("federation", COPY),
     ("queue_", "one node serves all queues"),
-    (
-        "tcp_listen_options",
-        "the broker sets the options of its sockets itself",
-    ),
+    ("tcp_listen_options", SOCKETS),
     (
         "num_acceptors",
         "the setting `accept.per_second` limits new connections",
     ),
     ("handshake_timeout", "a client has 10 seconds to log in"),
-    (
-        "connection_max",
-        "see the section [limits] in docs/configuration.md",
-    ),
-    (
-        "vhost_max",
-        "see the section [limits] in docs/configuration.md",
-    ),
     (
         "default_limits",
         "see the section [limits] in docs/configuration.md",
@@ -145,23 +273,81 @@ const CLUSTER: &str =
     "add a section [cluster], or use a MessageQueue with replicas; see docs/cluster.md";
 const PROTOCOL: &str = "the broker supports AMQP 0-9-1 only";
 const COPY: &str = "a dynamic shovel moves messages between brokers; see docs/shovels.md";
+const MISSING: &str = "Warren does not have it; see docs/configuration.md";
+const LOGINS: &str = "passwords, tokens and certificates log in; see docs/authentication.md";
+const NO_VALIDATOR: &str = "the broker has no rules for passwords";
+const DEFINITIONS: &str =
+    "the broker loads definitions from a local path, at each start; see docs/definitions.md";
+const LOG: &str = "the broker logs to standard error; `docker logs` prints it";
+const HEADERS: &str = "the broker sets the headers of its responses itself";
+const STATISTICS: &str = "the management API always has all statistics";
+const METRICS: &str = "see docs/metrics.md for the metrics and their paths";
+const ONE_CERTIFICATE: &str = "the broker has one certificate for all ports";
+const REVOCATION: &str = "name a file with revocation lists in WARREN_TLS_CRL";
+const TLS: &str = "the broker accepts only ciphers with forward secrecy, and sets the other options of TLS itself";
+const SOCKETS: &str = "the broker sets the options of its sockets itself";
+const CONNECTIONS: &str =
+    "remove it, and set WARREN_LIMITS_VHOST_CONNECTIONS or WARREN_LIMITS_USER_CONNECTIONS";
+const ADDRESS: &str = "remove it, and write the address in listeners.tcp and listeners.ssl";
+const ERLANG_FILE: &str =
+    "remove it, and name the file with the settings in RABBITMQ_ADVANCED_CONFIG_FILE";
 
-/// Describes a setting that has no effect, without its value, which may be a secret.
-pub(super) fn describe(entry: &Entry) -> String {
-    let Entry { key, origin, .. } = entry;
-    let setting = match origin {
-        Origin::Variable(name) if name != ARGUMENTS => name.clone(),
-        origin => format!("{origin}: {key}"),
+/// Decides about a setting that Warren does not have. No text contains the value, which may be a secret.
+pub(super) fn judge(entry: &Entry) -> Verdict {
+    let option = LISTENERS
+        .iter()
+        .find_map(|section| entry.key.strip_prefix(section));
+    let key = match option {
+        Some(option) => format!("listener_option.{option}"),
+        None => entry.key.clone(),
     };
+    if let Some(remedy) = find(RESTRICTIONS, &key) {
+        if !entry.is_enabled() {
+            return Verdict::Off;
+        }
+        return Verdict::Error(format!(
+            "restricts access, and the broker cannot enforce it; {remedy}"
+        ));
+    }
     if let Some(plugin) = key.strip_prefix("plugins.") {
         let reason = plugins::replacement(plugin).unwrap_or("Warren does not load plugins");
-        return format!("{origin}: the plugin {plugin} is not available: {reason}");
+        let origin = &entry.origin;
+        return Verdict::Warning(format!(
+            "{origin}: the plugin {plugin} is not available: {reason}"
+        ));
     }
-    let reason = REASONS.iter().find(|(prefix, _)| key.starts_with(prefix));
-    let reason = reason.map_or(
-        "Warren does not have it; see docs/configuration.md",
-        |(_, reason)| reason,
-    );
+    match find(HARMLESS, &key) {
+        Some(reason) => Verdict::Warning(ignored(entry, reason)),
+        None if ACCESS_SECTIONS
+            .iter()
+            .any(|section| key.starts_with(section)) =>
+        {
+            let text = "may restrict access, and the broker does not know it; correct or remove it. \
+                        docs/rabbitmq-image.md lists the settings that apply";
+            Verdict::Error(text.to_owned())
+        }
+        None => Verdict::Warning(ignored(entry, MISSING)),
+    }
+}
+
+/// Returns the text of the first pattern that matches a key.
+fn find(table: &[(&str, &'static str)], key: &str) -> Option<&'static str> {
+    let row = table.iter().find(|(pattern, _)| {
+        let (start, later) = pattern.split_once('*').unwrap_or((pattern, ""));
+        key.strip_prefix(start)
+            .is_some_and(|rest| rest.contains(later))
+    });
+    row.map(|(_, text)| *text)
+}
+
+/// Describes a setting that has no effect.
+pub(super) fn ignored(entry: &Entry, reason: &str) -> String {
+    let Entry { key, origin, .. } = entry;
+    let setting = if entry.name() == key {
+        format!("{origin}: {key}")
+    } else {
+        entry.name().to_owned()
+    };
     let effect = match LOWERED.contains(&key.as_str()) {
         true => "is lowered",
         false => "does not apply",

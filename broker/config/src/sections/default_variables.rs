@@ -18,13 +18,8 @@ pub(crate) const DEFAULT_VARIABLES: [&str; 3] = [
     "WARREN_DEFAULT_VHOST",
 ];
 
-const RABBITMQ_PREFIX: &str = "RABBITMQ_DEFAULT_";
-
-/// The prefix of the same settings in `rabbitmq.conf`.
-const RABBITMQ_FILE_PREFIX: &str = "default_";
-
 /// The name of the default user if only a password is set, and the password of `guest`, as in RabbitMQ.
-const GUEST: &str = "guest";
+pub(crate) const GUEST: &str = "guest";
 
 /// The default user and virtual host from variables such as `WARREN_DEFAULT_USER`.
 ///
@@ -35,9 +30,36 @@ pub struct DefaultVariables {
     pub user: Option<DefaultCredentials>,
     /// A virtual host that the broker creates at each start if it is missing.
     pub vhost: Option<String>,
+    /// The user of a broker that has never had a user, unless the configuration names the node's own user.
+    pub first_user: FirstUser,
 }
 
-/// The name and password of the node's own user.
+/// The user of a broker that has never had a user.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum FirstUser {
+    /// `guest` with the password `guest` is the node's own user, until another user is created.
+    #[default]
+    BuiltIn,
+    /// No user, as in a RabbitMQ that loads definitions.
+    Absent,
+    /// RabbitMQ's default user.
+    Stored(StoredUser),
+}
+
+/// RabbitMQ's default user. The broker creates it once, and it is an ordinary user from then on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredUser {
+    /// The name and the password.
+    pub credentials: DefaultCredentials,
+    /// Tags, such as `administrator`.
+    pub tags: Vec<String>,
+    /// The patterns for configure, write and read in the default virtual host.
+    pub permissions: [String; 3],
+    /// A key or variable that describes the user. `None`: only the virtual host is set.
+    pub(crate) named_by: Option<String>,
+}
+
+/// The name and password of a default user.
 #[derive(Clone)]
 pub struct DefaultCredentials {
     /// The user's name.
@@ -95,20 +117,22 @@ impl DefaultVariables {
         DEFAULT_VARIABLES.contains(&name)
     }
 
-    /// Reads the variables. RabbitMQ's own names apply only in a container, because on a host they
-    /// may belong to another program.
+    /// Reads Warren's own variables.
     pub(crate) fn read(
         variables: &[(OsString, OsString)],
         defaults: Defaults,
         invalid: &mut InvalidSettings,
     ) -> Self {
-        let name = find(variables, defaults, "USER", invalid);
-        let password = find(variables, defaults, "PASS", invalid);
-        let vhost = find(variables, defaults, "VHOST", invalid);
+        let name = find(variables, "USER", invalid);
+        let password = find(variables, "PASS", invalid);
+        let vhost = find(variables, "VHOST", invalid);
         let user = match (name, password) {
             (None, None) => None,
             (Some(name), None) if defaults == Defaults::Host || name.value != GUEST => {
-                let text = format!("needs a password in {}", password_variable(&name.name));
+                let text = format!(
+                    "needs a password in {}",
+                    name.name.replace("_USER", "_PASS")
+                );
                 invalid.add_at(Origin::Variable(name.name.clone()), name.name, text);
                 None
             }
@@ -124,48 +148,37 @@ impl DefaultVariables {
         Self {
             user,
             vhost: vhost.map(|vhost| vhost.value),
+            first_user: FirstUser::BuiltIn,
         }
     }
 
     /// Reports a section `[default_user]` beside a user from variables.
     pub(crate) fn check(&self, has_default_user: bool, invalid: &mut InvalidSettings) {
-        if let Some(user) = self.user.as_ref().filter(|_| has_default_user) {
+        let variable = match (&self.user, &self.first_user) {
+            (Some(user), _) => Some(&user.variable),
+            (None, FirstUser::Stored(user)) => user.named_by.as_ref(),
+            (None, _) => None,
+        };
+        if has_default_user && let Some(variable) = variable {
             let text = format!(
-                "conflicts with the variable {}; remove the section or the variable",
-                user.variable
+                "conflicts with the variable {variable}; remove the section or the variable"
             );
             invalid.add("default_user", text);
         }
     }
 }
 
-/// Returns the name of the password for the variable or setting with a user's name.
-fn password_variable(user: &str) -> String {
-    user.replace("_USER", "_PASS").replace("_user", "_pass")
-}
-
 /// Finds the variable with this suffix. An empty value is an error: a script that lost its password
 /// must not get a broker with a well-known one.
 fn find(
     variables: &[(OsString, OsString)],
-    defaults: Defaults,
     suffix: &str,
     invalid: &mut InvalidSettings,
 ) -> Option<Variable> {
-    let prefixes = match defaults {
-        Defaults::Host => &[WARREN_PREFIX][..],
-        Defaults::Container => &[WARREN_PREFIX, RABBITMQ_PREFIX, RABBITMQ_FILE_PREFIX],
-    };
-    let names = prefixes.iter().map(|prefix| match *prefix {
-        RABBITMQ_FILE_PREFIX => format!("{prefix}{}", suffix.to_lowercase()),
-        prefix => format!("{prefix}{suffix}"),
-    });
-    let (name, value) = names.into_iter().find_map(|name| {
-        let set = variables.iter().find(|(other, _)| *other == *name)?;
-        Some((name, &set.1))
-    })?;
+    let name = format!("{WARREN_PREFIX}{suffix}");
+    let (_, value) = variables.iter().find(|(other, _)| *other == *name)?;
     match value.to_str() {
-        // Compose files contain `RABBITMQ_DEFAULT_VHOST=${VHOST:-}`.
+        // Compose files contain `WARREN_DEFAULT_VHOST=${VHOST:-}`.
         Some("") if suffix == "VHOST" => None,
         Some(value) if !value.is_empty() => Some(Variable {
             name,

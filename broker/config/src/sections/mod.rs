@@ -40,7 +40,7 @@ pub use backup::{BackupConfig, IfExists, RestoreConfig, parse_time};
 pub use backup_url::{BackupUrl, Provider};
 pub use cluster::ClusterConfig;
 pub use default_user::DefaultUserConfig;
-pub use default_variables::{DefaultCredentials, DefaultVariables};
+pub use default_variables::{DefaultCredentials, DefaultVariables, FirstUser, StoredUser};
 pub use limits::LimitsConfig;
 pub use listeners::ListenersConfig;
 pub use log::LogConfig;

@@ -145,8 +145,8 @@ impl fmt::Display for CertificateLogin {
     }
 }
 
-/// Requirement for client certificates.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
+/// Requirement for client certificates, from the weakest to the strictest.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ClientCertificates {
     /// The server does not request certificates.

@@ -47,6 +47,8 @@ pub struct DataFolder {
 pub struct Settings<'a> {
     /// Text of the configuration file, without data directory and ports.
     pub config: &'a str,
+    /// Environment variables.
+    pub variables: &'a [(&'a str, &'a str)],
     /// Log filter. Empty selects the default.
     pub log: &'a str,
     /// Makes writes beyond [`Broker::limit_file_size`] fail with an error instead of a fatal
@@ -732,6 +734,7 @@ fn serve(folder: &DataFolder, settings: Settings<'_>) -> Result<Command> {
         .args(["--log-format", "json", "--data-dir"])
         .arg(folder.path());
     remove_inherited_settings(&mut command);
+    command.envs(settings.variables.iter().copied());
     if !settings.log.is_empty() {
         command.args(["--log", settings.log]);
     }

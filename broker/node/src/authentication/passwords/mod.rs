@@ -7,7 +7,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep, sleep_until};
-use warren_config::{Config, DefaultCredentials, DefaultUserConfig};
+use warren_config::{Config, DefaultCredentials, DefaultUserConfig, FirstUser};
 use warren_core::Secret;
 use warren_core::session::Login;
 use warren_core::topology::{HashingAlgorithm, Identity, PasswordHash, Topology};
@@ -37,6 +37,8 @@ pub const GUEST: &str = "guest";
 /// Checks passwords of the node's own user and of the topology's users.
 pub(super) struct Passwords {
     configured_user: Option<ConfiguredUser>,
+    /// False if RabbitMQ's settings name another first user than the built-in `guest`, or none.
+    starts_with_guest: bool,
     /// Users that can only log in from this host.
     loopback_users: ArcSwap<Vec<String>>,
     /// Limits password hashes that are computed at the same time. Each takes [`HASH_BYTES`] and one core.
@@ -141,6 +143,7 @@ impl Passwords {
         };
         Self {
             configured_user: ConfiguredUser::of(config),
+            starts_with_guest: config.default_variables.first_user == FirstUser::BuiltIn,
             loopback_users: ArcSwap::from_pointee(config.authentication.loopback_users.clone()),
             hashing: KeyedPermits::new(HASHES_AT_ONCE, HASHES_AT_ONCE),
             unknown: KeyedPermits::new(HASHES_AT_ONCE, HASHES_AT_ONCE),
@@ -344,15 +347,19 @@ impl Passwords {
 
     /// Returns whether the built-in `guest` can log in from other hosts.
     pub(super) fn accepts_guest_from_other_hosts(&self, topology: &Topology) -> bool {
-        self.configured_user.is_none() && !topology.has_had_users() && !self.is_loopback_user(GUEST)
+        self.has_built_in_guest(topology) && !self.is_loopback_user(GUEST)
+    }
+
+    fn has_built_in_guest(&self, topology: &Topology) -> bool {
+        self.starts_with_guest && self.configured_user.is_none() && !topology.has_had_users()
     }
 
     /// Returns the name of the node's own user as it was read last. `None`: it could never be read, or there is no such user.
     pub(super) fn node_user_name(&self, topology: &Topology) -> Option<String> {
         match &self.configured_user {
             Some(user) => user.name(),
-            None if topology.has_had_users() => None,
-            None => Some(GUEST.to_owned()),
+            None if self.has_built_in_guest(topology) => Some(GUEST.to_owned()),
+            None => None,
         }
     }
 
@@ -364,8 +371,8 @@ impl Passwords {
     async fn expected_login(&self, topology: &Topology, login: &Login) -> ExpectedLogin {
         let (node_user, unreadable) = match &self.configured_user {
             Some(user) => user.read().await,
-            None if topology.has_had_users() => (NodeUser::default(), None),
-            None => (NodeUser::guest(), None),
+            None if self.has_built_in_guest(topology) => (NodeUser::guest(), None),
+            None => (NodeUser::default(), None),
         };
         // `&` always compares the names, so that the duration does not reveal whether there is such
         // a user.

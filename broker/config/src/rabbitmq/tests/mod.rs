@@ -1,7 +1,8 @@
 use std::fs;
-use std::path::Path;
 
 use super::*;
+
+mod access;
 
 /// Reads a configuration file and variables. Paths in the result have no directory.
 fn read_file(name: &str, text: &str, variables: &[(&str, &str)]) -> (Converted, String) {
@@ -20,7 +21,7 @@ fn read_file(name: &str, text: &str, variables: &[(&str, &str)]) -> (Converted, 
             .map(|(name, value)| (name.into(), value.into())),
     );
     let mut invalid = InvalidSettings::default();
-    let mut converted = read(&all, &mut invalid);
+    let mut converted = read(&all, "", &mut invalid);
     let without_folder = |text: &str| text.replace(&format!("{}/", folder.path().display()), "");
     for line in &mut converted.unsupported {
         *line = without_folder(line);
@@ -28,10 +29,11 @@ fn read_file(name: &str, text: &str, variables: &[(&str, &str)]) -> (Converted, 
     (converted, without_folder(&invalid.to_string()))
 }
 
-/// Returns `key = value` for each converted setting.
+/// Returns `key = value` for each setting that a file or a variable has set.
 fn settings(converted: &Converted) -> Vec<String> {
     let settings = converted.settings.iter();
     settings
+        .filter(|(_, _, origin)| *origin != Origin::Default)
         .map(|(key, value, _)| format!("{key} = {value}"))
         .collect()
 }
@@ -54,11 +56,9 @@ fn settings_of_rabbitmq_conf_apply() {
         vm_memory_high_watermark.absolute = 1GiB
         max_message_size = 1000
         log.console.level = warning
-        default_pass = 'se#cret'
-        default_user = $(NAME)
         frame_max = 131072
     ";
-    let (converted, invalid) = read_file("rabbitmq.conf", text, &[("NAME", "app")]);
+    let (converted, invalid) = read_file("rabbitmq.conf", text, &[]);
     assert_eq!(invalid, "");
     assert_eq!(converted.unsupported, [""; 0]);
     let expected = [
@@ -76,9 +76,6 @@ fn settings_of_rabbitmq_conf_apply() {
         "tls.key = \"/certs/key.pem\"",
     ];
     assert_eq!(settings(&converted), expected);
-    let user = [("default_pass", "se#cret"), ("default_user", "app")];
-    let user = user.map(|(name, value)| (name.into(), value.into()));
-    assert_eq!(converted.default_variables, user);
 }
 
 #[test]
@@ -188,7 +185,7 @@ fn settings_of_erlang_terms_apply() {
 fn unavailable_plugin_is_reported() {
     let (converted, invalid) = read_file(
         "enabled_plugins",
-        "[rabbitmq_management,rabbitmq_mqtt].",
+        "[rabbitmq_management,rabbitmq_prometheus,rabbitmq_mqtt].",
         &[],
     );
     assert_eq!(invalid, "");
@@ -239,14 +236,12 @@ fn files_of_a_folder_apply_in_the_order_of_their_names() {
     write("20-b.conf", "default_vhost = b");
     write("10-a.conf", "default_vhost = a");
     write("30-c.conf.bak", "default_vhost = c");
-    let path = |path: &Path| path.as_os_str().to_owned();
-    let variables = [("RABBITMQ_CONFIG_FILES".into(), path(folder.path()))];
-    let mut invalid = InvalidSettings::default();
-    let converted = read(&variables, &mut invalid);
-    assert_eq!(
-        converted.default_variables,
-        [("default_vhost".into(), "b".into())]
-    );
+    for (pattern, vhost) in [("*.conf", "b"), ("10-a.conf", "a"), ("", "c")] {
+        let pattern = folder.path().join(pattern).into_os_string();
+        let variables = [("RABBITMQ_CONFIG_FILES".into(), pattern)];
+        let converted = read(&variables, "", &mut InvalidSettings::default());
+        assert_eq!(converted.default_vhost.as_deref(), Some(vhost));
+    }
 }
 
 #[test]

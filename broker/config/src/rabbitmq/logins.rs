@@ -1,0 +1,135 @@
+//! Authentication backends, SASL mechanisms and users that can only log in from this host.
+
+use super::convert::{Converter, boolean};
+use super::{Entry, tls};
+
+/// The valid values of `auth_mechanisms` if no client could log in.
+const USABLE_MECHANISMS: &str = "PLAIN or AMQPLAIN; EXTERNAL alone needs the plugin rabbitmq_auth_mechanism_ssl, \
+                                 `ssl_options.verify = verify_peer`, and the subject or the first alternative name \
+                                 of type dns, email or uri";
+
+/// Converts the settings that decide how and from where a user logs in.
+pub(super) fn convert(converter: &mut Converter<'_>) {
+    loopback_users(converter);
+    mechanisms(converter);
+    // The last two are the backends of the management API, in `rabbitmq.conf` and in Erlang terms.
+    for section in [
+        "auth_backends",
+        "http_dispatch.auth_backends",
+        "web_dispatch.auth_backends",
+    ] {
+        backends(converter, section);
+    }
+}
+
+fn loopback_users(converter: &mut Converter<'_>) {
+    let entries = converter.take_section("loopback_users");
+    let Some(first) = entries.first() else {
+        return;
+    };
+    let mut users = Vec::new();
+    for entry in &entries {
+        match entry.key.strip_prefix("loopback_users.") {
+            Some(user) if converter.parse(entry, boolean) == Some(true) => users.push(user),
+            None if entry.value != "none" => converter.refuse_value(entry, "none"),
+            _ => {}
+        }
+    }
+    converter.set("authentication.loopback_users", users, first);
+}
+
+fn mechanisms(converter: &mut Converter<'_>) {
+    let entries = converter.section("auth_mechanisms");
+    let Some(first) = entries.first() else {
+        return;
+    };
+    let mut passwords = Vec::new();
+    let mut accepts_certificates = false;
+    for entry in &entries {
+        match entry.value.as_str() {
+            name @ ("PLAIN" | "AMQPLAIN") => passwords.push(name),
+            "EXTERNAL" if certificate_login(converter, entry) => accepts_certificates = true,
+            _ => continue,
+        }
+        converter.take(&entry.key);
+    }
+    if !passwords.is_empty() {
+        converter.set("password_mechanisms", passwords, first);
+    } else if accepts_certificates {
+        converter.set("tls.login_required", true, first);
+    } else {
+        converter.refuse_value(first, USABLE_MECHANISMS);
+    }
+}
+
+/// Converts the mechanism EXTERNAL. Returns false if no certificate can log in.
+fn certificate_login(converter: &mut Converter<'_>, entry: &Entry) -> bool {
+    let is_plugin = |plugin: &str| plugin == "rabbitmq_auth_mechanism_ssl";
+    if !tls::verifies_amqp_clients(converter) || converter.list_without_plugin(is_plugin).is_some()
+    {
+        return false;
+    }
+    let Some(name) = certificate_name(converter) else {
+        return false;
+    };
+    converter.take("ssl_cert_login_from");
+    converter.take("ssl_cert_login_san_type");
+    converter.set("tls.login_from", name, entry);
+    true
+}
+
+/// Returns the value of `tls.login_from`. `None`: Warren cannot read the name.
+fn certificate_name(converter: &Converter<'_>) -> Option<&'static str> {
+    let kind = converter.value("ssl_cert_login_san_type").unwrap_or("dns");
+    // Another index would select another user than in RabbitMQ.
+    let is_first = matches!(
+        converter.value("ssl_cert_login_san_index"),
+        None | Some("0")
+    );
+    match (converter.value("ssl_cert_login_from"), kind) {
+        (None | Some("distinguished_name"), _) => Some("distinguished_name"),
+        (Some("common_name"), _) => Some("common_name"),
+        (Some(from), _) if !from.starts_with("subject_alt") || !is_first => None,
+        (_, "dns") => Some("san_dns"),
+        (_, "email") => Some("san_email"),
+        (_, "uri") => Some("san_uri"),
+        _ => None,
+    }
+}
+
+/// Refuses a list of backends that does not accept each stored user with its stored permissions. Warren always does.
+fn backends(converter: &mut Converter<'_>, section: &str) {
+    let entries = converter.section(section);
+    let Some(first) = entries.first() else {
+        return;
+    };
+    let mut has_internal = false;
+    for entry in &entries {
+        if is_internal_backend(converter, section, entry) {
+            has_internal = true;
+            converter.take(&entry.key);
+            converter.take(&entry.key.replace(".authn", ".authz"));
+        }
+    }
+    if !has_internal {
+        converter.take_section(section);
+        let text = format!(
+            "does not let the backend `internal` authenticate and authorize, but the broker always accepts its stored \
+             users; delete the users that must not log in, and add `internal` to {section}. See docs/authentication.md"
+        );
+        converter.refuse(first, text);
+    }
+}
+
+/// Returns whether `internal` checks both the password and the permissions at the entry's position in the list.
+fn is_internal_backend(converter: &Converter<'_>, section: &str, entry: &Entry) -> bool {
+    let is_internal = |name: &str| matches!(name, "internal" | "rabbit_auth_backend_internal");
+    let backend = entry.key.trim_end_matches(".authn");
+    // An Erlang pair `{Authentication, Authorization}` has its first backend in place of the position.
+    let position = backend.strip_prefix(section).unwrap_or_default();
+    let position = position.trim_start_matches('.');
+    let authorization = converter.value(&format!("{backend}.authz"));
+    (position.parse::<u32>().is_ok() || is_internal(position))
+        && is_internal(&entry.value)
+        && authorization.is_none_or(is_internal)
+}

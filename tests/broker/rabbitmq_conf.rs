@@ -1,0 +1,118 @@
+//! The users of a container with a `rabbitmq.conf`.
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+use warren_testkit::{Broker, Connection, DataFolder, Settings, request_as};
+
+/// Starts a broker as in a container, with these lines in `rabbitmq.conf`.
+fn start(folder: &DataFolder, conf: &str) -> Result<Broker> {
+    let files = tempfile::tempdir()?;
+    let path = files.path().join("rabbitmq.conf");
+    std::fs::write(&path, conf)?;
+    let variables = [
+        ("WARREN_DEFAULTS", "container"),
+        ("RABBITMQ_CONFIG_FILE", path.to_str().context("UTF-8")?),
+    ];
+    let settings = Settings {
+        variables: &variables,
+        ..Settings::default()
+    };
+    Broker::start_with(folder, settings)
+}
+
+fn start_with_definitions(folder: &DataFolder, conf: &str, definitions: &Value) -> Result<Broker> {
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, definitions.to_string())?;
+    let conf = format!("{conf}\nload_definitions = {}", file.path().display());
+    start(folder, &conf)
+}
+
+fn logs_in(broker: &Broker, user: &str, password: &str, vhost: &str) -> bool {
+    Connection::open_as(broker.address, user, password, vhost).is_ok()
+}
+
+fn export_status(broker: &Broker, login: &str) -> Result<u16> {
+    Ok(request_as(login, broker.management, "GET", "/api/definitions", None)?.0)
+}
+
+#[test]
+fn default_user_beside_definitions_cannot_log_in() -> Result<()> {
+    let definitions = json!({
+        "users": [{"name": "app", "password": "the-real-one", "tags": []}],
+        "permissions": [{"user": "app", "vhost": "/", "configure": "^app", "write": "^app", "read": "^app"}],
+    });
+    for (user, password) in [("guest", "guest"), ("app", "change-me")] {
+        let folder = DataFolder::new()?;
+        let conf = format!(
+            "default_user = {user}\ndefault_pass = {password}\nloopback_users.guest = true"
+        );
+        let broker = start_with_definitions(&folder, &conf, &definitions)?;
+        ensure!(logs_in(&broker, "app", "the-real-one", "/"), "{user}");
+        ensure!(!logs_in(&broker, user, password, "/"), "{user}");
+        ensure!(export_status(&broker, &format!("{user}:{password}"))? == 401);
+        ensure!(broker.has_logged("default_user does not apply"));
+    }
+    Ok(())
+}
+
+#[test]
+fn definitions_without_users_leave_no_guest() -> Result<()> {
+    let folder = DataFolder::new()?;
+    let broker = start_with_definitions(&folder, "", &json!({}))?;
+    ensure!(!logs_in(&broker, "guest", "guest", "/"));
+    Ok(())
+}
+
+#[test]
+fn loopback_users_apply_to_the_default_user() -> Result<()> {
+    let folder = DataFolder::new()?;
+    let conf = "default_user = guest\ndefault_pass = guest\nloopback_users.guest = true\nproxy_protocol = true";
+    let broker = start(&folder, conf)?;
+    for (source, is_accepted) in [("127.0.0.1", true), ("203.0.113.7", false)] {
+        let mut client = Connection::raw(broker.address)?;
+        client.send_bytes(format!("PROXY TCP4 {source} 203.0.113.1 40000 5672\r\n").as_bytes())?;
+        ensure!(
+            client.log_in("guest", "guest", "/").is_ok() == is_accepted,
+            "{source}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn default_user_has_only_its_virtual_host_tags_and_permissions() -> Result<()> {
+    let folder = DataFolder::new()?;
+    let conf = "default_user = app\ndefault_pass = secret\ndefault_vhost = shop\ndefault_user_tags.management = true
+                default_permissions.configure = ^app\ndefault_permissions.read = .*\ndefault_permissions.write = .*";
+    let broker = start(&folder, conf)?;
+    ensure!(!logs_in(&broker, "app", "secret", "/"));
+    ensure!(!logs_in(&broker, "guest", "guest", "/"));
+    ensure!(export_status(&broker, "app:secret")? == 401);
+    for (queue, expected) in [("app-1", 201), ("other", 401)] {
+        let path = format!("/api/queues/shop/{queue}");
+        let body = json!({"durable": true});
+        let (status, _) = request_as("app:secret", broker.management, "PUT", &path, Some(&body))?;
+        ensure!(status == expected, "{queue}: {status}");
+    }
+    Ok(())
+}
+
+#[test]
+fn restart_does_not_restore_the_default_password() -> Result<()> {
+    let folder = DataFolder::new()?;
+    let conf = "default_user = app\ndefault_pass = change-me";
+    let broker = start(&folder, conf)?;
+    let user = json!({"password": "changed", "tags": "administrator"});
+    request_as(
+        "app:change-me",
+        broker.management,
+        "PUT",
+        "/api/users/app",
+        Some(&user),
+    )?;
+    broker.stop()?;
+    let broker = start(&folder, conf)?;
+    ensure!(logs_in(&broker, "app", "changed", "/"));
+    ensure!(!logs_in(&broker, "app", "change-me", "/"));
+    Ok(())
+}
