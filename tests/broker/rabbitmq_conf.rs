@@ -64,6 +64,33 @@ fn definitions_without_users_leave_no_guest() -> Result<()> {
 }
 
 #[test]
+fn topic_permissions_with_an_unusable_pattern_allow_no_routing_key() -> Result<()> {
+    let definitions = json!({
+        "users": [{"name": "app", "password": "secret", "tags": ["management"]}],
+        "permissions": [{"user": "app", "vhost": "/", "configure": ".*", "write": ".*", "read": ".*"}],
+        "topic_permissions": [{"user": "app", "vhost": "/", "exchange": "amq.topic", "write": r"^(a)\1", "read": ".*"}],
+    });
+    let folder = DataFolder::new()?;
+    let broker = start_with_definitions(&folder, "", &definitions)?;
+    for key in ["", "other"] {
+        let message = json!({"routing_key": key, "properties": {}, "payload": "", "payload_encoding": "string"});
+        for (exchange, is_allowed) in [("amq.direct", true), ("amq.topic", false)] {
+            let path = format!("/api/exchanges/%2F/{exchange}/publish");
+            let (status, body) = request_as(
+                "app:secret",
+                broker.management,
+                "POST",
+                &path,
+                Some(&message),
+            )?;
+            ensure!((status == 200) == is_allowed, "{exchange}: {status} {body}");
+        }
+    }
+    ensure!(broker.has_logged("can use no routing key"));
+    Ok(())
+}
+
+#[test]
 fn loopback_users_apply_to_the_default_user() -> Result<()> {
     let folder = DataFolder::new()?;
     let conf = "default_user = guest\ndefault_pass = guest\nloopback_users.guest = true\nproxy_protocol = true";

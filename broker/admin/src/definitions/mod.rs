@@ -23,7 +23,7 @@ use warren_core::topology::Request;
 
 use document::Document;
 
-pub(crate) use apply::{Importer, apply};
+pub(crate) use apply::{Importer, apply, apply_at_start};
 pub use check::{check, check_files};
 pub use files::load;
 pub(crate) use passwords::password_hash;

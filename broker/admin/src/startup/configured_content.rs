@@ -110,8 +110,7 @@ async fn create_user(user: &StoredUser, vhost: &str, importer: &Importer) {
 /// Applies a definitions file. Entries that cannot be applied are logged and skipped.
 async fn apply_definitions(definitions: Definitions, importer: &Importer) {
     let count = definitions.list.len();
-    let Ok(skipped) = definitions::apply(definitions, &Arc::from("definitions"), importer).await
-    else {
+    let Ok(skipped) = definitions::apply_at_start(definitions, importer).await else {
         return;
     };
     for line in definitions::report(&skipped) {
