@@ -1,4 +1,4 @@
-//! The users of a container with a `rabbitmq.conf`.
+//! The users and virtual hosts of a container with a `rabbitmq.conf`.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
@@ -141,5 +141,85 @@ fn restart_does_not_restore_the_default_password() -> Result<()> {
     let broker = start(&folder, conf)?;
     ensure!(logs_in(&broker, "app", "changed", "/"));
     ensure!(!logs_in(&broker, "app", "change-me", "/"));
+    Ok(())
+}
+
+/// Returns the type that a durable queue gets without an argument.
+fn declared_type(broker: &Broker, vhost: &str) -> Result<Value> {
+    let path = format!("/api/queues/{vhost}/orders");
+    broker.put(&path, &json!({"durable": true}))?;
+    Ok(broker.api(&path)?["type"].clone())
+}
+
+fn definitions_with_guest() -> Value {
+    let all = |vhost| json!({"user": "guest", "vhost": vhost, "configure": ".*", "write": ".*", "read": ".*"});
+    json!({
+        "vhosts": [{"name": "shop"}],
+        "users": [
+            {"name": "guest", "password": "guest", "tags": ["administrator"]},
+            {"name": "app", "password": "old", "tags": ["administrator"]},
+        ],
+        "permissions": [all("/"), all("shop")],
+    })
+}
+
+#[test]
+fn default_queue_type_applies_to_virtual_hosts_without_one() -> Result<()> {
+    let folder = DataFolder::new()?;
+    let conf = "default_queue_type = quorum";
+    let broker = start_with_definitions(&folder, conf, &definitions_with_guest())?;
+    broker.put("/api/vhosts/old", &json!({"default_queue_type": "classic"}))?;
+    for (vhost, kind) in [("%2F", "quorum"), ("shop", "quorum"), ("old", "classic")] {
+        ensure!(declared_type(&broker, vhost)? == kind, "{vhost}");
+        let shown = broker.api(&format!("/api/vhosts/{vhost}"))?;
+        ensure!(shown["default_queue_type"] == kind, "{shown}");
+        ensure!(shown["metadata"]["default_queue_type"] == kind, "{shown}");
+    }
+    ensure!(broker.api("/api/overview")?["default_queue_type"] == "quorum");
+    Ok(())
+}
+
+#[test]
+fn virtual_host_keeps_its_default_queue_type_until_a_request_names_another() -> Result<()> {
+    let folder = DataFolder::new()?;
+    let definitions = definitions_with_guest();
+    let broker = start_with_definitions(&folder, "", &definitions)?;
+    broker.put("/api/vhosts/shop", &json!({"default_queue_type": "quorum"}))?;
+    ensure!(declared_type(&broker, "shop")? == "quorum");
+    broker.stop()?;
+
+    let broker = start_with_definitions(&folder, "", &definitions)?;
+    ensure!(declared_type(&broker, "shop")? == "quorum");
+    let description = json!({"description": "orders"});
+    for (method, path, body) in [
+        ("POST", "/api/definitions", Some(&definitions)),
+        ("PUT", "/api/vhosts/shop", Some(&description)),
+        ("PUT", "/api/vhosts/shop", None),
+    ] {
+        let (status, _) = request_as("guest:guest", broker.management, method, path, body)?;
+        ensure!(status < 300, "{method} {path}: {status}");
+        ensure!(declared_type(&broker, "shop")? == "quorum");
+    }
+    Ok(())
+}
+
+#[test]
+fn unchanged_definitions_are_skipped_on_request() -> Result<()> {
+    let folder = DataFolder::new()?;
+    let conf = "definitions.skip_if_unchanged = true";
+    let mut definitions = definitions_with_guest();
+    let broker = start_with_definitions(&folder, conf, &definitions)?;
+    let changed = json!({"password": "new", "tags": ["administrator"]});
+    broker.put("/api/users/app", &changed)?;
+    broker.stop()?;
+
+    let broker = start_with_definitions(&folder, conf, &definitions)?;
+    ensure!(export_status(&broker, "app:old")? == 401);
+    ensure!(export_status(&broker, "app:new")? == 200);
+    broker.stop()?;
+
+    definitions["users"][1]["password"] = "newest".into();
+    let broker = start_with_definitions(&folder, conf, &definitions)?;
+    ensure!(export_status(&broker, "app:newest")? == 200);
     Ok(())
 }

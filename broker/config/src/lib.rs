@@ -33,10 +33,10 @@ pub use layers::{FILE_VARIABLE, Flag, Settings, Sources, overview};
 pub use origin::Origin;
 pub use sections::{
     AcceptConfig, AuthenticationConfig, BackupConfig, BackupUrl, CertificateLogin, CipherSuite,
-    ClientCertificates, ClusterConfig, Config, DefaultCredentials, DefaultUserConfig,
-    DefaultVariables, FirstUser, IfExists, IssuerConfig, KubernetesConfig, LimitsConfig,
-    ListenersConfig, LogConfig, LoggingConfig, ManagementConfig, MemoryConfig, MemoryWatermark,
-    MetricsConfig, Network, PasswordMechanism, Provider, RestoreConfig, RightsFrom, ShutdownConfig,
-    SignatureAlgorithm, StoredUser, TelemetryConfig, TlsConfig, TlsVersion, TracesConfig,
-    WATERMARK_MAX, parse_time,
+    ClientCertificates, ClusterConfig, Config, DefaultCredentials, DefaultQueueType,
+    DefaultUserConfig, DefaultVariables, FirstUser, IfExists, IssuerConfig, KubernetesConfig,
+    LimitsConfig, ListenersConfig, LogConfig, LoggingConfig, ManagementConfig, MemoryConfig,
+    MemoryWatermark, MetricsConfig, Network, PasswordMechanism, Provider, RestoreConfig,
+    RightsFrom, ShutdownConfig, SignatureAlgorithm, StoredUser, TelemetryConfig, TlsConfig,
+    TlsVersion, TracesConfig, WATERMARK_MAX, parse_time,
 };

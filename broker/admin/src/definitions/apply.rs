@@ -37,7 +37,9 @@ pub(crate) async fn apply(
     user: &Arc<str>,
     importer: &Importer,
 ) -> Result<Vec<Skipped>, RecvError> {
-    let Definitions { list, mut skipped } = definitions;
+    let Definitions {
+        list, mut skipped, ..
+    } = definitions;
     let node_user = node_user(&list, importer);
     let mut pending = VecDeque::new();
     let mut refused_user = None;
@@ -107,7 +109,7 @@ pub(crate) async fn apply_at_start(
         .collect();
     let denials = Definitions {
         list,
-        skipped: Vec::new(),
+        ..Definitions::default()
     };
     // A denial fails too if the user or the virtual host does not exist.
     let failed = apply(denials, &user, importer).await?;

@@ -28,7 +28,9 @@ pub fn check_files(path: &Path) -> Result<Vec<Skipped>, DefinitionsFileError> {
 }
 
 fn apply_to_empty_node(definitions: Definitions) -> Vec<Skipped> {
-    let Definitions { list, mut skipped } = definitions;
+    let Definitions {
+        list, mut skipped, ..
+    } = definitions;
     // An empty node has the user `guest` with all permissions until it stores a user.
     let node_user = (!list.iter().any(Definition::creates_user)).then_some(GUEST);
     let mut topology = Topology::new(NonZeroU16::MIN, TopologyLimits::default());

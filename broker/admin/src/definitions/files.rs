@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use sha2::{Digest, Sha256};
 use warren_node::alarms::memory_limit::process_memory_limit;
 
 use super::{Definitions, DefinitionsError, read};
@@ -30,18 +31,23 @@ impl DefinitionsFileError {
 /// # Errors
 /// A file cannot be read, is too large, or is not a JSON object.
 pub fn load(path: &Path) -> Result<Definitions, DefinitionsFileError> {
-    let read =
-        |file: &Path| read_file(file).map_err(|error| DefinitionsFileError::new(file, error));
-    if !path.is_dir() {
-        return read(path);
-    }
-    let files = files_of(path)
-        .map_err(|error| DefinitionsFileError::new(path, DefinitionsError::Read(error)))?;
+    let mut digest = Sha256::new();
+    let mut read = |file: &Path| {
+        read_file(file, &mut digest).map_err(|error| DefinitionsFileError::new(file, error))
+    };
     let mut all = Definitions::default();
-    for file in files {
-        let name = file.file_name().unwrap_or_default().to_string_lossy();
-        all.append(&name, read(&file)?);
+    if path.is_dir() {
+        let files = files_of(path)
+            .map_err(|error| DefinitionsFileError::new(path, DefinitionsError::Read(error)))?;
+        for file in files {
+            let name = file.file_name().unwrap_or_default().to_string_lossy();
+            all.append(&name, read(&file)?);
+        }
+    } else {
+        all = read(path)?;
     }
+    let digest = digest.finalize();
+    all.digest = Some(digest.iter().map(|byte| format!("{byte:02x}")).collect());
     Ok(all)
 }
 
@@ -65,13 +71,16 @@ fn size_limit(memory_limit: u64) -> u64 {
     DEFINITIONS_BYTES.min(memory_limit / 2 / DEFINITIONS_MEMORY)
 }
 
-fn read_file(path: &Path) -> Result<Definitions, DefinitionsError> {
+/// Reads a file, and adds its bytes to `digest`.
+fn read_file(path: &Path, digest: &mut Sha256) -> Result<Definitions, DefinitionsError> {
     let metadata = std::fs::metadata(path).map_err(DefinitionsError::Read)?;
     let limit = size_limit(process_memory_limit().map_err(DefinitionsError::Read)?);
     if metadata.len() > limit {
         return Err(DefinitionsError::TooLarge(limit));
     }
-    read(&std::fs::read(path).map_err(DefinitionsError::Read)?, None)
+    let bytes = std::fs::read(path).map_err(DefinitionsError::Read)?;
+    digest.update(&bytes);
+    read(&bytes, None)
 }
 
 impl Definitions {

@@ -36,7 +36,12 @@ pub struct Definitions {
     pub(crate) list: Vec<Definition>,
     /// Entries that cannot become requests.
     pub skipped: Vec<Skipped>,
+    /// SHA-256 of the files, in hexadecimal. `None` if the document is not from [`load`].
+    pub(crate) digest: Option<String>,
 }
+
+/// The global parameter with the [digest](Definitions::digest) of the last complete load. It has RabbitMQ's name.
+pub(crate) const DIGEST_PARAMETER: &str = "imported_definition_hash_value";
 
 /// One request of a definitions document.
 #[derive(Debug)]

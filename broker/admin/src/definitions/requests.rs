@@ -16,7 +16,7 @@ use super::entries::{
     PermissionsEntry, PolicyEntry, PolicyRule, QueueEntry, TopicPermissionsEntry, UserEntry,
     VhostEntry, VhostMetadata,
 };
-use super::{Definition, Definitions, Skipped, password_hash};
+use super::{DIGEST_PARAMETER, Definition, Definitions, Skipped, password_hash};
 use crate::json::arguments::table;
 use crate::json::fields;
 use crate::shovel;
@@ -24,8 +24,13 @@ use crate::shovel;
 /// Names with this prefix belong to the broker. RabbitMQ skips such entries too.
 pub(super) const RESERVED_PREFIX: &str = "amq.";
 
-/// Global parameters that identify the cluster of the export.
-const CLUSTER_PARAMETERS: [&str; 3] = ["cluster_name", "cluster_tags", "internal_cluster_id"];
+/// Global parameters that describe the cluster of the export itself.
+const CLUSTER_PARAMETERS: [&str; 4] = [
+    "cluster_name",
+    "cluster_tags",
+    "internal_cluster_id",
+    DIGEST_PARAMETER,
+];
 
 /// Returns the requests for a document.
 pub(super) fn of_document(mut document: Document) -> Definitions {

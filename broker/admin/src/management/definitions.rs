@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde_json::{Value as Json, json};
 use tracing::{Instrument, warn};
 use warren_contract::node::RABBITMQ_VERSION;
-use warren_core::topology::{ExchangeRecord, QueueRecord, Vhost};
+use warren_core::topology::{ExchangeRecord, QueueRecord, Topology, Vhost};
 use warren_platform::blocking;
 
 use super::form::uploaded_file;
@@ -69,7 +69,7 @@ fn export(request: &ApiRequest) -> ApiResult {
         "original_cluster_name": cluster_name(&request.topology),
         "explanation": "Definitions of a whole cluster",
         "users": topology.users().map(|user| users::to_json(user)).collect::<Json>(),
-        "vhosts": topology.vhosts().map(vhost).collect::<Json>(),
+        "vhosts": topology.vhosts().map(|it| vhost(topology, it)).collect::<Json>(),
         "permissions": topology.permissions().map(|record| permissions::to_json(record)).collect::<Json>(),
         "topic_permissions":
             topology.topic_permissions().map(|record| permissions::topic_to_json(record)).collect::<Json>(),
@@ -92,7 +92,7 @@ fn export_vhost(request: &ApiRequest) -> ApiResult {
         "original_vhost_name": &**vhost.name(),
         "explanation": format!("Definitions of virtual host '{}'", vhost.name()),
         "description": &*vhost.record().description,
-        "metadata": vhosts::metadata(vhost.record()),
+        "metadata": vhosts::metadata(&request.topology, vhost),
         "limits": user_and_vhost_limits::named(&vhost.record().limits),
     });
     for (key, list) in IN_VHOST {
@@ -150,11 +150,11 @@ fn lasts(binding: &bindings::BindingView, vhost: &Vhost) -> bool {
     !binding.to_queue || queue.is_some_and(|queue| queue.exclusive_owner.is_none())
 }
 
-pub(super) fn vhost(vhost: &Vhost) -> Json {
+pub(super) fn vhost(topology: &Topology, vhost: &Vhost) -> Json {
     json!({
         "name": &**vhost.name(),
         "limits": user_and_vhost_limits::named(&vhost.record().limits),
-        "metadata": vhosts::metadata(vhost.record()),
+        "metadata": vhosts::metadata(topology, vhost),
     })
 }
 

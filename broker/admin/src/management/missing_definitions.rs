@@ -67,7 +67,7 @@ fn add_vhost(document: &mut Json, vhost: &Vhost, stored: &Topology, current: &To
     let policies = policies::records(vhost, false).into_iter();
     let mut parameters = super::parameters::exported(vhost);
     parameters.retain(|parameter| parameter["component"] != "shovel");
-    document["vhosts"] = json!([definitions::vhost(vhost)]);
+    document["vhosts"] = json!([definitions::vhost(current, vhost)]);
     document["policies"] = policies.map(definitions::policy).collect();
     document["parameters"] = parameters.into();
     document["permissions"] = resources.map(|it| permissions::to_json(it)).collect();

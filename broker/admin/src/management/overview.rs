@@ -64,7 +64,10 @@ fn identity(request: &ApiRequest) -> Fields {
         ("node", node::name().into()),
         ("disable_stats", false.into()),
         ("enable_queue_totals", false.into()),
-        ("default_queue_type", "classic".into()),
+        (
+            "default_queue_type",
+            request.topology.default_queue_type().name().into(),
+        ),
         ("is_op_policy_updating_enabled", true.into()),
         // Statistics are collected on request, without a queue of events.
         ("statistics_db_event_queue", 0.into()),

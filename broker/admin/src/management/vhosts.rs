@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use warren_contract::node;
 use warren_core::queue::QueueFilter;
-use warren_core::topology::{Administration, Vhost, VhostRecord};
+use warren_core::topology::{Administration, Topology, Vhost};
 
 use super::json::texts;
 use super::overview;
@@ -147,14 +147,14 @@ async fn with_totals(request: &ApiRequest, vhosts: Vec<&Vhost>) -> Vec<Json> {
 fn to_json(request: &ApiRequest, vhost: &Vhost) -> Fields {
     let record = vhost.record();
     let quota = request.handles.quotas.get(vhost.name());
-    let kind = record.default_queue_type.as_deref().unwrap_or("classic");
+    let kind = request.topology.default_queue_type_of(vhost).name();
     let object = json!({
         "name": &*record.name,
         "description": &*record.description,
         "tags": texts(&record.tags),
         "default_queue_type": kind,
         "protected_from_deletion": record.protected,
-        "metadata": metadata(record),
+        "metadata": metadata(&request.topology, vhost),
         "tracing": false,
         "cluster_state": {node::name(): "running"},
         "topology_memory": vhost.memory_bytes(),
@@ -165,11 +165,12 @@ fn to_json(request: &ApiRequest, vhost: &Vhost) -> Fields {
 }
 
 /// Returns the metadata of a virtual host. `protected_from_deletion` is there only if it is true.
-pub(super) fn metadata(record: &VhostRecord) -> Json {
+pub(super) fn metadata(topology: &Topology, vhost: &Vhost) -> Json {
+    let record = vhost.record();
     let mut metadata = json!({
         "description": &*record.description,
         "tags": texts(&record.tags),
-        "default_queue_type": record.default_queue_type.as_deref().unwrap_or("classic"),
+        "default_queue_type": topology.default_queue_type_of(vhost).name(),
     });
     if record.protected {
         metadata["protected_from_deletion"] = true.into();

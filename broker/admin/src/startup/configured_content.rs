@@ -5,12 +5,12 @@ use std::sync::Arc;
 use serde_json::json;
 use tracing::{error, info, warn};
 use warren_config::{Config, FirstUser, StoredUser};
-use warren_core::ConnectionId;
 use warren_core::session::MetadataRequest;
 use warren_core::topology::{Action, Administration, DEFAULT_VHOST, Identity, Request};
+use warren_core::{ConnectionId, Exception};
 use warren_node::authentication::check_default_user_files;
 
-use crate::definitions::{self, Definitions, Importer};
+use crate::definitions::{self, DIGEST_PARAMETER, Definitions, Importer};
 
 /// Reads the definitions files of the configuration.
 ///
@@ -53,7 +53,11 @@ pub(super) async fn create(definitions: Definitions, config: &Config, importer: 
         let vhost = config.default_variables.vhost.as_deref();
         create_user(user, vhost.unwrap_or(DEFAULT_VHOST), importer).await;
     }
-    apply_definitions(definitions, importer).await;
+    if config.skip_unchanged_definitions {
+        apply_changed_definitions(definitions, importer).await;
+    } else {
+        apply_definitions(definitions, importer).await;
+    }
     let default_user = config.default_user.as_ref();
     if let Some(Err(error)) = default_user.map(check_default_user_files) {
         warn!(%error, "cannot read the files of the default user; it cannot log in until they are readable");
@@ -70,22 +74,29 @@ async fn create_vhost(name: Arc<str>, importer: &Importer) {
     if importer.topology.load().vhost(&name).is_some() {
         return;
     }
-    let request = Request {
-        connection: ConnectionId::NODE,
-        identity: Identity::Node(Arc::from("node")),
-        vhost: Arc::clone(&name),
-        action: Action::Administer(Administration::PutVhost {
-            description: String::new(),
-            tags: Vec::new(),
-            default_queue_type: None,
-        }),
+    let put = Administration::PutVhost {
+        description: String::new(),
+        tags: Vec::new(),
+        default_queue_type: None,
     };
-    let answer = importer
-        .metadata
-        .request(MetadataRequest::Topology(request));
-    if let Ok(Err(refusal)) = answer.await {
+    if let Some(refusal) = administer(Arc::clone(&name), put, importer).await {
         warn!(vhost = %name, ?refusal, "the virtual host of WARREN_DEFAULT_VHOST cannot be created");
     }
+}
+
+/// Sends a request in the name of the node. Returns the reason if the topology refuses it.
+async fn administer(
+    vhost: Arc<str>,
+    asked: Administration,
+    importer: &Importer,
+) -> Option<Exception> {
+    let request = MetadataRequest::Topology(Request {
+        connection: ConnectionId::NODE,
+        identity: Identity::Node(Arc::from("node")),
+        vhost,
+        action: Action::Administer(asked),
+    });
+    importer.metadata.request(request).await.ok()?.err()
 }
 
 /// Creates RabbitMQ's default user, with permissions in one virtual host.
@@ -107,11 +118,38 @@ async fn create_user(user: &StoredUser, vhost: &str, importer: &Importer) {
     }
 }
 
-/// Applies a definitions file. Entries that cannot be applied are logged and skipped.
-async fn apply_definitions(definitions: Definitions, importer: &Importer) {
+/// Applies a definitions file unless its last load was complete, and had the same digest.
+async fn apply_changed_definitions(definitions: Definitions, importer: &Importer) {
+    let Some(digest) = &definitions.digest else {
+        return;
+    };
+    let value = json!(digest).to_string();
+    let topology = importer.topology.load_full();
+    let mut parameters = topology.global_parameters();
+    if parameters.any(|(name, stored)| &**name == DIGEST_PARAMETER && **stored == *value) {
+        info!("definitions are unchanged, and are not loaded again");
+        return;
+    }
+    let name = DIGEST_PARAMETER.to_owned();
+    // After an incomplete load, the next start tries again, also with the files of the load before it.
+    let asked = if apply_definitions(definitions, importer).await {
+        Administration::PutGlobalParameter { name, value }
+    } else {
+        Administration::DeleteGlobalParameter { name }
+    };
+    if let Some(refusal) = administer(Arc::from(DEFAULT_VHOST), asked, importer).await {
+        warn!(
+            ?refusal,
+            "the digest of the definitions cannot be stored, so the next start loads them again"
+        );
+    }
+}
+
+/// Applies a definitions file. Entries that cannot be applied are logged and skipped. Returns false if one of them is an error.
+async fn apply_definitions(definitions: Definitions, importer: &Importer) -> bool {
     let count = definitions.list.len();
     let Ok(skipped) = definitions::apply_at_start(definitions, importer).await else {
-        return;
+        return false;
     };
     for line in definitions::report(&skipped) {
         warn!("definitions: {line}");
@@ -119,4 +157,5 @@ async fn apply_definitions(definitions: Definitions, importer: &Importer) {
     if count > 0 {
         info!(count, skipped = skipped.len(), "definitions are loaded");
     }
+    !skipped.iter().any(|entry| entry.is_error)
 }

@@ -62,9 +62,9 @@ pub(super) struct Vhost {
     /// Tags, separated by commas.
     #[arg(long, value_delimiter = ',')]
     tags: Vec<String>,
-    /// Type of queues that clients declare without a type.
-    #[arg(long, value_name = "TYPE", default_value = "classic")]
-    default_queue_type: String,
+    /// Type of queues that clients declare without a type. Default: the broker's setting `default_queue_type`.
+    #[arg(long, value_name = "TYPE")]
+    default_queue_type: Option<String>,
 }
 
 #[derive(Debug, Args)]

@@ -181,6 +181,10 @@ impl<'e> Converter<'e> {
         }
         match key {
             "management.path_prefix" => self.set("management.path_prefix", value, entry),
+            "default_queue_type" => self.set("default_queue_type", queue_type(value)?, entry),
+            "definitions.skip_if_unchanged" => {
+                self.set("skip_unchanged_definitions", boolean(value)?, entry);
+            }
             // The default data directory is in the volume at this path.
             "mnesia_base" if value.starts_with("/var/lib/rabbitmq") => {}
             "mnesia_base" => self.set("data_dir", format!("{value}/warren"), entry),
@@ -276,6 +280,16 @@ fn timeout_millis(text: &str) -> Result<i64, String> {
         // Erlang's integers have no limit, and some files use a huge one for "never".
         Ok(millis) => Ok(i64::try_from(millis).unwrap_or(i64::MAX)),
         Err(_) => Err("milliseconds such as 1800000, or undefined".to_owned()),
+    }
+}
+
+/// Parses a queue type. RabbitMQ also accepts the name of its module.
+fn queue_type(text: &str) -> Result<&'static str, String> {
+    match text {
+        "classic" | "rabbit_classic_queue" => Ok("classic"),
+        "quorum" | "rabbit_quorum_queue" => Ok("quorum"),
+        "stream" | "rabbit_stream_queue" => Ok("stream"),
+        _ => Err("classic, quorum or stream".to_owned()),
     }
 }
 

@@ -117,10 +117,6 @@ const HARMLESS: &[(&str, &str)] = &[
         "publishers wait when less than an eighth of the volume is free, at most 512 MiB",
     ),
     (
-        "default_queue_type",
-        "set the default queue type of a virtual host with the management API",
-    ),
-    (
         "default_users.",
         "create users with definitions; see docs/definitions.md",
     ),
@@ -145,8 +141,10 @@ const HARMLESS: &[(&str, &str)] = &[
     ("credential_validator.min_length", NO_VALIDATOR),
     ("credential_validator.regexp", NO_VALIDATOR),
     ("credentials_obfuscation", MISSING),
-    ("definitions.skip_if_unchanged", DEFINITIONS),
-    ("definitions.hashing", DEFINITIONS),
+    (
+        "definitions.hashing",
+        "the broker compares definitions by their SHA-256",
+    ),
     ("definitions.import_backend", DEFINITIONS),
     ("definitions.https.", DEFINITIONS),
     ("definitions.tls.", DEFINITIONS),
@@ -276,8 +274,7 @@ const COPY: &str = "a dynamic shovel moves messages between brokers; see docs/sh
 const MISSING: &str = "Warren does not have it; see docs/configuration.md";
 const LOGINS: &str = "passwords, tokens and certificates log in; see docs/authentication.md";
 const NO_VALIDATOR: &str = "the broker has no rules for passwords";
-const DEFINITIONS: &str =
-    "the broker loads definitions from a local path, at each start; see docs/definitions.md";
+const DEFINITIONS: &str = "the broker loads definitions from a local path; see docs/definitions.md";
 const LOG: &str = "the broker logs to standard error; `docker logs` prints it";
 const HEADERS: &str = "the broker sets the headers of its responses itself";
 const STATISTICS: &str = "the management API always has all statistics";

@@ -8,6 +8,7 @@ mod authentication;
 mod backup;
 mod backup_url;
 mod cluster;
+mod default_queue_type;
 mod default_user;
 pub(crate) mod default_variables;
 mod limits;
@@ -39,6 +40,7 @@ pub use authentication::{
 pub use backup::{BackupConfig, IfExists, RestoreConfig, parse_time};
 pub use backup_url::{BackupUrl, Provider};
 pub use cluster::ClusterConfig;
+pub use default_queue_type::DefaultQueueType;
 pub use default_user::DefaultUserConfig;
 pub use default_variables::{DefaultCredentials, DefaultVariables, FirstUser, StoredUser};
 pub use limits::LimitsConfig;
@@ -75,9 +77,14 @@ pub struct Config {
     /// Milliseconds for which queues keep the unacknowledged messages of a sidecar after its connection has failed, or after a
     /// new leader has begun. Then other consumers get them. Default: 10000.
     pub claim_timeout_ms: u64,
+    /// Type of durable queues that clients declare without one, unless their virtual host has a default type. Default: `classic`.
+    pub default_queue_type: DefaultQueueType,
     /// File with definitions in RabbitMQ's export format, or a directory with such files. At each start, the
     /// broker creates the objects that are missing. Other objects stay. Default: none.
     pub definitions: Option<PathBuf>,
+    /// Loads the definitions only if their files have changed since the last complete load. A restart then keeps the changes
+    /// that administrators have made to these objects. Default: false, as in RabbitMQ.
+    pub skip_unchanged_definitions: bool,
     /// Addresses to listen on.
     pub listeners: ListenersConfig,
     /// Limits for new connections.
@@ -126,7 +133,9 @@ impl Default for Config {
             password_mechanisms: vec![PasswordMechanism::Plain, PasswordMechanism::Amqplain],
             consumer_timeout_ms: CONSUMER_TIMEOUT_MILLIS,
             claim_timeout_ms: CLAIM_TIMEOUT_MILLIS,
+            default_queue_type: DefaultQueueType::default(),
             definitions: None,
+            skip_unchanged_definitions: false,
             listeners: ListenersConfig::default(),
             accept: AcceptConfig::default(),
             tls: None,
@@ -164,7 +173,9 @@ impl Config {
             password_mechanisms,
             consumer_timeout_ms: _,
             claim_timeout_ms: _,
+            default_queue_type: _,
             definitions: _,
+            skip_unchanged_definitions: _,
             listeners: _,
             accept,
             tls,

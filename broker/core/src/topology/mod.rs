@@ -72,6 +72,7 @@ pub use policy::{ApplyTo, EffectivePolicy, Policy};
 pub use policy_keys::{is_ignored_policy_key, policy_key_applies};
 pub use queue_arguments::{is_queue_argument, queue_arguments_page};
 pub use queue_selector::{QueueNames, QueueSelector};
+pub use queue_type::QueueType;
 pub use records::{
     BindingRecord, Destination, ExchangeKind, ExchangeRecord, QueueRecord, VhostLimits, VhostRecord,
 };
@@ -86,7 +87,6 @@ pub use users::{HashingAlgorithm, PasswordHash, PreviousPassword, UserLimits, Us
 pub use vhost::Vhost;
 
 use binding::{Binding, BindingTarget};
-use queue_type::QueueType;
 use trie::Trie;
 use users::Users;
 use vhost::route_to;
@@ -125,6 +125,8 @@ pub struct Topology {
     logs_all_messages: bool,
     /// See [`Self::with_consumer_timeout`].
     consumer_timeout: Option<u64>,
+    /// See [`Self::with_default_queue_type`].
+    default_queue_type: QueueType,
 }
 
 impl Topology {
@@ -146,6 +148,28 @@ impl Topology {
             consumer_timeout,
             ..self
         }
+    }
+
+    /// Sets the default queue type of virtual hosts that have none. The value belongs to the node, and is neither logged nor
+    /// part of a snapshot.
+    #[must_use]
+    pub fn with_default_queue_type(self, default_queue_type: QueueType) -> Self {
+        Self {
+            default_queue_type,
+            ..self
+        }
+    }
+
+    /// Returns the default queue type of virtual hosts that have none.
+    pub fn default_queue_type(&self) -> QueueType {
+        self.default_queue_type
+    }
+
+    /// Returns the type of the queues that clients declare without one in a virtual host.
+    pub fn default_queue_type_of(&self, vhost: &Vhost) -> QueueType {
+        let own = vhost.record().default_queue_type.as_deref();
+        own.and_then(QueueType::from_name)
+            .unwrap_or(self.default_queue_type)
     }
 
     /// Returns whether messages with this delivery mode are logged, if their queue is.
@@ -176,6 +200,7 @@ impl Topology {
             memory_bytes,
             logs_all_messages: false,
             consumer_timeout: Some(CONSUMER_TIMEOUT_MILLIS),
+            default_queue_type: QueueType::Classic,
         }
     }
 

@@ -324,7 +324,7 @@ impl Topology {
     ) -> Result<Prepared, Exception> {
         let mut name = names::without_line_breaks(&declaration.name);
         let server_named = name.is_empty();
-        let arguments = typed_arguments(vhost, declaration);
+        let arguments = typed_arguments(self, vhost, declaration);
         if server_named {
             reject_server_named(&arguments)?;
             name = Arc::from(declaration.generated_name.as_str());
@@ -611,10 +611,14 @@ fn check_same_queue(
 /// Returns the declared arguments with the effective `x-queue-type`. The default type of the
 /// virtual host applies only to durable queues that are neither exclusive nor auto-delete, because
 /// quorum queues and streams require this.
-pub(super) fn typed_arguments(vhost: &Vhost, declaration: &QueueDeclaration) -> Bytes {
+pub(super) fn typed_arguments(
+    topology: &Topology,
+    vhost: &Vhost,
+    declaration: &QueueDeclaration,
+) -> Bytes {
     let stays = declaration.durable && !declaration.exclusive && !declaration.auto_delete;
     let default = if stays {
-        vhost.default_queue_type()
+        topology.default_queue_type_of(vhost)
     } else {
         QueueType::Classic
     };

@@ -4,9 +4,12 @@ use super::arguments::lookup;
 
 /// A queue type that clients can declare.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum QueueType {
+pub enum QueueType {
+    /// `classic`
     Classic,
+    /// `quorum`
     Quorum,
+    /// `stream`
     Stream,
 }
 
@@ -17,7 +20,7 @@ impl QueueType {
     const ALL: [Self; 3] = [Self::Classic, Self::Quorum, Self::Stream];
 
     /// The value of `x-queue-type`.
-    pub(super) const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Classic => "classic",
             Self::Quorum => "quorum",

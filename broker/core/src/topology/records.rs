@@ -185,7 +185,7 @@ pub struct VhostRecord {
     /// Tags for administrators.
     pub tags: Vec<Arc<str>>,
     /// Type of durable queues that are declared without `x-queue-type`: `classic`, `quorum` or
-    /// `stream`. `None` means `classic`.
+    /// `stream`. `None` means the [node's default](super::Topology::default_queue_type).
     pub default_queue_type: Option<Arc<str>>,
     /// True if the virtual host cannot be deleted.
     pub protected: bool,

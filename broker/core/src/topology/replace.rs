@@ -73,7 +73,7 @@ impl Topology {
                 "cannot replace {named}: its name is too long for a suffix"
             )));
         }
-        let arguments = typed_arguments(vhost, declaration);
+        let arguments = typed_arguments(self, vhost, declaration);
         let new = Arc::new(self.new_queue(vhost, name, None, declaration, arguments)?);
         let mut changes = Vec::from([
             Change::RenameQueue {

@@ -123,15 +123,6 @@ impl Vhost {
         self.queues.values()
     }
 
-    /// Returns the default queue type.
-    pub(super) fn default_queue_type(&self) -> QueueType {
-        self.record
-            .default_queue_type
-            .as_deref()
-            .and_then(QueueType::from_name)
-            .unwrap_or(QueueType::Classic)
-    }
-
     /// Returns the number of queues.
     pub fn queue_count(&self) -> usize {
         self.queues.len()

@@ -129,7 +129,7 @@ impl Startup {
             process_memory_limit()?,
             config.cluster.is_some(),
         )
-        .with_consumer_timeout(config.consumer_timeout());
+        .with_queue_defaults(config);
         let Some(cluster) = &config.cluster else {
             return recover_alone(config, state).with_context(|| {
                 format!(

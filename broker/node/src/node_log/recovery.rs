@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use anyhow::Context;
 use tracing::error;
-use warren_config::LimitsConfig;
+use warren_config::{Config, DefaultQueueType, LimitsConfig};
 use warren_core::command::Moves;
 use warren_core::limits::TopologyLimits;
 use warren_core::queue::{DeleteConditions, Shard, ShardInput, ShardOutput};
-use warren_core::topology::{QueueRecord, Topology};
+use warren_core::topology::{QueueRecord, QueueType, Topology};
 use warren_core::{BodyReader, Location, Place, ShardId};
 
 use crate::limits::SHARDS;
@@ -47,12 +47,18 @@ impl RecoveredState {
         }
     }
 
-    /// Sets the default consumer timeout in milliseconds. [`Self::lead`] applies it to the queues in the log, too.
-    pub(crate) fn with_consumer_timeout(self, millis: Option<u64>) -> Self {
-        Self {
-            topology: self.topology.with_consumer_timeout(millis),
-            ..self
-        }
+    /// Sets the node's defaults for queues. [`Self::lead`] applies the consumer timeout to the queues in the log, too.
+    pub(crate) fn with_queue_defaults(self, config: &Config) -> Self {
+        let queue_type = match config.default_queue_type {
+            DefaultQueueType::Classic => QueueType::Classic,
+            DefaultQueueType::Quorum => QueueType::Quorum,
+            DefaultQueueType::Stream => QueueType::Stream,
+        };
+        let topology = self
+            .topology
+            .with_consumer_timeout(config.consumer_timeout())
+            .with_default_queue_type(queue_type);
+        Self { topology, ..self }
     }
 
     fn shard(&mut self, shard: ShardId) -> anyhow::Result<&mut Shard> {

@@ -117,6 +117,25 @@ fn consumer_timeout_is_raised_lowered_or_disabled() {
 }
 
 #[test]
+fn default_queue_type_is_converted_from_its_name_or_module() {
+    for (name, text) in [
+        ("rabbitmq.conf", "default_queue_type = quorum"),
+        (
+            "rabbitmq.config",
+            "[{rabbit, [{default_queue_type, rabbit_quorum_queue}]}].",
+        ),
+    ] {
+        let (converted, invalid) = read_file(name, text, &[]);
+        assert_eq!((&*invalid, converted.unsupported.len()), ("", 0), "{text}");
+        assert_eq!(settings(&converted), ["default_queue_type = \"quorum\""]);
+    }
+    let (_, invalid) = read_file("rabbitmq.conf", "default_queue_type = lazy", &[]);
+    let expected =
+        "rabbitmq.conf:1: default_queue_type: is \"lazy\"; must be classic, quorum or stream";
+    assert_eq!(invalid, expected);
+}
+
+#[test]
 fn unsupported_setting_is_reported_with_its_line_and_without_its_value() {
     let text = "channel_max = 30\nmqtt.default_pass = canary\nunheard_of = 1";
     let (converted, invalid) = read_file("rabbitmq.conf", text, &[]);

@@ -22,6 +22,7 @@ use super::pattern::{Pattern, PatternError};
 use super::policy::{ApplyTo, Policy};
 use super::policy_keys;
 use super::prepare::first_to_delete;
+use super::queue_type::QueueType;
 use super::records::{VhostLimits, VhostRecord};
 use super::request::{Outcome, Prepared, Request};
 use super::shovel::SecretJson;
@@ -39,7 +40,8 @@ pub enum Administration {
         description: String,
         /// Tags for administrators.
         tags: Vec<String>,
-        /// Default queue type: `classic`, `quorum` or `stream`. `None` means `classic`.
+        /// Default queue type: `classic`, `quorum` or `stream`. `None` keeps the type of an existing virtual host,
+        /// because its applications could otherwise not repeat their declarations. A new one then has the node's type.
         default_queue_type: Option<String>,
     },
     /// Deletes the virtual host with its content and permissions, unless it is protected.
@@ -443,7 +445,7 @@ impl Topology {
             return Err(limit_reached("vhost", self.limits.vhosts));
         }
         if let Some(unknown) =
-            default_queue_type.filter(|kind| !["classic", "quorum", "stream"].contains(kind))
+            default_queue_type.filter(|kind| QueueType::from_name(kind).is_none())
         {
             return Err(precondition(format!(
                 "{} is not a valid queue type",
@@ -454,7 +456,10 @@ impl Topology {
             name: Arc::clone(name),
             description: Arc::from(description),
             tags: check_tags(tags)?,
-            default_queue_type: default_queue_type.map(Arc::from),
+            default_queue_type: match default_queue_type {
+                Some(kind) => Some(Arc::from(kind)),
+                None => present.and_then(|record| record.default_queue_type.clone()),
+            },
             protected: present.is_some_and(|record| record.protected),
             limits: present.map(|record| record.limits).unwrap_or_default(),
         })))

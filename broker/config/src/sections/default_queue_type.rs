@@ -1,0 +1,16 @@
+//! The setting `default_queue_type`.
+
+use serde::{Deserialize, Serialize};
+
+/// The type of queues that clients declare without one.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DefaultQueueType {
+    /// Classic queues.
+    #[default]
+    Classic,
+    /// Quorum queues.
+    Quorum,
+    /// Streams.
+    Stream,
+}
