@@ -4,6 +4,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
+use sha2::{Digest, Sha256};
 use warren_core::Secret;
 use warren_core::topology::{
     Administration, HashingAlgorithm, PasswordHash, UserLimits, UserRecord,
@@ -69,7 +70,9 @@ pub(super) const ROUTES: &[Route] = &[
 ];
 
 fn list(request: &ApiRequest) -> ApiResult {
-    let node_user = request.node_user().map(|name| node_user_to_json(&name));
+    let node_user = request
+        .node_user()
+        .map(|name| node_user_to_json(request, &name));
     request.paginated(
         request
             .topology
@@ -93,7 +96,7 @@ fn without_permissions(request: &ApiRequest) -> ApiResult {
 fn one(request: &ApiRequest) -> ApiResult {
     let name = request.parameter("user");
     if request.is_node_user(name) {
-        return Ok(ApiResponse::Json(node_user_to_json(name)));
+        return Ok(ApiResponse::Json(node_user_to_json(request, name)));
     }
     request
         .topology
@@ -102,11 +105,28 @@ fn one(request: &ApiRequest) -> ApiResult {
         .ok_or_else(ApiError::not_found)
 }
 
-/// Converts the node's own user to JSON. Its password is not hashed.
-fn node_user_to_json(name: &str) -> Json {
+/// Returns the hash that the API shows for the node's own user, which has none.
+///
+/// Tools write back what they have read, and an empty hash would remove the password. The password of the built-in user is
+/// its name. That of a configured user stays secret, so its hash matches no password.
+fn node_user_hash(request: &ApiRequest, name: &str) -> String {
+    let salt = [0; 4];
+    let digest = if request.handles.authentication.configures_node_user() {
+        Default::default()
+    } else {
+        Sha256::new()
+            .chain_update(salt)
+            .chain_update(name)
+            .finalize()
+    };
+    BASE64_STANDARD.encode([&salt[..], &digest[..]].concat())
+}
+
+/// Converts the node's own user to JSON.
+fn node_user_to_json(request: &ApiRequest, name: &str) -> Json {
     json!({
         "name": name,
-        "password_hash": "",
+        "password_hash": node_user_hash(request, name),
         "hashing_algorithm": HashingAlgorithm::Sha256.name(),
         "tags": ["administrator"],
         "limits": {},
@@ -171,6 +191,19 @@ struct Body {
     limits: Option<Limits>,
 }
 
+impl Body {
+    /// Returns whether this describes the node's own user as the API shows it, with this hash.
+    fn repeats_node_user(&self, hash: &str) -> bool {
+        let has_limits = self.limits.as_ref().is_some_and(|limits| {
+            limits.max_connections.is_some() || limits.max_channels.is_some()
+        });
+        self.password.is_none()
+            && self.password_hash.as_deref() == Some(hash)
+            && self.tags == ["administrator"]
+            && !has_limits
+    }
+}
+
 #[derive(Deserialize)]
 struct Limits {
     #[serde(
@@ -201,6 +234,13 @@ fn until_ms(seconds: u64) -> Result<u64, ApiError> {
 
 async fn make(mut request: ApiRequest) -> ApiResult {
     let name = &request.parameter("user").to_owned();
+    let body: Body = request.json()?;
+    if request.is_node_user(name) && request.handles.authentication.configures_node_user() {
+        if body.repeats_node_user(&node_user_hash(&request, name)) {
+            return Ok(ApiResponse::Done);
+        }
+        return Err(ApiError::bad_request(CONFIGURED));
+    }
     let Body {
         password,
         password_hash,
@@ -208,7 +248,7 @@ async fn make(mut request: ApiRequest) -> ApiResult {
         previous_password_seconds,
         tags,
         limits,
-    } = request.json()?;
+    } = body;
     let previous_until_ms = previous_password_seconds
         .filter(|seconds| *seconds > 0)
         .map(until_ms)
@@ -227,9 +267,6 @@ async fn make(mut request: ApiRequest) -> ApiResult {
         }
         (None, None) => None,
     };
-    if request.is_node_user(name) && request.handles.authentication.configures_node_user() {
-        return Err(ApiError::bad_request(CONFIGURED));
-    }
     request.store_built_in_user().await?;
     let is_new = request.topology.user(name).is_none();
     let put = Administration::PutUser {

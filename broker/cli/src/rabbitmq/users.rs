@@ -237,17 +237,9 @@ fn set_tags(node: &Node, user: &str, tags: &[String]) -> Result<(), CommandError
     node.introduce(&format!(
         "Setting tags for user \"{user}\" to [{shown}] ..."
     ))?;
-    let mut present = find(node, user)?;
+    let present = find(node, user)?;
     if present["tags"] == json!(tags) {
         return Ok(());
-    }
-    if present["password_hash"] == "" {
-        // The built-in user `guest` has a hash only after a first change, such as that of a limit. If the settings
-        // define the user, the last request fails with this reason.
-        let limit = present["limits"]["max-connections"].as_i64().unwrap_or(-1);
-        let limits = path(LIMIT, &[user, "max-connections"]);
-        node.put(&limits, &json!({"value": limit})).ok();
-        present = find(node, user)?;
     }
     let body = json!({
         "password_hash": present["password_hash"],

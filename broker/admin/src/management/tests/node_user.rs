@@ -146,9 +146,9 @@ async fn new_guest_keeps_all_permissions() {
     assert_eq!(rights.body.as_array().map(Vec::len), Some(2), "{rights:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn definitions_cannot_create_the_configured_default_user() {
-    let world = World::start_with(0, |folder| {
+/// Starts a node whose configuration defines the user `guest`.
+async fn with_configured_user() -> World {
+    World::start_with(0, |folder| {
         let [name_file, password_file] = ["username", "password"].map(|name| folder.join(name));
         for file in [&name_file, &password_file] {
             std::fs::write(file, "guest").expect("written");
@@ -164,8 +164,39 @@ async fn definitions_cannot_create_the_configured_default_user() {
             default_user: Some(default_user),
             ..Config::default()
         }
-    });
-    let world = world.await;
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_user_keeps_its_password_when_a_tool_writes_it_back() {
+    for world in [World::start().await, with_configured_user().await] {
+        for path in ["/users/guest", "/permissions/%2F/guest"] {
+            let read = world.get(path).await;
+            assert_eq!(world.put(path, read).await, StatusCode::NO_CONTENT);
+        }
+        assert_eq!(world.get("/whoami").await["name"], "guest");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn configured_user_refuses_a_changed_copy() {
+    let world = with_configured_user().await;
+    for (field, value) in [
+        ("password_hash", json!("")),
+        ("tags", json!(["monitoring"])),
+        ("limits", json!({"max-channels": 1})),
+    ] {
+        let mut user = world.get("/users/guest").await;
+        user[field] = value;
+        let status = world.put("/users/guest", user).await;
+        assert_eq!(status, StatusCode::BAD_REQUEST, "{field}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn definitions_cannot_create_the_configured_default_user() {
+    let world = with_configured_user().await;
     let user = |name: &str| json!({"name": name, "password_hash": "", "tags": ["administrator"]});
     let answered = world
         .post(

@@ -649,3 +649,64 @@ async fn clients_find_the_feature_flags_and_delivery_limits_that_they_need() {
     }
     world.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn object_that_is_written_back_stays_the_same() {
+    let world = World::start().await;
+    let policy = json!({"pattern": "^q", "definition": {"max-length": 5}, "priority": 2, "apply-to": "quorum_queues"});
+    let objects = [
+        (
+            "/vhosts/shop",
+            json!({"description": "d", "tags": "a,b", "default_queue_type": "quorum"}),
+        ),
+        (
+            "/users/app",
+            json!({"password": "secret", "tags": "management", "limits": {"max-channels": 5}}),
+        ),
+        ("/users/certificate", json!({"tags": ""})),
+        (
+            "/permissions/shop/app",
+            json!({"configure": "^c", "write": "^w", "read": "^r"}),
+        ),
+        ("/policies/shop/p", policy.clone()),
+        ("/operator-policies/shop/p", policy),
+        (
+            "/exchanges/shop/e",
+            json!({"type": "topic", "internal": true, "arguments": {"alternate-exchange": "x"}}),
+        ),
+        (
+            "/exchanges/shop/d",
+            json!({"type": "x-delayed-message", "arguments": {"x-delayed-type": "direct"}}),
+        ),
+        (
+            "/queues/shop/q",
+            json!({"durable": true, "arguments": {"x-message-ttl": 5_000}}),
+        ),
+        (
+            "/queues/shop/s",
+            json!({"durable": true, "arguments": {"x-queue-type": "stream", "x-max-age": "1D"}}),
+        ),
+        (
+            "/global-parameters/g",
+            json!({"name": "g", "value": {"a": [1, 2]}}),
+        ),
+        (
+            "/parameters/vhost-limits/shop/limits",
+            json!({"value": {"max-queues": 50}}),
+        ),
+    ];
+    for (path, object) in &objects {
+        assert!(world.put(path, object.clone()).await.is_success(), "{path}");
+    }
+    let before = world.get("/definitions").await;
+    for (path, _) in objects {
+        let read = world.get(path).await;
+        assert_eq!(
+            world.put(path, read).await,
+            StatusCode::NO_CONTENT,
+            "{path}"
+        );
+        assert_eq!(world.get("/definitions").await, before, "{path}");
+    }
+    world.stop().await;
+}
