@@ -239,6 +239,10 @@ pub const HEARTBEAT_SECS: u16 = 60;
 /// Time in milliseconds from accept to `connection.open`. The broker drops slower connections.
 pub const HANDSHAKE_MILLIS: u64 = 10_000;
 
+/// Time in milliseconds by which a connection may outlive its token while the broker checks a newer
+/// one. The session handles no frames of the client meanwhile.
+pub(crate) const RENEWAL_GRACE_MILLIS: u64 = 30_000;
+
 /// Time in milliseconds in which a client must answer `connection.close`.
 pub const CLOSE_MILLIS: u64 = 5_000;
 

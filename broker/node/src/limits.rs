@@ -369,8 +369,10 @@ pub(crate) const ISSUER_KEYS: usize = 64;
 /// Interval between two requests for an issuer's keys.
 pub(crate) const KEYS_REFRESH: Duration = Duration::from_secs(600);
 
-/// Minimum interval between two requests for an issuer's keys, even if a login needs a missing key.
-pub(crate) const KEYS_REFRESH_MIN: Duration = Duration::from_secs(10);
+/// Minimum interval between the starts of two requests for an issuer's keys, which clients cause with
+/// unknown keys. A login waits this long at most for the next request. It has to be short, because
+/// [`HANDSHAKES`] new connections can arrive in four seconds and replace the one that waits.
+pub(crate) const KEYS_REFRESH_MIN: Duration = Duration::from_secs(2);
 
 /// Interval between two requests for an issuer's keys after a failure.
 pub(crate) const KEYS_RETRY: Duration = Duration::from_secs(30);
@@ -378,8 +380,9 @@ pub(crate) const KEYS_RETRY: Duration = Duration::from_secs(30);
 /// Time for which keys stay valid without newer ones. After that, the issuer's tokens are refused.
 pub(crate) const KEYS_LIFETIME: Duration = Duration::from_secs(24 * 3_600);
 
-/// Time that a login waits for a missing key, after the first attempt to fetch the issuer's keys.
-pub(crate) const MISSING_KEY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time in which a renewed token with an unknown key waits through failed requests for the issuer's
+/// keys. After that, the next failure closes its connection.
+pub(crate) const RENEWAL_RETRY_TIME: Duration = Duration::from_secs(30);
 
 /// Tolerance for a `nbf` in the future, because clocks differ. `exp` has no tolerance.
 pub(crate) const NOT_BEFORE_LEEWAY: Duration = Duration::from_secs(30);

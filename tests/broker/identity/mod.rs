@@ -2,6 +2,7 @@
 //! and a real broker.
 
 mod reload;
+mod rotation;
 pub(crate) mod secrets;
 
 use std::thread;
@@ -256,7 +257,6 @@ fn wait_for_close(connection: &mut Connection) -> Result<(u16, String)> {
 
 #[test]
 fn logins_after_a_start_wait_for_the_keys() -> Result<()> {
-    // A running broker lets fewer logins wait for a new key.
     const CLIENTS: usize = 40;
     let key = Key::ed25519("k")?;
     let provider = IdentityProvider::start(&[&key])?;
@@ -288,16 +288,7 @@ fn rotated_issuer_key_works_without_a_restart() -> Result<()> {
     let (_folder, broker) = broker_with_providers(&[&provider], "")?;
     connect_with_token(&broker, &old.token(&provider.claims(HOUR, ALL))?)?;
     provider.publish(&[&new]);
-    let (begin, token) = (Instant::now(), new.token(&provider.claims(HOUR, ALL))?);
-    let mut attempts = 0;
-    while Connection::open_as(broker.address, &format!("user{attempts}"), &token, "/").is_err() {
-        attempts += 1;
-        ensure!(
-            begin.elapsed() < HANG,
-            "the broker does not use the new key"
-        );
-    }
-    println!("the new key works after {:?}", begin.elapsed());
+    connect_with_token(&broker, &new.token(&provider.claims(HOUR, ALL))?)?;
     ensure!(
         error_text(connect_with_token(
             &broker,
@@ -439,14 +430,7 @@ fn passwords_work_while_the_issuer_is_unavailable() -> Result<()> {
     let token = key.token(&provider.claims(HOUR, ALL))?;
     ensure!(error_text(connect_with_token(&broker, &token))?.contains("Login was refused"));
     provider.publish(&[&key]);
-    let begin = Instant::now();
-    while connect_with_token(&broker, &token).is_err() {
-        ensure!(
-            begin.elapsed() < HANG,
-            "the broker does not use the issuer's keys"
-        );
-    }
-    println!("tokens are accepted after {:?}", begin.elapsed());
+    connect_with_token(&broker, &token)?;
     Ok(())
 }
 

@@ -13,6 +13,7 @@ use warren_core::session::Login;
 use warren_core::topology::{Identity, Topology};
 use warren_node::authentication::{Authenticated, Credentials, GUEST};
 use warren_node::network::http::host;
+use warren_node::network::http::server::RequestSlot;
 use warren_node::observability::metrics::LoginProtocol;
 
 use super::ApiHandles;
@@ -34,6 +35,7 @@ impl Caller {
     pub(super) async fn authenticate(
         headers: &HeaderMap,
         peer: IpAddr,
+        slot: Option<&RequestSlot>,
         handles: &ApiHandles,
     ) -> Result<Self, ApiError> {
         let credentials = credentials(headers).ok_or_else(ApiError::not_authenticated)?;
@@ -42,10 +44,15 @@ impl Caller {
                           addresses and at names of the local network; set another password";
             return Err(ApiError::new(StatusCode::FORBIDDEN, "forbidden", reason));
         }
-        let authenticated = handles
-            .authentication
-            .authenticate(&credentials, LoginProtocol::Http, peer)
-            .await;
+        let authentication = &handles.authentication;
+        let login = authentication.authenticate(&credentials, LoginProtocol::Http, peer);
+        let authenticated = match slot {
+            // Each forged token waits for the issuer's keys. The throttle limits the passwords that wait.
+            Some(slot) if authentication.has_token(&credentials) => {
+                slot.replaceable_during(login).await
+            }
+            _ => login.await,
+        };
         // The log has the reason. The response must not reveal it.
         let Authenticated {
             identity, expires, ..

@@ -97,7 +97,8 @@ impl Dispatcher {
             .get::<ConnectInfo<warren_node::network::http::server::ClientAddress>>()
             .map(|ConnectInfo(peer)| peer.address)
             .ok_or_else(ApiError::not_authenticated)?;
-        let caller = Caller::authenticate(&parts.headers, peer.ip(), &self.handles).await?;
+        let slot = parts.extensions.get();
+        let caller = Caller::authenticate(&parts.headers, peer.ip(), slot, &self.handles).await?;
         if let Some(rates) = &self.request_rates {
             rates.count(caller.identity.name(), Instant::now())?;
         }

@@ -11,6 +11,7 @@ use super::output::{Login, LoginRequest};
 use super::route_cache::RouteCache;
 use super::{Origin, Session, SessionOutput, State, Waiting};
 use crate::error::Exception;
+use crate::limits::RENEWAL_GRACE_MILLIS;
 use crate::secret::Secret;
 use crate::time::Instant;
 use crate::topology::{Identity, Topology};
@@ -134,11 +135,23 @@ impl Session {
         self.close(Origin::none(0), ReplyCode::ConnectionForced, &text, out);
     }
 
+    /// Returns the time at which expired credentials close the connection. A client that has renewed
+    /// them in time does not lose its connection because the broker waits for the issuer's keys.
+    pub(super) fn expiry_deadline(&self) -> Option<Instant> {
+        let expires = self.expires?;
+        match self.waiting {
+            Some(Waiting::Secret { .. }) => Some(expires.after_millis(RENEWAL_GRACE_MILLIS)),
+            _ => Some(expires),
+        }
+    }
+
     /// Closes the connection if its credentials have expired. Call this method after
     /// [`Session::next_deadline`], even on a busy connection.
     pub fn close_if_expired(&mut self, now: Instant, out: &mut SessionOutput) {
         if matches!(self.state, State::Running)
-            && self.expires.is_some_and(|expires| now >= expires)
+            && self
+                .expiry_deadline()
+                .is_some_and(|deadline| now >= deadline)
         {
             self.close(
                 Origin::none(0),

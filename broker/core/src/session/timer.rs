@@ -20,7 +20,7 @@ impl Session {
                 let check = self
                     .may_have_full_channel
                     .then_some(self.next_channel_check);
-                let deadlines = [beat, deletions, self.expires, check];
+                let deadlines = [beat, deletions, self.expiry_deadline(), check];
                 deadlines.into_iter().flatten().min()
             }
             State::Opening(_) | State::Closing => Some(self.deadline),

@@ -17,7 +17,7 @@ mod token_verifiers;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
 use tokio::sync::watch;
@@ -33,6 +33,7 @@ use warren_core::{ConnectionId, Secret};
 
 use crate::alarms::Alarms;
 use crate::authentication::login_throttle::LoginThrottle;
+use crate::limits::RENEWAL_RETRY_TIME;
 use crate::mailbox::metadata::MetadataHandle;
 use crate::network::client_id::PodUid;
 use crate::observability::audit_log;
@@ -43,7 +44,7 @@ use local_access::{LOCAL_COMMAND, LocalToken};
 use login_audit::LoginAudit;
 use passwords::{PasswordLogin, Passwords, RehashedPassword};
 pub(crate) use token_review_client::ReviewError;
-use token_reviews::TokenLogin;
+use token_reviews::{TokenLogin, TokenReviews};
 use token_verifiers::{TokenVerifier, TokenVerifiers};
 
 pub use hashing::password_hash;
@@ -368,8 +369,8 @@ impl Authenticator {
 
     /// Checks a token.
     ///
-    /// Signatures cannot be guessed, so failures do not delay tokens of issuers. The number of logins that wait for a new
-    /// key, and of tokens that the API server of Kubernetes reviews, is limited instead.
+    /// Signatures cannot be guessed, so failures do not delay tokens of issuers. The requests to the issuer, and the tokens
+    /// that the API server of Kubernetes reviews, are limited instead.
     async fn check_token(
         &self,
         encoded: &[u8],
@@ -378,33 +379,38 @@ impl Authenticator {
     ) -> Result<Authenticated, LoginError> {
         let token = UnverifiedToken::parse(encoded).map_err(TokenError::from)?;
         let mut verifiers = self.token_verifiers.subscribe();
-        let verifier = verifiers
-            .borrow_and_update()
-            .verifier_for(&token)
-            .ok_or(LoginError::NoIssuer)?;
-        let authenticated = match &verifier {
-            TokenVerifier::Issuer(issuer) => {
-                let authenticated = issuer.authenticate(&token, true).await?;
-                if let Identity::User(name) = &authenticated.identity {
-                    self.passwords.check_origin(name, false, peer)?;
+        // A refused login can be repeated, but a refused renewal closes its connection.
+        let retry_time = match throttling {
+            Throttling::Applies => Duration::ZERO,
+            Throttling::Exempt => RENEWAL_RETRY_TIME,
+        };
+        let (verifier, authenticated) = loop {
+            let verifier = verifiers
+                .borrow_and_update()
+                .verifier_for(&token)
+                .ok_or(LoginError::NoIssuer)?;
+            let authenticated = match &verifier {
+                TokenVerifier::Issuer(issuer) => {
+                    let authenticated = tokio::select! {
+                        result = issuer.authenticate(&token, retry_time) => result?,
+                        // An issuer of the former configuration may no longer fetch keys.
+                        Ok(()) = verifiers.changed() => continue,
+                    };
+                    if let Identity::User(name) = &authenticated.identity {
+                        self.passwords.check_origin(name, false, peer)?;
+                    }
+                    authenticated
                 }
-                authenticated
-            }
-            TokenVerifier::ApiServer(reviews) => {
-                let expires = reviews.client.expiry(&token)?;
-                let login = TokenLogin {
-                    encoded,
-                    token: &token,
-                    peer,
-                };
-                let name = reviews.login(login, throttling).await?;
-                Authenticated {
-                    expires: Some(expires),
-                    // The API server has verified the whole token.
-                    pod: token.unverified_claims().pod(),
-                    ..Authenticated::permanent(Identity::User(name))
+                TokenVerifier::ApiServer(reviews) => {
+                    let login = TokenLogin {
+                        encoded,
+                        token: &token,
+                        peer,
+                    };
+                    review_token(reviews, login, throttling).await?
                 }
-            }
+            };
+            break (verifier, authenticated);
         };
         let revocable = Some(RevocableToken {
             token: Secret::from(encoded),
@@ -416,6 +422,15 @@ impl Authenticator {
             revocable,
             ..authenticated
         })
+    }
+
+    /// Returns whether these credentials are checked as a token.
+    pub fn has_token(&self, credentials: &Credentials) -> bool {
+        match credentials {
+            Credentials::Password(login) => self.is_token(login.password.expose()),
+            Credentials::Bearer(_) => true,
+            Credentials::Certificate(_) => false,
+        }
     }
 
     fn is_token(&self, password: &[u8]) -> bool {
@@ -461,6 +476,23 @@ impl Authenticator {
         // The node makes this change, so the audit log must not attribute it to the client's connection.
         Span::none().in_scope(|| drop(self.metadata.request(MetadataRequest::Topology(request))));
     }
+}
+
+/// Asks the API server of Kubernetes about the token of a ServiceAccount.
+async fn review_token(
+    reviews: &Arc<TokenReviews>,
+    login: TokenLogin<'_>,
+    throttling: Throttling,
+) -> Result<Authenticated, LoginError> {
+    let token = login.token;
+    let expires = reviews.client.expiry(token)?;
+    let name = reviews.login(login, throttling).await?;
+    Ok(Authenticated {
+        expires: Some(expires),
+        // The API server has verified the whole token.
+        pod: token.unverified_claims().pod(),
+        ..Authenticated::permanent(Identity::User(name))
+    })
 }
 
 #[cfg(test)]

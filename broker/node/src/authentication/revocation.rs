@@ -120,10 +120,10 @@ impl Issuer {
             let Ok(token) = UnverifiedToken::parse(token.expose()) else {
                 return CHANGED;
             };
-            match self.authenticate(&token, false).await {
+            match self.authenticate_cached(&token) {
                 Ok(authenticated) if authenticated.identity == *identity => return pending().await,
                 // The token is accepted until the keys have been fetched.
-                Err(TokenError::NoKeys) => sleep(KEYS_REFRESH_MIN).await,
+                Err(TokenError::KeysUnavailable) => sleep(KEYS_REFRESH_MIN).await,
                 Ok(_) | Err(_) => return CHANGED,
             }
         }
@@ -178,8 +178,7 @@ mod tests {
         };
         issuer.set_keys(VerificationKeys::parse(&document(&[signer.public("k")])).expect("a key"));
         let identity = issuer
-            .authenticate(&parsed(), false)
-            .await
+            .authenticate_cached(&parsed())
             .expect("a good token")
             .identity;
         let token = RevocableToken {

@@ -271,7 +271,7 @@ async fn abandoned_request_holds_its_permit_until_the_work_ends() {
     let handles = Arc::clone(&world.admin.api);
     let request = ApiRequest {
         topology: handles.topology.load_full(),
-        caller: Caller::authenticate(&parts.headers, Ipv4Addr::LOCALHOST.into(), &handles)
+        caller: Caller::authenticate(&parts.headers, Ipv4Addr::LOCALHOST.into(), None, &handles)
             .await
             .expect("it logs in"),
         path: vec![],

@@ -7,8 +7,9 @@ use std::vec::Vec;
 use warren_amqp::{ReplyCode, ToClient, ToServer, basic, connection};
 
 use super::test_broker::*;
+use crate::limits::RENEWAL_GRACE_MILLIS;
 use crate::session::handshake::Handshake;
-use crate::session::{AuthenticatedUser, SessionOutput, State, Waiting};
+use crate::session::{AuthenticatedUser, Origin, SessionOutput, State, Waiting};
 use crate::time::Instant;
 use crate::topology::{Administration, Identity};
 
@@ -116,6 +117,24 @@ fn newer_token_extends_the_connection() {
         "CONNECTION_FORCED - credential expired",
         (0, 0),
     );
+}
+
+#[test]
+fn connection_outlives_its_token_for_a_limited_time_while_a_newer_one_is_checked() {
+    let (mut broker, alice) = with_token(ALL);
+    let session = broker.session(alice);
+    let mut out = SessionOutput::default();
+    let update = connection::UpdateSecret {
+        new_secret: b"a token with a new key",
+        reason: "a newer one",
+    };
+    session.update_secret(Origin::none(0), &update, &mut out);
+    let end = 10_000 + RENEWAL_GRACE_MILLIS;
+    assert_eq!(session.next_deadline(), Some(Instant(end)));
+    session.tick(Instant(end - 1), &mut out);
+    assert!(matches!(session.state, State::Running) && !session.is_reading());
+    session.close_if_expired(Instant(end), &mut out);
+    assert!(matches!(session.state, State::Closing));
 }
 
 #[test]

@@ -1,14 +1,14 @@
 //! Token issuers (OAuth 2, OpenID Connect): their keys, and the claims that their tokens need.
 
-use std::sync::Arc;
-use std::time::SystemTime;
+mod key_cache;
 
-use arc_swap::ArcSwapOption;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
 use prometheus::IntGauge;
 use serde::Deserialize;
 use serde_json::Value;
-use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::Instant;
 use tracing::{debug, warn};
 use warren_config::{IssuerConfig, RightsFrom};
 use warren_core::limits::NAME_BYTES;
@@ -18,29 +18,24 @@ use warren_platform::wall_clock::unix_seconds;
 
 use super::Authenticated;
 use super::jwt::{Claims, JwtError, KeySetError, UnverifiedToken, VerificationKeys};
-use crate::limits::{
-    KEYS_LIFETIME, KEYS_REFRESH, KEYS_REFRESH_MIN, KEYS_RETRY, MISSING_KEY_TIMEOUT,
-    NOT_BEFORE_LEEWAY,
-};
+use crate::limits::{KEYS_REFRESH, NOT_BEFORE_LEEWAY};
 use crate::observability::metrics::Metrics;
+use key_cache::KeyCache;
 
 /// An issuer with the keys that were fetched last.
 pub(super) struct Issuer {
     config: IssuerConfig,
     scope_prefix: String,
     client: HttpsClient,
-    keys: ArcSwapOption<FetchedKeys>,
-    /// Notified when a token names an unknown key.
-    refresh_needed: Notify,
-    /// Counts the attempts to fetch keys.
-    refreshes: watch::Sender<u64>,
+    keys: KeyCache,
     metrics: Metrics,
     /// The metric with the time of the last successful refresh.
     refreshed_at: IntGauge,
 }
 
-struct FetchedKeys {
-    keys: VerificationKeys,
+/// The URL of an issuer's keys, with the time at which it was looked up.
+struct KeysUrl {
+    url: String,
     at: Instant,
 }
 
@@ -49,8 +44,8 @@ struct FetchedKeys {
 pub enum TokenError {
     #[error(transparent)]
     Jwt(#[from] JwtError),
-    #[error("the issuer's keys have not been fetched yet, or the last ones are older than a day")]
-    NoKeys,
+    #[error("the broker has no key that verifies the token, and cannot fetch the issuer's keys")]
+    KeysUnavailable,
     #[error("the claim '{0}' is missing or invalid")]
     Claim(&'static str),
     #[error("the token has expired")]
@@ -86,15 +81,16 @@ struct Discovery {
 impl Issuer {
     /// Creates an issuer. It takes over the keys of `before` if both have the same source of keys.
     pub(super) fn new(config: IssuerConfig, before: Option<&Self>, metrics: Metrics) -> Self {
-        let keys = before
-            .filter(|before| before.config.has_keys_of(&config))
-            .and_then(|before| before.keys.load_full());
+        let keys = match before {
+            Some(before) if before.config.has_keys_of(&config) => {
+                KeyCache::with_keys_of(&before.keys)
+            }
+            _ => KeyCache::default(),
+        };
         Self {
             scope_prefix: config.prefix(),
             client: HttpsClient::new(config.ca.clone(), config.plain_http()),
-            keys: ArcSwapOption::new(keys),
-            refresh_needed: Notify::new(),
-            refreshes: watch::Sender::new(0),
+            keys,
             refreshed_at: metrics.issuer_keys(&config.issuer),
             config,
             metrics,
@@ -110,46 +106,53 @@ impl Issuer {
         &self.config.issuer
     }
 
-    /// Fetches the keys every [`KEYS_REFRESH`], and earlier when a token names an unknown key. Runs for ever.
+    /// Fetches the keys every [`KEYS_REFRESH`], and earlier when they do not verify a token. Runs for ever.
     pub(super) async fn refresh_keys(self: Arc<Self>) {
         let issuer = self.name();
+        let mut last_url = None;
         loop {
-            let wait = match self.fetch_keys().await {
-                Ok(keys) => {
+            self.keys.start_request().await;
+            match self.fetch_keys(last_url.take()).await {
+                Ok((keys, url)) => {
                     debug!(issuer, "fetched the issuer's keys");
+                    last_url = Some(url);
                     self.set_keys(keys);
                     self.refreshed_at.set(unix_seconds());
-                    KEYS_REFRESH
                 }
                 Err(error) => {
                     self.metrics.issuer_refresh_failures.inc();
                     warn!(issuer, %error, "the issuer's keys cannot be fetched; the last ones are used for a day");
-                    KEYS_RETRY
+                    self.keys.end_request(None);
                 }
-            };
-            self.refreshes.send_modify(|count| *count += 1);
-            // Limits the requests that clients can cause with tokens of unknown keys.
-            sleep(KEYS_REFRESH_MIN).await;
-            let wait = wait.saturating_sub(KEYS_REFRESH_MIN);
-            let _ = timeout(wait, self.refresh_needed.notified()).await;
+            }
         }
     }
 
     pub(super) fn set_keys(&self, keys: VerificationKeys) {
-        let at = Instant::now();
-        self.keys.store(Some(Arc::new(FetchedKeys { keys, at })));
+        self.keys.end_request(Some(keys));
     }
 
-    async fn fetch_keys(&self) -> Result<VerificationKeys, RefreshError> {
-        let url = match &self.config.jwks_uri {
-            Some(url) => url.clone(),
-            None => self.discover_keys().await?,
+    /// Fetches the keys. A recent `last_url` saves the discovery, and so half of the time that logins wait.
+    async fn fetch_keys(
+        &self,
+        last_url: Option<KeysUrl>,
+    ) -> Result<(VerificationKeys, KeysUrl), RefreshError> {
+        let url = match last_url {
+            Some(last) if last.at.elapsed() < KEYS_REFRESH => last,
+            _ => KeysUrl {
+                at: Instant::now(),
+                url: self.keys_url().await?,
+            },
         };
-        Ok(VerificationKeys::parse(&self.client.get(&url).await?)?)
+        let keys = VerificationKeys::parse(&self.client.get(&url.url).await?)?;
+        Ok((keys, url))
     }
 
-    /// Returns the URL of the keys from the issuer's OpenID configuration.
-    async fn discover_keys(&self) -> Result<String, RefreshError> {
+    /// Returns the configured URL of the keys, or the one in the issuer's OpenID configuration.
+    async fn keys_url(&self) -> Result<String, RefreshError> {
+        if let Some(url) = &self.config.jwks_uri {
+            return Ok(url.clone());
+        }
         let base = self.config.issuer.trim_end_matches('/');
         let url = format!("{base}/.well-known/openid-configuration");
         let document = self.client.get(&url).await?;
@@ -162,50 +165,25 @@ impl Issuer {
         Ok(discovery.jwks_uri)
     }
 
-    /// Verifies a token and returns its holder. `waits_for_key`: waits for an unknown key.
+    /// Verifies a token and returns its holder. If the cached keys reject the token, this waits for the current ones, and
+    /// repeats failed requests for `retry_time`. It never returns if [`Self::refresh_keys`] stops meanwhile.
     pub(super) async fn authenticate(
         &self,
         token: &UnverifiedToken<'_>,
-        waits_for_key: bool,
+        retry_time: Duration,
     ) -> Result<Authenticated, TokenError> {
-        let fetched = self.keys_for(token, waits_for_key).await;
-        let fetched = fetched.ok_or(TokenError::NoKeys)?;
-        let claims = token.verify(&fetched.keys, &self.config.algorithms)?;
+        let allowed = &self.config.algorithms;
+        let claims = self.keys.verify(token, allowed, retry_time).await?;
         self.check_claims(claims, SystemTime::now())
     }
 
-    /// Returns the keys. If the node has never requested them, this waits for the end of the first attempt. If only the
-    /// token's key is missing, the issuer may have added it a moment ago, so this waits for a refresh.
-    async fn keys_for(
+    /// Verifies a token with the cached keys, and returns its holder.
+    pub(super) fn authenticate_cached(
         &self,
         token: &UnverifiedToken<'_>,
-        waits_for_key: bool,
-    ) -> Option<Arc<FetchedKeys>> {
-        let mut refreshes = self.refreshes.subscribe();
-        let is_first_attempt = *refreshes.borrow_and_update() == 0;
-        let fetched = self.keys();
-        if is_first_attempt && fetched.is_none() {
-            // All clients reconnect after a restart, and many of them do not retry a refused login. So all of them wait. The
-            // requests of the attempt have a timeout.
-            let _ = refreshes.changed().await;
-            return self.keys();
-        }
-        if let Some(fetched) = fetched
-            && fetched.keys.has_key_for(token)
-        {
-            return Some(fetched);
-        }
-        self.refresh_needed.notify_one();
-        if waits_for_key {
-            let _ = timeout(MISSING_KEY_TIMEOUT, refreshes.changed()).await;
-        }
-        self.keys()
-    }
-
-    fn keys(&self) -> Option<Arc<FetchedKeys>> {
-        self.keys
-            .load_full()
-            .filter(|fetched| fetched.at.elapsed() < KEYS_LIFETIME)
+    ) -> Result<Authenticated, TokenError> {
+        let claims = self.keys.verify_cached(token, &self.config.algorithms)?;
+        self.check_claims(claims, SystemTime::now())
     }
 
     /// Checks the claims of a verified token, and returns its holder.

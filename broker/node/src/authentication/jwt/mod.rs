@@ -110,17 +110,16 @@ impl<'t> UnverifiedToken<'t> {
         if !allowed.contains(&self.algorithm) {
             return Err(JwtError::Algorithm);
         }
-        let key = keys.find(self).ok_or(JwtError::UnknownKey)?;
-        let is_valid = verify(
-            self.signature,
-            self.signed,
-            &key.key,
-            library_algorithm(self.algorithm),
-        );
-        if !is_valid.unwrap_or(false) {
-            return Err(JwtError::Signature);
+        let algorithm = library_algorithm(self.algorithm);
+        let mut error = JwtError::UnknownKey;
+        // During a rotation, several keys can fit a token without key ID.
+        for key in keys.0.iter().filter(|key| key.fits(self)) {
+            if verify(self.signature, self.signed, &key.key, algorithm).unwrap_or(false) {
+                return Ok(&self.claims);
+            }
+            error = JwtError::Signature;
         }
-        Ok(&self.claims)
+        Err(error)
     }
 }
 
@@ -246,27 +245,16 @@ impl VerificationKeys {
         }
         Ok(Self(keys))
     }
-
-    /// Returns whether one of the keys may verify a token.
-    pub(super) fn has_key_for(&self, token: &UnverifiedToken<'_>) -> bool {
-        self.find(token).is_some()
-    }
-
-    /// Returns the key that a token names. For a token without key ID, that is the only key of its algorithm.
-    fn find(&self, token: &UnverifiedToken<'_>) -> Option<&VerificationKey> {
-        let algorithm = library_algorithm(token.algorithm);
-        let mut fitting = self
-            .0
-            .iter()
-            .filter(|key| key.algorithms.contains(&algorithm));
-        match &token.key_id {
-            Some(id) => fitting.find(|key| key.id.as_ref() == Some(id)),
-            None => fitting.next().filter(|_| fitting.next().is_none()),
-        }
-    }
 }
 
 impl VerificationKey {
+    /// Returns whether the key has the algorithm of a token, and its key ID if the token has one.
+    fn fits(&self, token: &UnverifiedToken<'_>) -> bool {
+        self.algorithms
+            .contains(&library_algorithm(token.algorithm))
+            && (token.key_id.is_none() || token.key_id == self.id)
+    }
+
     fn read(key: Value) -> Option<Self> {
         let jwk: Jwk = serde_json::from_value(key).ok()?;
         let common = &jwk.common;

@@ -288,14 +288,21 @@ fn keys_in_the_token_header_are_ignored() {
             "{critical}"
         );
     }
-    let nameless = signer.token_with(&json!({"alg": "ES256"}), &json!({}));
+}
+
+#[test]
+fn token_without_key_id_is_verified_with_each_key() {
+    let [old, new, mallory] = [(); 3].map(|()| Signer::new(SignatureAlgorithm::ES256));
+    let keys = keys(&[old.public("old"), new.public("new")]);
+    let token = |signer: &Signer| signer.token_with(&json!({"alg": "ES256"}), &json!({}));
+    assert_eq!(check(&token(&old), &keys), Ok(()));
+    assert_eq!(check(&token(&new), &keys), Ok(()));
+    assert_eq!(check(&token(&mallory), &keys), Err(JwtError::Signature));
     assert_eq!(
-        check(&nameless, &keys),
-        Err(JwtError::UnknownKey),
-        "two keys might be meant"
+        check(&new.token("old", &json!({})), &keys),
+        Err(JwtError::Signature),
+        "a key ID selects its key"
     );
-    let alone = VerificationKeys::parse(&document(&[signer.public("k")])).expect("a key");
-    assert_eq!(check(&nameless, &alone), Ok(()));
 }
 
 #[test]

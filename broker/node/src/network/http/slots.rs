@@ -1,10 +1,11 @@
 //! Limits the connections of an HTTP port, and selects the one that a new connection replaces.
 
 use std::collections::BTreeMap;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll};
 
+use futures::FutureExt;
 use hyper::body::{Body, Frame, SizeHint};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
@@ -46,6 +47,10 @@ pub(super) struct ConnectionSlot {
 /// A request whose response is incomplete. Dropping it ends the request.
 #[derive(Debug)]
 pub(super) struct ActiveRequest(Arc<ConnectionSlot>);
+
+/// The slot of a request's connection. Handlers find it in the extensions of the request.
+#[derive(Debug, Clone)]
+pub struct RequestSlot(pub(super) Arc<ConnectionSlot>);
 
 /// A response body. When it is complete or dropped, its connection waits for the next request.
 #[derive(Debug)]
@@ -162,6 +167,21 @@ impl Drop for ConnectionSlot {
         if !self.shed.is_cancelled() {
             state.taken -= 1;
         }
+    }
+}
+
+impl RequestSlot {
+    /// Waits for `login`, and meanwhile lets a new connection replace this one like an idle one.
+    /// Otherwise unauthenticated clients could occupy all slots with logins that have to wait.
+    pub async fn replaceable_during<T>(&self, login: impl Future<Output = T>) -> T {
+        let mut login = pin!(login);
+        if let Some(result) = login.as_mut().now_or_never() {
+            return result;
+        }
+        self.0.set_waiting(true);
+        let result = login.await;
+        self.0.set_waiting(false);
+        result
     }
 }
 
@@ -316,6 +336,24 @@ mod tests {
         assert!(unread.shed().is_cancelled(), "the client has not read it");
         assert!(!short.shed().is_cancelled() && !read.shed().is_cancelled());
         assert_eq!(slots.state().taken, 2);
+    }
+
+    #[tokio::test]
+    async fn new_connection_replaces_one_whose_login_waits() {
+        let slots = Arc::new(ConnectionSlots::new(1));
+        let slot = Arc::new(ConnectionSlots::enter(&slots).expect("room"));
+        let _request = ConnectionSlot::begin(Arc::clone(&slot));
+        let request_slot = RequestSlot(Arc::clone(&slot));
+        request_slot
+            .replaceable_during(tokio::task::yield_now())
+            .await;
+        assert!(
+            ConnectionSlots::enter(&slots).is_none(),
+            "the login has ended"
+        );
+        let mut login = pin!(request_slot.replaceable_during(std::future::pending::<()>()));
+        assert!(login.as_mut().now_or_never().is_none());
+        assert!(ConnectionSlots::enter(&slots).is_some() && slot.shed().is_cancelled());
     }
 
     #[test]

@@ -26,6 +26,7 @@ use tower::ServiceExt;
 use tracing::{Instrument, debug, error_span};
 use warren_platform::limits::{CLOSE_TIMEOUT, SEND_TIMEOUT};
 
+pub use super::slots::RequestSlot;
 use super::slots::{ConnectionSlot, ConnectionSlots, TrackedBody};
 use super::timeouts::TimeLimited;
 use crate::clock::lease::Lease;
@@ -211,9 +212,10 @@ fn respond(
     request: hyper::Request<Incoming>,
 ) -> BoxFuture<'static, Result<Response<TrackedBody<Body>>, std::convert::Infallible>> {
     Box::pin(async move {
-        let in_use = ConnectionSlot::begin(slot);
+        let in_use = ConnectionSlot::begin(Arc::clone(&slot));
         let mut request = request.map(Body::new);
         request.extensions_mut().insert(ConnectInfo(peer));
+        request.extensions_mut().insert(RequestSlot(slot));
         let response = router.oneshot(request).await?;
         let is_endless = response.extensions().get::<EndlessResponse>().is_some();
         Ok(response.map(|body| {
