@@ -126,6 +126,7 @@ spec:
         additionalScopesKeys: [realm_access.roles]
         scopePrefix: "orders."
         scopeAliases: {operator: ["orders.tag:administrator", "orders.read:*/*"]}
+        resourceServerType: rabbitmq                             # reads the claim authorization_details
   topology:
     deletionPolicy: Retain     # Delete deletes objects that you remove from these lists, but never a queue with messages
     vhosts:

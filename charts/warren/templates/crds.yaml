@@ -1042,6 +1042,14 @@ spec:
                           - message: "auth.oauth: jwksUri must be a URL that begins with https://, such as https://login.example.com/realms/shop/keys"
                             rule: >-
                               self.matches('^https://[A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:(6553[0-5]|655[0-2][0-9]|65[0-4][0-9]{2}|6[0-4][0-9]{3}|[1-5]?[0-9]{1,4}))?(/[-A-Za-z0-9._~%!$&*+,;=:@/]*)?([?][-A-Za-z0-9._~%!$&*+,;=:@/?]*)?$')
+                        resourceServerType:
+                          description: |-
+                            Type of the entries for this broker in the claim `authorization_details` (rich authorization
+                            requests, RFC 9396). Default: the broker ignores that claim.
+                          maxLength: 256
+                          minLength: 1
+                          nullable: true
+                          type: string
                         rights:
                           description: |-
                             Source of permissions. Scopes: the scopes of the token, such as
@@ -1057,7 +1065,9 @@ spec:
                             items:
                               type: string
                             type: array
-                          description: Scopes that are replaced by others. The replacements must contain the prefix.
+                          description: >-
+                            Scopes or roles that grant other scopes. The granted scopes must contain the
+                            prefix.
                           maxProperties: 64
                           type: object
                         scopePrefix:
@@ -1080,10 +1090,10 @@ spec:
                       - issuer
                       type: object
                       x-kubernetes-validations:
-                      - message: "auth.oauth: with rights User, scopes are not used: remove scopePrefix, scopeAliases and additionalScopesKeys"
+                      - message: "auth.oauth: with rights User, scopes are not used: remove scopePrefix, scopeAliases, additionalScopesKeys and resourceServerType"
                         rule: >-
                           self.rights != 'User' || !(has(self.scopePrefix) || has(self.scopeAliases) ||
-                          has(self.additionalScopesKeys))
+                          has(self.additionalScopesKeys) || has(self.resourceServerType))
                     maxItems: 8
                     type: array
                     x-kubernetes-list-map-keys:

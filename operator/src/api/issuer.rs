@@ -15,9 +15,9 @@ use serde::{Deserialize, Serialize};
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new(
-    "self.rights != 'User' || !(has(self.scopePrefix) || has(self.scopeAliases) || has(self.additionalScopesKeys))"
+    "self.rights != 'User' || !(has(self.scopePrefix) || has(self.scopeAliases) || has(self.additionalScopesKeys) || has(self.resourceServerType))"
 ).message(
-    "auth.oauth: with rights User, scopes are not used: remove scopePrefix, scopeAliases and additionalScopesKeys"
+    "auth.oauth: with rights User, scopes are not used: remove scopePrefix, scopeAliases, additionalScopesKeys and resourceServerType"
 ))]
 pub struct Issuer {
     /// URL of the issuer. It must equal the claim `iss` of its tokens exactly. The broker reads the
@@ -73,10 +73,16 @@ pub struct Issuer {
     #[schemars(length(max = 256))]
     pub scope_prefix: Option<String>,
 
-    /// Scopes that are replaced by others. The replacements must contain the prefix.
+    /// Scopes or roles that grant other scopes. The granted scopes must contain the prefix.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 64))]
     pub scope_aliases: BTreeMap<String, Vec<String>>,
+
+    /// Type of the entries for this broker in the claim `authorization_details` (rich authorization
+    /// requests, RFC 9396). Default: the broker ignores that claim.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 256))]
+    pub resource_server_type: Option<String>,
 
     /// Client of the issuer for the management UI, which then offers a login with this issuer. It needs
     /// no secret.

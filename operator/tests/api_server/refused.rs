@@ -197,6 +197,10 @@ fn oauth() -> Vec<(Value, &'static str)> {
             "supported values: \"Scopes\", \"User\"",
         ),
         (
+            issuer(json!({"rights": "User", "resourceServerType": "a"})),
+            scopes,
+        ),
+        (
             issuer(json!({"rights": "User", "scopePrefix": "a."})),
             scopes,
         ),

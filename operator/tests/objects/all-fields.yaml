@@ -210,6 +210,7 @@ data:
     rights = "scopes"
     additional_scopes_keys = ["realm_access.roles"]
     scope_prefix = "orders."
+    resource_server_type = "rabbitmq"
     client_id = "warren-page"
     client_scope = "openid orders.tag:management"
 

@@ -126,6 +126,59 @@ fn token_grants_only_its_scopes() -> Result<()> {
 }
 
 #[test]
+fn each_form_of_scopes_grants_only_the_own_queues() -> Result<()> {
+    let key = Key::ed25519("k")?;
+    let provider = IdentityProvider::start(&[&key])?;
+    let folder = DataFolder::new()?;
+    let config = format!(
+        "{}additional_scopes_keys = ['realm_access.roles', 'grants']\nresource_server_type = 'broker'\n",
+        provider.section()
+    );
+    let broker = Broker::start_with_config(&folder, &config)?;
+    wait_for_keys(&broker, 1)?;
+    let own = "rabbitmq.configure:%2F/alice.*";
+    let detail = json!({"type": "broker", "locations": "cluster:rabbitmq/queue:alice.*", "actions": "configure"});
+    for (claim, value) in [
+        ("scope", json!(format!("openid {own}"))),
+        ("scope", json!("rabbitmq.configure:{vhost}/{sub}.*")),
+        ("realm_access", json!({"roles": [own]})),
+        (
+            "authorization",
+            json!({"permissions": [{"rsname": "other"}, {"scopes": [own]}]}),
+        ),
+        ("grants", json!({"rabbitmq": ["configure:%2F/alice.*"]})),
+        ("authorization_details", json!([detail])),
+    ] {
+        let mut claims = provider.claims(HOUR, "");
+        claims[claim] = value;
+        let mut alice = connect_with_token(&broker, &key.token(&claims)?).context(claim)?;
+        alice
+            .declare_queue("alice.in", true, false)
+            .context(claim)?;
+        let text = error_text(alice.declare_queue("other.in", true, false))?;
+        ensure!(
+            text.contains("configure access to queue 'other.in'"),
+            "{claim}: {text}"
+        );
+    }
+    let claims = provider.claims(
+        HOUR,
+        "rabbitmq.write:*/amq.topic/{vhost}.{sub}.* rabbitmq.tag:management",
+    );
+    let bearer = format!("Bearer {}", key.token(&claims)?);
+    for (routing_key, is_permitted) in [("/.alice.paid", true), ("/.other.paid", false)] {
+        let message = json!({"routing_key": routing_key, "payload": "x", "payload_encoding": "string", "properties": {}});
+        let publish = "POST /api/exchanges/%2F/amq.topic/publish";
+        let answer = http_request(broker.management, publish, &bearer, &message.to_string())?;
+        ensure!(
+            answer.starts_with("HTTP/1.1 200") == is_permitted,
+            "{answer}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
 fn invalid_tokens_are_rejected() -> Result<()> {
     let (key, stranger) = (Key::rsa("k")?, Key::rsa("k")?);
     let provider = IdentityProvider::start(&[&key])?;

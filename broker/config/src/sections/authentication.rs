@@ -91,6 +91,9 @@ pub struct IssuerConfig {
     /// Scopes that stand for other scopes, with their prefix. Default: none.
     #[serde(default)]
     pub scope_aliases: BTreeMap<String, Vec<String>>,
+    /// The `type` of the entries for this broker in the claim `authorization_details` (RFC 9396).
+    /// Default: none, and the broker ignores that claim.
+    pub resource_server_type: Option<String>,
     /// Client of the issuer for the management UI, which then offers a login with this issuer. It needs no secret.
     /// Default: none.
     pub client_id: Option<String>,
@@ -221,6 +224,10 @@ impl IssuerConfig {
         }
         let needed = [
             ("audience", self.audience.is_empty()),
+            (
+                "resource_server_type",
+                self.resource_server_type.as_deref() == Some(""),
+            ),
             ("algorithms", self.algorithms.is_empty()),
             ("username_claims", self.username_claims.is_empty()),
         ];

@@ -49,6 +49,7 @@ mod records;
 mod replace;
 mod request;
 mod routes;
+mod scope_pattern;
 mod shovel;
 mod snapshot;
 mod subscriptions;
@@ -81,6 +82,7 @@ pub use request::{
     Action, Bind, ExchangeDeclaration, Outcome, Prepared, QueueDeclaration, Request,
 };
 pub use routes::{Envelope, Logging, Route, RouteError, Routes, SubscriberCopies};
+pub use scope_pattern::ScopePattern;
 pub use shovel::{SecretJson, Shovel};
 pub use token::{TokenIdentity, TooManyScopes};
 pub use users::{HashingAlgorithm, PasswordHash, PreviousPassword, UserLimits, UserRecord};

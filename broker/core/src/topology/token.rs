@@ -4,13 +4,15 @@
 //! scope       permission `:` pattern `/` pattern [ `/` pattern ]   virtual host, name, routing key
 //!           | `tag:` tag
 //! permission  `configure` | `write` | `read`
-//! pattern     percent-encoded text; `*` matches any text
 //! ```
+//!
+//! [`ScopePattern`] describes the patterns.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::permission_records::Permission;
+use super::scope_pattern::ScopePattern;
 use crate::limits::TOKEN_SCOPES;
 
 /// A token user with the permissions from the token. The topology does not store them.
@@ -30,25 +32,33 @@ pub struct TooManyScopes;
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct ScopePermission {
     permission: Permission,
-    vhost: Wildcards,
-    name: Wildcards,
+    vhost: ScopePattern,
+    name: ScopePattern,
     /// Pattern for routing keys. Without it, the scope does not allow access to topics (RabbitMQ).
-    routing_key: Option<Wildcards>,
+    routing_key: Option<ScopePattern>,
 }
 
-/// A pattern, split at its asterisks.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Wildcards(Vec<Vec<u8>>);
-
 impl TokenIdentity {
-    /// Creates the identity from the scopes for this broker, without their prefix. Like RabbitMQ,
-    /// ignores invalid scopes.
+    /// Creates an identity that has no claims.
     ///
     /// # Errors
-    /// Returns an error if there are more than [`TOKEN_SCOPES`] scopes.
+    /// As for [`Self::with_claims`].
     pub fn new<'s>(
         name: &str,
         scopes: impl IntoIterator<Item = &'s str>,
+    ) -> Result<Self, TooManyScopes> {
+        Self::with_claims(name, scopes, |_| None)
+    }
+
+    /// Creates the identity from the scopes for this broker, without their prefix. Like RabbitMQ,
+    /// ignores invalid scopes. `claim` returns the value of a variable, which is a string claim of the token.
+    ///
+    /// # Errors
+    /// Returns an error if there are more than [`TOKEN_SCOPES`] scopes.
+    pub fn with_claims<'s, 'c>(
+        name: &str,
+        scopes: impl IntoIterator<Item = &'s str>,
+        claim: impl Fn(&str) -> Option<&'c str>,
     ) -> Result<Self, TooManyScopes> {
         let mut tags = Vec::new();
         let mut permissions = Vec::new();
@@ -58,7 +68,7 @@ impl TokenIdentity {
             }
             match scope.strip_prefix("tag:") {
                 Some(tag) => tags.push(Arc::from(tag)),
-                None => permissions.extend(ScopePermission::read(scope)),
+                None => permissions.extend(ScopePermission::read(scope, &claim)),
             }
         }
         Ok(Self {
@@ -82,7 +92,7 @@ impl TokenIdentity {
     pub(super) fn has_access_to(&self, vhost: &str) -> bool {
         self.permissions
             .iter()
-            .any(|granted| granted.vhost.matches(vhost))
+            .any(|granted| granted.vhost.matches(vhost, vhost))
     }
 
     pub(super) fn permits(&self, permission: Permission, vhost: &str, name: &str) -> bool {
@@ -103,13 +113,13 @@ impl TokenIdentity {
                 && granted
                     .routing_key
                     .as_ref()
-                    .is_some_and(|keys| keys.matches(key))
+                    .is_some_and(|keys| keys.matches(key, vhost))
         })
     }
 }
 
 impl ScopePermission {
-    fn read(scope: &str) -> Option<Self> {
+    fn read<'c>(scope: &str, claim: impl Fn(&str) -> Option<&'c str>) -> Option<Self> {
         let (permission, patterns) = scope.split_once(':')?;
         let permission = match permission {
             "configure" => Permission::Configure,
@@ -117,89 +127,21 @@ impl ScopePermission {
             "read" => Permission::Read,
             _ => return None,
         };
-        let mut patterns = patterns.split('/');
-        let vhost = patterns.next()?;
-        let name = patterns.next()?;
-        let routing_key = patterns.next();
-        if patterns.next().is_some() {
-            return None;
-        }
-        let routing_key = match routing_key {
-            Some(pattern) => Some(Wildcards::read(pattern)?),
-            None => None,
-        };
-        Some(Self {
+        let mut patterns = ScopePattern::read_all(patterns, claim)?.into_iter();
+        let granted = Self {
             permission,
-            vhost: Wildcards::read(vhost)?,
-            name: Wildcards::read(name)?,
-            routing_key,
-        })
+            vhost: patterns.next()?,
+            name: patterns.next()?,
+            routing_key: patterns.next(),
+        };
+        patterns.next().is_none().then_some(granted)
     }
 
     fn is_for(&self, permission: Permission, vhost: &str, name: &str) -> bool {
-        self.permission == permission && self.vhost.matches(vhost) && self.name.matches(name)
+        self.permission == permission
+            && self.vhost.matches(vhost, vhost)
+            && self.name.matches(name, vhost)
     }
-}
-
-impl Wildcards {
-    fn read(pattern: &str) -> Option<Self> {
-        pattern
-            .split('*')
-            .map(percent_decode)
-            .collect::<Option<_>>()
-            .map(Self)
-    }
-
-    /// The text must start with the first part and end with the last one. Each part between them is
-    /// matched at its first occurrence.
-    fn matches(&self, text: &str) -> bool {
-        let Some((first, rest)) = self.0.split_first() else {
-            return false;
-        };
-        let Some((last, middle)) = rest.split_last() else {
-            return text.as_bytes() == first;
-        };
-        let Some(text) = text.as_bytes().strip_prefix(&first[..]) else {
-            return false;
-        };
-        let Some(mut text) = text.strip_suffix(&last[..]) else {
-            return false;
-        };
-        for piece in middle.iter().filter(|piece| !piece.is_empty()) {
-            let Some(at) = text.windows(piece.len()).position(|window| window == piece) else {
-                return false;
-            };
-            text = &text[at + piece.len()..];
-        }
-        true
-    }
-}
-
-/// Decodes percent-encoded text. Returns `None` if two hexadecimal digits do not follow a percent
-/// sign.
-fn percent_decode(text: &str) -> Option<Vec<u8>> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((byte, behind)) = rest.split_first() {
-        (bytes, rest) = match (byte, behind) {
-            (b'%', [high, low, behind @ ..]) => {
-                bytes.push(hex_digit(*high)? << 4 | hex_digit(*low)?);
-                (bytes, behind)
-            }
-            (b'%', _) => return None,
-            _ => {
-                bytes.push(*byte);
-                (bytes, behind)
-            }
-        };
-    }
-    Some(bytes)
-}
-
-fn hex_digit(byte: u8) -> Option<u8> {
-    char::from(byte)
-        .to_digit(16)
-        .and_then(|digit| u8::try_from(digit).ok())
 }
 
 #[cfg(test)]
@@ -207,34 +149,63 @@ mod tests {
     use super::*;
     use alloc::format;
 
-    fn wildcards(pattern: &str) -> Wildcards {
-        Wildcards::read(pattern).expect("a pattern")
+    /// Values that would act as syntax if they were inserted before the scope is parsed.
+    const SPECIAL: [&str; 12] = [
+        "*", "a*", "%2A", "%", "%61", "a/b", "/", "{vhost}", "{sub}", "a+b", ".+", "[a-z]",
+    ];
+
+    fn with_sub(scope: &str, sub: &str) -> TokenIdentity {
+        TokenIdentity::with_claims("alice", [scope], |name| (name == "sub").then_some(sub))
+            .expect("one scope")
     }
 
     #[test]
-    fn asterisk_is_the_only_wildcard_of_scopes() {
-        for (pattern, matching, others) in [
-            ("*", &["", "a", "a/b*"][..], &[][..]),
-            ("", &[""], &["a"]),
-            ("a", &["a"], &["", "A", "aa", "ab", "ba"]),
-            ("a*", &["a", "ab", "a*"], &["", "ba"]),
-            ("*a", &["a", "ba", "aba"], &["", "ab"]),
-            ("a*a", &["aa", "aba", "aaa"], &["a", "ab"]),
-            ("a*b*c", &["abc", "a-b-c", "abcbc"], &["ac", "acb", "abcd"]),
-            ("**", &["", "a"], &[]),
-            ("a.*", &["a.", "a.b"], &["ab", "a"]),
-            ("%2F", &["/"], &["%2F", ""]),
-            ("t%2A", &["t*"], &["t", "tx", "t**"]),
-            ("a+b", &["a+b"], &["a b", "aab"]),
-            ("%c3%a4*", &["ä", "äx"], &["a"]),
-        ] {
-            for text in matching {
-                assert!(wildcards(pattern).matches(text), "{pattern} {text}");
-            }
-            for text in others {
-                assert!(!wildcards(pattern).matches(text), "{pattern} {text}");
+    fn value_of_a_claim_matches_only_itself() {
+        for sub in SPECIAL {
+            let identity = with_sub("write:{sub}/{sub}/{sub}", sub);
+            for text in SPECIAL.into_iter().chain(["", "a", "ab", "a b"]) {
+                let permitted = [[text, sub, sub], [sub, text, sub], [sub, sub, text]].map(
+                    |[vhost, name, key]| {
+                        identity.permits_topic(Permission::Write, vhost, name, key)
+                    },
+                );
+                assert_eq!(permitted, [text == sub; 3], "{sub} {text}");
+                assert_eq!(identity.has_access_to(text), text == sub, "{sub} {text}");
             }
         }
+    }
+
+    #[test]
+    fn name_of_the_virtual_host_matches_only_itself() {
+        let identity = with_sub("read:{vhost}/{vhost}-{sub}-*", "bob");
+        for vhost in SPECIAL {
+            assert!(identity.has_access_to(vhost), "{vhost}");
+            for text in SPECIAL.into_iter().chain(["", "a"]) {
+                let permitted = identity.permits(Permission::Read, vhost, &format!("{text}-bob-1"));
+                assert_eq!(permitted, text == vhost, "{vhost} {text}");
+            }
+        }
+    }
+
+    #[test]
+    fn claim_cannot_supply_a_permission_or_a_tag() {
+        for (scope, sub) in [
+            ("{sub}", "read:*/*"),
+            ("{sub}", "tag:administrator"),
+            ("{sub}:*/*", "read"),
+            ("read:{sub}", "a/b"),
+            ("read:*/%{sub}", "2A"),
+        ] {
+            let identity = with_sub(scope, sub);
+            assert!(
+                identity.permissions.is_empty() && identity.tags.is_empty(),
+                "{scope}"
+            );
+        }
+        assert_eq!(
+            with_sub("tag:{sub}", "administrator").tags(),
+            [Arc::from("{sub}")]
+        );
     }
 
     #[test]
@@ -251,6 +222,10 @@ mod tests {
             "read:*/a%2",
             "read:%zz/*",
             "read:*/*/%",
+            "read:*/{sub",
+            "read:*/{a.b}",
+            "read:*/{*}",
+            "read:*/{{sub}}",
             "rabbitmq.read:*/*",
             "tags:administrator",
         ] {

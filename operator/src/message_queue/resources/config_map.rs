@@ -426,6 +426,7 @@ struct IssuerSection<'p> {
     scope_prefix: Option<&'p str>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     scope_aliases: &'p BTreeMap<String, Vec<String>>,
+    resource_server_type: Option<&'p str>,
     client_id: Option<&'p str>,
     client_scope: Option<&'p str>,
 }
@@ -448,6 +449,7 @@ impl<'p> IssuerSection<'p> {
             additional_scopes_keys: &issuer.additional_scopes_keys,
             scope_prefix: issuer.scope_prefix.as_deref(),
             scope_aliases: &issuer.scope_aliases,
+            resource_server_type: issuer.resource_server_type.as_deref(),
             client_id: issuer.client_id.as_deref(),
             client_scope: issuer.client_scope.as_deref(),
         }

@@ -1,6 +1,8 @@
 //! Token issuers (OAuth 2, OpenID Connect): their keys, and the claims that their tokens need.
 
+mod authorization_details;
 mod key_cache;
+mod scopes;
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -25,7 +27,6 @@ use key_cache::KeyCache;
 /// An issuer with the keys that were fetched last.
 pub(super) struct Issuer {
     config: IssuerConfig,
-    scope_prefix: String,
     client: HttpsClient,
     keys: KeyCache,
     metrics: Metrics,
@@ -88,7 +89,6 @@ impl Issuer {
             _ => KeyCache::default(),
         };
         Self {
-            scope_prefix: config.prefix(),
             client: HttpsClient::new(config.ca.clone(), config.plain_http()),
             keys,
             refreshed_at: metrics.issuer_keys(&config.issuer),
@@ -205,11 +205,10 @@ impl Issuer {
         let identity = match self.config.rights {
             RightsFrom::User => Identity::User(Arc::from(name)),
             RightsFrom::Scopes => {
-                let scopes = self.scopes(claims);
-                let own = scopes
-                    .iter()
-                    .filter_map(|scope| scope.strip_prefix(&self.scope_prefix));
-                Identity::Token(Arc::new(TokenIdentity::new(name, own)?))
+                let scopes = scopes::scopes_of(claims, &self.config);
+                let scopes = scopes.iter().map(String::as_str);
+                let claim = |variable: &str| claims.top_level(variable)?.as_str();
+                Identity::Token(Arc::new(TokenIdentity::with_claims(name, scopes, claim)?))
             }
         };
         Ok(Authenticated {
@@ -226,37 +225,10 @@ impl Issuer {
             !name.is_empty() && name.len() <= NAME_BYTES && !name.chars().any(char::is_control);
         is_valid.then_some(name)
     }
-
-    /// Returns all scopes, with aliases replaced by the scopes that they stand for.
-    fn scopes(&self, claims: &Claims) -> Vec<String> {
-        let additional = self.config.additional_scopes_keys.iter();
-        let keys = std::iter::once("scope").chain(additional.map(String::as_str));
-        keys.filter_map(|key| claims.get(key))
-            .flat_map(words)
-            .flat_map(|scope| match self.config.scope_aliases.get(scope) {
-                Some(scopes) => scopes.clone(),
-                None => vec![scope.to_owned()],
-            })
-            .collect()
-    }
 }
 
 fn time(claims: &Claims, name: &'static str) -> Result<Option<SystemTime>, TokenError> {
     claims.time(name).map_err(|_| TokenError::Claim(name))
-}
-
-/// Returns the words of a claim, which is a text with spaces or a list of texts.
-fn words(claim: &Value) -> Vec<&str> {
-    let texts = match claim {
-        Value::Array(list) => list.as_slice(),
-        text => std::slice::from_ref(text),
-    };
-    texts
-        .iter()
-        .filter_map(Value::as_str)
-        .flat_map(|text| text.split(' '))
-        .filter(|word| !word.is_empty())
-        .collect()
 }
 
 #[cfg(test)]

@@ -204,7 +204,7 @@ fn scopes_without_the_prefix_are_ignored() {
             "",
             json!({"scope": ["orders.tag:a", "orders.tag:b orders.tag:c", 5]})
         ),
-        ["a", "b", "c"]
+        ["a", "b orders.tag:c"]
     );
     assert_eq!(
         scopes("", json!({"scope": {"orders.tag:a": 1}})),
@@ -222,9 +222,142 @@ fn scopes_without_the_prefix_are_ignored() {
     );
 }
 
+/// Checks that the claims grant exactly these scopes, which are in alphabetical order.
+#[track_caller]
+fn assert_scopes(settings: &str, mut changes: Value, expected: &[&str]) {
+    if changes.get("scope").is_none() {
+        changes["scope"] = Value::Null;
+    }
+    let expected = TokenIdentity::new("alice", expected.iter().copied()).expect("few scopes");
+    assert_eq!(
+        *identity(&issuer(settings), changes.clone()),
+        expected,
+        "{changes}"
+    );
+}
+
+#[test]
+fn permissions_of_keycloak_need_no_setting() {
+    let permissions = json!([
+        {"rsname": "other"}, "orders.tag:x", {"scopes": ["orders.tag:a", "orders.tag:b orders.tag:c"]}, {"scopes": "orders.tag:d"},
+    ]);
+    let changes = json!({"scope": "orders.tag:e", "authorization": {"permissions": permissions}});
+    assert_scopes("", changes, &["tag:a", "tag:b", "tag:c", "tag:d", "tag:e"]);
+}
+
+#[test]
+fn path_of_a_claim_leads_through_objects_and_lists() {
+    let settings = "additional_scopes_keys = ['a.b.c', 'https://example.com/roles']";
+    for (changes, expected) in [
+        (
+            json!({"a": {"b": {"c": "orders.tag:a orders.tag:b"}}}),
+            &["tag:a", "tag:b"][..],
+        ),
+        (
+            json!({"a": [{"b": [{"c": ["orders.tag:a"]}, 5]}, {"b": {"c": "orders.tag:b"}}]}),
+            &["tag:a", "tag:b"],
+        ),
+        (
+            json!({"https://example.com/roles": ["orders.tag:a"]}),
+            &["tag:a"],
+        ),
+        (json!({"a": {"b": {"c": [["orders.tag:a"]]}}}), &["tag:a"]),
+        (json!({"a": [{"b": {"c": ["my orders.tag:a"]}}]}), &[]),
+        (json!({"a": {"b": "orders.tag:a"}}), &[]),
+        (json!({"a": {"b": ["orders.tag:a"]}}), &[]),
+        (json!({"a": {"b": {"c": 5}}}), &[]),
+    ] {
+        assert_scopes(settings, changes, expected);
+    }
+}
+
+#[test]
+fn map_by_audience_grants_only_the_entry_of_the_broker() {
+    let settings = "additional_scopes_keys = ['grants']";
+    for own in [json!(["tag:a", "tag:b"]), json!("tag:a tag:b")] {
+        let changes = json!({"grants": {"orders": own, "other": ["tag:c", "orders.tag:d"]}});
+        assert_scopes(settings, changes, &["tag:a", "tag:b"]);
+    }
+    assert_scopes(settings, json!({"grants": {"other": "orders.tag:a"}}), &[]);
+}
+
+#[test]
+fn name_of_a_role_is_not_split_at_spaces() {
+    let settings = "additional_scopes_keys = ['roles']\nscope_aliases = {'Shop Staff' = ['orders.tag:a'], Staff = ['orders.tag:b']}";
+    let changes = json!({"roles": ["Shop Staff", "my orders.tag:administrator"]});
+    assert_scopes(settings, changes, &["tag:a"]);
+}
+
+#[test]
+fn alias_adds_scopes_once() {
+    let settings =
+        "scope_aliases = {'orders.tag:a' = ['orders.tag:b'], 'orders.tag:b' = ['orders.tag:c']}";
+    assert_scopes(
+        settings,
+        json!({"scope": "orders.tag:a"}),
+        &["tag:a", "tag:b"],
+    );
+}
+
+#[test]
+fn variables_are_the_string_claims() {
+    let changes = json!({
+        "scope": "orders.read:{vhost}/{sub}.{team}.{list}.{number}.{missing}", "team": "*", "list": ["a"], "number": 5,
+    });
+    assert_scopes("", changes, &["read:{vhost}/alice.%2A.list.number.missing"]);
+}
+
+#[test]
+fn authorization_details_of_the_configured_type_become_scopes() {
+    let settings = "resource_server_type = 'broker'";
+    let details = |kind: &str, locations: &Value, actions: Value| json!({"authorization_details": [5, {"type": kind, "locations": locations, "actions": actions}]});
+    for (locations, expected) in [
+        (json!("cluster:orders"), &["read:*/*/*"][..]),
+        (
+            json!("vrn/cluster:ord*/vhost:shop/queue:{sub}.*"),
+            &["read:shop/alice.*/*"],
+        ),
+        (
+            json!([
+                "cluster:orders/exchange:e/routing-key:k",
+                "cluster:*/vhost:%2F"
+            ]),
+            &["read:%2F/*/*", "read:*/e/k"],
+        ),
+        (json!("cluster:orders/queue:a/exchange:a"), &["read:*/a/*"]),
+        (json!("cluster:orders/queue:a/exchange:b"), &[]),
+        (json!(["cluster:order", "vhost:shop", "orders", 5]), &[]),
+    ] {
+        assert_scopes(
+            settings,
+            details("broker", &locations, json!("read")),
+            expected,
+        );
+    }
+    let own = json!("cluster:orders");
+    let actions = || json!(["write", "monitoring", "impersonator", "delete"]);
+    assert_scopes(
+        settings,
+        details("broker", &own, actions()),
+        &["tag:monitoring", "write:*/*/*"],
+    );
+    assert_scopes(
+        settings,
+        details("broker", &json!("cluster:other"), actions()),
+        &[],
+    );
+    assert_scopes(settings, details("other", &own, actions()), &[]);
+    assert_scopes("", details("broker", &own, actions()), &[]);
+}
+
 #[test]
 fn a_token_with_too_many_scopes_is_refused() {
-    let scope = "orders.read:a/b ".repeat(warren_core::limits::TOKEN_SCOPES + 1);
+    let count = warren_core::limits::TOKEN_SCOPES + 1;
+    let repeated = "orders.read:a/b ".repeat(count);
+    assert!(read(&issuer(""), json!({"scope": repeated})).is_ok());
+    let scope: Vec<_> = (0..count)
+        .map(|number| format!("orders.read:a/{number}"))
+        .collect();
     assert_eq!(
         read(&issuer(""), json!({"scope": scope})).err(),
         Some(TokenError::TooManyScopes(TooManyScopes))

@@ -133,6 +133,11 @@ impl Claims {
         })
     }
 
+    /// Returns the claim with exactly this name.
+    pub(super) fn top_level(&self, name: &str) -> Option<&Value> {
+        self.0.get(name)
+    }
+
     /// Returns whether a claim is `text`, or a list that contains it.
     pub(super) fn contains(&self, name: &str, text: &str) -> bool {
         match self.get(name) {
