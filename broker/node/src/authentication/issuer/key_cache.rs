@@ -15,7 +15,7 @@ use super::TokenError;
 use crate::authentication::jwt::{Claims, JwtError, UnverifiedToken, VerificationKeys};
 use crate::limits::{KEYS_LIFETIME, KEYS_REFRESH, KEYS_REFRESH_MIN, KEYS_RETRY};
 
-/// The keys that were fetched last. One task fetches them, with one request at a time.
+/// The newest keys of an issuer. One task fetches them.
 #[derive(Default)]
 pub(super) struct KeyCache {
     /// Receivers are notified at the end of each request.
@@ -26,13 +26,13 @@ pub(super) struct KeyCache {
 #[derive(Default, Clone)]
 struct State {
     fetched: Option<Arc<FetchedKeys>>,
-    /// The number of requests that have started.
+    /// The number of the request that has returned `fetched`.
+    fetched_by: u64,
+    /// The number of the latest request. The first one is 1.
     started: u64,
-    /// The number of requests that have ended.
+    /// The highest number of a request that has ended.
     ended: u64,
     last_start: Option<Instant>,
-    /// True if the request that ended last has failed.
-    has_failed: bool,
 }
 
 struct FetchedKeys {
@@ -53,11 +53,14 @@ impl KeyCache {
         }
     }
 
-    /// Waits until a request is due. The caller then fetches the keys and calls [`Self::end_request`].
-    pub(super) async fn start_request(&self) {
+    /// Waits until a request is due, and returns its number for [`Self::end_request`].
+    ///
+    /// Requests to a slow issuer overlap. Otherwise a request for a forged token would double the time
+    /// that a login waits. The end of a request changes the schedule, so call this again after it.
+    pub(super) async fn start_request(&self) -> u64 {
         let state = self.state.borrow().clone();
         if let Some(last_start) = state.last_start {
-            let interval = if state.has_failed {
+            let interval = if state.has_failed() {
                 KEYS_RETRY
             } else {
                 KEYS_REFRESH
@@ -65,21 +68,26 @@ impl KeyCache {
             sleep_until(last_start + KEYS_REFRESH_MIN).await;
             let _ = timeout_at(last_start + interval, self.request_needed.notified()).await;
         }
+        let number = state.started + 1;
         self.state.send_if_modified(|state| {
-            state.started += 1;
+            state.started = number;
             state.last_start = Some(Instant::now());
             false
         });
+        number
     }
 
     /// Stores the result of a request. `None`: it has failed, and the earlier keys stay in use.
-    pub(super) fn end_request(&self, keys: Option<VerificationKeys>) {
+    pub(super) fn end_request(&self, number: u64, keys: Option<VerificationKeys>) {
         self.state.send_modify(|state| {
-            state.ended = state.started;
-            state.has_failed = keys.is_none();
-            if let Some(keys) = keys {
+            state.ended = state.ended.max(number);
+            // A late response must not bring back withdrawn keys.
+            if let Some(keys) = keys
+                && number >= state.fetched_by
+            {
                 let at = Instant::now();
                 state.fetched = Some(Arc::new(FetchedKeys { keys, at }));
+                state.fetched_by = number;
             }
         });
     }
@@ -105,23 +113,21 @@ impl KeyCache {
         let retry_until = Instant::now() + retry_time;
         let mut states = self.state.subscribe();
         // A request that is under way may return the keys from before the rotation.
-        let mut needed = states.borrow().started + 1;
+        let needed = states.borrow().started + 1;
         loop {
             let state = states.borrow_and_update().clone();
             let error = match state.verify(token, allowed) {
                 Err(error) if other_keys_may_help(&error) => error,
                 result => return result,
             };
-            if state.ended >= needed {
-                if !state.has_failed {
-                    return Err(error);
-                }
-                if Instant::now() >= retry_until {
-                    return Err(TokenError::KeysUnavailable);
-                }
-                needed = state.ended + 1;
+            if state.fetched_by >= needed {
+                return Err(error);
             }
-            if state.started < needed {
+            let has_failed = state.ended >= needed;
+            if has_failed && Instant::now() >= retry_until {
+                return Err(TokenError::KeysUnavailable);
+            }
+            if has_failed || state.started < needed {
                 self.request_needed.notify_one();
             }
             // Requests have a timeout, and `self` keeps the channel open.
@@ -131,6 +137,11 @@ impl KeyCache {
 }
 
 impl State {
+    /// Returns whether the latest request that has ended was a failure.
+    fn has_failed(&self) -> bool {
+        self.ended > self.fetched_by
+    }
+
     fn verify<'t>(
         &self,
         token: &'t UnverifiedToken<'_>,
@@ -157,6 +168,7 @@ fn other_keys_may_help(error: &TokenError) -> bool {
 mod tests {
     use futures::future::join_all;
     use serde_json::{Value, json};
+    use tokio::task::JoinSet;
     use tokio::time::sleep;
     use tokio_util::task::AbortOnDropHandle;
     use warren_platform::sync::Mutex;
@@ -216,11 +228,19 @@ mod tests {
     }
 
     async fn serve(cache: Arc<KeyCache>, published: Arc<Mutex<Vec<Value>>>, delay: Duration) {
+        let mut requests = JoinSet::new();
         loop {
-            cache.start_request().await;
-            let answer = document(&published.lock());
-            sleep(delay).await;
-            cache.end_request(VerificationKeys::parse(&answer).ok());
+            tokio::select! {
+                number = cache.start_request() => {
+                    let answer = document(&published.lock());
+                    let cache = Arc::clone(&cache);
+                    requests.spawn(async move {
+                        sleep(delay).await;
+                        cache.end_request(number, VerificationKeys::parse(&answer).ok());
+                    });
+                }
+                Some(_) = requests.join_next() => {}
+            }
         }
     }
 
@@ -240,7 +260,7 @@ mod tests {
                     fixture.publish(&[new.public("new")]);
                     let begin = Instant::now();
                     assert_eq!(fixture.verify(&token, LOGIN).await, Ok(()));
-                    assert!(begin.elapsed() <= KEYS_REFRESH_MIN.max(response_time) + response_time);
+                    assert!(begin.elapsed() <= KEYS_REFRESH_MIN + response_time);
                 };
                 tokio::join!(fixture.flood(SECOND * 12), rotation);
             }
@@ -291,6 +311,25 @@ mod tests {
                 Err(JwtError::Signature.into())
             );
         }
+    }
+
+    #[test]
+    fn late_response_does_not_replace_newer_keys() {
+        let (old, new) = (signer(), signer());
+        let cache = KeyCache::default();
+        for (number, key) in [(2, &new), (1, &old)] {
+            cache.end_request(
+                number,
+                VerificationKeys::parse(&document(&[key.public("k")])).ok(),
+            );
+        }
+        let token = new.token("k", &json!({}));
+        let token = UnverifiedToken::parse(token.as_bytes()).expect("a token");
+        assert!(
+            cache
+                .verify_cached(&token, &SignatureAlgorithm::ALL)
+                .is_ok()
+        );
     }
 
     #[tokio::test(start_paused = true)]

@@ -7,6 +7,8 @@ mod scopes;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use prometheus::IntGauge;
 use serde::Deserialize;
 use serde_json::Value;
@@ -35,6 +37,7 @@ pub(super) struct Issuer {
 }
 
 /// The URL of an issuer's keys, with the time at which it was looked up.
+#[derive(Clone)]
 struct KeysUrl {
     url: String,
     at: Instant,
@@ -108,28 +111,38 @@ impl Issuer {
 
     /// Fetches the keys every [`KEYS_REFRESH`], and earlier when they do not verify a token. Runs for ever.
     pub(super) async fn refresh_keys(self: Arc<Self>) {
-        let issuer = self.name();
+        let mut requests = FuturesUnordered::new();
         let mut last_url = None;
         loop {
-            self.keys.start_request().await;
-            match self.fetch_keys(last_url.take()).await {
-                Ok((keys, url)) => {
-                    debug!(issuer, "fetched the issuer's keys");
-                    last_url = Some(url);
-                    self.set_keys(keys);
-                    self.refreshed_at.set(unix_seconds());
-                }
-                Err(error) => {
-                    self.metrics.issuer_refresh_failures.inc();
-                    warn!(issuer, %error, "the issuer's keys cannot be fetched; the last ones are used for a day");
-                    self.keys.end_request(None);
-                }
+            tokio::select! {
+                number = self.keys.start_request() => requests.push(self.request_keys(number, last_url.clone())),
+                Some(url) = requests.next() => last_url = url,
             }
         }
     }
 
+    /// Fetches and stores the keys. Returns their URL, or `None` after a failure.
+    async fn request_keys(&self, number: u64, last_url: Option<KeysUrl>) -> Option<KeysUrl> {
+        let issuer = self.name();
+        match self.fetch_keys(last_url).await {
+            Ok((keys, url)) => {
+                debug!(issuer, "fetched the issuer's keys");
+                self.keys.end_request(number, Some(keys));
+                self.refreshed_at.set(unix_seconds());
+                Some(url)
+            }
+            Err(error) => {
+                self.metrics.issuer_refresh_failures.inc();
+                warn!(issuer, %error, "the issuer's keys cannot be fetched; the last ones are used for a day");
+                self.keys.end_request(number, None);
+                None
+            }
+        }
+    }
+
+    #[cfg(test)]
     pub(super) fn set_keys(&self, keys: VerificationKeys) {
-        self.keys.end_request(Some(keys));
+        self.keys.end_request(0, Some(keys));
     }
 
     /// Fetches the keys. A recent `last_url` saves the discovery, and so half of the time that logins wait.
