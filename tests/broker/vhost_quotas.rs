@@ -82,7 +82,7 @@ fn stored_bytes(broker: &Broker) -> Result<u64> {
     let queues = queues.as_array().context("a list")?;
     Ok(queues
         .iter()
-        .filter_map(|queue| queue["message_bytes"].as_u64())
+        .filter_map(|queue| queue["message_bytes_stored"].as_u64())
         .sum())
 }
 
@@ -588,7 +588,7 @@ fn measure_confirms_beside_the_flood_of_a_neighbour() -> Result<()> {
                 percentile(&mut of_rounds.collect::<Vec<_>>(), 50)
             })
         });
-        let stored = broker.api("/api/queues/team/orders")?["message_bytes"].as_u64();
+        let stored = broker.api("/api/queues/team/orders")?["message_bytes_stored"].as_u64();
         let stored = stored.context("the queue has a size")? >> 20;
         eprintln!(
             "{limit} {value}: p50 and p99 alone {alone:?}, beside the flood {beside:?}; {stored} MiB stored"

@@ -231,8 +231,7 @@ impl Restore {
             {
                 continue;
             }
-            let messages = self.statistics(queue)?.messages;
-            let waiting = messages.ready + messages.delayed;
+            let waiting = self.statistics(queue)?.messages.waiting();
             ensure!(
                 waiting == 0,
                 "queue '{}' has {waiting} messages, and some may be the same as those in the backup. To add the restored \

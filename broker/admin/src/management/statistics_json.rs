@@ -177,6 +177,7 @@ pub(super) fn put_queue(out: &mut Fields, report: &QueueReport, rates: &Rates) {
         ("message_bytes_ready", of.bytes.ready.into()),
         ("message_bytes_unacknowledged", of.bytes.unacked.into()),
         ("message_bytes_dlx", of.bytes.dead_letters.into()),
+        ("message_bytes_stored", of.stored_bytes.into()),
         ("message_bytes_ram", of.memory_bytes.into()),
         ("message_bytes_paged_out", of.paged_bytes.into()),
         (

@@ -265,7 +265,7 @@ impl Move {
                     ));
                 }
                 // Messages that have expired or that a consumer has taken do not reach the shovel.
-                "running" if self.state(queue)?["messages"] == 0 => return Ok(None),
+                "running" if self.has_only_dead_letters(queue)? => return Ok(None),
                 "blocked" if !std::mem::replace(&mut was_blocked, true) => eprintln!(
                     "the move waits: {}",
                     shovel["reason"].as_str().unwrap_or_default()
@@ -274,6 +274,12 @@ impl Move {
             }
             sleep(INTERVAL);
         }
+    }
+
+    /// Returns whether a queue has no message that a shovel could still receive.
+    fn has_only_dead_letters(&self, queue: &str) -> Result<bool, CommandError> {
+        let state = self.state(queue)?;
+        Ok(state["messages"].is_u64() && state["messages"] == state["messages_dlx"])
     }
 
     /// Returns the URI of the queue's virtual host.

@@ -6,7 +6,7 @@
 //! | unacknowledged | yes | no | no |
 //! | in a retry delay | yes | unless the overflow is `drop-head` | yes |
 //! | at-least-once dead letter | yes | yes | yes |
-//! | at-most-once dead letter | yes | while it waits for the router, unless the overflow is `drop-head` | if the router refuses dead letters |
+//! | at-most-once dead letter | yes | while it waits for the router, unless the overflow is `drop-head` | while the router returns dead letters |
 //!
 //! A rejected publish can stay in the store until its rejection is committed. It is in none of these states.
 
@@ -33,6 +33,11 @@ impl Contents {
     /// Returns the sum over all states.
     pub const fn total(&self) -> u64 {
         self.ready + self.unacked + self.delayed + self.dead_letters
+    }
+
+    /// Returns the sum over the states in which no client holds a message.
+    pub const fn waiting(&self) -> u64 {
+        self.total() - self.unacked
     }
 
     /// Adds the contents of another queue.
@@ -155,7 +160,7 @@ impl Queue {
         // In RabbitMQ, at-most-once dead letters have left their queue at once, so a purge must not lose them. If the router
         // refuses them, however, nothing else might ever free their space.
         if self.settings.dead_lettering != DeadLettering::AtLeastOnce
-            && !features.dead.has_returned()
+            && !features.dead.are_undeliverable(context.now_ms)
         {
             return;
         }

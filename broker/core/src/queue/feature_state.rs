@@ -229,17 +229,12 @@ impl PendingDeadLetters {
         self.paused_until = Some(at_ms);
     }
 
-    /// Returns true if the router has returned messages that wait for their next attempt.
-    pub(super) fn has_returned(&self) -> bool {
-        !self.retrying.is_empty()
-    }
-
     /// Records that no queue has accepted a message.
     pub(super) fn record_return(&mut self, now_ms: u64) {
         self.returned_at = Some(now_ms);
     }
 
-    /// Returns true if the router keeps returning messages. Unlike [`Self::has_returned`], this stays true during an attempt.
+    /// Returns true if the router keeps returning messages. This stays true during the next attempt.
     pub(super) fn are_undeliverable(&self, now_ms: u64) -> bool {
         let is_recent = |at_ms: u64| now_ms.saturating_sub(at_ms) < 2 * DEAD_LETTER_RETRY_MILLIS;
         self.count() > 0 && self.returned_at.is_some_and(is_recent)

@@ -27,7 +27,7 @@ const SHAPES: [Shape; 9] = [
                    storage_version type vhost",
         absent: "deliveries garbage_collection incoming internal_owner messages_ready_ram messages_unacknowledged_ram \
                  reductions reductions_details storage_version",
-        ours: "diagnosis message_bytes_dlx message_bytes_paged_out messages_delayed messages_dlx messages_paged_out oldest_message_age_seconds",
+        ours: "diagnosis message_bytes_dlx message_bytes_paged_out message_bytes_stored messages_delayed messages_dlx messages_paged_out oldest_message_age_seconds",
     },
     Shape {
         path: "/exchanges/%2F/x",

@@ -85,8 +85,8 @@ function resume({ name, messages_ready: ready, consumers }, run) {
   };
 }
 
-function purge({ name, messages, messages_ready: ready, messages_unacknowledged: held }, run) {
-  const waiting = messages - ready - held;
+function purge({ name, messages_ready: ready, messages_unacknowledged: held, messages_delayed: delayed, messages_dlx: dead }, run) {
+  const waiting = delayed + dead;
   const others = waiting ? ` It also deletes up to ${counted(waiting, 'message')} in a retry delay or waiting as dead letters.` : '';
   const rest = held ? ` ${counted(held, 'message')} that consumers hold will stay.` : '';
   return {

@@ -560,8 +560,8 @@ impl World {
             output,
         );
         let model = self.models.get_mut(&queue).unwrap();
-        let mut states = model.messages.iter().map(|message| message.state);
-        let purges_dead_letters = states.any(|state| matches!(state, State::Retrying(..)))
+        let is_recent = |at: u64| model.now < at + 2 * DEAD_LETTER_RETRY_MILLIS;
+        let purges_dead_letters = model.returned_at.is_some_and(is_recent)
             || model.settings.dead_lettering == DeadLettering::AtLeastOnce;
         let is_purged = |message: &Message| match message.state {
             State::Ready | State::Returning(_) => true,
@@ -570,6 +570,9 @@ impl World {
         };
         while let Some(at) = model.messages.iter().position(is_purged) {
             model.remove(at);
+        }
+        if purges_dead_letters {
+            model.returned_at = None;
         }
         model.dispatch();
         format!("purge {queue}")
