@@ -65,10 +65,17 @@ fn definitions_without_users_leave_no_guest() -> Result<()> {
 
 #[test]
 fn topic_permissions_with_an_unusable_pattern_allow_no_routing_key() -> Result<()> {
+    for pattern in [json!(r"^(a)\1"), Value::Null, json!(5)] {
+        check_that_no_routing_key_is_allowed(&pattern).with_context(|| pattern.to_string())?;
+    }
+    Ok(())
+}
+
+fn check_that_no_routing_key_is_allowed(pattern: &Value) -> Result<()> {
     let definitions = json!({
         "users": [{"name": "app", "password": "secret", "tags": ["management"]}],
         "permissions": [{"user": "app", "vhost": "/", "configure": ".*", "write": ".*", "read": ".*"}],
-        "topic_permissions": [{"user": "app", "vhost": "/", "exchange": "amq.topic", "write": r"^(a)\1", "read": ".*"}],
+        "topic_permissions": [{"user": "app", "vhost": "/", "exchange": "amq.topic", "write": pattern, "read": ".*"}],
     });
     let folder = DataFolder::new()?;
     let broker = start_with_definitions(&folder, "", &definitions)?;
@@ -86,7 +93,7 @@ fn topic_permissions_with_an_unusable_pattern_allow_no_routing_key() -> Result<(
             ensure!((status == 200) == is_allowed, "{exchange}: {status} {body}");
         }
     }
-    ensure!(broker.has_logged("can use no routing key"));
+    ensure!(broker.has_logged("no routing key"));
     Ok(())
 }
 

@@ -13,11 +13,8 @@ use warren_node::authentication::Authenticator;
 use warren_node::limits::METADATA_REQUESTS_AT_ONCE;
 use warren_node::mailbox::metadata::MetadataHandle;
 
-use super::requests::RESERVED_PREFIX;
+use super::requests::{NO_ROUTING_KEY, RESERVED_PREFIX};
 use super::{Definition, Definitions, Skipped};
-
-/// A pattern that matches no text.
-const NO_ROUTING_KEY: &str = "$.";
 
 /// The parts of the node that [`apply`] uses.
 #[derive(Clone)]

@@ -71,8 +71,11 @@ pub(super) struct TopicPermissionsEntry {
     pub(super) user: String,
     pub(super) vhost: String,
     pub(super) exchange: String,
-    pub(super) write: String,
-    pub(super) read: String,
+    // Any value, because a skipped entry would allow all routing keys.
+    #[serde(default)]
+    pub(super) write: Json,
+    #[serde(default)]
+    pub(super) read: Json,
 }
 
 #[derive(Deserialize)]

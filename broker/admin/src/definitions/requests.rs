@@ -24,6 +24,9 @@ use crate::shovel;
 /// Names with this prefix belong to the broker. RabbitMQ skips such entries too.
 pub(super) const RESERVED_PREFIX: &str = "amq.";
 
+/// A pattern that matches no text.
+pub(super) const NO_ROUTING_KEY: &str = "$.";
+
 /// Global parameters that describe the cluster of the export itself.
 const CLUSTER_PARAMETERS: [&str; 4] = [
     "cluster_name",
@@ -349,11 +352,22 @@ impl RequestBuilder {
         let set = Administration::SetTopicPermissions {
             user: entry.user,
             exchange: entry.exchange,
-            write: entry.write,
-            read: entry.read,
+            write: self.topic_pattern("write", entry.write),
+            read: self.topic_pattern("read", entry.read),
         };
         self.administer(&entry.vhost, set);
         Ok(())
+    }
+
+    fn topic_pattern(&mut self, name: &str, pattern: Json) -> String {
+        if let Json::String(pattern) = pattern {
+            return pattern;
+        }
+        self.ignore(
+            name,
+            "it is missing or no text, so it allows no routing key",
+        );
+        NO_ROUTING_KEY.to_owned()
     }
 
     fn parameter(&mut self, entry: ParameterEntry) -> Result<(), Refusal> {

@@ -104,32 +104,55 @@ fn backends(converter: &mut Converter<'_>, section: &str) {
         return;
     };
     let mut has_internal = false;
+    let mut has_other_permissions = false;
     for entry in &entries {
-        if is_internal_backend(converter, section, entry) {
+        if !authenticates_stored_users(section, entry) {
+            continue;
+        }
+        // RabbitMQ stops at the first backend that accepts a user, so a later `internal` may never apply.
+        if !authorizes_with_stored_permissions(converter, section, entry) {
+            has_other_permissions = true;
+        } else {
             has_internal = true;
             converter.take(&entry.key);
             converter.take(&entry.key.replace(".authn", ".authz"));
         }
     }
-    if !has_internal {
+    if has_other_permissions || !has_internal {
         converter.take_section(section);
         let text = format!(
             "does not let the backend `internal` authenticate and authorize, but the broker always accepts its stored \
-             users; delete the users that must not log in, and add `internal` to {section}. See docs/authentication.md"
+             users with their stored permissions; delete the users that must not log in, and name `internal` in {section} \
+             without another backend for authorization. See docs/authentication.md"
         );
         converter.refuse(first, text);
     }
 }
 
-/// Returns whether `internal` checks both the password and the permissions at the entry's position in the list.
-fn is_internal_backend(converter: &Converter<'_>, section: &str, entry: &Entry) -> bool {
-    let is_internal = |name: &str| matches!(name, "internal" | "rabbit_auth_backend_internal");
-    let backend = entry.key.trim_end_matches(".authn");
+/// Returns whether `internal` checks the password at the entry's position in the list.
+fn authenticates_stored_users(section: &str, entry: &Entry) -> bool {
+    let position = position_of(section, entry);
     // An Erlang pair `{Authentication, Authorization}` has its first backend in place of the position.
-    let position = backend.strip_prefix(section).unwrap_or_default();
-    let position = position.trim_start_matches('.');
-    let authorization = converter.value(&format!("{backend}.authz"));
-    (position.parse::<u32>().is_ok() || is_internal(position))
-        && is_internal(&entry.value)
-        && authorization.is_none_or(is_internal)
+    is_internal(position) || position.parse::<u32>().is_ok() && is_internal(&entry.value)
+}
+
+/// Returns whether `internal` checks the permissions at the entry's position in the list.
+fn authorizes_with_stored_permissions(
+    converter: &Converter<'_>,
+    section: &str,
+    entry: &Entry,
+) -> bool {
+    let position = position_of(section, entry);
+    let backend = converter.value(&format!("{section}.{position}.authz"));
+    is_internal(backend.unwrap_or(&entry.value))
+}
+
+/// Returns `1` for `auth_backends.1` and for `auth_backends.1.authn`.
+fn position_of<'e>(section: &str, entry: &'e Entry) -> &'e str {
+    let rest = entry.key.strip_prefix(section).unwrap_or_default();
+    rest.trim_start_matches('.').trim_end_matches(".authn")
+}
+
+fn is_internal(backend: &str) -> bool {
+    matches!(backend, "internal" | "rabbit_auth_backend_internal")
 }

@@ -63,6 +63,7 @@ fn key_that_restricts_access_and_has_no_effect_is_refused() {
         "auth_backends.1 = rabbit_auth_backend_oauth2",
         "auth_backends.1 = internal_loopback",
         "auth_backends.1.authn = internal\nauth_backends.1.authz = rabbit_auth_backend_ip_range",
+        "auth_backends.1.authn = internal\nauth_backends.1.authz = http\nauth_backends.2 = internal",
         "auth_backends.1.authn = ldap\nauth_backends.1.authz = internal",
         "http_dispatch.auth_backends.1 = ldap",
         "auth_mechanisms.1 = ANONYMOUS",
