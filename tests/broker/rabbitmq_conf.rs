@@ -60,6 +60,32 @@ fn definitions_without_users_leave_no_guest() -> Result<()> {
     let folder = DataFolder::new()?;
     let broker = start_with_definitions(&folder, "", &json!({}))?;
     ensure!(!logs_in(&broker, "guest", "guest", "/"));
+    ensure!(broker.has_logged("the broker has no user"));
+    Ok(())
+}
+
+#[test]
+fn stored_guest_for_all_hosts_causes_a_warning() -> Result<()> {
+    let folder = DataFolder::new()?;
+    let broker = start(
+        &folder,
+        "default_vhost = shop\nloopback_users.guest = false",
+    )?;
+    ensure!(broker.has_logged("any host can log in as guest"));
+    Ok(())
+}
+
+#[test]
+fn default_user_is_created_after_its_invalid_pattern_is_corrected() -> Result<()> {
+    let folder = DataFolder::new()?;
+    let conf = |pattern: &str| {
+        format!(
+            "default_permissions.configure = {pattern}\ndefault_permissions.write = .*\ndefault_permissions.read = .*"
+        )
+    };
+    ensure!(start(&folder, &conf("(")).is_err());
+    let broker = start(&folder, &conf("^app"))?;
+    ensure!(logs_in(&broker, "guest", "guest", "/"));
     Ok(())
 }
 

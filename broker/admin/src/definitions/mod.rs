@@ -40,7 +40,7 @@ pub struct Definitions {
     pub(crate) digest: Option<String>,
 }
 
-/// The global parameter with the [digest](Definitions::digest) of the last complete load. It has RabbitMQ's name.
+/// The global parameter with the [digest](Definitions::digest) of the last load. It has RabbitMQ's name.
 pub(crate) const DIGEST_PARAMETER: &str = "imported_definition_hash_value";
 
 /// One request of a definitions document.

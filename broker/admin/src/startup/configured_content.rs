@@ -2,21 +2,30 @@
 
 use std::sync::Arc;
 
+use anyhow::bail;
 use serde_json::json;
 use tracing::{error, info, warn};
 use warren_config::{Config, FirstUser, StoredUser};
 use warren_core::session::MetadataRequest;
-use warren_core::topology::{Action, Administration, DEFAULT_VHOST, Identity, Request};
+use warren_core::topology::{Action, Administration, DEFAULT_VHOST, Identity, Pattern, Request};
 use warren_core::{ConnectionId, Exception};
-use warren_node::authentication::check_default_user_files;
+use warren_node::authentication::{GUEST, check_default_user_files};
 
 use crate::definitions::{self, DIGEST_PARAMETER, Definitions, Importer};
 
 /// Reads the definitions files of the configuration.
 ///
 /// # Errors
-/// A file cannot be read, or is no document with definitions.
+/// A file cannot be read, or is no document with definitions. A pattern of the default user is invalid.
 pub fn read_definitions(config: &Config) -> anyhow::Result<Definitions> {
+    // Only the first start creates this user, so a corrected pattern would come too late.
+    if let FirstUser::Stored(user) = &config.default_variables.first_user {
+        for pattern in &user.permissions {
+            if let Err(error) = Pattern::of_permission(pattern) {
+                bail!("the pattern {pattern:?} in default_permissions cannot be used: {error}");
+            }
+        }
+    }
     match &config.definitions {
         Some(path) => Ok(definitions::load(path)?),
         None => Ok(Definitions::default()),
@@ -52,6 +61,17 @@ pub(super) async fn create(definitions: Definitions, config: &Config, importer: 
     {
         let vhost = config.default_variables.vhost.as_deref();
         create_user(user, vhost.unwrap_or(DEFAULT_VHOST), importer).await;
+        let is_local = config
+            .authentication
+            .loopback_users
+            .iter()
+            .any(|it| it == GUEST);
+        if user.credentials.name == GUEST
+            && user.credentials.password() == GUEST.as_bytes()
+            && !is_local
+        {
+            warn!("any host can log in as guest with the password guest; change the password");
+        }
     }
     if config.skip_unchanged_definitions {
         apply_changed_definitions(definitions, importer).await;
@@ -65,6 +85,15 @@ pub(super) async fn create(definitions: Definitions, config: &Config, importer: 
     if importer.authentication.accepts_guest_from_other_hosts() {
         warn!(
             "any host can log in as guest with the password guest; set WARREN_DEFAULT_USER and WARREN_DEFAULT_PASS"
+        );
+    }
+    let topology = importer.topology.load();
+    if matches!(config.default_variables.first_user, FirstUser::Absent)
+        && topology.users().next().is_none()
+        && !importer.authentication.configures_node_user()
+    {
+        warn!(
+            "the broker has no user; add one to the definitions, or set WARREN_DEFAULT_USER and WARREN_DEFAULT_PASS"
         );
     }
 }
@@ -118,7 +147,7 @@ async fn create_user(user: &StoredUser, vhost: &str, importer: &Importer) {
     }
 }
 
-/// Applies a definitions file unless its last load was complete, and had the same digest.
+/// Applies a definitions file unless it had the same digest at its last load.
 async fn apply_changed_definitions(definitions: Definitions, importer: &Importer) {
     let Some(digest) = &definitions.digest else {
         return;
@@ -130,13 +159,10 @@ async fn apply_changed_definitions(definitions: Definitions, importer: &Importer
         info!("definitions are unchanged, and are not loaded again");
         return;
     }
+    apply_definitions(definitions, importer).await;
+    // The digest is last in the log, so the next start repeats a load that was interrupted.
     let name = DIGEST_PARAMETER.to_owned();
-    // After an incomplete load, the next start tries again, also with the files of the load before it.
-    let asked = if apply_definitions(definitions, importer).await {
-        Administration::PutGlobalParameter { name, value }
-    } else {
-        Administration::DeleteGlobalParameter { name }
-    };
+    let asked = Administration::PutGlobalParameter { name, value };
     if let Some(refusal) = administer(Arc::from(DEFAULT_VHOST), asked, importer).await {
         warn!(
             ?refusal,
@@ -145,11 +171,11 @@ async fn apply_changed_definitions(definitions: Definitions, importer: &Importer
     }
 }
 
-/// Applies a definitions file. Entries that cannot be applied are logged and skipped. Returns false if one of them is an error.
-async fn apply_definitions(definitions: Definitions, importer: &Importer) -> bool {
+/// Applies a definitions file. Entries that cannot be applied are logged and skipped.
+async fn apply_definitions(definitions: Definitions, importer: &Importer) {
     let count = definitions.list.len();
     let Ok(skipped) = definitions::apply_at_start(definitions, importer).await else {
-        return false;
+        return;
     };
     for line in definitions::report(&skipped) {
         warn!("definitions: {line}");
@@ -157,5 +183,4 @@ async fn apply_definitions(definitions: Definitions, importer: &Importer) -> boo
     if count > 0 {
         info!(count, skipped = skipped.len(), "definitions are loaded");
     }
-    !skipped.iter().any(|entry| entry.is_error)
 }

@@ -82,7 +82,7 @@ pub struct Config {
     /// File with definitions in RabbitMQ's export format, or a directory with such files. At each start, the
     /// broker creates the objects that are missing. Other objects stay. Default: none.
     pub definitions: Option<PathBuf>,
-    /// Loads the definitions only if their files have changed since the last complete load. A restart then keeps the changes
+    /// Loads the definitions only if their files have changed since the last load. A restart then keeps the changes
     /// that administrators have made to these objects. Default: false, as in RabbitMQ.
     pub skip_unchanged_definitions: bool,
     /// Addresses to listen on.
