@@ -12,7 +12,7 @@ pub(crate) struct KnownDifference {
 }
 
 /// All intended differences.
-pub(crate) const KNOWN_DIFFERENCES: [KnownDifference; 4] = [
+pub(crate) const KNOWN_DIFFERENCES: [KnownDifference; 7] = [
     KnownDifference {
         reason: "Warren delivers a dead letter without the redelivered flag; RabbitMQ keeps the flag from the first queue",
         matches: |_, warren, rabbitmq| {
@@ -38,15 +38,6 @@ pub(crate) const KNOWN_DIFFERENCES: [KnownDifference; 4] = [
     KnownDifference {
         reason: "each priority expires at its own head; in RabbitMQ what is over stays while something is before it",
         matches: |script, warren, rabbitmq| {
-            let prioritizes = |step: &Step| {
-                matches!(
-                    step.action,
-                    Action::DeclareQueue {
-                        arguments: Arguments::Priorities,
-                        ..
-                    }
-                )
-            };
             let expires = |step: &Step| {
                 matches!(
                     step.action,
@@ -56,32 +47,81 @@ pub(crate) const KNOWN_DIFFERENCES: [KnownDifference; 4] = [
                     }
                 )
             };
-            let ready = |line: &str| {
-                line.split_once(" ready")
-                    .map(|(before, _)| before.to_owned())
-            };
-            let fewer = ready(warren)
-                .zip(ready(rabbitmq))
-                .is_some_and(|(warren, rabbitmq)| warren < rabbitmq);
-            fewer && script.iter().any(prioritizes) && script.iter().any(expires)
+            has_more_ready(rabbitmq, warren)
+                && uses(script, Arguments::Priorities)
+                && script.iter().any(expires)
         },
     },
     KnownDifference {
         reason: "a message, and the one that it pushed out of another queue, come to a third in any order; it is chance in \
                  RabbitMQ too",
         matches: |script, warren, rabbitmq| {
-            let pushes_out =
-                |step: &Step| step.action.arguments() == Arguments::DeadLettersOfShortQueue;
-            let is_message =
-                |line: &str| line.contains("BasicDeliver(") || line.contains("BasicGetOk(");
             let is_dead = |line: &str| line.contains("reason=\"maxlen\"");
             is_message(warren)
                 && is_message(rabbitmq)
                 && is_dead(warren) != is_dead(rabbitmq)
-                && script.iter().any(pushes_out)
+                && uses(script, Arguments::DeadLettersOfShortQueue)
+        },
+    },
+    KnownDifference {
+        reason: "a queue that rejects publishes keeps a backlog above a later limit; RabbitMQ's classic queues drop it",
+        matches: |script, warren, rabbitmq| {
+            let sets_policy = |step: &Step| matches!(step.action, Action::SetPolicy { .. });
+            script.last().is_some_and(sets_policy)
+                && uses(script, Arguments::MaxLengthReject)
+                && has_more_ready(warren, rabbitmq)
+        },
+    },
+    KnownDifference {
+        reason: "behind a backlog, a message with a TTL of 0 stays until it is the head; RabbitMQ's classic queues drop it at once",
+        matches: |script, warren, rabbitmq| {
+            has_policy(script, &[Arguments::ExpiresAtOnce]) && has_more_ready(warren, rabbitmq)
+        },
+    },
+    KnownDifference {
+        reason: "a length limit drops messages of the lowest priority; RabbitMQ drops those of the highest",
+        matches: |script, warren, rabbitmq| {
+            let limits = [
+                Arguments::MaxLength,
+                Arguments::MaxLengthBytes,
+                Arguments::DeadLettersOfShortQueue,
+            ];
+            uses(script, Arguments::Priorities)
+                && has_policy(script, &limits)
+                && is_message(warren)
+                && is_message(rabbitmq)
+                && warren.contains("priority") != rabbitmq.contains("priority")
         },
     },
 ];
+
+/// Returns whether a declaration or a policy of the script has these arguments.
+fn uses(script: &[Step], arguments: Arguments) -> bool {
+    script
+        .iter()
+        .any(|step| step.action.arguments() == arguments)
+}
+
+/// Returns whether the script sets a policy with one of these definitions.
+fn has_policy(script: &[Step], definitions: &[Arguments]) -> bool {
+    script.iter().any(|step| match step.action {
+        Action::SetPolicy { definition, .. } => definitions.contains(&definition),
+        _ => false,
+    })
+}
+
+fn is_message(line: &str) -> bool {
+    line.contains("BasicDeliver(") || line.contains("BasicGetOk(")
+}
+
+/// Returns whether both lines describe a queue, and the first one has more ready messages.
+fn has_more_ready(first: &str, second: &str) -> bool {
+    let ready = |line: &str| {
+        let (before, _) = line.split_once(" ready")?;
+        before.rsplit(' ').next()?.parse::<u32>().ok()
+    };
+    matches!((ready(first), ready(second)), (Some(first), Some(second)) if first > second)
+}
 
 /// Returns the reason of the first difference, if it is known.
 pub(crate) fn reason(

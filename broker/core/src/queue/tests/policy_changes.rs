@@ -471,7 +471,7 @@ fn message_keeps_the_ttl_that_its_queue_had_at_the_arrival() {
     assert_eq!(world.drain_bodies(), ["none"]);
 }
 
-/// This is RabbitMQ's behaviour.
+/// RabbitMQ's classic queues drop these messages, although their publishers have a confirm.
 #[test]
 fn queue_that_rejects_publishes_keeps_a_backlog_above_a_later_limit() {
     let mut world = World::with(logged());

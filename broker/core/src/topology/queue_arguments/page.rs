@@ -27,8 +27,8 @@ with these exceptions:
 | Policy key | Effect on a backlog | In RabbitMQ |
 | --- | --- | --- |
 | `message-ttl` | None. A message keeps the TTL that its queue had when it arrived. | the same |
-| `max-length`, `max-length-bytes` with the overflow `reject-publish` or `reject-publish-dlx` | None. The queue rejects publishes until it is below the limit. | the same |
-| `max-length-bytes` with the overflow `drop-head`, and priorities | The queue drops messages by priority until the rest fits. An earlier limit would have chosen among fewer messages. | the same |
+| `max-length`, `max-length-bytes` with the overflow `reject-publish` or `reject-publish-dlx` | None. The queue rejects publishes until it is below the limit. | Classic queues drop their oldest messages. |
+| `max-length-bytes` with the overflow `drop-head`, and priorities | The queue drops messages by priority until the rest fits. An earlier limit would have chosen among fewer messages. | drops [other messages](differences.md#queues-and-streams) |
 | `ordering-key`, and priorities | Messages keep their priorities, which take precedence over [their order](ordering.md#a-queue-in-use). | no such key |
 ";
 
