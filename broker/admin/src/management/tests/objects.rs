@@ -389,10 +389,12 @@ async fn protected_virtual_host_cannot_be_deleted() {
 async fn queues_have_the_default_type_of_the_virtual_host() {
     let world = World::start().await;
     for (number, (kind, expected)) in [
-        (json!("quorum"), "quorum"),
-        (json!("stream"), "stream"),
         (json!("undefined"), "classic"),
-        (json!(null), "classic"),
+        (json!("quorum"), "quorum"),
+        (json!(null), "quorum"),
+        (json!("stream"), "stream"),
+        (json!("undefined"), "stream"),
+        (json!("classic"), "classic"),
     ]
     .into_iter()
     .enumerate()

@@ -680,6 +680,6 @@ fn queue_keeps_its_type_when_the_default_changes() {
         (queue.argument("mine"), queue.argument("x-queue-type")),
         (Some(Value::I32(1)), Some(Value::from("quorum")))
     );
-    set_default_queue_type(&mut fixture, None);
+    set_default_queue_type(&mut fixture, Some("classic"));
     fixture.refused(none(), 406, &text("classic", "quorum"));
 }

@@ -561,7 +561,13 @@ impl World {
         );
         let model = self.models.get_mut(&queue).unwrap();
         let is_recent = |at: u64| model.now < at + 2 * DEAD_LETTER_RETRY_MILLIS;
-        let purges_dead_letters = model.returned_at.is_some_and(is_recent)
+        let has_dead_letters = model.messages.iter().any(|message| {
+            matches!(
+                message.state,
+                State::Leaving(_) | State::Retrying(..) | State::Waiting(..)
+            )
+        });
+        let purges_dead_letters = has_dead_letters && model.returned_at.is_some_and(is_recent)
             || model.settings.dead_lettering == DeadLettering::AtLeastOnce;
         let is_purged = |message: &Message| match message.state {
             State::Ready | State::Returning(_) => true,
@@ -628,6 +634,7 @@ impl World {
             model.consumers.clear();
             (model.gone, model.failed) = Default::default();
             model.used();
+            model.returned_at = None;
         }
         self.answers.clear();
         self.awaited.clear();
