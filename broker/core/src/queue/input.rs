@@ -38,7 +38,8 @@ pub struct DeleteConditions {
     /// The queue has no messages at all, including unacknowledged ones, dead letters and messages
     /// of streams.
     pub no_messages: bool,
-    /// The queue has not been used since [`ShardOutput::unused`] reported it.
+    /// The queue has not been used since [`ShardOutput::unused`] reported it. If it is sending dead letters, it stays and is
+    /// reported again after the last one.
     pub still_unused: bool,
 }
 

@@ -201,6 +201,8 @@ struct Queue {
     /// Set if the queue has had a claimant in this epoch, or waits for one of an earlier epoch.
     claimants: Option<Box<Claimants>>,
     has_had_consumer: bool,
+    /// Set while the queue is unused, and stays only for its dead letters.
+    awaits_deletion: bool,
     /// Set when an attach command has been logged in this epoch.
     attached: bool,
     /// Settings changes that are not committed yet.
@@ -226,6 +228,7 @@ impl Queue {
             stream: None,
             claimants: None,
             has_had_consumer: false,
+            awaits_deletion: false,
             attached: false,
             configuring: 0,
             deadline: None,
@@ -284,11 +287,10 @@ impl Queue {
         let Some(features) = &self.features else {
             return others;
         };
-        let unused = self.consumers.consumer_count() == 0;
-        let expires = if unused {
-            features.expires_at(&self.settings)
-        } else {
+        let expires = if self.has_clients() {
             None
+        } else {
+            features.expires_at(&self.settings)
         };
         let returns = features.returning.next_end();
         [others, expires, returns, self.next_time()]
@@ -297,9 +299,31 @@ impl Queue {
             .min()
     }
 
+    /// Returns true if a client keeps the queue from expiring. As in RabbitMQ, an unacknowledged message does so only in a
+    /// quorum queue.
+    fn has_clients(&self) -> bool {
+        self.consumers.consumer_count() > 0
+            || self.settings.kind == QueueKind::Quorum && self.consumers.held() > 0
+    }
+
+    /// Returns true if dead letters of this queue are about to reach their next queues.
+    fn is_sending_dead_letters(&self, now_ms: u64) -> bool {
+        self.features.as_ref().is_some_and(|features| {
+            features.dead.count() > 0 && !features.dead.are_undeliverable(now_ms)
+        })
+    }
+
+    /// Reports an unused queue again, if its deletion has waited for dead letters that have left now.
+    fn resume_deletion(&mut self, context: &mut QueueContext<'_>) {
+        if self.awaits_deletion && !self.is_sending_dead_letters(context.now_ms) {
+            self.awaits_deletion = false;
+            context.out.unused.push(self.id);
+        }
+    }
+
     /// Reports an unused queue whose expiry time is over.
     fn expire(&mut self, context: &mut QueueContext<'_>) {
-        let unused = self.consumers.consumer_count() == 0;
+        let unused = !self.has_clients();
         if let Some(features) = &mut self.features
             && features
                 .expires_at(&self.settings)

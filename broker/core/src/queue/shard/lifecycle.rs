@@ -41,10 +41,19 @@ impl Shard {
     }
 
     /// Returns the condition that prevents the deletion of a queue.
-    pub(super) fn refusal(&self, id: QueueId, conditions: DeleteConditions) -> Option<DeleteError> {
-        let queue = self.queues.get(&id)?;
+    pub(super) fn refusal(
+        &mut self,
+        id: QueueId,
+        conditions: DeleteConditions,
+    ) -> Option<DeleteError> {
+        let queue = self.queues.get_mut(&id)?;
         let in_use = conditions.unused && queue.consumers.consumer_count() > 0;
         if in_use || conditions.still_unused && !queue.is_unused() && !queue.has_expired() {
+            return Some(DeleteError::InUse);
+        }
+        // No client waits for this deletion, and it would lose the dead letters.
+        if conditions.still_unused && queue.is_sending_dead_letters(self.now_ms) {
+            queue.awaits_deletion = true;
             return Some(DeleteError::InUse);
         }
         let is_full = conditions.empty && queue.backlog().messages > 0

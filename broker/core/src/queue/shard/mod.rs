@@ -228,8 +228,13 @@ impl Shard {
         if let Some(order) = queue.key_order() {
             order.limit_entries(self.has_memory_alarm, other_key_entries, queue_count as u64);
         }
+        let had_clients = queue.has_clients();
         let result = work(queue, &mut context);
+        if had_clients && !queue.has_clients() {
+            queue.record_use(self.now_ms);
+        }
         queue.dispatch(&mut context);
+        queue.resume_deletion(&mut context);
         let MessageSource { reads, bodies, .. } = &mut context.source;
         if let (Some(at), None) = (reads.awaited, reads.loading) {
             self.loads.insert(id, at);

@@ -248,7 +248,7 @@ pub(super) static QUEUE_ARGUMENTS: &[QueueArgument] = &[
         ),
         precedence: Precedence::Smaller,
         effect: Effect::Setting(|settings, value| settings.expires = number(value)),
-        description: "Deletes the queue after this time without consumers, `basic.get` and declarations.",
+        description: "Deletes the queue after this time without consumers, `basic.get` and declarations. A quorum queue stays while a message is unacknowledged.",
     },
     QueueArgument {
         name: "x-message-ttl",

@@ -471,6 +471,9 @@ impl Model {
     /// Applies the settlement of a client.
     pub(crate) fn settle(&mut self, at: usize, settlement: Settlement) {
         let quorum = self.settings.kind == QueueKind::Quorum;
+        if quorum {
+            self.used();
+        }
         let message = &mut self.messages[at];
         match settlement {
             Settlement::Ack => return self.remove(at),
@@ -532,7 +535,8 @@ impl Model {
     }
 
     fn expires_at(&self) -> Option<u64> {
-        let unused = self.consumers.is_empty() && !self.expired;
+        let is_held = self.settings.kind == QueueKind::Quorum && !self.held().is_empty();
+        let unused = self.consumers.is_empty() && !is_held && !self.expired;
         self.settings
             .expires
             .filter(|_| unused)
