@@ -20,7 +20,11 @@ pub(super) fn parse(
         let origin = file.origin(index + 1);
         let setting = line.split_once('=').map(|(key, value)| (key.trim(), value));
         let Some((key, value)) = setting.filter(|(key, _)| is_key(key)) else {
-            let text = "is not a setting; write it as `listeners.tcp.default = 5672`";
+            let text = if line.starts_with("include ") {
+                "is not supported; copy the settings of that file here, or put it into /etc/rabbitmq/conf.d"
+            } else {
+                "is not a setting; write it as `listeners.tcp.default = 5672`"
+            };
             invalid.add_at(origin, line, text);
             continue;
         };
@@ -37,8 +41,10 @@ pub(super) fn parse(
     entries
 }
 
+/// An invisible character must not turn a key that restricts access into an unknown one.
 fn is_key(text: &str) -> bool {
-    !text.is_empty() && !text.contains(char::is_whitespace)
+    text.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && !text.contains(char::is_whitespace)
 }
 
 /// Removes a comment, or the quotes around a value that can contain `#`.

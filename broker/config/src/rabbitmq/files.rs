@@ -212,10 +212,10 @@ impl Files<'_> {
 
     /// Returns the content of a file, or `None` if it does not exist.
     fn read(&mut self, path: &Path) -> Option<File> {
-        match fs::read_to_string(path) {
-            Ok(text) => Some(File {
+        match fs::read(path) {
+            Ok(bytes) => Some(File {
                 path: Arc::new(path.to_owned()),
-                text,
+                text: decode(&bytes),
             }),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => {
@@ -225,6 +225,15 @@ impl Files<'_> {
                 None
             }
         }
+    }
+}
+
+/// Decodes a file as UTF-8, or else as Latin-1. A byte order mark would hide the key in the first line.
+fn decode(bytes: &[u8]) -> String {
+    let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+    match std::str::from_utf8(bytes) {
+        Ok(text) => text.to_owned(),
+        Err(_) => bytes.iter().copied().map(char::from).collect(),
     }
 }
 

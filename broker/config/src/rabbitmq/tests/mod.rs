@@ -117,6 +117,20 @@ fn consumer_timeout_is_raised_lowered_or_disabled() {
 }
 
 #[test]
+fn byte_order_mark_does_not_hide_the_first_key() {
+    let (converted, invalid) = read_file("rabbitmq.conf", "\u{feff}heartbeat = 5", &[]);
+    assert_eq!((&*invalid, converted.unsupported.len()), ("", 0));
+    assert_eq!(settings(&converted), ["heartbeat_seconds = 5"]);
+    // Two files that a script has joined.
+    let (_, invalid) = read_file(
+        "rabbitmq.conf",
+        "heartbeat = 5\n\u{feff}default_user = a",
+        &[],
+    );
+    assert!(invalid.contains("is not a setting"), "{invalid}");
+}
+
+#[test]
 fn default_queue_type_is_converted_from_its_name_or_module() {
     for (name, text) in [
         ("rabbitmq.conf", "default_queue_type = quorum"),
