@@ -90,8 +90,8 @@ fn default_user_is_created_after_its_invalid_pattern_is_corrected() -> Result<()
 }
 
 #[test]
-fn topic_permissions_with_an_unusable_pattern_allow_no_routing_key() -> Result<()> {
-    for pattern in [json!(r"^(a)\1"), Value::Null, json!(5)] {
+fn topic_permissions_without_a_pattern_allow_no_routing_key() -> Result<()> {
+    for pattern in [Value::Null, json!(5)] {
         check_that_no_routing_key_is_allowed(&pattern).with_context(|| pattern.to_string())?;
     }
     Ok(())
@@ -254,5 +254,25 @@ fn unchanged_definitions_are_skipped_on_request() -> Result<()> {
     definitions["users"][1]["password"] = "newest".into();
     let broker = start_with_definitions(&folder, conf, &definitions)?;
     ensure!(export_status(&broker, "app:newest")? == 200);
+    Ok(())
+}
+
+#[test]
+fn pattern_that_only_rabbitmq_can_use_prevents_each_start() -> Result<()> {
+    let folder = DataFolder::new()?;
+    start_with_definitions(&folder, "", &definitions_with_guest())?.stop()?;
+    let entry = |pattern: &str| {
+        json!([{
+            "user": "app", "vhost": "/", "exchange": "amq.topic", "configure": "", "write": "", "read": pattern,
+            "name": "limit", "pattern": pattern, "definition": {"max-length": 1},
+        }])
+    };
+    for list in ["permissions", "topic_permissions", "policies"] {
+        let refused = start_with_definitions(&folder, "", &json!({list: entry(r"^(a)\1")}));
+        ensure!(refused.is_err(), "{list}");
+    }
+    let broker =
+        start_with_definitions(&folder, "", &json!({"permissions": entry(r"^app[\w-.]*$")}))?;
+    ensure!(broker.api("/api/permissions/%2F/app")?["read"] == r"^app[\w-.]*$");
     Ok(())
 }

@@ -13,7 +13,7 @@ use warren_node::authentication::Authenticator;
 use warren_node::limits::METADATA_REQUESTS_AT_ONCE;
 use warren_node::mailbox::metadata::MetadataHandle;
 
-use super::requests::{NO_ROUTING_KEY, RESERVED_PREFIX};
+use super::requests::RESERVED_PREFIX;
 use super::{Definition, Definitions, Skipped};
 
 /// The parts of the node that [`apply`] uses.
@@ -84,41 +84,6 @@ pub(crate) async fn apply(
     Ok(skipped)
 }
 
-/// Applies the definitions of the configuration, and returns the entries that are skipped.
-///
-/// A user without topic permissions for an exchange can use all routing keys, and no caller gets an error at the start. Topic
-/// permissions that are skipped, for example for a pattern with a backreference, therefore allow no routing key.
-///
-/// # Errors
-/// The node stops.
-pub(crate) async fn apply_at_start(
-    definitions: Definitions,
-    importer: &Importer,
-) -> Result<Vec<Skipped>, RecvError> {
-    let user = Arc::from("definitions");
-    let denials = definitions.list.iter().filter_map(Definition::denial);
-    let mut list: Vec<_> = denials.collect();
-    let mut skipped = apply(definitions, &user, importer).await?;
-    list.retain(|denial| skipped.iter().any(|skipped| skipped.entry == denial.entry));
-    let denied: Vec<_> = list
-        .iter()
-        .map(|denial| Arc::clone(&denial.entry))
-        .collect();
-    let denials = Definitions {
-        list,
-        ..Definitions::default()
-    };
-    // A denial fails too if the user or the virtual host does not exist.
-    let failed = apply(denials, &user, importer).await?;
-    for skipped in &mut skipped {
-        if denied.contains(&skipped.entry) && !failed.iter().any(|it| it.entry == skipped.entry) {
-            skipped.reason +=
-                "; the user can use no routing key of this exchange until the entry is valid";
-        }
-    }
-    Ok(skipped)
-}
-
 /// Returns the node's own user. That user has all permissions. Stored users replace the built-in one.
 fn node_user(list: &[Definition], importer: &Importer) -> Option<String> {
     let authentication = &importer.authentication;
@@ -141,28 +106,6 @@ impl Definition {
             &self.request.action,
             Action::Administer(Administration::PutUser { .. })
         )
-    }
-
-    /// Returns topic permissions for the same user and exchange that allow no routing key. `None`: this is another kind of definition.
-    fn denial(&self) -> Option<Self> {
-        let Action::Administer(Administration::SetTopicPermissions { user, exchange, .. }) =
-            &self.request.action
-        else {
-            return None;
-        };
-        let mut request = self.request.clone();
-        request.action = Action::Administer(Administration::SetTopicPermissions {
-            user: user.clone(),
-            exchange: exchange.clone(),
-            write: NO_ROUTING_KEY.to_owned(),
-            read: NO_ROUTING_KEY.to_owned(),
-        });
-        Some(Self {
-            request,
-            password: None,
-            owner: None,
-            entry: Arc::clone(&self.entry),
-        })
     }
 
     /// Returns true if the definition is a shovel.

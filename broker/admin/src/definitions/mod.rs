@@ -11,6 +11,7 @@ mod entries;
 mod files;
 mod new_queues;
 mod passwords;
+mod patterns;
 mod requests;
 #[cfg(test)]
 mod tests;
@@ -23,10 +24,11 @@ use warren_core::topology::Request;
 
 use document::Document;
 
-pub(crate) use apply::{Importer, apply, apply_at_start};
+pub(crate) use apply::{Importer, apply};
 pub use check::{check, check_files};
 pub use files::load;
 pub(crate) use passwords::password_hash;
+pub(crate) use patterns::UnusablePattern;
 pub(crate) use requests::{count_limit, known_limits, limit, policy_target};
 
 /// The content of a definitions document.

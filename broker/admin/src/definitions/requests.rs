@@ -25,7 +25,7 @@ use crate::shovel;
 pub(super) const RESERVED_PREFIX: &str = "amq.";
 
 /// A pattern that matches no text.
-pub(super) const NO_ROUTING_KEY: &str = "$.";
+const NO_ROUTING_KEY: &str = "$.";
 
 /// Global parameters that describe the cluster of the export itself.
 const CLUSTER_PARAMETERS: [&str; 4] = [

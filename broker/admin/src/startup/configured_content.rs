@@ -2,47 +2,46 @@
 
 use std::sync::Arc;
 
-use anyhow::bail;
 use serde_json::json;
 use tracing::{error, info, warn};
 use warren_config::{Config, FirstUser, StoredUser};
 use warren_core::session::MetadataRequest;
-use warren_core::topology::{Action, Administration, DEFAULT_VHOST, Identity, Pattern, Request};
+use warren_core::topology::{Action, Administration, DEFAULT_VHOST, Identity, Request};
 use warren_core::{ConnectionId, Exception};
 use warren_node::authentication::{GUEST, check_default_user_files};
 
-use crate::definitions::{self, DIGEST_PARAMETER, Definitions, Importer};
+use crate::definitions::{self, DIGEST_PARAMETER, Definitions, Importer, UnusablePattern};
 
 /// Reads the definitions files of the configuration.
 ///
 /// # Errors
-/// A file cannot be read, or is no document with definitions. A pattern of the default user is invalid.
+/// A file cannot be read, or is no document with definitions. A pattern cannot be used.
 pub fn read_definitions(config: &Config) -> anyhow::Result<Definitions> {
     // Only the first start creates this user, so a corrected pattern would come too late.
     if let FirstUser::Stored(user) = &config.default_variables.first_user {
         for pattern in &user.permissions {
-            if let Err(error) = Pattern::of_permission(pattern) {
-                bail!("the pattern {pattern:?} in default_permissions cannot be used: {error}");
-            }
+            UnusablePattern::check("default_permissions", pattern)?;
         }
     }
-    match &config.definitions {
-        Some(path) => Ok(definitions::load(path)?),
-        None => Ok(Definitions::default()),
-    }
+    let Some(path) = &config.definitions else {
+        return Ok(Definitions::default());
+    };
+    let definitions = definitions::load(path)?;
+    definitions.check_patterns()?;
+    Ok(definitions)
 }
 
 /// Returns the definitions to apply. If they were not readable, a node that has a log continues with the definitions
 /// in it, because an outage would help nobody.
 ///
 /// # Errors
-/// The definitions were not readable, and the log has no records.
+/// The definitions were not readable, and the log has no records. A pattern cannot be used.
 pub fn usable_definitions(
     definitions: anyhow::Result<Definitions>,
     has_records: bool,
 ) -> anyhow::Result<Definitions> {
     match definitions {
-        Err(error) if has_records => {
+        Err(error) if has_records && !error.is::<UnusablePattern>() => {
             error!(%error, "the node starts without reading the definitions again");
             Ok(Definitions::default())
         }
@@ -174,7 +173,8 @@ async fn apply_changed_definitions(definitions: Definitions, importer: &Importer
 /// Applies a definitions file. Entries that cannot be applied are logged and skipped.
 async fn apply_definitions(definitions: Definitions, importer: &Importer) {
     let count = definitions.list.len();
-    let Ok(skipped) = definitions::apply_at_start(definitions, importer).await else {
+    let Ok(skipped) = definitions::apply(definitions, &Arc::from("definitions"), importer).await
+    else {
         return;
     };
     for line in definitions::report(&skipped) {

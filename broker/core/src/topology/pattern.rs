@@ -399,6 +399,7 @@ fn class(text: &str, out: &mut String) -> Result<(), PatternError> {
         let plain = match character {
             '[' => at == 0 || text[at..].starts_with("[:"),
             '&' | '~' => false,
+            '-' => !is_beside_class(text, at),
             _ => true,
         };
         if !plain {
@@ -410,6 +411,14 @@ fn class(text: &str, out: &mut String) -> Result<(), PatternError> {
         }
     }
     Ok(())
+}
+
+/// Returns true if the hyphen at index `at` of a class touches an escape such as `\w`. It is then no range, as in `[\w-.]`.
+fn is_beside_class(text: &str, at: usize) -> bool {
+    let (before, behind) = (&text[..at], &text[at + 1..]);
+    ["\\d", "\\D", "\\s", "\\S", "\\w", "\\W"]
+        .iter()
+        .any(|class| before.ends_with(class) || behind.starts_with(class))
 }
 
 /// Syntax element of a pattern.
