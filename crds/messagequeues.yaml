@@ -3303,7 +3303,7 @@ spec:
                           description: "Whether the broker deletes the exchange with its last binding. Default: false."
                           type: boolean
                         durable:
-                          description: "Whether the exchange survives a restart of the broker. Default: true."
+                          description: "Whether applications declare the exchange as durable. Each exchange survives a restart. Default: true."
                           type: boolean
                         internal:
                           description: "Whether only other exchanges can publish to the exchange. Default: false."

@@ -120,7 +120,7 @@ pub struct Exchange {
     ))]
     pub type_: String,
 
-    /// Whether the exchange survives a restart of the broker. Default: true.
+    /// Whether applications declare the exchange as durable. Each exchange survives a restart. Default: true.
     #[serde(default = "default_true")]
     pub durable: bool,
 

@@ -132,7 +132,7 @@ pub(super) fn has_queue_binding(vhost: &Vhost, bind: &Bind) -> bool {
     vhost.has_binding(&binding_of(bind, source, target, destination_logged))
 }
 
-/// Creates the binding. It is logged if its source and its destination are.
+/// Creates the binding. It is logged if its destination is.
 fn binding_of(
     bind: &Bind,
     source: &Exchange,
@@ -147,7 +147,7 @@ fn binding_of(
         name,
         key,
         arguments::canonical(&bind.arguments),
-        record.durable && destination_logged,
+        destination_logged,
     )
 }
 
@@ -157,12 +157,9 @@ fn destination(vhost: &Vhost, entity: Entity, name: &str) -> Option<(BindingTarg
         Entity::Queue => vhost
             .queue(name)
             .map(|queue| (BindingTarget::Queue(route_to(queue)), queue.is_logged())),
-        Entity::Exchange => vhost.exchange(name).map(|exchange| {
-            (
-                BindingTarget::Exchange(Arc::clone(&exchange.name)),
-                exchange.durable,
-            )
-        }),
+        Entity::Exchange => vhost
+            .exchange(name)
+            .map(|exchange| (BindingTarget::Exchange(Arc::clone(&exchange.name)), true)),
     }
 }
 

@@ -7,7 +7,7 @@
 //!
 //! | kind | change | fields |
 //! |---|---|---|
-//! | 1 | create exchange | vhost name · name · kind u8 (index in [`ExchangeKind::ALL`]) · flags (auto-delete, internal, delayed) · arguments |
+//! | 1 | create exchange | vhost name · name · kind u8 (index in [`ExchangeKind::ALL`]) · flags (auto-delete, internal, delayed, not durable) · arguments |
 //! | 2 | delete exchange | vhost name · name |
 //! | 3 | create queue | id u32 · shard u16 · vhost name · name · arguments |
 //! | 4 | delete queue | id u32 |
@@ -19,9 +19,9 @@
 //! | 21 | create auto-delete queue | like create queue |
 //! | 25 | rename queue | id u32 · name |
 //!
-//! The log contains only changes for which [`Change::is_logged`] is true. These concern durable
+//! The log contains only changes for which [`Change::is_logged`] is true. These concern all
 //! exchanges, durable queues that are not exclusive, and the bindings between them. The format
-//! therefore omits these properties.
+//! therefore omits these properties of queues.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -44,8 +44,6 @@ pub enum Change {
         vhost: Arc<str>,
         /// Name of the exchange.
         name: Arc<str>,
-        /// True if the exchange is durable, so that the log contains its deletion.
-        logged: bool,
     },
     /// Creates a queue.
     CreateQueue(Arc<QueueRecord>),
@@ -139,16 +137,15 @@ const TO_EXCHANGE: u8 = 1;
 const AUTO_DELETE: u8 = 1;
 const INTERNAL: u8 = 1 << 1;
 const DELAYED: u8 = 1 << 2;
+const NOT_DURABLE: u8 = 1 << 3;
 
 impl Change {
     /// Returns true if the change must be in the metadata log before it is applied.
     pub fn is_logged(&self) -> bool {
         match self {
-            Self::CreateExchange(record) => record.durable,
+            Self::CreateExchange(_) | Self::DeleteExchange { .. } => true,
             Self::CreateQueue(record) => record.is_logged(),
-            Self::DeleteExchange { logged, .. }
-            | Self::DeleteQueue { logged, .. }
-            | Self::PauseQueue { logged, .. } => *logged,
+            Self::DeleteQueue { logged, .. } | Self::PauseQueue { logged, .. } => *logged,
             Self::Bind(record) | Self::Unbind(record) => record.logged,
             Self::QueueIds { .. } | Self::RenameQueue { .. } | Self::Administration(_) => true,
         }
@@ -159,7 +156,7 @@ impl Change {
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::CreateExchange(record) => encode_exchange(record, out),
-            Self::DeleteExchange { vhost, name, .. } => {
+            Self::DeleteExchange { vhost, name } => {
                 out.push(kind::DELETE_EXCHANGE);
                 put_name(out, vhost);
                 put_name(out, name);
@@ -200,7 +197,6 @@ impl Change {
             kind::DELETE_EXCHANGE => Self::DeleteExchange {
                 vhost: reader.name()?,
                 name: reader.name()?,
-                logged: true,
             },
             kind::CREATE_QUEUE => Self::CreateQueue(Arc::new(reader.queue(false)?)),
             kind::CREATE_AUTO_DELETE_QUEUE => Self::CreateQueue(Arc::new(reader.queue(true)?)),
@@ -236,7 +232,8 @@ fn encode_exchange(record: &ExchangeRecord, out: &mut Vec<u8>) {
     out.push(
         bit_if(AUTO_DELETE, record.auto_delete)
             | bit_if(INTERNAL, record.internal)
-            | bit_if(DELAYED, record.delayed),
+            | bit_if(DELAYED, record.delayed)
+            | bit_if(NOT_DURABLE, !record.durable),
     );
     put_arguments(out, &record.arguments);
 }
@@ -343,7 +340,7 @@ impl<'a> Reader<'a> {
             .get(usize::from(code))
             .ok_or(ChangeError::UnknownCode(code))?;
         let flags = self.u8()?;
-        if flags & !(AUTO_DELETE | INTERNAL | DELAYED) != 0 {
+        if flags & !(AUTO_DELETE | INTERNAL | DELAYED | NOT_DURABLE) != 0 {
             return Err(ChangeError::UnknownCode(flags));
         }
         Ok(ExchangeRecord {
@@ -351,7 +348,7 @@ impl<'a> Reader<'a> {
             name,
             kind,
             delayed: flags & DELAYED != 0,
-            durable: true,
+            durable: flags & NOT_DURABLE == 0,
             auto_delete: flags & AUTO_DELETE != 0,
             internal: flags & INTERNAL != 0,
             arguments: self.arguments()?,

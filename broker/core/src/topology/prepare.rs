@@ -248,11 +248,9 @@ impl Topology {
         self.check_memory(vhost, &named, record.memory_bytes())?;
         let mut changes = vec![];
         if let Some(store) = record.delayed_queue_name() {
-            changes.push(Change::CreateQueue(Arc::new(self.new_delayed_queue(
-                vhost,
-                store,
-                record.durable,
-            )?)));
+            changes.push(Change::CreateQueue(Arc::new(
+                self.new_delayed_queue(vhost, store)?,
+            )));
         }
         changes.push(Change::CreateExchange(Arc::new(record)));
         Ok(Prepared {
@@ -261,27 +259,21 @@ impl Topology {
         })
     }
 
-    /// Creates the record of the internal queue of a delayed exchange. The queue is durable and
-    /// logged if the exchange is.
-    fn new_delayed_queue(
-        &self,
-        vhost: &Vhost,
-        name: Arc<str>,
-        durable: bool,
-    ) -> Result<QueueRecord, Exception> {
+    /// Creates the record of the internal queue of a delayed exchange. The queue is logged, like its exchange.
+    fn new_delayed_queue(&self, vhost: &Vhost, name: Arc<str>) -> Result<QueueRecord, Exception> {
         if name.len() > limits::NAME_BYTES {
             let limit = limits::NAME_BYTES - DELAYED_QUEUE_PREFIX.len();
             return Err(precondition(format!(
                 "the name of a delayed exchange is at most {limit} bytes long"
             )));
         }
-        let (id, shard) = self.place_queue(vhost, &name, durable)?;
+        let (id, shard) = self.place_queue(vhost, &name, true)?;
         Ok(QueueRecord {
             id,
             shard,
             vhost: Arc::clone(vhost.name()),
             name,
-            durable,
+            durable: true,
             auto_delete: false,
             exclusive_owner: None,
             arguments: Bytes::new(),
@@ -552,7 +544,6 @@ fn delete_of_exchange(exchange: &Exchange) -> Change {
     Change::DeleteExchange {
         vhost: Arc::clone(&record.vhost),
         name: Arc::clone(&record.name),
-        logged: record.durable,
     }
 }
 

@@ -90,7 +90,7 @@ pub struct ExchangeRecord {
     /// True for the type `x-delayed-message`. Messages with the header `x-delay` first wait in the
     /// queue [`Self::delayed_queue_name`].
     pub delayed: bool,
-    /// True if the exchange survives a restart.
+    /// True if the exchange was declared as durable. As in RabbitMQ since 4.2, other exchanges survive a restart, too.
     pub durable: bool,
     /// True if the exchange is deleted after its last binding.
     pub auto_delete: bool,

@@ -100,7 +100,7 @@ impl Topology {
         let exchanges = self.vhosts().flat_map(|vhost| {
             let logged = vhost
                 .exchanges()
-                .filter(|record| record.durable && !Vhost::is_predeclared(&record.name));
+                .filter(|record| !Vhost::is_predeclared(&record.name));
             let mut records: Vec<_> = logged.map(Arc::clone).collect();
             records.sort_unstable_by(|one, other| one.name.cmp(&other.name));
             records.into_iter().map(Change::CreateExchange)

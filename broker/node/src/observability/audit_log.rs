@@ -26,7 +26,7 @@
 //! After each minute, one line has the `count` of the other events and their `source`. The source is
 //! missing if there were too many.
 //!
-//! Exclusive and non-durable queues, non-durable exchanges and their bindings are logged at the level
+//! Exclusive and non-durable queues and their bindings are logged at the level
 //! debug, because they change with every client.
 
 use std::fmt::Display;

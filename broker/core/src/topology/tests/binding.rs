@@ -254,7 +254,7 @@ fn bindings_are_limited_per_virtual_host() {
 }
 
 #[test]
-fn binding_is_logged_if_both_ends_are() {
+fn binding_is_logged_unless_its_queue_is_transient() {
     let mut fixture = Fixture::new();
     fixture.queue("transient");
     fixture.queue_with("durable", |declaration| declaration.durable = true);
@@ -267,7 +267,7 @@ fn binding_is_logged_if_both_ends_are() {
     };
     assert!(logged(&mut fixture, "amq.direct", "durable"));
     assert!(!logged(&mut fixture, "amq.direct", "transient"));
-    assert!(!logged(&mut fixture, "x", "durable"));
+    assert!(logged(&mut fixture, "x", "durable"));
     let to_exchange = |source, destination| Action::BindExchange(bind(source, destination, "k"));
     assert!(
         fixture
@@ -275,5 +275,5 @@ fn binding_is_logged_if_both_ends_are() {
             .changes[0]
             .is_logged()
     );
-    assert!(!fixture.execute(to_exchange("amq.direct", "x")).changes[0].is_logged());
+    assert!(fixture.execute(to_exchange("amq.direct", "x")).changes[0].is_logged());
 }

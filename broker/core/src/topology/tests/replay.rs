@@ -180,7 +180,6 @@ fn topology_log_format_is_stable() {
     let delete_exchange = Change::DeleteExchange {
         vhost: Arc::clone(&vhost),
         name: Arc::from("x"),
-        logged: true,
     };
     assert_encoding(
         Change::CreateExchange(Arc::new(exchange)),
@@ -239,8 +238,8 @@ fn invalid_changes_are_errors() {
         Err(ChangeError::UnknownCode(8))
     );
     assert_eq!(
-        Change::decode(b"\x01\x01/\x01x\x00\x08\x00\x00\x00\x00"),
-        Err(ChangeError::UnknownCode(8))
+        Change::decode(b"\x01\x01/\x01x\x00\x10\x00\x00\x00\x00"),
+        Err(ChangeError::UnknownCode(16))
     );
     assert_eq!(
         Change::decode(b"\x05\x01/\x01x\x02"),
@@ -257,19 +256,28 @@ fn snapshot_contains_exactly_the_logged_objects() {
     fixture.queue_with("exclusive", |declaration| {
         (declaration.durable, declaration.exclusive) = (true, true)
     });
-    fixture.exchange("transient", "fanout");
     fixture.bind("amq.fanout", "transient", "");
-    fixture.bind("transient", "exclusive", "");
+    fixture.bind("amq.fanout", "exclusive", "");
     assert_eq!(fixture.topology.snapshot(), empty);
     let kept = fixture.queue_with("kept", |declaration| {
         (declaration.durable, declaration.auto_delete) = (true, true)
     });
-    fixture.bind("transient", "kept", "");
     fixture.bind("amq.fanout", "kept", "");
     let again = replayed(&[&fixture.topology.snapshot()]);
     assert_eq!(again.topology.queues().collect::<Vec<_>>(), [&kept]);
     assert_eq!(again.route("amq.fanout", ""), ["kept"]);
     assert_eq!(again.vhost().binding_count(), 1);
+}
+
+#[test]
+fn exchange_that_is_not_durable_survives_a_restart_with_its_bindings() {
+    let mut fixture = Fixture::new();
+    fixture.exchange("events", "fanout");
+    fixture.queue_with("kept", |declaration| declaration.durable = true);
+    fixture.bind("events", "kept", "");
+    let again = replayed(&[&fixture.topology.snapshot()]);
+    assert_eq!(again.route("events", ""), ["kept"]);
+    assert!(!again.vhost().exchange("events").unwrap().durable);
 }
 
 #[test]
