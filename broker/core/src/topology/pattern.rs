@@ -395,13 +395,16 @@ fn class(text: &str, out: &mut String) -> Result<(), PatternError> {
         )));
     }
     let mut characters = text.char_indices();
+    let mut follows_class = false;
     while let Some((at, character)) = characters.next() {
         let plain = match character {
             '[' => at == 0 || text[at..].starts_with("[:"),
             '&' | '~' => false,
-            '-' => !is_beside_class(text, at),
+            // Beside such an escape, a hyphen is no range, as in `[\w-.]`.
+            '-' => !follows_class && !starts_with_class(&text[at + 1..]),
             _ => true,
         };
+        follows_class = starts_with_class(&text[at..]);
         if !plain {
             out.push('\\');
         }
@@ -413,12 +416,10 @@ fn class(text: &str, out: &mut String) -> Result<(), PatternError> {
     Ok(())
 }
 
-/// Returns true if the hyphen at index `at` of a class touches an escape such as `\w`. It is then no range, as in `[\w-.]`.
-fn is_beside_class(text: &str, at: usize) -> bool {
-    let (before, behind) = (&text[..at], &text[at + 1..]);
-    ["\\d", "\\D", "\\s", "\\S", "\\w", "\\W"]
-        .iter()
-        .any(|class| before.ends_with(class) || behind.starts_with(class))
+/// Returns true if `text` begins with an escape for several characters, such as `\w`.
+fn starts_with_class(text: &str) -> bool {
+    text.strip_prefix('\\')
+        .is_some_and(|rest| rest.starts_with(['d', 'D', 's', 'S', 'w', 'W']))
 }
 
 /// Syntax element of a pattern.
@@ -541,6 +542,9 @@ mod tests {
         check("a{", &["a{"], &["a"]);
         check("^\\<a\\>$", &["<a>"], &["a"]);
         check("^[a[&~]$", &["[", "&", "~", "a"], &["b", "]"]);
+        check(r"^[\w-.]+$", &["a-b.c"], &["a/b"]);
+        check(r"^[.-\d]+$", &["1-2.3"], &["/"]);
+        check(r"^[\\w-y]$", &["x"], &["-"]);
         check("^[]a]$", &["]", "a"], &["b"]);
         check("^[[:digit:]]+$", &["12"], &["a", ":"]);
         check("^[^\\]]$", &["a"], &["]"]);
