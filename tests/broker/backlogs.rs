@@ -31,6 +31,8 @@ fn later_byte_limit_keeps_a_backlog_whose_bodies_fit() -> Result<()> {
         connection.declare_queue_with(queue, |arguments| {
             arguments.put("x-queue-type", queue);
         })?;
+    }
+    for queue in QUEUES {
         for _ in 0..500 {
             publish(&mut connection, to_queue(queue), &properties)?;
         }
