@@ -13,6 +13,7 @@ mod cluster_strangers;
 mod cold_backlog;
 mod consumer_timeout;
 mod container;
+mod dead_letter_changes;
 mod dead_letters;
 mod definitions;
 mod half_open;

@@ -362,6 +362,35 @@ fn dead_letters_grow_only_into_the_reserve_and_continue_to_consumers() -> Result
 }
 
 #[test]
+fn queue_whose_dead_letters_have_no_room_can_be_deleted() -> Result<()> {
+    let folder = DataFolder::new()?;
+    let broker = broker_with(&folder, STORED, 1 << 30)?;
+    let mut connection = connect(&broker, "team")?;
+    connection.declare_queue_with("work", |arguments| {
+        arguments.put("x-dead-letter-exchange", "dead");
+    })?;
+    connection.declare_queue("dead", true, false)?;
+    connection.declare_fanout("dead", &["dead"])?;
+    connection.publish_all((0..200).map(|_| (to_queue("work"), true, Vec::new())))?;
+    connection.wait_for_confirms(200)?;
+    set_limit(&broker, STORED, stored_bytes(&broker)?)?;
+    wait_until_full(&broker, true)?;
+    for _ in 0..200 {
+        reject_one(&mut connection, "work")?;
+    }
+
+    connection.delete_queue("work")?;
+
+    let warning = broker.wait_for_line(|line| line["dead_letters"].is_number())?;
+    assert_eq!(warning["queue"], "work");
+    assert_eq!(
+        warning["dead_letters"],
+        200 - length(&mut connection, "dead")?
+    );
+    Ok(())
+}
+
+#[test]
 fn delayed_messages_are_listed_and_can_be_purged() -> Result<()> {
     let folder = DataFolder::new()?;
     let broker = broker_with(&folder, STORED, 1 << 30)?;

@@ -189,6 +189,10 @@ pub const ANNOUNCED_BODY_BYTES: u64 = 512 << 20;
 /// Delay in milliseconds before an undeliverable at-least-once dead letter is retried.
 pub const DEAD_LETTER_RETRY_MILLIS: u64 = 5_000;
 
+/// Milliseconds for which no dead letter of a queue has found room, after which a deletion or another change no longer
+/// waits for them. It is below the timeout of the management API.
+pub const DEAD_LETTER_STALL_MILLIS: u64 = 3 * DEAD_LETTER_RETRY_MILLIS;
+
 /// Dead letters that were delivered to some of their queues and rejected by others. Beyond the
 /// limit, the oldest is forgotten, and its retry may duplicate the message.
 pub const PARTIAL_DELIVERIES: usize = 4_096;

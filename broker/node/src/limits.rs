@@ -212,6 +212,10 @@ pub(crate) const SHARD_BATCHES_AT_ONCE: usize = 64;
 /// memory.
 pub(crate) const DEAD_LETTER_BATCH_BYTES: u64 = 256 << 10;
 
+/// Queues of one virtual host for whose dead letters requests wait, counted once for each request. The last request may
+/// exceed the limit. Further ones that would have to wait get 406.
+pub(crate) const FLUSHES_OF_VHOST: usize = 10_000;
+
 /// Batches of events that the dead-letter task receives at once.
 pub(crate) const DEAD_LETTER_BATCHES_AT_ONCE: usize = 64;
 

@@ -6,7 +6,7 @@
 //! | unacknowledged | yes | no | no |
 //! | in a retry delay | yes | unless the overflow is `drop-head` | yes |
 //! | at-least-once dead letter | yes | yes | yes |
-//! | at-most-once dead letter | yes | while it waits for the router, unless the overflow is `drop-head` | while the router returns dead letters |
+//! | at-most-once dead letter | yes | while it waits for the router, unless the overflow is `drop-head` | while the router returns dead letters, or the disk alarm is on |
 //!
 //! A rejected publish can stay in the store until its rejection is committed. It is in none of these states.
 
@@ -133,10 +133,20 @@ impl Queue {
             features.delayed.clear();
         }
         self.end_lost_claimants(context);
+        let keeps_dead_letters = self.keeps_dead_letters_in_purge(context);
+        // A later policy can cause an alarm with a reserve for which the node has no memory.
+        if keeps_dead_letters
+            && self.settings.dead_lettering == DeadLettering::AtMostOnce
+            && !context.alarms.memory
+        {
+            self.dead_letter_overdue(context);
+        }
         let before = self.messages().total();
         // These messages can hold ordering keys, so they go before the messages behind the keys.
         self.purge_retry_delays(context);
-        self.purge_dead_letters(context);
+        if !keeps_dead_letters {
+            self.purge_dead_letters(context);
+        }
         self.purge_behind_keys(context);
         self.store.purge(context.settlements);
         context.source.reads.has_skipped = true;
@@ -153,17 +163,21 @@ impl Queue {
         }
     }
 
+    /// In RabbitMQ, at-most-once dead letters have left their queue at once, so a purge must not lose them. If they have no
+    /// room, however, nothing else might ever free their space.
+    fn keeps_dead_letters_in_purge(&self, context: &QueueContext<'_>) -> bool {
+        let Some(features) = &self.features else {
+            return false;
+        };
+        self.settings.dead_lettering != DeadLettering::AtLeastOnce
+            && !features.dead.are_undeliverable(context.now_ms)
+            && !context.alarms.disk
+    }
+
     fn purge_dead_letters(&mut self, context: &mut QueueContext<'_>) {
         let Some(features) = &mut self.features else {
             return;
         };
-        // In RabbitMQ, at-most-once dead letters have left their queue at once, so a purge must not lose them. If the router
-        // refuses them, however, nothing else might ever free their space.
-        if self.settings.dead_lettering != DeadLettering::AtLeastOnce
-            && !features.dead.are_undeliverable(context.now_ms)
-        {
-            return;
-        }
         let (in_flight, waiting) = features.dead.take_all(context.budget);
         // The router still settles its messages, and the queue then ignores their positions.
         for position in in_flight {

@@ -35,6 +35,13 @@ pub(super) struct MessageSource<'a> {
     pub(super) reads: LogReads,
 }
 
+/// The alarms of the node that are on.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct ActiveAlarms {
+    pub(super) memory: bool,
+    pub(super) disk: bool,
+}
+
 /// Dependencies of a queue while it handles an input.
 pub(super) struct QueueContext<'a> {
     /// Clock in milliseconds since the Unix epoch.
@@ -43,6 +50,7 @@ pub(super) struct QueueContext<'a> {
     pub(super) started_ms: u64,
     /// See [`Shard::set_claim_timeout`](super::Shard::set_claim_timeout).
     pub(super) claim_timeout: Option<u64>,
+    pub(super) alarms: ActiveAlarms,
     pub(super) source: MessageSource<'a>,
     pub(super) out: &'a mut ShardOutput,
     /// Settlements to log.

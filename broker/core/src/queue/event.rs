@@ -154,6 +154,10 @@ pub struct ShardOutput {
     pub unused: Vec<QueueId>,
     /// Results of deletions, by request.
     pub deleted: Vec<(u64, Deleted)>,
+    /// The [flushes](super::ShardInput::FlushDeadLetters) that have ended, by request.
+    pub flushed: Vec<u64>,
+    /// Queues whose flushes have ended early, with the numbers of their dead letters that cannot leave.
+    pub stalled: Vec<(QueueId, u64)>,
     /// Number of [marks](super::ShardInput::Mark) whose earlier commands are committed.
     pub marks: usize,
     /// The queues of messages that were damaged in the log, once for each message. The queues have

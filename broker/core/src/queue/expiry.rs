@@ -296,16 +296,10 @@ impl Queue {
     /// expired messages stay and block the messages behind them.
     pub(super) fn expire_heads(&mut self, in_batch: bool, context: &mut QueueContext<'_>) -> bool {
         let mut expired = self.expire_due(context);
-        while self.has_room_to_wait() {
-            let over = self
-                .store
-                .heads()
-                .find(|(_, extra)| extra.is_expired(context.now_ms));
-            let Some((position, _)) =
-                over.filter(|(position, _)| in_batch || !self.store.is_in_batch(*position))
-            else {
-                break;
-            };
+        while self.has_room_to_wait()
+            && let Some(position) = self.expired_head(context.now_ms)
+            && (in_batch || !self.store.is_in_batch(position))
+        {
             self.dead_letter(position, State::Ready, DeadLetterReason::Expired, context);
             expired = true;
         }
@@ -323,20 +317,51 @@ impl Queue {
     /// Drops the oldest messages of the lowest priority while the queue exceeds its length limits.
     /// Returns true if it dropped any. Messages stay if too many dead letters are in flight.
     pub(super) fn enforce_length(&mut self, context: &mut QueueContext<'_>) -> bool {
-        // Messages that are held back count as ready, but may be with consumers. The queue would drop newer ones for them.
-        if self.settings.overflow != Overflow::DropHead || self.store.is_holding_back() {
-            return false;
-        }
         let mut dropped = false;
-        while self.is_too_long() && self.can_leave(context.budget) && self.drop_oldest(context) {
+        while self.has_excess() && self.can_leave(context.budget) && self.drop_oldest(context) {
             dropped = true;
         }
         dropped
     }
 
+    /// Returns true if the queue has to drop a message for its length limits.
+    fn has_excess(&self) -> bool {
+        // Messages that are held back count as ready, but may be with consumers. The queue would drop newer ones for them.
+        self.settings.overflow == Overflow::DropHead
+            && !self.store.is_holding_back()
+            && self.is_too_long()
+    }
+
+    /// Returns true if a message is *overdue*: it is still ready only because too many dead letters are on their way.
+    pub(super) fn has_overdue(&mut self, now_ms: u64) -> bool {
+        if self.settings.kind == QueueKind::Delayed {
+            return self.features.as_ref().is_some_and(|it| it.has_due(now_ms));
+        }
+        self.has_excess() || self.expired_head(now_ms).is_some()
+    }
+
+    /// Dead-letters all overdue messages, beyond the limit of waiting dead letters. The backlog reserve has their memory.
+    pub(super) fn dead_letter_overdue(&mut self, context: &mut QueueContext<'_>) {
+        loop {
+            if let Some(position) = self.expired_head(context.now_ms) {
+                self.dead_letter(position, State::Ready, DeadLetterReason::Expired, context);
+            } else if !self.has_excess() || !self.drop_oldest(context) {
+                return;
+            }
+        }
+    }
+
+    /// Returns the position of an expired message at the head of a priority.
+    fn expired_head(&mut self, now_ms: u64) -> Option<u64> {
+        self.store
+            .heads()
+            .find(|(_, extra)| extra.is_expired(now_ms))
+            .map(|(position, _)| position)
+    }
+
     /// Returns whether the queue is about to drop messages that it does not deliver now.
     pub(super) fn drops_waiting_messages(&mut self, now_ms: u64) -> bool {
-        self.is_too_long() || self.store.heads().any(|(_, it)| it.is_expired(now_ms))
+        self.is_too_long() || self.expired_head(now_ms).is_some()
     }
 
     fn is_too_long(&self) -> bool {

@@ -4,6 +4,7 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::dead_letter_budget::DeadLetterBudget;
+use super::dead_letter_flush::Flushes;
 use super::deduplication::DeduplicationCache;
 use super::key_order::KeyOrder;
 use super::retry_delays::{LoggedDelays, RetryDelays};
@@ -23,6 +24,7 @@ pub(super) struct FeatureState {
     /// Set when the queue has reported its expiry. Any use resets it.
     expired: bool,
     pub(super) dead: PendingDeadLetters,
+    pub(super) flushes: Flushes,
     pub(super) returning: RetryDelays,
     /// Size of the bodies of the messages in `returning`, in bytes.
     pub(super) returning_bytes: u64,
@@ -106,7 +108,9 @@ impl FeatureState {
 
     /// Records a consume, get or declare.
     pub(super) fn record_use(&mut self, now_ms: u64) {
-        (self.used_at, self.expired) = (now_ms, false);
+        self.used_at = now_ms;
+        self.expired = false;
+        self.flushes.is_deletable = false;
     }
 
     /// Returns true if the queue has reported its expiry and has not been used since.

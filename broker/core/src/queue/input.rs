@@ -39,7 +39,7 @@ pub struct DeleteConditions {
     /// of streams.
     pub no_messages: bool,
     /// The queue has not been used since [`ShardOutput::unused`] reported it. If it is sending dead letters, it stays and is
-    /// reported again after the last one.
+    /// reported again after a [flush](ShardInput::FlushDeadLetters).
     pub still_unused: bool,
 }
 
@@ -230,6 +230,14 @@ pub enum ShardInput {
         queue: QueueId,
         /// The new settings.
         settings: QueueSettings,
+    },
+    /// Waits until the present dead letters of a queue have reached their next queues, or have
+    /// [stalled](crate::limits::DEAD_LETTER_STALL_MILLIS). Then `request` appears in [`ShardOutput::flushed`].
+    FlushDeadLetters {
+        /// The queue.
+        queue: QueueId,
+        /// Identifies the result.
+        request: u64,
     },
     /// Deletes a queue. The result appears in [`ShardOutput::deleted`] under `request`.
     Delete {

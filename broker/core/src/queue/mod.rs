@@ -29,6 +29,7 @@ mod consumer;
 mod consumers;
 mod contents;
 mod dead_letter_budget;
+mod dead_letter_flush;
 mod deduplication;
 mod dispatch;
 mod event;
@@ -201,8 +202,6 @@ struct Queue {
     /// Set if the queue has had a claimant in this epoch, or waits for one of an earlier epoch.
     claimants: Option<Box<Claimants>>,
     has_had_consumer: bool,
-    /// Set while the queue is unused, and stays only for its dead letters.
-    awaits_deletion: bool,
     /// Set when an attach command has been logged in this epoch.
     attached: bool,
     /// Settings changes that are not committed yet.
@@ -228,7 +227,6 @@ impl Queue {
             stream: None,
             claimants: None,
             has_had_consumer: false,
-            awaits_deletion: false,
             attached: false,
             configuring: 0,
             deadline: None,
@@ -304,21 +302,6 @@ impl Queue {
     fn has_clients(&self) -> bool {
         self.consumers.consumer_count() > 0
             || self.settings.kind == QueueKind::Quorum && self.consumers.held() > 0
-    }
-
-    /// Returns true if dead letters of this queue are about to reach their next queues.
-    fn is_sending_dead_letters(&self, now_ms: u64) -> bool {
-        self.features.as_ref().is_some_and(|features| {
-            features.dead.count() > 0 && !features.dead.are_undeliverable(now_ms)
-        })
-    }
-
-    /// Reports an unused queue again, if its deletion has waited for dead letters that have left now.
-    fn resume_deletion(&mut self, context: &mut QueueContext<'_>) {
-        if self.awaits_deletion && !self.is_sending_dead_letters(context.now_ms) {
-            self.awaits_deletion = false;
-            context.out.unused.push(self.id);
-        }
     }
 
     /// Reports an unused queue whose expiry time is over.

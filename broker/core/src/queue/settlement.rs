@@ -91,6 +91,7 @@ impl Queue {
                     let is_holder = match holder {
                         HELD_BY_ROUTER if channel == ChannelKey::NODE => {
                             features.dead.finish(position, context.budget);
+                            features.flushes.record_departure(context.now_ms);
                             true
                         }
                         HELD_BY_ROUTER => false,

@@ -29,6 +29,7 @@ mod arguments;
 mod bind;
 mod binding;
 mod change;
+mod dead_letter_routes;
 mod effective_settings;
 mod exchange;
 mod hash;

@@ -60,6 +60,16 @@ pub enum Action {
     ReleaseConnection,
 }
 
+impl Action {
+    /// Returns whether the action may change a policy or an operator policy.
+    pub fn changes_policies(&self) -> bool {
+        matches!(
+            self,
+            Self::Administer(Administration::PutPolicy(_) | Administration::DeletePolicy { .. })
+        )
+    }
+}
+
 /// The fields of `exchange.declare`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExchangeDeclaration {

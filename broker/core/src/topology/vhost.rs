@@ -279,7 +279,7 @@ impl Vhost {
     }
 
     /// Returns the alternate exchange from the declaration or, without one, from a policy.
-    fn alternate_of<'t>(&'t self, exchange: &'t Exchange) -> Option<&'t Arc<str>> {
+    pub(super) fn alternate_of<'t>(&'t self, exchange: &'t Exchange) -> Option<&'t Arc<str>> {
         if exchange.alternate.is_some() || self.policies.len() == 0 {
             return exchange.alternate.as_ref();
         }

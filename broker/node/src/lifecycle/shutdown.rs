@@ -10,11 +10,15 @@ use warren_contract::local_access::LocalAccess;
 
 use super::Node;
 use crate::cluster::permit_leading_alone;
-use crate::mailbox::inbox::ShardMessage;
+use crate::mailbox::dead_letter_flush::{flush, sending_queues};
+use crate::mailbox::inbox::{ShardMessage, ShardStopped};
 use crate::network::http::server::HttpServer;
 
 /// Time for client connections to close when another node takes over, or this one starts again.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Time for the dead letters on their way. No node serves clients meanwhile.
+const DEAD_LETTER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time for the last upload.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -73,6 +77,15 @@ impl Node {
         if !self.close_connections(patience).await {
             warn!("some connections did not close in time");
         }
+        let dead_letter_time = DEAD_LETTER_TIMEOUT.min(self.config.shutdown.grace() / 4);
+        if timeout(dead_letter_time, self.flush_dead_letters())
+            .await
+            .is_err()
+        {
+            warn!(
+                "timeout while routing the last dead letters; those that are not in the log are lost"
+            );
+        }
         if timeout_at(end, self.drain()).await.is_err() {
             warn!(
                 "timeout while writing the last acknowledgements to the log; some messages will be redelivered after the restart"
@@ -111,6 +124,18 @@ impl Node {
         timeout(patience, self.handles.amqp.tasks.wait())
             .await
             .is_ok()
+    }
+
+    /// Waits for the dead letters on their way. A message that ends with this process can survive in its next queue.
+    async fn flush_dead_letters(&self) -> Result<(), ShardStopped> {
+        let shards = &self.handles.amqp.shards;
+        let sending = sending_queues(shards).await?;
+        let topology = self.handles.topology.load_full();
+        let queues: Vec<_> = sending
+            .into_iter()
+            .filter_map(|id| topology.queue_by_id(id).cloned())
+            .collect();
+        flush(shards, &queues).await
     }
 
     /// Waits until the shards have logged the last inputs of their connections, mainly

@@ -33,7 +33,7 @@ use crate::mailbox::inbox::{InboxSender, inbox};
 use crate::mailbox::metadata::{MetadataHandle, MetadataInbox, mailbox};
 use crate::mailbox::signal::ShardSignal;
 use crate::mailbox::stopping::Stopping;
-use crate::metadata::{MetadataTask, PendingDeletions};
+use crate::metadata::{DeferredRequests, MetadataTask, PendingDeletions};
 use crate::network::handshakes::Handshakes;
 use crate::network::port::ListeningPort;
 use crate::node_log::backup_needs::BackupNeeds;
@@ -410,8 +410,9 @@ fn spawn_metadata(
         connections,
         entries,
         signals,
-        shards: handles.amqp.shards.clone(),
+        shards: Arc::from(handles.amqp.shards.as_slice()),
         last_delete: 0,
+        deferred: DeferredRequests::default(),
         reconfigurations: VecDeque::new(),
         pending_deletions: PendingDeletions::default(),
         alarms: Arc::clone(&handles.alarms),

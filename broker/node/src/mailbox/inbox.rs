@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use tokio::sync::{Semaphore, TryAcquireError, mpsc, oneshot};
+use warren_core::QueueId;
 use warren_core::queue::ShardInput;
 
 use crate::mailbox::outrun_queues::OutrunQueues;
@@ -22,6 +23,10 @@ pub(crate) enum ShardMessage {
     Inputs(Vec<ShardInput>),
     /// Reply when the log contains all earlier inputs.
     Drain(oneshot::Sender<()>),
+    /// Reply with the queues that are sending dead letters.
+    SendingQueues(oneshot::Sender<Vec<QueueId>>),
+    /// Reply after a [flush](ShardInput::FlushDeadLetters) of the queue.
+    FlushDeadLetters(QueueId, oneshot::Sender<()>),
 }
 
 /// The error if the shard has stopped.
@@ -129,7 +134,9 @@ impl Drop for Inbox {
 fn units(message: &ShardMessage) -> usize {
     let bytes = match message {
         ShardMessage::Inputs(inputs) => inputs.iter().map(input_size).sum(),
-        ShardMessage::Drain(_) => 0,
+        ShardMessage::Drain(_)
+        | ShardMessage::SendingQueues(_)
+        | ShardMessage::FlushDeadLetters(..) => 0,
     };
     1 + bytes / UNIT
 }

@@ -14,10 +14,20 @@ pub type MetadataResult = Result<MetadataAnswer, Exception>;
 
 #[derive(Debug)]
 pub(crate) enum Message {
-    /// A request with the span of its sender.
-    Request(Box<MetadataRequest>, oneshot::Sender<MetadataResult>, Span),
+    Request(PendingRequest),
     /// An auto-delete queue has lost its last consumer.
     QueueUnused(QueueId),
+}
+
+/// A request that has no answer yet.
+#[derive(Debug)]
+pub(crate) struct PendingRequest {
+    pub(crate) request: Box<MetadataRequest>,
+    pub(crate) reply: oneshot::Sender<MetadataResult>,
+    /// The span of the sender.
+    pub(crate) span: Span,
+    /// Set if the request has waited for the dead letters whose routes it ends.
+    pub(crate) is_flushed: bool,
 }
 
 /// Sends requests to the metadata task.
@@ -35,9 +45,12 @@ impl MetadataHandle {
     pub fn request(&self, request: MetadataRequest) -> oneshot::Receiver<MetadataResult> {
         let (reply, answer) = oneshot::channel();
         // If the node is stopping, the reply is dropped and the receiver gets an error.
-        let _ = self
-            .messages
-            .send(Message::Request(Box::new(request), reply, Span::current()));
+        let _ = self.messages.send(Message::Request(PendingRequest {
+            request: Box::new(request),
+            reply,
+            span: Span::current(),
+            is_flushed: false,
+        }));
         answer
     }
 

@@ -5,8 +5,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use tokio::sync::{mpsc, oneshot};
-use tracing::Span;
+use tokio::sync::mpsc;
 use warren_amqp::ReplyCode;
 use warren_core::limits::QUEUES_DELETED_AT_ONCE;
 use warren_core::session::MetadataRequest;
@@ -14,7 +13,7 @@ use warren_core::topology::{Action, Administration, Request, Topology};
 use warren_core::{Exception, QueueId};
 
 use crate::limits::METADATA_REQUESTS_AT_ONCE;
-use crate::mailbox::metadata::{Message, MetadataResult};
+use crate::mailbox::metadata::{Message, PendingRequest};
 
 /// Deletions that later steps continue.
 #[derive(Default)]
@@ -37,19 +36,13 @@ impl PendingDeletions {
     }
 
     /// Repeats a request that has deleted a part of its queues.
-    pub(super) fn repeat(
-        &mut self,
-        request: Box<MetadataRequest>,
-        reply: oneshot::Sender<MetadataResult>,
-        span: Span,
-    ) {
-        if let MetadataRequest::Topology(request) = &*request
+    pub(super) fn repeat(&mut self, pending: PendingRequest) {
+        if let MetadataRequest::Topology(request) = &*pending.request
             && deletes_vhost(request)
         {
             self.vhosts.insert(Arc::clone(&request.vhost));
         }
-        self.requests
-            .push_back(Message::Request(request, reply, span));
+        self.requests.push_back(Message::Request(pending));
     }
 
     /// Returns the messages of the next step.

@@ -19,14 +19,14 @@ use warren_core::limits::QUEUES_DELETED_AT_ONCE;
 use warren_core::queue::{DeleteConditions, DeleteError, Deleted, ShardInput, ShardSummary};
 use warren_core::session::{MetadataAnswer, MetadataRequest};
 use warren_core::topology::{
-    Action, Administration, AdministrationChange, Change, Identity, Outcome, QueueRecord, Topology,
+    AdministrationChange, Change, Identity, Outcome, QueueRecord, Topology,
 };
 use warren_core::{Exception, QueueId, ShardId};
 
 use crate::alarms::Alarms;
 use crate::connections::{Connections, DeletedOwners};
 use crate::limits::{METADATA_REQUESTS_AT_ONCE, SHARDS};
-use crate::mailbox::inbox::{InboxSender, ShardMessage};
+use crate::mailbox::inbox::{InboxSender, ShardMessage, ShardStopped};
 use crate::mailbox::metadata::{Message, MetadataInbox, MetadataResult};
 use crate::mailbox::signal::{Contribution, RaftReport, ShardReport, ShardSignal, ShardState};
 use crate::node_log::log::CheckpointTrigger;
@@ -38,9 +38,11 @@ use crate::shard;
 use crate::shard::entries::{Entries, WaitingEntry};
 use crate::statistics::Statistics;
 
+mod deferred;
 mod deletions;
 mod reconfiguration;
 
+pub(crate) use deferred::DeferredRequests;
 pub(crate) use deletions::PendingDeletions;
 use reconfiguration::{Answers, Reconfiguration};
 
@@ -58,13 +60,14 @@ pub(crate) struct MetadataTask {
     pub(crate) signals: mpsc::UnboundedReceiver<ShardSignal>,
     /// The shards' inboxes by shard number. The first one belongs to the metadata, which does not
     /// use it.
-    pub(crate) shards: Vec<InboxSender>,
+    pub(crate) shards: Arc<[InboxSender]>,
     pub(crate) last_delete: u64,
     pub(crate) metrics: Metrics,
     pub(crate) alarms: Arc<Alarms>,
     /// Changes of policies whose queues do not have all new settings yet.
     pub(crate) reconfigurations: VecDeque<Reconfiguration>,
     pub(crate) pending_deletions: PendingDeletions,
+    pub(crate) deferred: DeferredRequests,
     pub(crate) checkpoint: CheckpointTrigger,
     /// Changes whenever the topology may have other shovels, another migration or other global parameters.
     pub(crate) shovel_changes: watch::Sender<()>,
@@ -117,6 +120,10 @@ impl MetadataTask {
         tokio::select! {
             biased;
             signal = self.signals.recv() => self.signal(signal).map(drop),
+            resumed = self.deferred.resume(messages) => {
+                resumed?;
+                self.handle_batch(messages).await
+            }
             count = self.mailbox.messages.recv_many(messages, METADATA_REQUESTS_AT_ONCE) => match count {
                 0 => Err(Stopped),
                 _ => {
@@ -133,16 +140,23 @@ impl MetadataTask {
         let before = self.working.clone();
         let mut after_policies = Answers::new();
         let mut unused = 0;
+        let mut sending = None;
         for message in messages.drain(..) {
             match message {
-                Message::Request(request, reply, span) => {
-                    let answer = self.prepare(&request, &span, &mut batch).await?;
+                Message::Request(pending) => {
+                    let Some(pending) = self.defer_for_dead_letters(pending, &mut sending).await?
+                    else {
+                        continue;
+                    };
+                    let answer = self
+                        .prepare(&pending.request, &pending.span, &mut batch)
+                        .await?;
                     if is_partial(&answer) {
-                        self.pending_deletions.repeat(request, reply, span);
-                    } else if changes_policies(&request) {
-                        after_policies.push((reply, answer));
+                        self.pending_deletions.repeat(pending);
+                    } else if changes_policies(&pending.request) {
+                        after_policies.push((pending.reply, answer));
                     } else {
-                        batch.answers.push_back((reply, answer));
+                        batch.answers.push_back((pending.reply, answer));
                     }
                 }
                 Message::QueueUnused(queue) if unused < QUEUES_DELETED_AT_ONCE => {
@@ -495,11 +509,19 @@ impl MetadataTask {
             .get(usize::from(shard.0))
             .ok_or(Stopped)?
             .clone();
-        let sending = sender.send(ShardMessage::Inputs(vec![input]));
-        tokio::pin!(sending);
+        self.wait_for_shard(sender.send(ShardMessage::Inputs(vec![input])))
+            .await
+    }
+
+    /// Handles signals of the log until `call` ends.
+    async fn wait_for_shard<T>(
+        &mut self,
+        call: impl Future<Output = Result<T, ShardStopped>>,
+    ) -> Result<T, Stopped> {
+        tokio::pin!(call);
         loop {
             tokio::select! {
-                sent = &mut sending => return sent.map_err(|_| Stopped),
+                result = &mut call => return result.map_err(|_| Stopped),
                 signal = self.signals.recv() => drop(self.signal(signal)?),
             }
         }
@@ -524,13 +546,7 @@ fn is_partial(answer: &MetadataResult) -> bool {
 
 /// Returns whether a request may change policies.
 fn changes_policies(request: &MetadataRequest) -> bool {
-    let MetadataRequest::Topology(request) = request else {
-        return false;
-    };
-    matches!(
-        request.action,
-        Action::Administer(Administration::PutPolicy(_) | Administration::DeletePolicy { .. })
-    )
+    matches!(request, MetadataRequest::Topology(request) if request.action.changes_policies())
 }
 
 /// Returns RabbitMQ's error for a `queue.delete` whose condition is not met.

@@ -5,7 +5,7 @@ pub(crate) mod dead_letters;
 pub mod drains;
 pub(crate) mod entries;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
-use tracing::{error, info};
+use tracing::{error, info, warn};
 use warren_core::ShardId;
 use warren_core::queue::{Shard, ShardInput, ShardOutput};
 use warren_core::topology::Topology;
@@ -65,6 +65,9 @@ pub(crate) struct ShardTask {
     alarms: watch::Receiver<AlarmSet>,
     /// Requesters that wait until the log contains all earlier inputs.
     draining: Vec<oneshot::Sender<()>>,
+    /// Requesters that wait for the dead letters of a queue, by the number of their flush.
+    flushes: BTreeMap<u64, oneshot::Sender<()>>,
+    last_flush: u64,
     /// Compactions that are being written, oldest first.
     compactions: VecDeque<Arc<Compaction>>,
     /// The time at which waiting settlements are logged, even without an urgent command.
@@ -153,6 +156,8 @@ impl ShardTask {
             waiting_bytes: log.bounds.waiting_bytes,
             alarms: handles.alarms.subscribe(),
             draining: Vec::new(),
+            flushes: BTreeMap::new(),
+            last_flush: 0,
             compactions: VecDeque::new(),
             settle_at: None,
             timer: Timer::new(),
@@ -253,8 +258,9 @@ impl ShardTask {
     fn tick(&mut self, output: &mut ShardOutput) {
         let output_memory = &self.connections.output_memory;
         self.shard.set_delivery_room(output_memory.room());
-        let has_memory_alarm = self.alarms.borrow().memory().is_some();
-        self.shard.set_memory_alarm(has_memory_alarm);
+        let alarms = *self.alarms.borrow();
+        self.shard.set_memory_alarm(alarms.memory().is_some());
+        self.shard.set_disk_alarm(alarms.disk().is_some());
         self.shard
             .tick(self.clock.unix_millis(), &mut self.bodies, output);
     }
@@ -270,6 +276,17 @@ impl ShardTask {
                     }
                 }
                 ShardMessage::Drain(reply) => self.draining.push(reply),
+                ShardMessage::SendingQueues(reply) => {
+                    // The requester may have stopped waiting.
+                    let _ = reply.send(self.shard.sending_queues().collect());
+                }
+                ShardMessage::FlushDeadLetters(queue, reply) => {
+                    self.last_flush += 1;
+                    let request = self.last_flush;
+                    self.flushes.insert(request, reply);
+                    let flush = ShardInput::FlushDeadLetters { queue, request };
+                    self.shard.handle(flush, &mut self.bodies, output);
+                }
             }
         }
         self.statistics.notify_watchers(self.id);
@@ -406,7 +423,27 @@ impl ShardTask {
         Ok(())
     }
 
+    fn end_flushes(&mut self, output: &mut ShardOutput) {
+        for (queue, dead_letters) in output.stalled.drain(..) {
+            if let Some(queue) = self.topology.load().queue_by_id(queue) {
+                warn!(
+                    vhost = &*queue.vhost,
+                    queue = &*queue.name,
+                    dead_letters,
+                    "dead letters cannot reach their next queues; a deletion or a change of their route no longer waits, and can drop them"
+                );
+            }
+        }
+        for request in output.flushed.drain(..) {
+            if let Some(reply) = self.flushes.remove(&request) {
+                // The requester may have stopped waiting.
+                let _ = reply.send(());
+            }
+        }
+    }
+
     fn send_output(&mut self, output: &mut ShardOutput) {
+        self.end_flushes(output);
         // This comes before the events: a client that has left a queue may declare it again at once.
         for queue in output.unused.drain(..) {
             self.metadata.queue_unused(queue);

@@ -42,6 +42,7 @@ impl Shard {
             | ShardInput::Get { queue, .. }
             | ShardInput::Count { queue, .. }
             | ShardInput::Purge { queue, .. }
+            | ShardInput::FlushDeadLetters { queue, .. }
             | ShardInput::Delete { queue, .. } => Some(*queue),
             ShardInput::Claimant(request) => Some(request.queue),
             ShardInput::Detach { queue, .. } | ShardInput::Disconnect { queue, .. } => {
@@ -221,12 +222,15 @@ impl Shard {
                 shard_context.out.send(consumer.connection, answer);
             }
             ShardInput::Create { queue, settings } => self.create(queue, settings, shard_context),
+            ShardInput::FlushDeadLetters { queue, request } => {
+                self.flush_dead_letters(queue, request, shard_context)
+            }
             ShardInput::Delete {
                 queue,
                 conditions,
                 request,
             } => {
-                let deleted = match self.refusal(queue, conditions) {
+                let deleted = match self.refusal(queue, conditions, shard_context) {
                     Some(refusal) => Err(refusal),
                     None => Ok(self.delete(queue, shard_context.out)),
                 };

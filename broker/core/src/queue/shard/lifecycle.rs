@@ -5,6 +5,7 @@ use alloc::boxed::Box;
 use super::{Shard, ShardContext};
 use crate::command::{self};
 use crate::identity::QueueId;
+use crate::queue::dead_letter_flush::FlushPurpose;
 use crate::queue::event::{DeleteError, Event, ShardOutput};
 use crate::queue::input::DeleteConditions;
 use crate::queue::memory_use::MemoryUse;
@@ -40,20 +41,37 @@ impl Shard {
         self.visit::<false, _>(id, shard_context, |_, _| ());
     }
 
+    pub(super) fn flush_dead_letters(
+        &mut self,
+        id: QueueId,
+        request: u64,
+        shard_context: &mut ShardContext<'_>,
+    ) {
+        if self.sending.contains(&id) {
+            self.update(id, shard_context, |queue, _| {
+                queue.start_flush(FlushPurpose::Request(request));
+            });
+        } else {
+            shard_context.out.flushed.push(request);
+        }
+    }
+
     /// Returns the condition that prevents the deletion of a queue.
     pub(super) fn refusal(
         &mut self,
         id: QueueId,
         conditions: DeleteConditions,
+        shard_context: &mut ShardContext<'_>,
     ) -> Option<DeleteError> {
-        let queue = self.queues.get_mut(&id)?;
+        let queue = self.queues.get(&id)?;
         let in_use = conditions.unused && queue.consumers.consumer_count() > 0;
         if in_use || conditions.still_unused && !queue.is_unused() && !queue.has_expired() {
             return Some(DeleteError::InUse);
         }
-        // No client waits for this deletion, and it would lose the dead letters.
-        if conditions.still_unused && queue.is_sending_dead_letters(self.now_ms) {
-            queue.awaits_deletion = true;
+        if conditions.still_unused && queue.needs_flush_before_deletion() {
+            self.update(id, shard_context, |queue, _| {
+                queue.start_flush(FlushPurpose::Unused);
+            });
             return Some(DeleteError::InUse);
         }
         let is_full = conditions.empty && queue.backlog().messages > 0
@@ -78,12 +96,11 @@ impl Shard {
             .replace(queue.memory_use, MemoryUse::default());
         self.outrun.remove(&id);
         self.deleted_counters[queue.settings.kind as usize].add(&queue.activity.counters());
-        self.budget.release(
-            queue
-                .features
-                .as_ref()
-                .map_or(0, |features| features.dead.budget_bytes()),
-        );
+        self.sending.remove(&id);
+        if let Some(features) = &queue.features {
+            self.budget.release(features.dead.budget_bytes());
+            out.flushed.extend(features.flushes.requests());
+        }
         if queue.settings.logged {
             // Only new messages displace cached ones, so those of this queue would stay in an idle shard.
             self.message_cache = MessageCache::default();

@@ -27,7 +27,7 @@ use alloc::vec::Vec;
 use super::activity::{ActivityBaseline, QueueCounters};
 use super::consumer::DeliveryRoom;
 use super::dead_letter_budget::DeadLetterBudget;
-use super::dispatch::{MessageSource, QueueContext};
+use super::dispatch::{ActiveAlarms, MessageSource, QueueContext};
 use super::event::ShardOutput;
 use super::head_timestamp::HeadTimestamp;
 use super::memory_use::MemoryUse;
@@ -66,6 +66,8 @@ pub struct Shard {
     settlements: SettlementLog,
     /// See [`Self::outrun_queues`].
     outrun: BTreeSet<QueueId>,
+    /// See [`Self::sending_queues`].
+    sending: BTreeSet<QueueId>,
     /// Queues of the current publish batch. The buffer is empty between calls.
     updated: Vec<QueueId>,
     /// Outcome of the publish batch that is being applied, without receipts.
@@ -90,8 +92,8 @@ pub struct Shard {
     waiting_dead_letters: Option<usize>,
     /// See [`Self::set_claim_timeout`].
     claim_timeout: Option<u64>,
-    /// See [`Self::set_memory_alarm`].
-    has_memory_alarm: bool,
+    /// See [`Self::set_memory_alarm`] and [`Self::set_disk_alarm`].
+    alarms: ActiveAlarms,
     /// Publishers that number their publishes, by [`BatchKind`]. Batches of different kinds may
     /// overtake each other.
     pub(super) publishers: [Publishers; BatchKind::ALL.len()],
@@ -146,6 +148,11 @@ impl Shard {
         &self.outrun
     }
 
+    /// Returns the queues that are sending dead letters, or due messages of a delayed exchange.
+    pub fn sending_queues(&self) -> impl Iterator<Item = QueueId> {
+        self.sending.iter().copied()
+    }
+
     /// Limits the memory of deliveries to all consumers together, until the next call. With few
     /// `free` bytes, consumers get less delivery credit. Initially there is no limit.
     pub fn set_delivery_room(&mut self, free: u64) {
@@ -172,10 +179,15 @@ impl Shard {
     /// Records whether the memory alarm is on. Queues with an ordering key then keep few messages behind their keys.
     /// During an alarm, each call also empties the cache of recent messages, because the log has them.
     pub fn set_memory_alarm(&mut self, is_on: bool) {
-        self.has_memory_alarm = is_on;
+        self.alarms.memory = is_on;
         if is_on {
             self.message_cache = MessageCache::default();
         }
+    }
+
+    /// Records whether the disk alarm is on. The router may then hold dead letters for any time.
+    pub fn set_disk_alarm(&mut self, is_on: bool) {
+        self.alarms.disk = is_on;
     }
 
     /// Resumes dead-lettering in queues that waited for the shared budget.
@@ -218,6 +230,7 @@ impl Shard {
             now_ms: self.now_ms,
             started_ms: self.started_ms,
             claim_timeout: self.claim_timeout,
+            alarms: self.alarms,
             source,
             out: shard_context.out,
             settlements: &mut self.settlements,
@@ -226,7 +239,7 @@ impl Shard {
         queue.consumers.set_room(self.delivery_room);
         let other_key_entries = self.memory_use.key_entries - queue.memory_use.key_entries;
         if let Some(order) = queue.key_order() {
-            order.limit_entries(self.has_memory_alarm, other_key_entries, queue_count as u64);
+            order.limit_entries(self.alarms.memory, other_key_entries, queue_count as u64);
         }
         let had_clients = queue.has_clients();
         let result = work(queue, &mut context);
@@ -234,7 +247,12 @@ impl Shard {
             queue.record_use(self.now_ms);
         }
         queue.dispatch(&mut context);
-        queue.resume_deletion(&mut context);
+        queue.advance_flushes(&mut context);
+        if queue.is_sending_dead_letters() {
+            self.sending.insert(id);
+        } else {
+            self.sending.remove(&id);
+        }
         let MessageSource { reads, bodies, .. } = &mut context.source;
         if let (Some(at), None) = (reads.awaited, reads.loading) {
             self.loads.insert(id, at);
@@ -254,7 +272,9 @@ impl Shard {
                 self.outrun.remove(&id);
             }
         }
-        let retry = context.source.awaits_memory || context.source.awaits_repair;
+        // No input tells a flush that its dead letters have stalled.
+        let retry =
+            context.source.awaits_memory || context.source.awaits_repair || queue.is_flushing();
         let retry_at = match queue.key_order() {
             Some(order) if order.is_full() => Some(self.now_ms + DELIVERY_RETRY_MILLIS),
             Some(order) if order.has_more => Some(self.now_ms + 1),

@@ -115,6 +115,7 @@ impl Shard {
                         let out = &mut *shard_context.out;
                         let mut context = QueueContext {
                             claim_timeout: self.claim_timeout,
+                            alarms: self.alarms,
                             now_ms,
                             started_ms: self.started_ms,
                             source,

@@ -275,30 +275,3 @@ fn quorum_queue_does_not_expire_while_a_client_holds_a_message() {
     world.tick(NOW + 1_100);
     assert_eq!(world.unused, [QUEUE]);
 }
-
-#[test]
-fn unused_queue_stays_until_its_dead_letters_have_left_or_are_undeliverable() {
-    let still_unused = DeleteConditions {
-        still_unused: true,
-        ..DeleteConditions::default()
-    };
-    for answer in [Settlement::Ack, Settlement::Return] {
-        let mut world = World::with(QueueSettings {
-            auto_delete: true,
-            dead_lettering: DeadLettering::AtMostOnce,
-            ..memory()
-        });
-        world.publish_bodies(&["a", "b"]);
-        world.subscribe(consumer(1), false, 0);
-        world.settle(&[0, 1], Settlement::Reject);
-        world.handle(detach(1));
-        assert_eq!(core::mem::take(&mut world.unused), [QUEUE]);
-        world.handle(delete_queue(still_unused, 1));
-        world.settle(&[0], Settlement::Ack);
-        assert_eq!(world.unused, []);
-        world.settle(&[1], answer);
-        assert_eq!(world.unused, [QUEUE]);
-        world.handle(delete_queue(still_unused, 2));
-        assert_eq!(world.deleted, [(1, Err(DeleteError::InUse)), (2, Ok(0))]);
-    }
-}

@@ -6,6 +6,7 @@ mod compaction;
 mod consumers;
 mod contents;
 mod damage;
+mod dead_letter_flush;
 mod dead_letters;
 mod deduplication;
 mod delayed;
@@ -212,6 +213,7 @@ pub(super) struct World {
     pub(super) events: Vec<(ConnectionId, Event)>,
     pub(super) unused: Vec<QueueId>,
     pub(super) deleted: Vec<(u64, Deleted)>,
+    flushed: Vec<u64>,
     /// Number of messages that were damaged in the log.
     pub(super) damaged: usize,
 }
@@ -232,6 +234,7 @@ impl World {
             events: vec![],
             unused: vec![],
             deleted: vec![],
+            flushed: vec![],
             damaged: 0,
         };
         world.tick(NOW);
@@ -276,6 +279,7 @@ impl World {
         }
         self.unused.append(&mut out.unused);
         self.deleted.append(&mut out.deleted);
+        self.flushed.append(&mut out.flushed);
         self.damaged += out.damaged.len();
     }
 
@@ -382,6 +386,7 @@ impl World {
             events: vec![],
             unused: vec![],
             deleted: vec![],
+            flushed: vec![],
             damaged: 0,
         }
     }

@@ -17,6 +17,7 @@ mod administration;
 mod administration_format;
 mod binding;
 mod cost;
+mod dead_letter_routes;
 mod declare_exchange;
 mod declare_queue;
 mod delayed_exchange;

@@ -384,6 +384,17 @@ impl Model {
         self.expire(true);
     }
 
+    /// Dead-letters the messages beyond the length limits, although too many dead letters are on their way.
+    pub(crate) fn dead_letter_overdue(&mut self) {
+        while self.settings.overflow == Overflow::DropHead
+            && self.would_be_too_long(0, 0)
+            && let Some(head) = self.heads().last()
+        {
+            self.dead_letter(*head, DeadLetterReason::MaxLength);
+            self.expire(true);
+        }
+    }
+
     /// Retries returned dead letters after the waiting ones, or drops them without a dead-letter
     /// exchange.
     fn forward_waiting(&mut self) {

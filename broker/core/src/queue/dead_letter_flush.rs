@@ -1,0 +1,159 @@
+//! Waits until the dead letters of a queue have reached their next queues.
+//!
+//! RabbitMQ routes a dead letter at once. Here it stays in its queue for a while, and the router uses the topology of that
+//! later time. A change that deletes the queue or the route therefore *flushes* the queue first.
+//!
+//! A flush covers the messages that are dead letters at its start, so it also ends in a queue that always has new ones.
+
+use alloc::vec::Vec;
+
+use super::dispatch::QueueContext;
+use super::{DeadLettering, Queue};
+use crate::limits::DEAD_LETTER_STALL_MILLIS;
+
+/// The flushes of a queue, and the progress of its dead letters.
+#[derive(Debug, Default)]
+pub(super) struct Flushes {
+    pending: Vec<Flush>,
+    /// Number of dead letters that the router has acknowledged.
+    departed: u64,
+    /// Time of the last departure, or at which the queue began to send. `None` while it has no dead letters.
+    progress_at: Option<u64>,
+    /// Set after a flush for [`FlushPurpose::Unused`], until a client uses the queue.
+    pub(super) is_deletable: bool,
+}
+
+#[derive(Debug)]
+struct Flush {
+    purpose: FlushPurpose,
+    /// The value of [`Flushes::departed`] at which the flush is complete.
+    until: u64,
+}
+
+/// The step that follows a flush.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum FlushPurpose {
+    /// The shard answers the [request](super::ShardInput::FlushDeadLetters) with this number.
+    Request(u64),
+    /// The shard reports the queue as unused again.
+    Unused,
+}
+
+impl Flushes {
+    /// Records that a dead letter has left the queue.
+    pub(super) fn record_departure(&mut self, now_ms: u64) {
+        self.departed += 1;
+        self.progress_at = Some(now_ms);
+    }
+
+    /// Returns the numbers of the requests that wait.
+    pub(super) fn requests(&self) -> impl Iterator<Item = u64> {
+        self.pending.iter().filter_map(|flush| match flush.purpose {
+            FlushPurpose::Request(request) => Some(request),
+            FlushPurpose::Unused => None,
+        })
+    }
+}
+
+impl Queue {
+    /// Returns true if messages are on their way to the next queues, or wait for their turn.
+    pub(super) fn is_sending_dead_letters(&self) -> bool {
+        self.features
+            .as_ref()
+            .is_some_and(|features| features.dead.count() > 0 || features.dead.awaits_budget)
+    }
+
+    /// Returns true until all flushes have ended.
+    pub(super) fn is_flushing(&self) -> bool {
+        self.features
+            .as_ref()
+            .is_some_and(|features| !features.flushes.pending.is_empty())
+    }
+
+    /// Returns true if the deletion of this unused queue has to wait for a flush.
+    pub(super) fn needs_flush_before_deletion(&self) -> bool {
+        let Some(features) = &self.features else {
+            return false;
+        };
+        self.is_sending_dead_letters() && !features.flushes.is_deletable
+    }
+
+    /// Starts a flush, which [`Self::advance_flushes`] ends.
+    pub(super) fn start_flush(&mut self, purpose: FlushPurpose) {
+        // Any ready message may be overdue. The bound becomes exact when none is.
+        let most = self.messages().waiting();
+        let flushes = &mut self.features.get_or_insert_default().flushes;
+        flushes.pending.retain(|flush| flush.purpose != purpose);
+        flushes.pending.push(Flush {
+            purpose,
+            until: flushes.departed + most,
+        });
+    }
+
+    /// Ends the flushes that are complete, or that cannot complete. Call it after each dispatch.
+    pub(super) fn advance_flushes(&mut self, context: &mut QueueContext<'_>) {
+        self.track_progress(context.now_ms);
+        if !self.is_flushing() {
+            return;
+        }
+        let is_stalled = self.are_dead_letters_stalled(context);
+        let has_overdue = self.is_sending_dead_letters() && self.has_overdue(context.now_ms);
+        let Some(features) = &mut self.features else {
+            return;
+        };
+        let dead_letters = features.dead.count();
+        if is_stalled {
+            context.out.stalled.push((self.id, dead_letters));
+        }
+        let flushes = &mut features.flushes;
+        flushes.pending.retain_mut(|flush| {
+            if !has_overdue {
+                flush.until = flush.until.min(flushes.departed + dead_letters);
+            }
+            if flushes.departed < flush.until && !is_stalled {
+                return true;
+            }
+            match flush.purpose {
+                FlushPurpose::Request(request) => context.out.flushed.push(request),
+                FlushPurpose::Unused => {
+                    flushes.is_deletable = true;
+                    context.out.unused.push(self.id);
+                }
+            }
+            false
+        });
+    }
+
+    fn track_progress(&mut self, now_ms: u64) {
+        let is_sending = self.is_sending_dead_letters();
+        let Some(features) = &mut self.features else {
+            return;
+        };
+        if is_sending {
+            features.flushes.progress_at.get_or_insert(now_ms);
+        } else {
+            features.flushes.progress_at = None;
+        }
+    }
+
+    /// Returns true if the dead letters may never leave. The change that waits for them can be the only way to make room.
+    fn are_dead_letters_stalled(&self, context: &QueueContext<'_>) -> bool {
+        let Some(features) = &self.features else {
+            return false;
+        };
+        let Some(progress_at) = features.flushes.progress_at else {
+            return false;
+        };
+        let has_failed = features.dead.retry_at().is_some();
+        // RabbitMQ keeps such messages in their queue, too, and applies a change to them at once.
+        if has_failed
+            && self.settings.dead_lettering == DeadLettering::AtLeastOnce
+            && features.dead.are_undeliverable(context.now_ms)
+        {
+            return true;
+        }
+        // A slow disk or a busy router alone is no reason to give up.
+        (has_failed || context.alarms.disk)
+            && context.now_ms.saturating_sub(progress_at) >= DEAD_LETTER_STALL_MILLIS
+    }
+}

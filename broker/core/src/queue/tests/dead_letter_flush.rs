@@ -1,0 +1,208 @@
+//! Flushes and purges of a queue whose dead letters are on their way.
+
+use super::*;
+use crate::limits::{DEAD_LETTER_STALL_MILLIS, DEAD_LETTERS_IN_FLIGHT};
+
+/// More messages than the router takes from one queue at once.
+const BURST: usize = 3 * DEAD_LETTERS_IN_FLIGHT;
+
+const FLUSH: ShardInput = ShardInput::FlushDeadLetters {
+    queue: QUEUE,
+    request: 7,
+};
+
+const PURGE: ShardInput = ShardInput::Purge {
+    queue: QUEUE,
+    connection: PUBLISHER,
+};
+
+fn at_most_once() -> QueueSettings {
+    QueueSettings {
+        dead_lettering: DeadLettering::AtMostOnce,
+        ..logged()
+    }
+}
+
+/// A queue that has dead-lettered its first message, and whose consumer holds two more.
+fn with_rejected_message(settings: QueueSettings) -> World {
+    let mut world = World::with(settings);
+    world.publish_bodies(&["a", "b", "c"]);
+    world.subscribe(consumer(1), false, 0);
+    world.settle(&[0], Settlement::Reject);
+    world
+}
+
+/// Queues that have to dead-letter [`BURST`] messages, of which most are overdue, and that keep one more.
+fn with_overdue_messages() -> [World; 2] {
+    let mut too_long = World::with(QueueSettings {
+        max_length: Some(1),
+        ..at_most_once()
+    });
+    too_long.publish_bodies(&["a"; BURST + 1]);
+
+    let mut expired = World::with(at_most_once());
+    expired.shard.set_waiting_dead_letters(0);
+    expired.publish_with(&[("a", with_expiration(10)); BURST]);
+    expired.publish_bodies(&["b"]);
+    expired.tick(NOW + 10);
+    [too_long, expired]
+}
+
+/// Acknowledges dead letters until the flush ends or none is left, and returns their number.
+fn route(world: &mut World) -> usize {
+    let mut in_flight = std::collections::VecDeque::from(world.take_dead_letters());
+    let mut routed = 0;
+    while world.flushed.is_empty()
+        && let Some((_, _, position)) = in_flight.pop_front()
+    {
+        world.settle_position(position, Settlement::Ack);
+        in_flight.extend(world.take_dead_letters());
+        routed += 1;
+    }
+    routed
+}
+
+#[test]
+fn flush_without_dead_letters_ends_at_once() {
+    let mut world = World::with(at_most_once());
+    world.publish_bodies(&["a"]);
+    world.handle(FLUSH);
+    assert_eq!(world.flushed, [7]);
+}
+
+#[test]
+fn flush_does_not_wait_for_later_dead_letters() {
+    let mut world = with_rejected_message(at_most_once());
+    world.handle(FLUSH);
+    world.settle(&[1, 2], Settlement::Reject);
+    assert_eq!(route(&mut world), 1);
+    assert!(world.shard.sending_queues().eq([QUEUE]));
+    world.settle(&[1, 2], Settlement::Ack);
+    assert_eq!(world.shard.sending_queues().count(), 0);
+}
+
+#[test]
+fn flush_waits_for_overdue_messages() {
+    for mut world in with_overdue_messages() {
+        assert!(world.ready() > 1);
+        world.handle(FLUSH);
+        assert_eq!(route(&mut world), BURST);
+        assert_eq!(world.flushed, [7]);
+    }
+}
+
+#[test]
+fn flush_waits_for_the_dead_letters_of_uncommitted_publishes() {
+    let mut world = World::with(QueueSettings {
+        max_length: Some(0),
+        ..at_most_once()
+    });
+    world.handle(ShardInput::Publish(publish(&["a", "b"], true)));
+    world.handle(FLUSH);
+    world.commit();
+    assert_eq!(route(&mut world), 2);
+    assert_eq!(world.flushed, [7]);
+}
+
+#[test]
+fn flush_ends_with_its_queue() {
+    let mut world = with_rejected_message(at_most_once());
+    world.handle(FLUSH);
+    world.handle(delete_queue(DeleteConditions::default(), 1));
+    assert_eq!(world.flushed, [7]);
+    assert_eq!(world.shard.sending_queues().count(), 0);
+}
+
+#[test]
+fn flush_waits_for_a_slow_router_until_the_disk_is_full() {
+    let mut world = with_rejected_message(at_most_once());
+    world.handle(FLUSH);
+    world.tick(NOW + 2 * DEAD_LETTER_STALL_MILLIS);
+    assert!(world.flushed.is_empty());
+    world.shard.set_disk_alarm(true);
+    world.tick(world.shard.next_deadline().expect("the flush has one"));
+    assert_eq!(world.flushed, [7]);
+}
+
+#[test]
+fn flush_gives_up_when_no_dead_letter_finds_room() {
+    let mut world = with_rejected_message(at_most_once());
+    world.settle(&[1], Settlement::Reject);
+    world.handle(FLUSH);
+    let last_departure = NOW + 1_000;
+    world.tick(last_departure);
+    world.settle(&[0], Settlement::Ack);
+    world.tick(last_departure + DEAD_LETTER_STALL_MILLIS - 1);
+    world.settle(&[1], Settlement::Return);
+    assert!(world.flushed.is_empty());
+    world.tick(world.shard.next_deadline().expect("the flush has one"));
+    assert_eq!(world.flushed, [7]);
+}
+
+#[test]
+fn flush_gives_up_on_a_dead_letter_that_never_fits_into_the_memory() {
+    let mut world = World::with(QueueSettings {
+        max_length: Some(0),
+        ..at_most_once()
+    });
+    world.log.free_memory = Some(0);
+    world.publish_bodies(&[&"a".repeat(1 << 20)]);
+    world.handle(FLUSH);
+    assert!(world.flushed.is_empty());
+    world.tick(NOW + DEAD_LETTER_STALL_MILLIS);
+    assert_eq!(world.flushed, [7]);
+}
+
+#[test]
+fn flush_does_not_wait_for_an_unroutable_at_least_once_dead_letter() {
+    let mut world = with_rejected_message(QueueSettings {
+        dead_lettering: DeadLettering::AtLeastOnce,
+        ..quorum()
+    });
+    world.handle(FLUSH);
+    assert!(world.flushed.is_empty());
+    world.settle(&[0], Settlement::Return);
+    assert_eq!(world.flushed, [7]);
+}
+
+#[test]
+fn unused_queue_is_deleted_after_a_flush_although_it_has_new_dead_letters() {
+    let still_unused = DeleteConditions {
+        still_unused: true,
+        ..DeleteConditions::default()
+    };
+    let mut world = with_rejected_message(QueueSettings {
+        auto_delete: true,
+        max_length: Some(3),
+        ..at_most_once()
+    });
+    world.handle(detach(1));
+    assert_eq!(core::mem::take(&mut world.unused), [QUEUE]);
+    world.handle(delete_queue(still_unused, 1));
+    world.publish_bodies(&["d", "e"]);
+    assert_eq!(world.unused, []);
+    world.settle(&[0], Settlement::Ack);
+    assert_eq!(world.unused, [QUEUE]);
+    world.handle(delete_queue(still_unused, 2));
+    assert_eq!(world.deleted, [(1, Err(DeleteError::InUse)), (2, Ok(3))]);
+}
+
+#[test]
+fn purge_dead_letters_overdue_messages() {
+    for mut world in with_overdue_messages() {
+        world.handle(PURGE);
+        assert!(world.events.contains(&(PUBLISHER, Event::Purged(1))));
+        assert_eq!(route(&mut world), BURST);
+    }
+}
+
+#[test]
+fn purge_during_a_disk_alarm_frees_the_dead_letters_and_ends_a_flush() {
+    for mut world in with_overdue_messages() {
+        world.shard.set_disk_alarm(true);
+        world.handle(FLUSH);
+        world.handle(PURGE);
+        assert_eq!(world.shard.totals().messages.total(), 0);
+        assert_eq!(world.flushed, [7]);
+    }
+}

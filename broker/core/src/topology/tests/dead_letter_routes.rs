@@ -1,0 +1,105 @@
+//! The requests that have to wait for the dead letters of a queue.
+
+use super::*;
+
+/// The queue `work`, whose dead letters pass `first`, its alternate exchange `second`, and `third`.
+fn fixture() -> Fixture {
+    let mut fixture = Fixture::new();
+    for name in ["first", "second", "third", "other"] {
+        fixture.exchange(name, "direct");
+    }
+    fixture.queue("dead");
+    fixture.queue("work");
+    fixture.execute(set_policy("work", "dead-letter-exchange", "first"));
+    fixture.execute(set_policy("first", "alternate-exchange", "second"));
+    fixture.bind_exchange("second", "third", "");
+    fixture.bind_exchange("third", "second", "cycle");
+    fixture.bind("third", "dead", "");
+    fixture.bind("other", "dead", "");
+    fixture
+}
+
+/// A policy with the name of the one object that it matches.
+fn set_policy(name: &str, key: &str, value: &str) -> Action {
+    Action::Administer(Administration::PutPolicy(policy(name, |policy| {
+        policy.pattern = name.to_string();
+        policy.definition = table(|table| {
+            table.put(key, value);
+        });
+    })))
+}
+
+fn delete_policy(name: &str) -> Action {
+    Action::Administer(Administration::DeletePolicy {
+        name: name.to_string(),
+        operator: false,
+    })
+}
+
+fn delete_exchange(name: &str) -> Action {
+    Action::DeleteExchange {
+        name: name.to_string(),
+        if_unused: false,
+    }
+}
+
+/// Returns the names of the queues for which a request waits, if all queues are sending dead letters.
+fn awaited(fixture: &Fixture, action: &Action) -> Vec<String> {
+    let topology = &fixture.topology;
+    let request = Request {
+        connection: ME,
+        identity: node(),
+        vhost: Arc::from("/"),
+        action: action.clone(),
+    };
+    if !topology.may_reroute_dead_letters(&request) {
+        return Vec::new();
+    }
+    let sending: Vec<_> = topology.queues().map(|queue| queue.id).collect();
+    let queues = topology.rerouted_queues(&request, &sending);
+    queues.iter().map(|queue| queue.name.to_string()).collect()
+}
+
+#[test]
+fn change_at_any_step_of_the_route_waits() {
+    let fixture = fixture();
+    for action in [
+        delete_policy("work"),
+        set_policy("work", "dead-letter-exchange", "other"),
+        set_policy("work", "overflow", "drop-head"),
+        delete_policy("first"),
+        delete_exchange("first"),
+        delete_exchange("second"),
+        delete_exchange("third"),
+        Action::UnbindExchange(bind("second", "third", "")),
+        Action::UnbindQueue(bind("third", "dead", "")),
+    ] {
+        assert_eq!(awaited(&fixture, &action), ["work"], "{action:?}");
+    }
+}
+
+#[test]
+fn other_changes_and_invalid_requests_do_not_wait() {
+    let fixture = fixture();
+    for action in [
+        set_policy("work", "dead-letter-exchange", "first"),
+        set_policy("work", "overflow", "invalid"),
+        set_policy("dead", "dead-letter-exchange", "other"),
+        set_policy("third", "alternate-exchange", "other"),
+        delete_exchange("other"),
+        Action::UnbindQueue(bind("other", "dead", "")),
+        Action::UnbindQueue(bind("third", "dead", "absent")),
+        Action::BindQueue(bind("first", "dead", "")),
+        Action::ReleaseConnection,
+    ] {
+        assert!(awaited(&fixture, &action).is_empty(), "{action:?}");
+    }
+}
+
+#[test]
+fn closed_connection_waits_only_for_its_own_queues() {
+    let mut fixture = fixture();
+    fixture.queue_with("my-work", |queue| queue.exclusive = true);
+    fixture.bind("third", "my-work", "");
+    assert_eq!(awaited(&fixture, &Action::ReleaseConnection), ["my-work"]);
+}

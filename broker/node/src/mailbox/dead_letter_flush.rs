@@ -1,0 +1,46 @@
+//! Asks the shards about the dead letters on their way, and waits for them.
+
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+use warren_core::QueueId;
+use warren_core::topology::QueueRecord;
+
+use crate::mailbox::inbox::{InboxSender, ShardMessage, ShardStopped};
+
+/// Returns the queues that are sending dead letters, also because of inputs that still wait in an inbox.
+///
+/// `shards`: the inboxes by shard number. The first one belongs to the metadata.
+pub(crate) async fn sending_queues(shards: &[InboxSender]) -> Result<Vec<QueueId>, ShardStopped> {
+    let mut answers = Vec::with_capacity(shards.len());
+    for shard in shards.iter().skip(1) {
+        let (reply, answer) = oneshot::channel();
+        shard.send(ShardMessage::SendingQueues(reply)).await?;
+        answers.push(answer);
+    }
+    let mut queues = Vec::new();
+    for answer in answers {
+        queues.extend(answer.await.map_err(|_| ShardStopped)?);
+    }
+    Ok(queues)
+}
+
+/// Waits until the present dead letters of `queues` have reached their next queues, or have stalled.
+pub(crate) async fn flush(
+    shards: &[InboxSender],
+    queues: &[Arc<QueueRecord>],
+) -> Result<(), ShardStopped> {
+    let mut answers = Vec::with_capacity(queues.len());
+    for queue in queues {
+        let shard = shards.get(usize::from(queue.shard.0)).ok_or(ShardStopped)?;
+        let (reply, answer) = oneshot::channel();
+        shard
+            .send(ShardMessage::FlushDeadLetters(queue.id, reply))
+            .await?;
+        answers.push(answer);
+    }
+    for answer in answers {
+        answer.await.map_err(|_| ShardStopped)?;
+    }
+    Ok(())
+}
