@@ -7,7 +7,9 @@ use std::process::Command;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use tempfile::TempDir;
-use warren_testkit::{Broker, Connection, DataFolder, HANG, to_queue, wait_until};
+use warren_testkit::{
+    Broker, Connection, DataFolder, HANG, Settings, request_as, to_queue, wait_until,
+};
 
 use super::cli::CommandOutput;
 
@@ -20,6 +22,10 @@ struct Host {
 
 impl Host {
     fn start() -> Result<Self> {
+        Self::start_with(Settings::default())
+    }
+
+    fn start_with(settings: Settings<'_>) -> Result<Self> {
         let data = DataFolder::new()?;
         let programs = TempDir::with_prefix("warren-programs-")?;
         let command = Broker::command(&["help"])?;
@@ -27,7 +33,7 @@ impl Host {
             symlink(command.get_program(), programs.path().join(name))?;
         }
         Ok(Self {
-            broker: Broker::start(&data)?,
+            broker: Broker::start_with(&data, settings)?,
             data,
             programs,
         })
@@ -270,5 +276,22 @@ fn all_connections_of_a_user_or_virtual_host_are_closed() -> Result<()> {
         let (_, reason) = client.closed_with()?;
         ensure!(reason.contains("maintenance"), "{reason}");
     }
+    Ok(())
+}
+
+#[test]
+fn closed_management_port_serves_commands_and_accepts_no_password() -> Result<()> {
+    let host = Host::start_with(Settings {
+        flags: &["--set", "listeners.management=none"],
+        ..Settings::default()
+    })?;
+    for path in ["/api/definitions", "/", "/absent"] {
+        let (status, _) = request_as("guest:guest", host.broker.management, "GET", path, None)?;
+        assert_eq!(status, 403, "{path}");
+    }
+    host.output("rabbitmqctl add_user app secret")?;
+    host.output("rabbitmqctl authenticate_user app secret")?;
+    ensure!(host.run("rabbitmqctl authenticate_user app wrong")?.code != Some(0));
+    host.output("rabbitmq-diagnostics check_port_connectivity")?;
     Ok(())
 }

@@ -12,6 +12,7 @@ use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
 use hyper::{Method, Request, Response, StatusCode, Uri};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
+use warren_contract::local_access::LOCAL_TOKEN_HEADER;
 use warren_platform::https_client::{Authorities, HttpsClient, HttpsError, PlainHttp};
 
 use crate::data_folder::DataFolder;
@@ -188,6 +189,7 @@ impl ManagementClient {
             return Ok(Server {
                 url: parse_url(call, url)?,
                 authorization: format!("Bearer {token}"),
+                local_token: None,
             });
         }
         let has_flags = self.url.is_some() || self.user.is_some() || self.password_file.is_some();
@@ -203,6 +205,7 @@ impl ManagementClient {
             return Ok(Server {
                 url: parse_url(call, &access.url)?,
                 authorization: format!("Bearer {}", access.token),
+                local_token: Some(access.token),
             });
         }
         if let (false, Some(folder)) = (has_flags, self.data_folder.named()) {
@@ -216,6 +219,7 @@ impl ManagementClient {
         Ok(Server {
             url: parse_url(call, url)?,
             authorization: basic(user, &password),
+            local_token: None,
         })
     }
 
@@ -225,6 +229,9 @@ impl ManagementClient {
             .method(call.method.clone())
             .header(CONTENT_TYPE, "application/json")
             .header(AUTHORIZATION, &server.authorization);
+        if let Some(token) = &server.local_token {
+            request = request.header(LOCAL_TOKEN_HEADER, token);
+        }
         if !call.reason.is_empty() {
             request = request.header("x-reason", call.reason.as_bytes());
         }
@@ -306,6 +313,8 @@ struct Server {
     url: Uri,
     /// The header `Authorization`.
     authorization: String,
+    /// The token of the node on this host, if the URL is from its data directory.
+    local_token: Option<String>,
 }
 
 impl Server {

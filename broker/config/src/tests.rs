@@ -539,8 +539,8 @@ fn container_defaults_are_the_lowest_layer() {
     } = &settings.config.listeners;
     assert_eq!(settings.config.data_dir, Path::new("/var/lib/warren"));
     assert_eq!(format!("{amqp:?} {amqps:?}"), "[[::]:5672] None");
-    assert_eq!(metrics.to_string(), "[::]:15692");
-    assert_eq!(management.to_string(), "[::]:15672");
+    assert_eq!(metrics.expect("open").to_string(), "[::]:15692");
+    assert_eq!(management.expect("open").to_string(), "[::]:15672");
     assert!(settings.config.authentication.loopback_users.is_empty());
     let shown = settings.show(true).expect("TOML");
     assert!(
@@ -559,7 +559,7 @@ fn container_defaults_are_the_lowest_layer() {
         AuthenticationConfig::default()
     );
     assert_eq!(format!("{:?}", listeners.amqp), "[127.0.0.1:1]");
-    assert_eq!(listeners.metrics.to_string(), "127.0.0.1:2");
+    assert_eq!(listeners.metrics, Some(([127, 0, 0, 1], 2).into()));
 }
 
 #[test]

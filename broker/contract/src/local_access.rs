@@ -12,6 +12,10 @@ use tracing::warn;
 /// The file in the data directory.
 const FILE: &str = "local-access.json";
 
+/// The header with the token that admits a request to a closed management port. The header `Authorization` can then have the
+/// password that `rabbitmqctl authenticate_user` checks.
+pub const LOCAL_TOKEN_HEADER: &str = "x-warren-local-token";
+
 /// The address of a broker's management API, and the token for it.
 #[derive(Deserialize, Serialize)]
 pub struct LocalAccess {

@@ -172,7 +172,8 @@ mod tests {
             .listeners
             .amqp
             .iter()
-            .chain([&defaults.listeners.metrics, &defaults.listeners.management])
+            .chain(&defaults.listeners.metrics)
+            .chain(&defaults.listeners.management)
         {
             assert!(
                 help.contains(&address.to_string()),

@@ -4,10 +4,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use super::Entry;
 use super::convert::{Converter, boolean};
-
-/// The address of an HTTP port that RabbitMQ would not open. Commands in the container still need the management API, and
-/// find its port in the data directory.
-const PRIVATE: &str = "127.0.0.1:0";
+use crate::sections::CLOSED;
 
 /// The TLS options of the HTTPS listeners that RabbitMQ would open, as sections such as `management.ssl`.
 pub(super) type HttpsSections = Vec<&'static str>;
@@ -88,7 +85,7 @@ fn management(converter: &mut Converter<'_>) -> HttpsSections {
         let addresses: Vec<_> = secure.iter().map(|(address, _)| address.as_str()).collect();
         converter.set("listeners.management_https", addresses, entry);
         // Beside HTTPS, RabbitMQ opens the HTTP port only if a key configures it.
-        converter.set("listeners.management", PRIVATE, entry);
+        converter.set("listeners.management", CLOSED, entry);
     }
     if let Some((address, entry)) = plain {
         converter.set("listeners.management", address, entry);
@@ -115,14 +112,14 @@ fn prometheus(converter: &mut Converter<'_>) -> Option<&'static str> {
     converter.set("listeners.metrics_https", vec![address], entry);
     // Unlike the management API, the metrics keep their HTTP port beside HTTPS by default.
     if let Some(entry) = closes_http.into_iter().flatten().next() {
-        converter.set("listeners.metrics", PRIVATE, entry);
+        converter.set("listeners.metrics", CLOSED, entry);
     }
     Some("prometheus.ssl")
 }
 
 /// Closes the port of a plugin that `list` does not enable.
 fn close_port(converter: &mut Converter<'_>, setting: &'static str, plugin: &str, list: &Entry) {
-    converter.set(setting, PRIVATE, list);
+    converter.set(setting, CLOSED, list);
     converter.note(format!(
         "{}: the plugin {plugin} is not enabled, so its port is closed; enable the plugin, or set {setting}",
         list.origin

@@ -3,11 +3,14 @@
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use serde::de::Error;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use warren_platform::socket::socket_address;
 
 use super::Config;
 use crate::error::InvalidSettings;
+
+/// The address of a closed HTTP port.
+pub(crate) const CLOSED: &str = "none";
 
 /// Addresses to listen on. Port 0 selects a free port, which the broker logs.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
@@ -20,15 +23,16 @@ pub struct ListenersConfig {
     /// otherwise none.
     #[serde(deserialize_with = "some_addresses")]
     pub amqps: Option<Vec<SocketAddr>>,
-    /// HTTP with `/livez`, `/readyz` and `/metrics`. Default: 127.0.0.1:15692.
-    #[serde(deserialize_with = "address")]
-    pub metrics: SocketAddr,
+    /// HTTP with `/livez`, `/readyz` and `/metrics`. `"none"` closes the port. Default: 127.0.0.1:15692.
+    #[serde(deserialize_with = "address_or_none", serialize_with = "write_address")]
+    pub metrics: Option<SocketAddr>,
     /// Probes and metrics over HTTPS. Default: none.
     #[serde(deserialize_with = "addresses")]
     pub metrics_https: Vec<SocketAddr>,
-    /// HTTP with the management API under `/api`. Default: 127.0.0.1:15672.
-    #[serde(deserialize_with = "address")]
-    pub management: SocketAddr,
+    /// HTTP with the management API under `/api`. With `"none"`, it serves only commands that can read the data directory.
+    /// Default: 127.0.0.1:15672.
+    #[serde(deserialize_with = "address_or_none", serialize_with = "write_address")]
+    pub management: Option<SocketAddr>,
     /// The management API over HTTPS. Default: none.
     #[serde(deserialize_with = "addresses")]
     pub management_https: Vec<SocketAddr>,
@@ -39,11 +43,18 @@ impl Default for ListenersConfig {
         Self {
             amqp: loopbacks(5672),
             amqps: None,
-            metrics: (Ipv4Addr::LOCALHOST, 15692).into(),
+            metrics: Some((Ipv4Addr::LOCALHOST, 15692).into()),
             metrics_https: Vec::new(),
-            management: (Ipv4Addr::LOCALHOST, 15672).into(),
+            management: Some((Ipv4Addr::LOCALHOST, 15672).into()),
             management_https: Vec::new(),
         }
+    }
+}
+
+impl ListenersConfig {
+    /// Returns the address of the management API over HTTP. If its port is closed, commands on this host get a free one.
+    pub fn management_address(&self) -> SocketAddr {
+        self.management.unwrap_or((Ipv4Addr::LOCALHOST, 0).into())
     }
 }
 
@@ -102,8 +113,23 @@ impl<'de> Deserialize<'de> for Address {
     }
 }
 
-fn address<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SocketAddr, D::Error> {
-    Address::deserialize(deserializer).map(|Address(address)| address)
+fn address_or_none<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<SocketAddr>, D::Error> {
+    match String::deserialize(deserializer)?.as_str() {
+        CLOSED => Ok(None),
+        text => socket_address(text).map(Some).map_err(D::Error::custom),
+    }
+}
+
+fn write_address<S: Serializer>(
+    address: &Option<SocketAddr>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    match address {
+        Some(address) => serializer.collect_str(address),
+        None => serializer.serialize_str(CLOSED),
+    }
 }
 
 fn addresses<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<SocketAddr>, D::Error> {

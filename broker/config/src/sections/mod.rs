@@ -44,6 +44,7 @@ pub use default_queue_type::DefaultQueueType;
 pub use default_user::DefaultUserConfig;
 pub use default_variables::{DefaultCredentials, DefaultVariables, FirstUser, StoredUser};
 pub use limits::LimitsConfig;
+pub(crate) use listeners::CLOSED;
 pub use listeners::ListenersConfig;
 pub use log::LogConfig;
 pub use logging::LoggingConfig;

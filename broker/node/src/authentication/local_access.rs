@@ -5,11 +5,18 @@
 //! useless to other hosts. In a cluster, the leader creates the token for the hosts of all nodes.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
-use warren_contract::local_access::{LocalAccess, local_host};
+use axum::Router;
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::middleware::{Next, from_fn};
+use axum::response::IntoResponse;
+use warren_contract::local_access::{LOCAL_TOKEN_HEADER, LocalAccess, local_host};
 use warren_core::Secret;
 use warren_platform::random::random;
 
+use super::Authenticator;
 use super::hashing::constant_time_eq;
 
 /// The name of local commands in the audit log.
@@ -36,7 +43,11 @@ impl LocalToken {
     pub(super) fn accepts(&self, token: &[u8], peer: IpAddr) -> bool {
         let peer = peer.to_canonical();
         let is_local = peer.is_loopback() || peer == self.host.to_canonical();
-        is_local && bool::from(constant_time_eq(token, self.token.expose()))
+        is_local && self.matches(token)
+    }
+
+    fn matches(&self, token: &[u8]) -> bool {
+        constant_time_eq(token, self.token.expose()).into()
     }
 
     /// Returns the content of the file for a management API on `port`.
@@ -44,6 +55,23 @@ impl LocalToken {
         let token = String::from_utf8_lossy(self.token.expose()).into_owned();
         LocalAccess::new(SocketAddr::from((self.host, port)), token)
     }
+}
+
+/// Refuses all requests without the token in [`LOCAL_TOKEN_HEADER`], for a management API whose HTTP port is closed.
+pub(crate) fn refuse_other_clients(router: Router, authentication: Arc<Authenticator>) -> Router {
+    router.layer(from_fn(move |request: Request, next: Next| {
+        let is_command = request
+            .headers()
+            .get(LOCAL_TOKEN_HEADER)
+            .is_some_and(|token| authentication.local_token.matches(token.as_bytes()));
+        async move {
+            if is_command {
+                return next.run(request).await;
+            }
+            let reason = "this port serves only the commands on the broker's host; set listeners.management to open the management API\n";
+            (StatusCode::FORBIDDEN, reason).into_response()
+        }
+    }))
 }
 
 #[cfg(test)]

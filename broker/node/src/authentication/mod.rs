@@ -3,7 +3,7 @@
 mod hashing;
 mod issuer;
 mod jwt;
-mod local_access;
+pub(crate) mod local_access;
 mod login_audit;
 mod login_throttle;
 mod metrics_token;
@@ -186,7 +186,7 @@ impl Authenticator {
             TokenVerifiers::default().with_config(config.authentication.clone(), &metrics);
         Self {
             passwords: Passwords::new(config, alarms),
-            local_token: LocalToken::new(config.listeners.management.ip()),
+            local_token: LocalToken::new(config.listeners.management_address().ip()),
             throttle: Arc::new(LoginThrottle::new()),
             audit,
             token_verifiers: watch::Sender::new(Arc::new(verifiers)),

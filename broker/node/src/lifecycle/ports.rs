@@ -14,6 +14,7 @@ use warren_config::{AcceptConfig, Config, Network};
 
 use crate::alarms::memory_limit::process_memory_limit;
 use crate::amqp_server::{self, Admission, AmqpServer};
+use crate::authentication::local_access::refuse_other_clients;
 use crate::cluster::Forwarder;
 use crate::network::acceptor::Acceptor;
 use crate::network::client::ClientSenders;
@@ -27,6 +28,8 @@ use crate::observability::metrics::Metrics;
 pub(super) struct Ports {
     ports: Vec<Port>,
     addresses: Vec<(Service, SocketAddr)>,
+    /// Set if the HTTP port of the management API serves only commands on this host.
+    is_management_closed: bool,
     /// Connects other nodes with the servers of these ports.
     pub(super) clients: ClientSenders,
 }
@@ -83,14 +86,15 @@ impl Ports {
         let all = [
             (Service::Amqp, listeners.amqp.clone()),
             (Service::Amqps, config.amqps()),
-            (Service::Metrics, vec![listeners.metrics]),
+            (Service::Metrics, Vec::from_iter(listeners.metrics)),
             (Service::MetricsHttps, listeners.metrics_https.clone()),
-            (Service::Management, vec![listeners.management]),
+            (Service::Management, vec![listeners.management_address()]),
             (Service::ManagementHttps, listeners.management_https.clone()),
         ];
         let mut bound = Self {
             ports: Vec::new(),
             addresses: Vec::new(),
+            is_management_closed: listeners.management.is_none(),
             clients: ClientSenders::default(),
         };
         for (service, addresses) in all {
@@ -194,8 +198,11 @@ impl Ports {
                 servers.amqp.push(tokio::spawn(listening));
             } else {
                 let lease = Some(amqp.lease.clone());
-                let server =
-                    HttpServer::start(acceptor, tls, management.clone(), lease, memory_limit());
+                let mut router = management.clone();
+                if service == Service::Management && self.is_management_closed {
+                    router = refuse_other_clients(router, Arc::clone(&amqp.authentication));
+                }
+                let server = HttpServer::start(acceptor, tls, router, lease, memory_limit());
                 servers.http.push(server);
             }
         }

@@ -18,8 +18,8 @@ async fn start(data_dir: &Path) -> Node {
         data_dir: data_dir.to_owned(),
         listeners: ListenersConfig {
             amqp: vec![free],
-            metrics: free,
-            management: free,
+            metrics: Some(free),
+            management: Some(free),
             ..ListenersConfig::default()
         },
         ..Config::default()

@@ -49,6 +49,8 @@ pub struct Settings<'a> {
     pub config: &'a str,
     /// Environment variables.
     pub variables: &'a [(&'a str, &'a str)],
+    /// Further flags of `serve`.
+    pub flags: &'a [&'a str],
     /// Log filter. Empty selects the default.
     pub log: &'a str,
     /// Makes writes beyond [`Broker::limit_file_size`] fail with an error instead of a fatal
@@ -733,6 +735,7 @@ fn serve(folder: &DataFolder, settings: Settings<'_>) -> Result<Command> {
     command
         .args(["--log-format", "json", "--data-dir"])
         .arg(folder.path());
+    command.args(settings.flags);
     remove_inherited_settings(&mut command);
     command.envs(settings.variables.iter().copied());
     if !settings.log.is_empty() {

@@ -81,8 +81,8 @@ impl World {
         let free: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
         let listeners = ListenersConfig {
             amqp: vec![free],
-            metrics: free,
-            management: free,
+            metrics: Some(free),
+            management: Some(free),
             ..ListenersConfig::default()
         };
         let config = Config {

@@ -308,8 +308,8 @@ fn amqp_ports_are_those_of_rabbitmq() {
 
 #[test]
 fn http_ports_are_those_of_rabbitmq() {
-    let no_management = r#"listeners.management = "127.0.0.1:0""#;
-    let no_metrics = r#"listeners.metrics = "127.0.0.1:0""#;
+    let no_management = r#"listeners.management = "none""#;
+    let no_metrics = r#"listeners.metrics = "none""#;
     for (text, setting) in [
         ("management.ssl.port = 1", no_management),
         ("management.listener.ssl = true", no_management),
