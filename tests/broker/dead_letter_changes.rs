@@ -10,6 +10,26 @@ const BURST: u32 = 3_000;
 
 const POLICY: &str = "/api/policies/%2F/work";
 
+const DURABLE: queue::Declare<'_> = queue::Declare {
+    queue: "work",
+    passive: false,
+    durable: true,
+    exclusive: false,
+    auto_delete: false,
+    no_wait: false,
+    arguments: Table::new(&[]),
+};
+
+const EXCLUSIVE: queue::Declare<'_> = queue::Declare {
+    exclusive: true,
+    ..DURABLE
+};
+
+const AUTO_DELETE: queue::Declare<'_> = queue::Declare {
+    auto_delete: true,
+    ..DURABLE
+};
+
 /// A broker in which a policy sends the dead letters of the queue `work` to the queue `dead`.
 struct Scenario {
     connection: Connection,
@@ -18,8 +38,9 @@ struct Scenario {
 }
 
 impl Scenario {
-    fn new(exclusive: bool) -> Result<Self> {
-        let (folder, broker) = crate::broker()?;
+    fn new(declare: queue::Declare<'_>) -> Result<Self> {
+        let folder = DataFolder::new()?;
+        let broker = Broker::start_with_config(&folder, "shutdown.grace_seconds = 400")?;
         let mut connection = Connection::with_channel(broker.address)?;
         connection.declare_queue("dead", true, false)?;
         connection.declare_fanout("dead", &["dead"])?;
@@ -28,15 +49,6 @@ impl Scenario {
             POLICY,
             &json!({"pattern": "^work$", "definition": definition}),
         )?;
-        let declare = queue::Declare {
-            queue: "work",
-            passive: false,
-            durable: true,
-            exclusive,
-            auto_delete: false,
-            no_wait: false,
-            arguments: Table::default(),
-        };
         connection.call(1, ToServer::QueueDeclare(declare))?;
         Ok(Self {
             connection,
@@ -46,8 +58,8 @@ impl Scenario {
     }
 
     /// Returns a scenario in which a consumer has just rejected [`BURST`] messages.
-    fn after_rejections(exclusive: bool) -> Result<Self> {
-        let mut scenario = Self::new(exclusive)?;
+    fn after_rejections(declare: queue::Declare<'_>) -> Result<Self> {
+        let mut scenario = Self::new(declare)?;
         scenario.publish_burst()?;
         let connection = &mut scenario.connection;
         connection.consume("work", false, 0)?;
@@ -92,14 +104,14 @@ fn dead_letters(broker: &Broker) -> Result<u32> {
 
 #[test]
 fn deleted_queue_loses_no_rejected_message() -> Result<()> {
-    let scenario = Scenario::after_rejections(false)?;
+    let scenario = Scenario::after_rejections(DURABLE)?;
     scenario.delete("/api/queues/%2F/work")?;
     scenario.kill_and_expect(BURST)
 }
 
 #[test]
 fn deleted_queue_loses_no_message_beyond_its_length_limit() -> Result<()> {
-    let mut scenario = Scenario::new(false)?;
+    let mut scenario = Scenario::new(DURABLE)?;
     let limit = json!({"pattern": "^work$", "definition": {"max-length": 10}});
     scenario
         .broker
@@ -112,7 +124,7 @@ fn deleted_queue_loses_no_message_beyond_its_length_limit() -> Result<()> {
 
 #[test]
 fn exclusive_queue_loses_no_dead_letter_when_its_connection_closes() -> Result<()> {
-    let scenario = Scenario::after_rejections(true)?;
+    let scenario = Scenario::after_rejections(EXCLUSIVE)?;
     scenario.connection.close()?;
     assert_eq!(dead_letters(&scenario.broker)?, BURST);
     Ok(())
@@ -120,7 +132,7 @@ fn exclusive_queue_loses_no_dead_letter_when_its_connection_closes() -> Result<(
 
 #[test]
 fn exclusive_queue_loses_no_dead_letter_when_its_connection_fails() -> Result<()> {
-    let scenario = Scenario::after_rejections(true)?;
+    let scenario = Scenario::after_rejections(EXCLUSIVE)?;
     drop(scenario.connection);
     wait_until(HANG, || {
         Ok(scenario.broker.metric("rabbitmq_queues")? == 1.0)
@@ -130,29 +142,34 @@ fn exclusive_queue_loses_no_dead_letter_when_its_connection_fails() -> Result<()
 }
 
 #[test]
-fn stopping_broker_routes_the_dead_letters_of_an_exclusive_queue_or_reports_them() -> Result<()> {
-    let scenario = Scenario::after_rejections(true)?;
+fn stopping_broker_routes_the_dead_letters_of_an_exclusive_queue() -> Result<()> {
+    let scenario = Scenario::after_rejections(EXCLUSIVE)?;
     drop(scenario.connection);
-    scenario.broker.terminate()?;
-    let (_, log) = scenario.broker.wait_for_exit_and_log()?;
-    let arrived = dead_letters(&Broker::start(&scenario.folder)?)?;
-    ensure!(
-        arrived == BURST || log.contains("timeout while routing the last dead letters"),
-        "{arrived} have arrived"
-    );
+    scenario.broker.stop()?;
+    assert_eq!(dead_letters(&Broker::start(&scenario.folder)?)?, BURST);
     Ok(())
 }
 
 #[test]
+fn auto_delete_queue_loses_no_dead_letter_and_can_be_declared_again_at_once() -> Result<()> {
+    let mut scenario = Scenario::after_rejections(AUTO_DELETE)?;
+    scenario.connection.close()?;
+    scenario.connection = Connection::with_channel(scenario.broker.address)?;
+    // The old queue has other properties, and would refuse this declaration.
+    scenario.connection.declare_queue("work", true, false)?;
+    scenario.kill_and_expect(BURST)
+}
+
+#[test]
 fn removed_policy_loses_no_dead_letter() -> Result<()> {
-    let scenario = Scenario::after_rejections(false)?;
+    let scenario = Scenario::after_rejections(DURABLE)?;
     scenario.delete(POLICY)?;
     scenario.kill_and_expect(BURST)
 }
 
 #[test]
 fn imported_policies_keep_their_order_while_the_first_one_waits() -> Result<()> {
-    let mut scenario = Scenario::after_rejections(false)?;
+    let mut scenario = Scenario::after_rejections(DURABLE)?;
     scenario
         .connection
         .declare_queue("work-later", true, false)?;
@@ -178,14 +195,14 @@ fn imported_policies_keep_their_order_while_the_first_one_waits() -> Result<()> 
 
 #[test]
 fn removed_binding_loses_no_dead_letter() -> Result<()> {
-    let scenario = Scenario::after_rejections(false)?;
+    let scenario = Scenario::after_rejections(DURABLE)?;
     scenario.delete("/api/bindings/%2F/e/dead/q/dead/~")?;
     scenario.kill_and_expect(BURST)
 }
 
 #[test]
 fn deleted_exchange_loses_no_dead_letter() -> Result<()> {
-    let mut scenario = Scenario::after_rejections(false)?;
+    let mut scenario = Scenario::after_rejections(DURABLE)?;
     let delete = exchange::Delete {
         exchange: "dead",
         if_unused: false,

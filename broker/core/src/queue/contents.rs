@@ -6,7 +6,7 @@
 //! | unacknowledged | yes | no | no |
 //! | in a retry delay | yes | unless the overflow is `drop-head` | yes |
 //! | at-least-once dead letter | yes | yes | yes |
-//! | at-most-once dead letter | yes | while it waits for the router, unless the overflow is `drop-head` | while the router returns dead letters, or the disk alarm is on |
+//! | at-most-once dead letter | yes | while it waits for the router, unless the overflow is `drop-head` | while the router returns dead letters, or they have stalled |
 //!
 //! A rejected publish can stay in the store until its rejection is committed. It is in none of these states.
 
@@ -134,10 +134,11 @@ impl Queue {
         }
         self.end_lost_claimants(context);
         let keeps_dead_letters = self.keeps_dead_letters_in_purge(context);
-        // A later policy can cause an alarm with a reserve for which the node has no memory.
+        // During an alarm, the purge has to free the space of overdue messages. As dead letters, they would need more.
         if keeps_dead_letters
             && self.settings.dead_lettering == DeadLettering::AtMostOnce
             && !context.alarms.memory
+            && !context.alarms.disk
         {
             self.dead_letter_overdue(context);
         }
@@ -171,13 +172,16 @@ impl Queue {
         };
         self.settings.dead_lettering != DeadLettering::AtLeastOnce
             && !features.dead.are_undeliverable(context.now_ms)
-            && !context.alarms.disk
+            && !self.are_dead_letters_stalled(context)
     }
 
     fn purge_dead_letters(&mut self, context: &mut QueueContext<'_>) {
         let Some(features) = &mut self.features else {
             return;
         };
+        if self.settings.dead_lettering == DeadLettering::AtMostOnce {
+            context.out.stalled.push((self.id, features.dead.count()));
+        }
         let (in_flight, waiting) = features.dead.take_all(context.budget);
         // The router still settles its messages, and the queue then ignores their positions.
         for position in in_flight {

@@ -3,7 +3,8 @@
 //! RabbitMQ routes a dead letter at once. Here it stays in its queue for a while, and the router uses the topology of that
 //! later time. A change that deletes the queue or the route therefore *flushes* the queue first.
 //!
-//! A flush covers the messages that are dead letters at its start, so it also ends in a queue that always has new ones.
+//! Dead letters leave in order, so a flush counts departures until those from before its start have left. It therefore also
+//! ends in a queue that always has new ones.
 
 use alloc::vec::Vec;
 
@@ -19,24 +20,14 @@ pub(super) struct Flushes {
     departed: u64,
     /// Time of the last departure, or at which the queue began to send. `None` while it has no dead letters.
     progress_at: Option<u64>,
-    /// Set after a flush for [`FlushPurpose::Unused`], until a client uses the queue.
-    pub(super) is_deletable: bool,
 }
 
 #[derive(Debug)]
 struct Flush {
-    purpose: FlushPurpose,
+    /// The number of the [request](super::ShardInput::FlushDeadLetters).
+    request: u64,
     /// The value of [`Flushes::departed`] at which the flush is complete.
     until: u64,
-}
-
-/// The step that follows a flush.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum FlushPurpose {
-    /// The shard answers the [request](super::ShardInput::FlushDeadLetters) with this number.
-    Request(u64),
-    /// The shard reports the queue as unused again.
-    Unused,
 }
 
 impl Flushes {
@@ -48,10 +39,7 @@ impl Flushes {
 
     /// Returns the numbers of the requests that wait.
     pub(super) fn requests(&self) -> impl Iterator<Item = u64> {
-        self.pending.iter().filter_map(|flush| match flush.purpose {
-            FlushPurpose::Request(request) => Some(request),
-            FlushPurpose::Unused => None,
-        })
+        self.pending.iter().map(|flush| flush.request)
     }
 }
 
@@ -70,22 +58,13 @@ impl Queue {
             .is_some_and(|features| !features.flushes.pending.is_empty())
     }
 
-    /// Returns true if the deletion of this unused queue has to wait for a flush.
-    pub(super) fn needs_flush_before_deletion(&self) -> bool {
-        let Some(features) = &self.features else {
-            return false;
-        };
-        self.is_sending_dead_letters() && !features.flushes.is_deletable
-    }
-
     /// Starts a flush, which [`Self::advance_flushes`] ends.
-    pub(super) fn start_flush(&mut self, purpose: FlushPurpose) {
+    pub(super) fn start_flush(&mut self, request: u64) {
         // Any ready message may be overdue. The bound becomes exact when none is.
         let most = self.messages().waiting();
         let flushes = &mut self.features.get_or_insert_default().flushes;
-        flushes.pending.retain(|flush| flush.purpose != purpose);
         flushes.pending.push(Flush {
-            purpose,
+            request,
             until: flushes.departed + most,
         });
     }
@@ -105,22 +84,18 @@ impl Queue {
         if is_stalled {
             context.out.stalled.push((self.id, dead_letters));
         }
+        // Later dead letters overtake one that the router has returned, so their departures prove nothing.
+        let is_in_order = !features.dead.are_undeliverable(context.now_ms);
         let flushes = &mut features.flushes;
         flushes.pending.retain_mut(|flush| {
             if !has_overdue {
                 flush.until = flush.until.min(flushes.departed + dead_letters);
             }
-            if flushes.departed < flush.until && !is_stalled {
-                return true;
+            let has_ended = is_stalled || is_in_order && flushes.departed >= flush.until;
+            if has_ended {
+                context.out.flushed.push(flush.request);
             }
-            match flush.purpose {
-                FlushPurpose::Request(request) => context.out.flushed.push(request),
-                FlushPurpose::Unused => {
-                    flushes.is_deletable = true;
-                    context.out.unused.push(self.id);
-                }
-            }
-            false
+            !has_ended
         });
     }
 
@@ -137,7 +112,7 @@ impl Queue {
     }
 
     /// Returns true if the dead letters may never leave. The change that waits for them can be the only way to make room.
-    fn are_dead_letters_stalled(&self, context: &QueueContext<'_>) -> bool {
+    pub(super) fn are_dead_letters_stalled(&self, context: &QueueContext<'_>) -> bool {
         let Some(features) = &self.features else {
             return false;
         };

@@ -135,6 +135,8 @@ pub enum DeleteError {
     InUse,
     /// The queue has messages.
     NotEmpty,
+    /// Dead letters of the queue are on their way.
+    SendsDeadLetters,
 }
 
 /// Result of a deletion: the number of ready messages that were deleted with the queue.
@@ -156,7 +158,7 @@ pub struct ShardOutput {
     pub deleted: Vec<(u64, Deleted)>,
     /// The [flushes](super::ShardInput::FlushDeadLetters) that have ended, by request.
     pub flushed: Vec<u64>,
-    /// Queues whose flushes have ended early, with the numbers of their dead letters that cannot leave.
+    /// Queues whose dead letters cannot leave, so that a flush or a purge has given up on them, with their number.
     pub stalled: Vec<(QueueId, u64)>,
     /// Number of [marks](super::ShardInput::Mark) whose earlier commands are committed.
     pub marks: usize,

@@ -110,7 +110,6 @@ impl FeatureState {
     pub(super) fn record_use(&mut self, now_ms: u64) {
         self.used_at = now_ms;
         self.expired = false;
-        self.flushes.is_deletable = false;
     }
 
     /// Returns true if the queue has reported its expiry and has not been used since.

@@ -38,9 +38,10 @@ pub struct DeleteConditions {
     /// The queue has no messages at all, including unacknowledged ones, dead letters and messages
     /// of streams.
     pub no_messages: bool,
-    /// The queue has not been used since [`ShardOutput::unused`] reported it. If it is sending dead letters, it stays and is
-    /// reported again after a [flush](ShardInput::FlushDeadLetters).
+    /// The queue has not been used since [`ShardOutput::unused`] reported it.
     pub still_unused: bool,
+    /// The queue is not sending dead letters. Omit this condition after a [flush](ShardInput::FlushDeadLetters).
+    pub no_dead_letters: bool,
 }
 
 /// Encoded publishes of one connection, in order. The target queues are either all logged or all

@@ -6,21 +6,23 @@ use alloc::vec::Vec;
 
 use super::Topology;
 use super::binding::BindingTarget;
-use super::prepare::first_to_delete;
 use super::records::QueueRecord;
-use super::request::{Action, Request};
+use super::request::{Action, Prepared, Request};
 use super::vhost::Vhost;
 use crate::QueueId;
 
 impl Topology {
     /// Returns false if [`Self::rerouted_queues`] finds no queue for this request, whichever queues have dead letters.
-    pub fn may_reroute_dead_letters(&self, request: &Request) -> bool {
+    pub fn may_reroute_dead_letters(&self, request: &Request, prepared: &Prepared) -> bool {
+        if prepared.changes.is_empty() {
+            return false;
+        }
         match &request.action {
             Action::DeleteExchange { .. } | Action::UnbindExchange(_) | Action::UnbindQueue(_) => {
                 true
             }
             Action::ReleaseConnection => {
-                let (queues, _) = first_to_delete(self.exclusive_queues(request.connection));
+                let queues = prepared.outcome.released();
                 queues.iter().any(|queue| self.dead_letter(queue).is_some())
             }
             // The deletion of a virtual host also deletes all queues that its dead letters could reach.
@@ -29,8 +31,19 @@ impl Topology {
     }
 
     /// Returns those of the `sending` queues whose dead letters could miss a next queue after `request`. Due messages of
-    /// delayed exchanges count as dead letters. Returns none for an invalid request.
-    pub fn rerouted_queues(&self, request: &Request, sending: &[QueueId]) -> Vec<Arc<QueueRecord>> {
+    /// delayed exchanges count as dead letters.
+    pub fn rerouted_queues(
+        &self,
+        request: &Request,
+        prepared: &Prepared,
+        sending: &[QueueId],
+    ) -> Vec<Arc<QueueRecord>> {
+        // The bindings of exclusive queues lead only to these queues, so no other queue misses a message.
+        if request.action == Action::ReleaseConnection {
+            let mut queues = prepared.outcome.released().to_vec();
+            queues.retain(|queue| sending.contains(&queue.id));
+            return queues;
+        }
         let mut queues: Vec<_> = sending
             .iter()
             .filter_map(|id| self.queue_by_id(*id))
@@ -40,9 +53,6 @@ impl Topology {
         if queues.is_empty() {
             return queues;
         }
-        let Ok(prepared) = self.prepare(request) else {
-            return Vec::new();
-        };
         let mut after = self.clone();
         for change in &prepared.changes {
             after.apply(change);
@@ -52,8 +62,6 @@ impl Topology {
         else {
             return Vec::new();
         };
-        // The bindings of exclusive queues lead only to these queues, so no other queue misses a message.
-        let keeps_routes = request.action == Action::ReleaseConnection;
         // Many queues can share a dead-letter exchange.
         let mut verdicts = BTreeMap::new();
         queues.retain(|queue| {
@@ -64,10 +72,9 @@ impl Topology {
                 return true;
             }
             let (exchange, _) = target;
-            !keeps_routes
-                && *verdicts
-                    .entry(exchange)
-                    .or_insert_with_key(|exchange| loses_route(exchange, vhost, vhost_after))
+            *verdicts
+                .entry(exchange)
+                .or_insert_with_key(|exchange| loses_route(exchange, vhost, vhost_after))
         });
         queues
     }

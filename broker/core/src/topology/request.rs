@@ -148,3 +148,13 @@ pub enum Outcome {
     /// request.
     PartlyReleased(Vec<Arc<QueueRecord>>),
 }
+
+impl Outcome {
+    /// Returns the queues that are deleted with their connection or virtual host.
+    pub fn released(&self) -> &[Arc<QueueRecord>] {
+        match self {
+            Self::Released(queues) | Self::PartlyReleased(queues) => queues,
+            Self::Done | Self::Queue(_) => &[],
+        }
+    }
+}

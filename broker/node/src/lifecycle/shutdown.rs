@@ -17,9 +17,6 @@ use crate::network::http::server::HttpServer;
 /// Time for client connections to close when another node takes over, or this one starts again.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Time for the dead letters on their way. No node serves clients meanwhile.
-const DEAD_LETTER_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// Time for the last upload.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -77,7 +74,7 @@ impl Node {
         if !self.close_connections(patience).await {
             warn!("some connections did not close in time");
         }
-        let dead_letter_time = DEAD_LETTER_TIMEOUT.min(self.config.shutdown.grace() / 4);
+        let dead_letter_time = self.config.shutdown.grace() / 4;
         if timeout(dead_letter_time, self.flush_dead_letters())
             .await
             .is_err()
@@ -134,6 +131,8 @@ impl Node {
         let queues: Vec<_> = sending
             .into_iter()
             .filter_map(|id| topology.queue_by_id(id).cloned())
+            // A cluster logs all messages of a durable queue, so the next leader has them.
+            .filter(|queue| self.cluster.is_none() || !queue.is_logged())
             .collect();
         flush(shards, &queues).await
     }

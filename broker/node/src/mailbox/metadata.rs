@@ -17,6 +17,8 @@ pub(crate) enum Message {
     Request(PendingRequest),
     /// An auto-delete queue has lost its last consumer.
     QueueUnused(QueueId),
+    /// The dead letters for which the deletion of such a queue has waited have left.
+    UnusedQueueFlushed(QueueId),
 }
 
 /// A request that has no answer yet.

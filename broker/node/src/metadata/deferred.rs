@@ -2,167 +2,213 @@
 //!
 //! The metadata task handles other requests meanwhile. A deferred request has changed nothing, so a crash loses no
 //! dead letter, either.
+//!
+//! Later requests for the same [`Subject`] wait behind it. Otherwise a client could declare a queue again, and lose it to
+//! the earlier deletion.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::task::JoinSet;
 use warren_amqp::ReplyCode;
 use warren_core::session::MetadataRequest;
-use warren_core::topology::{Action, QueueRecord};
-use warren_core::{Exception, QueueId};
+use warren_core::topology::{Action, QueueRecord, Topology};
+use warren_core::{ConnectionId, Exception, QueueId};
 
-use super::{MetadataTask, Stopped, changes_policies};
+use super::Stopped;
 use crate::limits::FLUSHES_OF_VHOST;
-use crate::mailbox::dead_letter_flush::{flush, sending_queues};
+use crate::mailbox::dead_letter_flush::flush;
 use crate::mailbox::inbox::{InboxSender, ShardStopped};
 use crate::mailbox::metadata::{Message, PendingRequest};
 
 /// The requests that wait.
 #[derive(Default)]
 pub(crate) struct DeferredRequests {
-    /// Each task returns its request, and the number of queues that it has flushed.
-    tasks: JoinSet<Result<(PendingRequest, usize), ShardStopped>>,
-    /// The sum of these numbers for each virtual host with a task.
-    flushes: HashMap<Arc<str>, usize>,
-    /// The virtual hosts in which a change of a policy waits, with their later changes of policies. In another order, a
-    /// length limit could apply before the policy that exempts a queue from it.
-    later_policies: HashMap<Arc<str>, Vec<PendingRequest>>,
+    tasks: JoinSet<Result<Deferred, ShardStopped>>,
+    /// The number of queues that these tasks flush, by virtual host.
+    flushes: BTreeMap<Arc<str>, usize>,
+    /// The subjects of these tasks, with the later messages for each.
+    later: BTreeMap<Subject, Vec<Message>>,
+}
+
+/// A message that the metadata task handles after a flush.
+struct Deferred {
+    message: Message,
+    subject: Option<Subject>,
+    queues: Vec<Arc<QueueRecord>>,
+}
+
+/// The objects whose requests keep their order.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Subject {
+    /// A queue with its bindings.
+    Queue(QueueId),
+    /// All exclusive queues of a connection.
+    Owner(ConnectionId),
+    /// An exchange with its bindings, by virtual host and name.
+    Exchange(Arc<str>, Arc<str>),
+    /// All policies of a virtual host. In another order, a length limit could apply before the policy that exempts a queue.
+    Policies(Arc<str>),
 }
 
 impl DeferredRequests {
-    /// Waits for the end of a flush, and appends the requests that can continue. This method is cancel safe.
-    pub(super) async fn resume(&mut self, messages: &mut Vec<Message>) -> Result<(), Stopped> {
-        let Some(first) = self.tasks.join_next().await else {
-            return std::future::pending().await;
-        };
-        let mut next = Some(first);
-        while let Some(ended) = next {
-            let Ok(Ok((pending, flushes))) = ended else {
-                return Err(Stopped);
-            };
-            self.end_flush(pending, flushes, messages);
-            next = self.tasks.try_join_next();
+    /// Keeps a message whose subject has a deferred request. Returns any other message.
+    pub(super) fn keep_in_order(
+        &mut self,
+        message: Message,
+        topology: &Topology,
+    ) -> Option<Message> {
+        if self.later.is_empty() {
+            return Some(message);
         }
-        Ok(())
+        for subject in subjects(&message, topology).into_iter().flatten() {
+            if let Some(later) = self.later.get_mut(&subject) {
+                // Clients that time out and try again would fill the list.
+                later.retain(|message| !is_abandoned(message));
+                later.push(message);
+                return None;
+            }
+        }
+        Some(message)
     }
 
-    fn start_flush(
+    /// Flushes `queues`, after which [`Self::resume`] returns the request. Refuses it beyond [`FLUSHES_OF_VHOST`].
+    pub(super) fn defer_request(
         &mut self,
-        pending: PendingRequest,
+        mut pending: PendingRequest,
         queues: Vec<Arc<QueueRecord>>,
-        shards: Arc<[InboxSender]>,
+        topology: &Topology,
+        shards: &Arc<[InboxSender]>,
     ) {
-        let vhost = vhost_of(&pending.request);
-        let flushes = self.flushes.entry(Arc::clone(vhost)).or_default();
-        // No client would repeat the release of its connection. Each exclusive queue has only one, so they need no limit.
-        if *flushes >= FLUSHES_OF_VHOST && !releases_connection(&pending.request) {
+        // An exclusive queue has only one release, so releases need no limit.
+        if !releases_connection(&pending.request)
+            && let Some(queue) = queues.first()
+            && self.flushes.get(&queue.vhost) >= Some(&FLUSHES_OF_VHOST)
+        {
             // The connection may have closed.
-            let _ = pending.reply.send(Err(too_many_flushes(vhost)));
+            let _ = pending.reply.send(Err(too_many_flushes(&queue.vhost)));
             return;
         }
-        *flushes += queues.len();
-        if changes_policies(&pending.request) {
-            self.later_policies.insert(Arc::clone(vhost), Vec::new());
+        pending.is_flushed = true;
+        self.defer(Message::Request(pending), queues, topology, shards);
+    }
+
+    /// Flushes `queues`, after which [`Self::resume`] returns `message`.
+    pub(super) fn defer(
+        &mut self,
+        message: Message,
+        queues: Vec<Arc<QueueRecord>>,
+        topology: &Topology,
+        shards: &Arc<[InboxSender]>,
+    ) {
+        for queue in &queues {
+            *self.flushes.entry(Arc::clone(&queue.vhost)).or_default() += 1;
         }
+        let [subject, _] = subjects(&message, topology);
+        if let Some(subject) = &subject {
+            self.later.entry(subject.clone()).or_default();
+        }
+        let shards = Arc::clone(shards);
         self.tasks.spawn(async move {
             flush(&shards, &queues).await?;
-            Ok((pending, queues.len()))
+            Ok(Deferred {
+                message,
+                subject,
+                queues,
+            })
         });
     }
 
-    fn end_flush(&mut self, pending: PendingRequest, ended: usize, messages: &mut Vec<Message>) {
-        let vhost = vhost_of(&pending.request);
-        if let Some(flushes) = self.flushes.get_mut(vhost) {
-            *flushes -= ended;
-            if *flushes == 0 {
-                self.flushes.remove(vhost);
-            }
-        }
-        let later = if changes_policies(&pending.request) {
-            self.later_policies.remove(vhost).unwrap_or_default()
-        } else {
-            Vec::new()
+    /// Waits for the end of a flush, and returns the messages that can continue. This method is cancel safe.
+    pub(super) async fn resume(&mut self) -> Result<Vec<Message>, Stopped> {
+        let Some(first) = self.tasks.join_next().await else {
+            return std::future::pending().await;
         };
-        messages.push(Message::Request(PendingRequest {
-            is_flushed: true,
-            ..pending
-        }));
-        messages.extend(later.into_iter().map(Message::Request));
+        let mut messages = Vec::new();
+        let mut next = Some(first);
+        while let Some(ended) = next {
+            let Ok(Ok(deferred)) = ended else {
+                return Err(Stopped);
+            };
+            self.end_flush(deferred, &mut messages);
+            next = self.tasks.try_join_next();
+        }
+        Ok(messages)
+    }
+
+    fn end_flush(&mut self, deferred: Deferred, messages: &mut Vec<Message>) {
+        for queue in &deferred.queues {
+            match self.flushes.get_mut(&queue.vhost) {
+                Some(count) if *count > 1 => *count -= 1,
+                _ => drop(self.flushes.remove(&queue.vhost)),
+            }
+        }
+        let later = deferred
+            .subject
+            .and_then(|subject| self.later.remove(&subject))
+            .unwrap_or_default();
+        // A consumer has come and gone during the flush. The later report also waits for its dead letters.
+        let is_outdated = later.iter().any(|message| {
+            matches!((&deferred.message, message), (Message::UnusedQueueFlushed(queue), Message::QueueUnused(again)) if queue == again)
+        });
+        if !is_outdated {
+            messages.push(deferred.message);
+        }
+        messages.extend(later);
     }
 }
 
-impl MetadataTask {
-    /// Defers a request that has to wait for dead letters. Returns any other request.
-    ///
-    /// `sending` caches the answers of the shards for one batch.
-    pub(super) async fn defer_for_dead_letters(
-        &mut self,
-        mut pending: PendingRequest,
-        sending: &mut Option<Vec<QueueId>>,
-    ) -> Result<Option<PendingRequest>, Stopped> {
-        // A request that deletes queues in steps needs another flush for its next step.
-        if std::mem::take(&mut pending.is_flushed) {
-            return Ok(Some(pending));
+/// Returns the subject that a message changes, and the source of its binding. Objects that do not exist have none.
+fn subjects(message: &Message, topology: &Topology) -> [Option<Subject>; 2] {
+    let request = match message {
+        Message::QueueUnused(id) | Message::UnusedQueueFlushed(id) => {
+            return [topology.queue_by_id(*id).map(subject_of_queue), None];
         }
-        let vhost = vhost_of(&pending.request);
-        if changes_policies(&pending.request)
-            && let Some(later) = self.deferred.later_policies.get_mut(vhost)
-        {
-            later.push(pending);
-            return Ok(None);
-        }
-        let queues = self.queues_to_flush(&pending.request, sending).await?;
-        if queues.is_empty() {
-            return Ok(Some(pending));
-        }
-        self.deferred
-            .start_flush(pending, queues, Arc::clone(&self.shards));
-        Ok(None)
-    }
-
-    async fn queues_to_flush(
-        &mut self,
-        request: &MetadataRequest,
-        sending: &mut Option<Vec<QueueId>>,
-    ) -> Result<Vec<Arc<QueueRecord>>, Stopped> {
-        match request {
-            MetadataRequest::DeleteQueue {
-                connection,
-                identity,
-                vhost,
-                name,
-                ..
-            } => {
-                let topology = &self.working;
-                match topology.prepare_delete_queue(identity, vhost, name, *connection) {
-                    // The queue need not be sending yet: publishes that wait for their commit can exceed its length limit.
-                    Ok(Some(queue)) if topology.dead_letter(&queue).is_some() => Ok(vec![queue]),
-                    _ => Ok(Vec::new()),
-                }
+        Message::Request(pending) => match &*pending.request {
+            MetadataRequest::DeleteQueue { vhost, name, .. } => {
+                return [topology.queue(vhost, name).map(subject_of_queue), None];
             }
-            MetadataRequest::Topology(request) => {
-                if !self.working.may_reroute_dead_letters(request) {
-                    return Ok(Vec::new());
-                }
-                let sending = match sending {
-                    Some(known) => known,
-                    None => {
-                        let shards = Arc::clone(&self.shards);
-                        sending.insert(self.wait_for_shard(sending_queues(&shards)).await?)
-                    }
-                };
-                Ok(self.working.rerouted_queues(request, sending))
-            }
+            MetadataRequest::Topology(request) => request,
+        },
+    };
+    let vhost = &request.vhost;
+    let queue = |name: &str| topology.queue(vhost, name).map(subject_of_queue);
+    let exchange = |name: &str| {
+        let record = topology.vhost(vhost)?.exchange(name)?;
+        Some(Subject::Exchange(
+            Arc::clone(vhost),
+            Arc::clone(&record.name),
+        ))
+    };
+    match &request.action {
+        Action::DeclareQueue(it) | Action::ReplaceQueue(it) => [queue(&it.name), None],
+        Action::DeclareExchange(it) => [exchange(&it.name), None],
+        Action::DeleteExchange { name, .. } => [exchange(name), None],
+        Action::BindQueue(it) | Action::UnbindQueue(it) => {
+            [queue(&it.destination), exchange(&it.source)]
         }
+        Action::BindExchange(it) | Action::UnbindExchange(it) => {
+            [exchange(&it.destination), exchange(&it.source)]
+        }
+        Action::ReleaseConnection => [Some(Subject::Owner(request.connection)), None],
+        action if action.changes_policies() => [Some(Subject::Policies(Arc::clone(vhost))), None],
+        Action::Administer(_) => [None, None],
     }
 }
 
-fn vhost_of(request: &MetadataRequest) -> &Arc<str> {
-    match request {
-        MetadataRequest::Topology(request) => &request.vhost,
-        MetadataRequest::DeleteQueue { vhost, .. } => vhost,
+fn subject_of_queue(queue: &Arc<QueueRecord>) -> Subject {
+    match queue.exclusive_owner {
+        Some(connection) => Subject::Owner(connection),
+        None => Subject::Queue(queue.id),
     }
+}
+
+/// Returns true for a request whose client no longer waits. A connection that has ended never waits for its release.
+fn is_abandoned(message: &Message) -> bool {
+    let Message::Request(pending) = message else {
+        return false;
+    };
+    pending.reply.is_closed() && !releases_connection(&pending.request)
 }
 
 fn releases_connection(request: &MetadataRequest) -> bool {
@@ -178,66 +224,163 @@ fn too_many_flushes(vhost: &str) -> Exception {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use tokio::sync::oneshot;
     use tracing::Span;
-    use warren_core::topology::{Identity, Request};
-    use warren_core::{ConnectionId, ShardId};
+    use warren_core::ShardId;
+    use warren_core::limits::TopologyLimits;
+    use warren_core::topology::{Administration, Bind, Change, Identity, Request};
 
     use super::*;
+    use crate::limits::SHARDS;
+    use crate::mailbox::inbox::{ShardMessage, inbox};
+    use crate::mailbox::metadata::MetadataResult;
 
-    /// Defers a request for the dead letters of `count` queues, and returns whether it was refused.
-    fn is_refused(
-        deferred: &mut DeferredRequests,
-        vhost: &str,
-        action: Action,
-        count: usize,
-    ) -> bool {
-        let queue = Arc::new(QueueRecord {
-            id: QueueId(1),
-            shard: ShardId(1),
-            vhost: Arc::from(vhost),
-            name: Arc::from("work"),
-            durable: true,
-            auto_delete: false,
-            exclusive_owner: None,
-            arguments: bytes::Bytes::new(),
-        });
-        let (reply, mut answer) = oneshot::channel();
+    type Answer = oneshot::Receiver<MetadataResult>;
+
+    /// A topology with the queue `work`, whose flushes end when the test waits for them.
+    struct Fixture {
+        deferred: DeferredRequests,
+        topology: Topology,
+        queue: Arc<QueueRecord>,
+        shards: Arc<[InboxSender]>,
+    }
+
+    impl Fixture {
+        fn new(exclusive_owner: Option<ConnectionId>) -> Self {
+            let queue = Arc::new(QueueRecord {
+                id: QueueId(1),
+                shard: ShardId(1),
+                vhost: Arc::from("/"),
+                name: Arc::from("work"),
+                durable: false,
+                auto_delete: false,
+                exclusive_owner,
+                arguments: Bytes::new(),
+            });
+            let mut topology = Topology::new(SHARDS, TopologyLimits::default());
+            topology.apply(&Change::CreateQueue(Arc::clone(&queue)));
+            let (sender, mut inbox) = inbox(1 << 20);
+            tokio::spawn(async move {
+                let mut messages = Vec::new();
+                while inbox.recv_many(&mut messages, 1).await > 0 {
+                    if let Some(ShardMessage::FlushDeadLetters(_, reply)) = messages.pop() {
+                        let _ = reply.send(());
+                    }
+                }
+            });
+            Self {
+                deferred: DeferredRequests::default(),
+                topology,
+                queue,
+                shards: Arc::from([sender.clone(), sender]),
+            }
+        }
+
+        /// Defers a request for `flushes` queues. Returns false if it is refused.
+        fn defer(&mut self, action: Action, flushes: usize) -> bool {
+            let (pending, mut answer) = request(action);
+            let queues = vec![Arc::clone(&self.queue); flushes];
+            self.deferred
+                .defer_request(pending, queues, &self.topology, &self.shards);
+            answer.try_recv().is_err()
+        }
+
+        /// Returns the channel for the answer if the request has to wait.
+        fn keep(&mut self, action: Action) -> Option<Answer> {
+            let (pending, answer) = request(action);
+            let free = self
+                .deferred
+                .keep_in_order(Message::Request(pending), &self.topology);
+            free.is_none().then_some(answer)
+        }
+
+        async fn resumed_actions(&mut self) -> Vec<Action> {
+            let mut actions = Vec::new();
+            while !self.deferred.tasks.is_empty() {
+                for message in self.deferred.resume().await.unwrap_or_default() {
+                    if let Message::Request(pending) = message
+                        && let MetadataRequest::Topology(request) = *pending.request
+                    {
+                        actions.push(request.action);
+                    }
+                }
+            }
+            actions
+        }
+    }
+
+    fn request(action: Action) -> (PendingRequest, Answer) {
+        let (reply, answer) = oneshot::channel();
         let pending = PendingRequest {
             request: Box::new(MetadataRequest::Topology(Request {
-                connection: ConnectionId::NODE,
+                connection: ConnectionId(7),
                 identity: Identity::Node(Arc::from("node")),
-                vhost: Arc::from(vhost),
+                vhost: Arc::from("/"),
                 action,
             })),
             reply,
             span: Span::none(),
             is_flushed: false,
         };
-        deferred.start_flush(pending, vec![queue; count], Arc::from([]));
-        matches!(answer.try_recv(), Ok(Err(_)))
+        (pending, answer)
+    }
+
+    fn binding() -> Bind {
+        Bind {
+            source: String::from("amq.fanout"),
+            destination: String::from("work"),
+            routing_key: String::new(),
+            arguments: Bytes::new(),
+        }
+    }
+
+    fn delete_policy(name: &str) -> Action {
+        Action::Administer(Administration::DeletePolicy {
+            name: name.to_owned(),
+            operator: false,
+        })
+    }
+
+    #[tokio::test]
+    async fn binding_does_not_overtake_a_removal_that_would_undo_it() {
+        let delete_exchange = Action::DeleteExchange {
+            name: binding().source,
+            if_unused: false,
+        };
+        let bind = Action::BindQueue(binding());
+        for (owner, removal) in [
+            (None, Action::UnbindQueue(binding())),
+            (None, delete_exchange),
+            (Some(ConnectionId(7)), Action::ReleaseConnection),
+        ] {
+            let mut fixture = Fixture::new(owner);
+            fixture.defer(removal.clone(), 1);
+            let _answer = fixture.keep(bind.clone());
+            assert!(fixture.keep(delete_policy("other")).is_none());
+            assert_eq!(fixture.resumed_actions().await, [removal, bind.clone()]);
+            assert!(fixture.keep(bind.clone()).is_none());
+        }
+    }
+
+    #[tokio::test]
+    async fn policies_keep_their_order_without_abandoned_requests() {
+        let mut fixture = Fixture::new(None);
+        fixture.defer(delete_policy("first"), 1);
+        let _second = fixture.keep(delete_policy("second"));
+        drop(fixture.keep(delete_policy("abandoned")));
+        let _third = fixture.keep(delete_policy("third"));
+        let expected = ["first", "second", "third"].map(delete_policy);
+        assert_eq!(fixture.resumed_actions().await, expected);
     }
 
     #[tokio::test]
     async fn requests_beyond_the_limit_of_their_virtual_host_are_refused() {
-        let delete = || Action::DeleteExchange {
-            name: String::from("dead"),
-            if_unused: false,
-        };
-        let mut deferred = DeferredRequests::default();
-        assert!(!is_refused(
-            &mut deferred,
-            "busy",
-            delete(),
-            FLUSHES_OF_VHOST
-        ));
-        assert!(is_refused(&mut deferred, "busy", delete(), 1));
-        assert!(!is_refused(
-            &mut deferred,
-            "busy",
-            Action::ReleaseConnection,
-            1
-        ));
-        assert!(!is_refused(&mut deferred, "other", delete(), 1));
+        let mut fixture = Fixture::new(None);
+        assert!(fixture.defer(delete_policy("all"), FLUSHES_OF_VHOST));
+        assert!(!fixture.defer(Action::UnbindQueue(binding()), 1));
+        assert!(fixture.defer(Action::ReleaseConnection, 1));
+        fixture.resumed_actions().await;
+        assert!(fixture.deferred.flushes.is_empty());
     }
 }

@@ -19,15 +19,16 @@ use warren_core::limits::QUEUES_DELETED_AT_ONCE;
 use warren_core::queue::{DeleteConditions, DeleteError, Deleted, ShardInput, ShardSummary};
 use warren_core::session::{MetadataAnswer, MetadataRequest};
 use warren_core::topology::{
-    AdministrationChange, Change, Identity, Outcome, QueueRecord, Topology,
+    AdministrationChange, Change, Identity, Outcome, Prepared, QueueRecord, Request, Topology,
 };
 use warren_core::{Exception, QueueId, ShardId};
 
 use crate::alarms::Alarms;
 use crate::connections::{Connections, DeletedOwners};
 use crate::limits::{METADATA_REQUESTS_AT_ONCE, SHARDS};
+use crate::mailbox::dead_letter_flush::sending_queues;
 use crate::mailbox::inbox::{InboxSender, ShardMessage, ShardStopped};
-use crate::mailbox::metadata::{Message, MetadataInbox, MetadataResult};
+use crate::mailbox::metadata::{Message, MetadataInbox, MetadataResult, PendingRequest};
 use crate::mailbox::signal::{Contribution, RaftReport, ShardReport, ShardSignal, ShardState};
 use crate::node_log::log::CheckpointTrigger;
 use crate::node_log::recovery::create;
@@ -94,6 +95,19 @@ struct Batch {
     changes_shovels: bool,
     /// A virtual host was created, changed or deleted.
     changes_vhosts: bool,
+    /// Answers to send when the queues have the settings of changed policies.
+    after_policies: Answers,
+    /// Number of unused queues that the batch has examined.
+    unused: usize,
+    /// The queues that are sending dead letters, if a request has needed them.
+    sending: Option<Vec<QueueId>>,
+}
+
+/// The result of one attempt at a request.
+enum Progress {
+    Answered(MetadataResult),
+    /// The request has changed nothing, and needs a flush of these queues.
+    AwaitsDeadLetters(Vec<Arc<QueueRecord>>),
 }
 
 /// The user who requested a change, and the span of the request.
@@ -120,10 +134,7 @@ impl MetadataTask {
         tokio::select! {
             biased;
             signal = self.signals.recv() => self.signal(signal).map(drop),
-            resumed = self.deferred.resume(messages) => {
-                resumed?;
-                self.handle_batch(messages).await
-            }
+            resumed = self.deferred.resume() => self.handle_batch(&mut resumed?).await,
             count = self.mailbox.messages.recv_many(messages, METADATA_REQUESTS_AT_ONCE) => match count {
                 0 => Err(Stopped),
                 _ => {
@@ -138,33 +149,8 @@ impl MetadataTask {
     async fn handle_batch(&mut self, messages: &mut Vec<Message>) -> Result<(), Stopped> {
         let mut batch = Batch::default();
         let before = self.working.clone();
-        let mut after_policies = Answers::new();
-        let mut unused = 0;
-        let mut sending = None;
         for message in messages.drain(..) {
-            match message {
-                Message::Request(pending) => {
-                    let Some(pending) = self.defer_for_dead_letters(pending, &mut sending).await?
-                    else {
-                        continue;
-                    };
-                    let answer = self
-                        .prepare(&pending.request, &pending.span, &mut batch)
-                        .await?;
-                    if is_partial(&answer) {
-                        self.pending_deletions.repeat(pending);
-                    } else if changes_policies(&pending.request) {
-                        after_policies.push((pending.reply, answer));
-                    } else {
-                        batch.answers.push_back((pending.reply, answer));
-                    }
-                }
-                Message::QueueUnused(queue) if unused < QUEUES_DELETED_AT_ONCE => {
-                    unused += 1;
-                    self.delete_unused(queue, &mut batch).await?;
-                }
-                Message::QueueUnused(queue) => self.pending_deletions.add_unused(queue),
-            }
+            self.handle_message(message, &mut batch).await?;
         }
         if !batch.entry.is_empty() {
             self.log(std::mem::take(&mut batch.entry)).await?;
@@ -200,55 +186,65 @@ impl MetadataTask {
             // The connection may have closed.
             let _ = reply.send(answer);
         }
-        if !after_policies.is_empty() {
-            self.plan_reconfiguration(before, after_policies);
+        if !batch.after_policies.is_empty() {
+            self.plan_reconfiguration(before, batch.after_policies);
+        }
+        Ok(())
+    }
+
+    async fn handle_message(&mut self, message: Message, batch: &mut Batch) -> Result<(), Stopped> {
+        if let Message::Request(pending) = &message
+            && let MetadataRequest::Topology(request) = &*pending.request
+            && let Some(unused) = self.pending_deletions.take_declared(request, &self.working)
+        {
+            self.delete_unused(unused, false, batch).await?;
+        }
+        match self.deferred.keep_in_order(message, &self.working) {
+            Some(Message::Request(pending)) => self.handle_request(pending, batch).await?,
+            Some(Message::QueueUnused(queue)) if batch.unused < QUEUES_DELETED_AT_ONCE => {
+                batch.unused += 1;
+                self.delete_unused(queue, false, batch).await?;
+            }
+            Some(Message::QueueUnused(queue)) => self.pending_deletions.add_unused(queue),
+            Some(Message::UnusedQueueFlushed(queue)) => {
+                self.delete_unused(queue, true, batch).await?
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    async fn handle_request(
+        &mut self,
+        mut pending: PendingRequest,
+        batch: &mut Batch,
+    ) -> Result<(), Stopped> {
+        match self.prepare(&pending, batch).await? {
+            Progress::AwaitsDeadLetters(queues) => {
+                self.deferred
+                    .defer_request(pending, queues, &self.working, &self.shards);
+            }
+            Progress::Answered(answer) if is_partial(&answer) => {
+                // The next step deletes other queues.
+                pending.is_flushed = false;
+                self.pending_deletions.repeat(pending);
+            }
+            Progress::Answered(answer) if changes_policies(&pending.request) => {
+                batch.after_policies.push((pending.reply, answer));
+            }
+            Progress::Answered(answer) => batch.answers.push_back((pending.reply, answer)),
         }
         Ok(())
     }
 
     async fn prepare(
         &mut self,
-        request: &MetadataRequest,
-        span: &Span,
+        pending: &PendingRequest,
         batch: &mut Batch,
-    ) -> Result<MetadataResult, Stopped> {
-        match request {
+    ) -> Result<Progress, Stopped> {
+        match &*pending.request {
             MetadataRequest::Topology(request) => {
-                if let Some(unused) = self.pending_deletions.take_declared(request, &self.working) {
-                    self.delete_unused(unused, batch).await?;
-                }
-                if let Err(exception) = self.pending_deletions.check(request) {
-                    return Ok(Err(exception));
-                }
-                let prepared = match self.working.prepare(request) {
-                    Ok(prepared) => prepared,
-                    Err(exception) => return Ok(Err(exception)),
-                };
-                if prepared.changes.iter().any(is_growth)
-                    && let Some(vhost) = self.working.vhost(&request.vhost)
-                    && let Err(reason) = self.alarms.check_topology_memory(vhost.memory_bytes())
-                {
-                    let refused = Exception::channel(ReplyCode::PreconditionFailed, reason);
-                    return Ok(Err(refused));
-                }
-                if let Outcome::Queue(_) = &prepared.outcome {
-                    self.metrics.add(&Traffic {
-                        queues_declared: 1,
-                        ..Traffic::default()
-                    });
-                }
-                if let Outcome::Released(queues) | Outcome::PartlyReleased(queues) =
-                    &prepared.outcome
-                {
-                    for queue in queues {
-                        self.delete_in_shard(queue.shard, queue.id, DeleteConditions::default())
-                            .await?
-                            .ok();
-                    }
-                }
-                self.apply(&prepared.changes, Some((&request.identity, span)), batch)
-                    .await?;
-                Ok(Ok(MetadataAnswer::Outcome(prepared.outcome)))
+                self.change_topology(request, pending, batch).await
             }
             MetadataRequest::DeleteQueue {
                 connection,
@@ -257,28 +253,93 @@ impl MetadataTask {
                 name,
                 conditions,
             } => {
-                let asker = (identity, span);
                 let queue =
                     match self
                         .working
                         .prepare_delete_queue(identity, vhost, name, *connection)
                     {
                         Ok(Some(queue)) => queue,
-                        Ok(None) => return Ok(Ok(MetadataAnswer::Deleted(0))),
-                        Err(exception) => return Ok(Err(exception)),
+                        Ok(None) => return Ok(Progress::Answered(Ok(MetadataAnswer::Deleted(0)))),
+                        Err(exception) => return Ok(Progress::Answered(Err(exception))),
                     };
-                self.delete_queue(&queue, asker, *conditions, batch).await
+                let conditions = DeleteConditions {
+                    no_dead_letters: !pending.is_flushed,
+                    ..*conditions
+                };
+                self.delete_queue(queue, (identity, &pending.span), conditions, batch)
+                    .await
             }
         }
     }
 
+    async fn change_topology(
+        &mut self,
+        request: &Request,
+        pending: &PendingRequest,
+        batch: &mut Batch,
+    ) -> Result<Progress, Stopped> {
+        let prepared = match self.check(request) {
+            Ok(prepared) => prepared,
+            Err(exception) => return Ok(Progress::Answered(Err(exception))),
+        };
+        if !pending.is_flushed && self.working.may_reroute_dead_letters(request, &prepared) {
+            let sending = self.sending_queues(batch).await?;
+            let queues = self.working.rerouted_queues(request, &prepared, sending);
+            if !queues.is_empty() {
+                return Ok(Progress::AwaitsDeadLetters(queues));
+            }
+        }
+        if let Outcome::Queue(_) = &prepared.outcome {
+            self.metrics.add(&Traffic {
+                queues_declared: 1,
+                ..Traffic::default()
+            });
+        }
+        for queue in prepared.outcome.released() {
+            self.delete_in_shard(queue.shard, queue.id, DeleteConditions::default())
+                .await?
+                .ok();
+        }
+        self.apply(
+            &prepared.changes,
+            Some((&request.identity, &pending.span)),
+            batch,
+        )
+        .await?;
+        Ok(Progress::Answered(Ok(MetadataAnswer::Outcome(
+            prepared.outcome,
+        ))))
+    }
+
+    /// Returns the changes for a request, unless it is invalid or memory is short.
+    fn check(&mut self, request: &Request) -> Result<Prepared, Exception> {
+        self.pending_deletions.check(request)?;
+        let prepared = self.working.prepare(request)?;
+        if prepared.changes.iter().any(is_growth)
+            && let Some(vhost) = self.working.vhost(&request.vhost)
+            && let Err(reason) = self.alarms.check_topology_memory(vhost.memory_bytes())
+        {
+            return Err(Exception::channel(ReplyCode::PreconditionFailed, reason));
+        }
+        Ok(prepared)
+    }
+
+    /// Returns the queues that are sending dead letters. The shards answer once for each batch.
+    async fn sending_queues<'b>(&mut self, batch: &'b mut Batch) -> Result<&'b [QueueId], Stopped> {
+        if batch.sending.is_none() {
+            let shards = Arc::clone(&self.shards);
+            batch.sending = Some(self.wait_for_shard(sending_queues(&shards)).await?);
+        }
+        Ok(batch.sending.as_deref().unwrap_or_default())
+    }
+
     async fn delete_queue(
         &mut self,
-        queue: &QueueRecord,
+        queue: Arc<QueueRecord>,
         asker: Asker<'_>,
         conditions: DeleteConditions,
         batch: &mut Batch,
-    ) -> Result<MetadataResult, Stopped> {
+    ) -> Result<Progress, Stopped> {
         // A queue of this batch is not in its shard yet, so it has no messages or consumers.
         let in_shard = batch.created.iter().all(|created| created.id != queue.id);
         let deleted = if in_shard {
@@ -287,32 +348,47 @@ impl MetadataTask {
         } else {
             Ok(0)
         };
-        Ok(match deleted {
+        let answer = match deleted {
             Ok(count) => {
                 self.apply(&self.working.prepare_removal(queue.id), Some(asker), batch)
                     .await?;
                 Ok(MetadataAnswer::Deleted(count))
             }
-            Err(refusal) => Err(refused(refusal, queue)),
-        })
+            Err(DeleteError::InUse) => Err(refused(&queue, "in use")),
+            Err(DeleteError::NotEmpty) => Err(refused(&queue, "not empty")),
+            Err(DeleteError::SendsDeadLetters) => {
+                return Ok(Progress::AwaitsDeadLetters(vec![queue]));
+            }
+        };
+        Ok(Progress::Answered(answer))
     }
 
-    async fn delete_unused(&mut self, id: QueueId, batch: &mut Batch) -> Result<(), Stopped> {
+    async fn delete_unused(
+        &mut self,
+        id: QueueId,
+        is_flushed: bool,
+        batch: &mut Batch,
+    ) -> Result<(), Stopped> {
         let Some(queue) = self.working.queue_by_id(id).cloned() else {
             return Ok(());
         };
         // The queue stays if a client has used it since.
         let conditions = DeleteConditions {
             still_unused: true,
+            no_dead_letters: !is_flushed,
             ..DeleteConditions::default()
         };
-        if self
-            .delete_in_shard(queue.shard, id, conditions)
-            .await?
-            .is_ok()
-        {
-            self.apply(&self.working.prepare_removal(id), None, batch)
-                .await?;
+        match self.delete_in_shard(queue.shard, id, conditions).await? {
+            Ok(_) => {
+                self.apply(&self.working.prepare_removal(id), None, batch)
+                    .await?
+            }
+            Err(DeleteError::SendsDeadLetters) => {
+                let message = Message::UnusedQueueFlushed(id);
+                self.deferred
+                    .defer(message, vec![queue], &self.working, &self.shards);
+            }
+            Err(DeleteError::InUse | DeleteError::NotEmpty) => {}
         }
         Ok(())
     }
@@ -550,11 +626,7 @@ fn changes_policies(request: &MetadataRequest) -> bool {
 }
 
 /// Returns RabbitMQ's error for a `queue.delete` whose condition is not met.
-fn refused(refusal: DeleteError, queue: &QueueRecord) -> Exception {
-    let reason = match refusal {
-        DeleteError::InUse => "in use",
-        DeleteError::NotEmpty => "not empty",
-    };
+fn refused(queue: &QueueRecord, reason: &str) -> Exception {
     let text = format!("queue '{}' in vhost '{}' {reason}", queue.name, queue.vhost);
     Exception::channel(ReplyCode::PreconditionFailed, text)
 }

@@ -430,7 +430,7 @@ impl ShardTask {
                     vhost = &*queue.vhost,
                     queue = &*queue.name,
                     dead_letters,
-                    "dead letters cannot reach their next queues; a deletion or a change of their route no longer waits, and can drop them"
+                    "dead letters cannot reach their next queues; a purge, a deletion or a change of their route proceeds, and can drop them"
                 );
             }
         }

@@ -230,7 +230,7 @@ impl Shard {
                 conditions,
                 request,
             } => {
-                let deleted = match self.refusal(queue, conditions, shard_context) {
+                let deleted = match self.refusal(queue, conditions) {
                     Some(refusal) => Err(refusal),
                     None => Ok(self.delete(queue, shard_context.out)),
                 };

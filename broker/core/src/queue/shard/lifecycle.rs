@@ -5,7 +5,6 @@ use alloc::boxed::Box;
 use super::{Shard, ShardContext};
 use crate::command::{self};
 use crate::identity::QueueId;
-use crate::queue::dead_letter_flush::FlushPurpose;
 use crate::queue::event::{DeleteError, Event, ShardOutput};
 use crate::queue::input::DeleteConditions;
 use crate::queue::memory_use::MemoryUse;
@@ -49,7 +48,7 @@ impl Shard {
     ) {
         if self.sending.contains(&id) {
             self.update(id, shard_context, |queue, _| {
-                queue.start_flush(FlushPurpose::Request(request));
+                queue.start_flush(request);
             });
         } else {
             shard_context.out.flushed.push(request);
@@ -57,25 +56,20 @@ impl Shard {
     }
 
     /// Returns the condition that prevents the deletion of a queue.
-    pub(super) fn refusal(
-        &mut self,
-        id: QueueId,
-        conditions: DeleteConditions,
-        shard_context: &mut ShardContext<'_>,
-    ) -> Option<DeleteError> {
+    pub(super) fn refusal(&self, id: QueueId, conditions: DeleteConditions) -> Option<DeleteError> {
         let queue = self.queues.get(&id)?;
         let in_use = conditions.unused && queue.consumers.consumer_count() > 0;
         if in_use || conditions.still_unused && !queue.is_unused() && !queue.has_expired() {
             return Some(DeleteError::InUse);
         }
-        if conditions.still_unused && queue.needs_flush_before_deletion() {
-            self.update(id, shard_context, |queue, _| {
-                queue.start_flush(FlushPurpose::Unused);
-            });
-            return Some(DeleteError::InUse);
+        if conditions.no_messages && queue.messages().total() > 0 {
+            return Some(DeleteError::NotEmpty);
         }
-        let is_full = conditions.empty && queue.backlog().messages > 0
-            || conditions.no_messages && queue.messages().total() > 0;
+        // This comes before `empty`, which can hold when the dead letters have left.
+        if conditions.no_dead_letters && queue.is_sending_dead_letters() {
+            return Some(DeleteError::SendsDeadLetters);
+        }
+        let is_full = conditions.empty && queue.backlog().messages > 0;
         is_full.then_some(DeleteError::NotEmpty)
     }
 

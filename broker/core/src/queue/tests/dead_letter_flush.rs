@@ -1,7 +1,7 @@
 //! Flushes and purges of a queue whose dead letters are on their way.
 
 use super::*;
-use crate::limits::{DEAD_LETTER_STALL_MILLIS, DEAD_LETTERS_IN_FLIGHT};
+use crate::limits::{DEAD_LETTER_RETRY_MILLIS, DEAD_LETTER_STALL_MILLIS, DEAD_LETTERS_IN_FLIGHT};
 
 /// More messages than the router takes from one queue at once.
 const BURST: usize = 3 * DEAD_LETTERS_IN_FLIGHT;
@@ -166,25 +166,54 @@ fn flush_does_not_wait_for_an_unroutable_at_least_once_dead_letter() {
 }
 
 #[test]
-fn unused_queue_is_deleted_after_a_flush_although_it_has_new_dead_letters() {
-    let still_unused = DeleteConditions {
-        still_unused: true,
+fn flush_waits_for_a_returned_dead_letter_that_later_ones_overtake() {
+    let mut world = with_rejected_message(at_most_once());
+    world.settle(&[0], Settlement::Return);
+    world.handle(FLUSH);
+    world.settle(&[1], Settlement::Reject);
+    world.settle(&[1], Settlement::Ack);
+    assert!(world.flushed.is_empty());
+    world.tick(NOW + DEAD_LETTER_RETRY_MILLIS);
+    world.settle(&[0], Settlement::Ack);
+    assert_eq!(world.flushed, [7]);
+}
+
+#[test]
+fn flush_waits_for_the_due_messages_of_a_delayed_exchange() {
+    let mut world = World::with(delayed());
+    world.publish_with(&[("due", with_delay(10)); BURST]);
+    world.publish_with(&[("later", with_delay(20))]);
+    world.tick(NOW + 10);
+    world.handle(FLUSH);
+    assert_eq!(route(&mut world), BURST);
+    assert_eq!(world.flushed, [7]);
+}
+
+#[test]
+fn deletion_asks_for_a_flush_unless_it_fails_anyway() {
+    let flushed = DeleteConditions {
+        no_dead_letters: true,
         ..DeleteConditions::default()
     };
-    let mut world = with_rejected_message(QueueSettings {
-        auto_delete: true,
-        max_length: Some(3),
-        ..at_most_once()
-    });
-    world.handle(detach(1));
-    assert_eq!(core::mem::take(&mut world.unused), [QUEUE]);
-    world.handle(delete_queue(still_unused, 1));
-    world.publish_bodies(&["d", "e"]);
-    assert_eq!(world.unused, []);
+    let mut world = with_rejected_message(at_most_once());
+    world.handle(delete_queue(
+        DeleteConditions {
+            unused: true,
+            ..flushed
+        },
+        1,
+    ));
+    world.handle(delete_queue(flushed, 2));
     world.settle(&[0], Settlement::Ack);
-    assert_eq!(world.unused, [QUEUE]);
-    world.handle(delete_queue(still_unused, 2));
-    assert_eq!(world.deleted, [(1, Err(DeleteError::InUse)), (2, Ok(3))]);
+    world.handle(delete_queue(flushed, 3));
+    assert_eq!(
+        world.deleted,
+        [
+            (1, Err(DeleteError::InUse)),
+            (2, Err(DeleteError::SendsDeadLetters)),
+            (3, Ok(0))
+        ]
+    );
 }
 
 #[test]
@@ -197,12 +226,22 @@ fn purge_dead_letters_overdue_messages() {
 }
 
 #[test]
-fn purge_during_a_disk_alarm_frees_the_dead_letters_and_ends_a_flush() {
-    for mut world in with_overdue_messages() {
-        world.shard.set_disk_alarm(true);
-        world.handle(FLUSH);
-        world.handle(PURGE);
-        assert_eq!(world.shard.totals().messages.total(), 0);
-        assert_eq!(world.flushed, [7]);
+fn purge_during_an_alarm_deletes_overdue_messages_and_keeps_dead_letters() {
+    for set_alarm in [Shard::set_disk_alarm, Shard::set_memory_alarm] {
+        for mut world in with_overdue_messages() {
+            set_alarm(&mut world.shard, true);
+            let dead_letters = world.shard.totals().messages.dead_letters;
+            world.handle(PURGE);
+            assert_eq!(route(&mut world) as u64, dead_letters);
+        }
     }
+}
+
+#[test]
+fn purge_deletes_dead_letters_that_a_full_disk_has_stalled() {
+    let mut world = with_rejected_message(at_most_once());
+    world.shard.set_disk_alarm(true);
+    world.tick(NOW + DEAD_LETTER_STALL_MILLIS);
+    world.handle(PURGE);
+    assert_eq!(world.shard.totals().messages.dead_letters, 0);
 }

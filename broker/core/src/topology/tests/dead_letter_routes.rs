@@ -52,11 +52,12 @@ fn awaited(fixture: &Fixture, action: &Action) -> Vec<String> {
         vhost: Arc::from("/"),
         action: action.clone(),
     };
-    if !topology.may_reroute_dead_letters(&request) {
+    let prepared = topology.prepare(&request).unwrap();
+    if !topology.may_reroute_dead_letters(&request, &prepared) {
         return Vec::new();
     }
     let sending: Vec<_> = topology.queues().map(|queue| queue.id).collect();
-    let queues = topology.rerouted_queues(&request, &sending);
+    let queues = topology.rerouted_queues(&request, &prepared, &sending);
     queues.iter().map(|queue| queue.name.to_string()).collect()
 }
 
@@ -79,11 +80,10 @@ fn change_at_any_step_of_the_route_waits() {
 }
 
 #[test]
-fn other_changes_and_invalid_requests_do_not_wait() {
+fn other_changes_do_not_wait() {
     let fixture = fixture();
     for action in [
         set_policy("work", "dead-letter-exchange", "first"),
-        set_policy("work", "overflow", "invalid"),
         set_policy("dead", "dead-letter-exchange", "other"),
         set_policy("third", "alternate-exchange", "other"),
         delete_exchange("other"),
