@@ -31,7 +31,7 @@ pub(super) const ROUTES: &[Route] = &[
     ),
     get(
         "/api/policies/{vhost}/{policy}",
-        Access::Management,
+        Access::Policymaker,
         ResponseSize::List,
         "One policy.",
         Sync(|request| one(request, false)),
@@ -64,7 +64,7 @@ pub(super) const ROUTES: &[Route] = &[
     ),
     get(
         "/api/operator-policies/{vhost}/{policy}",
-        Access::Management,
+        Access::Administrator,
         ResponseSize::List,
         "One operator policy.",
         Sync(|request| one(request, true)),

@@ -465,7 +465,7 @@ async fn remove(request: ApiRequest) -> ApiResult {
             unused: request.query.flag("if-unused"),
             empty: request.query.flag("if-empty"),
             no_messages: request.query.flag("if-no-messages"),
-            still_unused: false,
+            ..DeleteConditions::default()
         },
     };
     match request.metadata(deletion).await? {

@@ -114,6 +114,11 @@ fn terms(file: &File, invalid: &mut InvalidSettings) -> Vec<Term> {
     match parser.term(0) {
         Some(Term::List(terms)) if parser.take(".") => terms,
         None if parser.rest.is_empty() => Vec::new(),
+        _ if parser.is_at_function() => {
+            let text = "the broker cannot run Erlang code, and it may restrict access; remove the setting with this function";
+            invalid.add_at(file.origin(parser.line()), "fun", text);
+            Vec::new()
+        }
         _ => {
             let text =
                 "is not a list of Erlang terms that ends with `].`; check the brackets and commas";
@@ -239,9 +244,13 @@ impl<'t> Parser<'t> {
         rest.is_some()
     }
 
+    fn is_at_function(&self) -> bool {
+        self.rest.starts_with("fun ") || self.rest.starts_with("fun(")
+    }
+
     fn term(&mut self, depth: usize) -> Option<Term> {
         let line = self.line();
-        if depth > DEPTH {
+        if depth > DEPTH || self.is_at_function() {
             return None;
         }
         if self.take("[") {

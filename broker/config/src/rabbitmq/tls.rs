@@ -51,6 +51,10 @@ fn certificate(converter: &mut Converter<'_>, sections: &[&str]) {
             continue;
         };
         converter.set(setting, first.value.as_str(), first);
+        if option == "certfile" {
+            // Without `keyfile`, Erlang reads the key from this file.
+            converter.set("tls.key", first.value.as_str(), first);
+        }
         for entry in entries.iter().filter(|entry| entry.value == first.value) {
             converter.take(&entry.key);
         }

@@ -54,7 +54,8 @@ impl Default for ListenersConfig {
 impl ListenersConfig {
     /// Returns the address of the management API over HTTP. If its port is closed, commands on this host get a free one.
     pub fn management_address(&self) -> SocketAddr {
-        self.management.unwrap_or((Ipv4Addr::LOCALHOST, 0).into())
+        self.management
+            .unwrap_or_else(|| (Ipv4Addr::LOCALHOST, 0).into())
     }
 }
 

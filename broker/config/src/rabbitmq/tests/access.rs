@@ -401,3 +401,18 @@ fn only_listed_mechanisms_log_in() {
     let without_plugin = read_both(&text, "RABBITMQ_ENABLED_PLUGINS_FILE", "[].");
     assert_refuses(without_plugin, "auth_mechanisms.1");
 }
+
+#[test]
+fn erlang_function_is_refused_by_name() {
+    let terms = "[{rabbit, [{ssl_options, [{verify_fun, {fun my:check/3, []}}]}]}].";
+    assert_refuses(read_terms("", terms), "fun");
+}
+
+#[test]
+fn key_is_in_the_certificate_file_without_keyfile() {
+    assert_sets(
+        read_conf("ssl_options.certfile = both"),
+        r#"tls.key = "both""#,
+    );
+    assert_sets(read_conf(AMQPS), r#"tls.key = "k""#);
+}

@@ -68,6 +68,15 @@ pub enum TlsError {
         /// The cause.
         reason: String,
     },
+    /// The key has a password.
+    #[error(
+        "{path}, which is tls.key, is encrypted, and the broker cannot decrypt keys; remove the password with \
+         `openssl pkey -in {path} -out key.pem`"
+    )]
+    EncryptedKey {
+        /// The file.
+        path: PathBuf,
+    },
     /// Certificate and key do not match.
     #[error(
         "the private key in {key}, which is tls.key, does not match the first certificate in {certificate}, which is \
@@ -159,7 +168,7 @@ impl TlsError {
             | Self::Missing { setting, .. }
             | Self::Certificate { setting, .. }
             | Self::TooLong { setting, .. } => setting,
-            Self::Key { .. } | Self::Mismatch { .. } => "tls.key",
+            Self::Key { .. } | Self::EncryptedKey { .. } | Self::Mismatch { .. } => "tls.key",
             Self::OutOfTime { .. } | Self::Version1 { .. } | Self::Chain { .. } => {
                 "tls.certificate"
             }

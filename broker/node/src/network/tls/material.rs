@@ -366,7 +366,15 @@ fn private_key(file: ConfiguredFile<'_>, bytes: &[u8]) -> Result<PrivateKeyDer<'
         what: "private key without a password",
         label: "PRIVATE KEY",
     };
-    PrivateKeyDer::from_pem_slice(bytes).map_err(|error| unreadable(file, wanted, error))
+    PrivateKeyDer::from_pem_slice(bytes).map_err(|error| {
+        // PKCS #8 has this word in its label, and OpenSSL's older format in a header.
+        if String::from_utf8_lossy(bytes).contains("ENCRYPTED") {
+            return TlsError::EncryptedKey {
+                path: file.path.to_path_buf(),
+            };
+        }
+        unreadable(file, wanted, error)
+    })
 }
 
 fn revocation_lists(

@@ -158,6 +158,20 @@ fn error_names_the_invalid_file_and_its_setting() {
 }
 
 #[test]
+fn error_about_an_encrypted_key_names_the_remedy() {
+    let files = Files::new();
+    for (label, header) in [
+        ("ENCRYPTED PRIVATE KEY", ""),
+        ("RSA PRIVATE KEY", "Proc-Type: 4,ENCRYPTED\n\n"),
+    ] {
+        let text = format!("-----BEGIN {label}-----\n{header}AAAA\n-----END {label}-----\n");
+        files.write("locked.key", &text);
+        let error = load(&files.config("good.crt", "locked.key", "good.crt")).expect_err(label);
+        assert!(error.to_string().contains("openssl pkey"), "{error}");
+    }
+}
+
+#[test]
 fn error_about_a_key_does_not_contain_the_key() {
     const SECRET: &str = "MC4CAQAwBQYDK2VwBCIEIcanary";
     let files = Files::new();
