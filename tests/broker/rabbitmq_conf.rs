@@ -276,3 +276,60 @@ fn pattern_that_only_rabbitmq_can_use_prevents_each_start() -> Result<()> {
     ensure!(broker.api("/api/permissions/%2F/app")?["read"] == r"^app[\w-.]*$");
     Ok(())
 }
+
+/// Definitions with a length limit for all queues, and a policy that exempts some.
+fn with_exemption(pattern: &str, definition: &Value) -> Value {
+    json!({"policies": [
+        {"name": "short", "pattern": ".*", "definition": {"max-length": 3}},
+        {"name": "long", "pattern": pattern, "priority": 1, "definition": definition},
+    ]})
+}
+
+#[test]
+fn unusable_policy_or_permission_refuses_all_definitions() -> Result<()> {
+    let folder = DataFolder::new()?;
+    let broker = start(&folder, "")?;
+    let before = broker.api("/api/definitions")?;
+    let documents = [
+        with_exemption(r"^orders\.(?!tmp)", &json!({"max-length": 100})),
+        with_exemption("^orders", &json!({"max-length": "100"})),
+        with_exemption("^orders", &json!({"max-lenght": 100})),
+        with_exemption("^orders", &json!("no object")),
+        json!({
+            "users": [{"name": "app", "password": "secret", "tags": []}],
+            "topic_permissions": [{"user": "app", "exchange": "amq.topic", "write": "^((?!secret).)*$", "read": ""}],
+        }),
+    ];
+    for document in &documents {
+        let (status, _) = request_as(
+            "guest:guest",
+            broker.management,
+            "POST",
+            "/api/definitions",
+            Some(document),
+        )?;
+        assert_eq!(status, 400, "{document}");
+        assert_eq!(broker.api("/api/definitions")?, before, "{document}");
+    }
+    broker.stop()?;
+    for document in &documents {
+        ensure!(
+            start_with_definitions(&folder, "", document).is_err(),
+            "{document}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn policy_of_rabbitmq_3_applies_with_its_old_values() -> Result<()> {
+    let old =
+        json!({"max-length": 100, "queue-version": 1, "queue-leader-locator": "least-leaders"});
+    let mut definitions = definitions_with_guest();
+    definitions["policies"] = with_exemption("^orders", &old)["policies"].take();
+    let folder = DataFolder::new()?;
+    let broker = start_with_definitions(&folder, "", &definitions)?;
+    broker.put("/api/queues/%2F/orders", &json!({"durable": true}))?;
+    assert_eq!(broker.api("/api/queues/%2F/orders")?["policy"], "long");
+    Ok(())
+}

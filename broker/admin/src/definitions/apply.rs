@@ -170,6 +170,7 @@ impl Definition {
             reason: reason.to_string(),
             is_whole: true,
             is_error,
+            is_restriction: false,
             is_reserved: matches!(
                 &self.request.action,
                 Action::BindQueue(bind) if bind.destination.starts_with(RESERVED_PREFIX)

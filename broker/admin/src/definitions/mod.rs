@@ -2,7 +2,8 @@
 //!
 //! [`load`] and `read` turn a document into requests for the metadata task, and `apply` sends them. Documents are
 //! exports of RabbitMQ 3.7 and later, of a cluster or of one virtual host, or were written by hand. Unknown keys are
-//! ignored. An entry that cannot be applied is skipped and reported, and the others are applied.
+//! ignored. An entry that cannot be applied is skipped and reported, and the others are applied. Permissions and policies are
+//! the exception, see `restrictions`.
 
 mod apply;
 pub mod check;
@@ -11,8 +12,8 @@ mod entries;
 mod files;
 mod new_queues;
 mod passwords;
-mod patterns;
 mod requests;
+mod restrictions;
 #[cfg(test)]
 mod tests;
 
@@ -28,8 +29,8 @@ pub(crate) use apply::{Importer, apply};
 pub use check::{check, check_files};
 pub use files::load;
 pub(crate) use passwords::password_hash;
-pub(crate) use patterns::UnusablePattern;
 pub(crate) use requests::{count_limit, known_limits, limit, policy_target};
+pub(crate) use restrictions::UnusableRestriction;
 
 /// The content of a definitions document.
 #[derive(Debug, Default)]
@@ -68,6 +69,8 @@ pub struct Skipped {
     pub is_error: bool,
     /// True for a queue with a reserved name, and for its bindings. An import without them is complete.
     pub is_reserved: bool,
+    /// True for permissions or a policy that cannot be read.
+    is_restriction: bool,
 }
 
 impl fmt::Display for Skipped {

@@ -40,6 +40,7 @@ pub(super) fn of_document(mut document: Document) -> Definitions {
     let mut builder = RequestBuilder {
         definitions: Definitions::default(),
         entry: Arc::from(""),
+        is_restriction: false,
     };
     // A target keeps its own description, tags and default queue type, as in RabbitMQ.
     if !document.has_target {
@@ -135,6 +136,8 @@ struct RequestBuilder {
     definitions: Definitions,
     /// The current entry with its place.
     entry: Arc<str>,
+    /// Set if that entry has permissions or a policy.
+    is_restriction: bool,
 }
 
 impl RequestBuilder {
@@ -146,6 +149,8 @@ impl RequestBuilder {
         title: &str,
         read: fn(&mut Self, E) -> Result<(), Refusal>,
     ) {
+        let has_restrictions = matches!(list, "permissions" | "topic_permissions" | "policies");
+        self.is_restriction = has_restrictions;
         let entries = match document.take(list) {
             Json::Array(entries) => entries,
             Json::Null => return,
@@ -156,6 +161,11 @@ impl RequestBuilder {
             }
         };
         for (index, entry) in entries.into_iter().enumerate() {
+            self.is_restriction = has_restrictions
+                || matches!(
+                    entry["component"].as_str(),
+                    Some("policy" | "operator_policy")
+                );
             let Json::Object(mut fields) = entry else {
                 self.entry = format!("{list}[{index}]").into();
                 self.skip(Refusal::from(String::from("this is not an object")));
@@ -181,6 +191,7 @@ impl RequestBuilder {
             is_whole: true,
             is_error: refusal.is_error,
             is_reserved: refusal.is_reserved,
+            is_restriction: self.is_restriction,
         });
     }
 
@@ -190,6 +201,7 @@ impl RequestBuilder {
             entry: Arc::clone(&self.entry),
             reason: format!("applied without {part}: {reason}"),
             is_whole: false,
+            is_restriction: false,
             is_error: false,
             is_reserved: false,
         });

@@ -220,7 +220,11 @@ pub(super) async fn apply(
     let permit = Arc::new((permit, Arc::clone(&request.memory)));
     // A large document takes a while to read.
     let definitions = blocking::run_with_permit(Arc::clone(&permit), move || {
-        Ok::<_, ApiError>(definitions::read(&document()?, vhost.as_deref())?)
+        let definitions = definitions::read(&document()?, vhost.as_deref())?;
+        match definitions.check_restrictions() {
+            Ok(()) => Ok(definitions),
+            Err(unusable) => Err(ApiError::bad_request(unusable.to_string())),
+        }
     });
     let mut definitions = definitions.await.map_err(|_| ApiError::stopping())??;
     definitions.list.retain(is_wanted);

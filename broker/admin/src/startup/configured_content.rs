@@ -10,24 +10,24 @@ use warren_core::topology::{Action, Administration, DEFAULT_VHOST, Identity, Req
 use warren_core::{ConnectionId, Exception};
 use warren_node::authentication::{GUEST, check_default_user_files};
 
-use crate::definitions::{self, DIGEST_PARAMETER, Definitions, Importer, UnusablePattern};
+use crate::definitions::{self, DIGEST_PARAMETER, Definitions, Importer, UnusableRestriction};
 
 /// Reads the definitions files of the configuration.
 ///
 /// # Errors
-/// A file cannot be read, or is no document with definitions. A pattern cannot be used.
+/// A file cannot be read, or is no document with definitions. Permissions or a policy cannot be used.
 pub fn read_definitions(config: &Config) -> anyhow::Result<Definitions> {
     // Only the first start creates this user, so a corrected pattern would come too late.
     if let FirstUser::Stored(user) = &config.default_variables.first_user {
         for pattern in &user.permissions {
-            UnusablePattern::check("default_permissions", pattern)?;
+            UnusableRestriction::check_pattern("default_permissions", pattern)?;
         }
     }
     let Some(path) = &config.definitions else {
         return Ok(Definitions::default());
     };
     let definitions = definitions::load(path)?;
-    definitions.check_patterns()?;
+    definitions.check_restrictions()?;
     Ok(definitions)
 }
 
@@ -35,13 +35,13 @@ pub fn read_definitions(config: &Config) -> anyhow::Result<Definitions> {
 /// in it, because an outage would help nobody.
 ///
 /// # Errors
-/// The definitions were not readable, and the log has no records. A pattern cannot be used.
+/// The definitions were not readable, and the log has no records. Permissions or a policy cannot be used.
 pub fn usable_definitions(
     definitions: anyhow::Result<Definitions>,
     has_records: bool,
 ) -> anyhow::Result<Definitions> {
     match definitions {
-        Err(error) if has_records && !error.is::<UnusablePattern>() => {
+        Err(error) if has_records && !error.is::<UnusableRestriction>() => {
             error!(%error, "the node starts without reading the definitions again");
             Ok(Definitions::default())
         }

@@ -421,7 +421,7 @@ pub(super) static QUEUE_ARGUMENTS: &[QueueArgument] = &[
         value: ArgumentValue::Version,
         policy: Some(
             policy(
-                PolicyValue::Between(2, 2),
+                PolicyValue::Between(1, 2),
                 "is not a valid queue-version value",
             )
             .for_all_types(),
@@ -626,7 +626,7 @@ pub(super) static QUEUE_ARGUMENTS: &[QueueArgument] = &[
         types: QueueTypes::ALL,
         value: ArgumentValue::OneOf(LEADER_LOCATORS, "invalid_queue_locator_arg"),
         policy: Some(policy(
-            PolicyValue::OneOf(&["client-local", "balanced"]),
+            PolicyValue::OneOf(LEADER_LOCATORS),
             "is not a valid queue leader locator value",
         )),
         precedence: Precedence::Argument,
