@@ -44,7 +44,7 @@ pub(super) const ROUTES: &[Route] = &[
     delete(
         "/api/queues/{vhost}/{queue}/contents",
         Access::Management,
-        "Drop the ready messages of a queue.",
+        "Drop the messages of a queue that are ready or in a retry delay, and its `at-least-once` dead letters.",
         Async(|request| Box::pin(purge(request))),
     ),
     get(

@@ -9,7 +9,7 @@ use crate::queue::event::{DeleteError, Event, ShardOutput};
 use crate::queue::input::DeleteConditions;
 use crate::queue::memory_use::MemoryUse;
 use crate::queue::message_cache::MessageCache;
-use crate::queue::{Queue, QueueSettings};
+use crate::queue::{Queue, QueueKind, QueueSettings};
 
 impl Shard {
     pub(super) fn create(
@@ -69,8 +69,11 @@ impl Shard {
         if conditions.no_dead_letters && queue.is_sending_dead_letters() {
             return Some(DeleteError::SendsDeadLetters);
         }
-        let is_full = conditions.empty && queue.backlog().messages > 0;
-        is_full.then_some(DeleteError::NotEmpty)
+        let remaining = match queue.settings.kind {
+            QueueKind::Quorum => queue.messages().total(),
+            _ => queue.backlog().messages,
+        };
+        (conditions.empty && remaining > 0).then_some(DeleteError::NotEmpty)
     }
 
     /// Deletes a queue and returns the number of its ready messages.

@@ -275,3 +275,16 @@ fn quorum_queue_does_not_expire_while_a_client_holds_a_message() {
     world.tick(NOW + 1_100);
     assert_eq!(world.unused, [QUEUE]);
 }
+
+#[test]
+fn quorum_queue_with_an_unacknowledged_message_is_not_empty() {
+    let mut world = World::with(quorum());
+    world.publish_bodies(&["job"]);
+    world.get_one();
+    let empty = DeleteConditions {
+        empty: true,
+        ..DeleteConditions::default()
+    };
+    world.handle(delete_queue(empty, 1));
+    assert_eq!(world.deleted, [(1, Err(DeleteError::NotEmpty))]);
+}
