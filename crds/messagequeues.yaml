@@ -1097,6 +1097,7 @@ spec:
                     type: array
                     x-kubernetes-list-map-keys:
                     - issuer
+                    - audience
                     x-kubernetes-list-type: map
                   passwordOverlap:
                     default: 1h

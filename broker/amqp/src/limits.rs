@@ -6,9 +6,9 @@ pub const FRAME_OVERHEAD: u32 = 8;
 /// Smallest `frame-max` that a peer may negotiate, in bytes (AMQP 0-9-1 `frame-min-size`).
 pub const FRAME_MIN_SIZE: u32 = 4_096;
 
-/// Largest frame before `connection.open-ok`, in bytes, as in RabbitMQ. It has space for a login
-/// with a long token.
-pub const FRAME_MAX_BEFORE_OPEN: u32 = 8_192;
+/// Largest frame before `connection.open-ok`, in bytes. It has space for a login with a token of 16 KiB. RabbitMQ allows
+/// 8 KiB unless `initial_frame_max` is set.
+pub const FRAME_MAX_BEFORE_OPEN: u32 = 18 << 10;
 
 /// Proposed `frame-max` in bytes, RabbitMQ's default.
 pub const FRAME_MAX_DEFAULT: u32 = 131_072;

@@ -65,6 +65,11 @@ impl InvalidSettings {
         });
     }
 
+    /// Adds the settings of another list.
+    pub(crate) fn append(&mut self, other: Self) {
+        self.0.extend(other.0);
+    }
+
     /// Returns the number of invalid settings.
     pub fn len(&self) -> usize {
         self.0.len()

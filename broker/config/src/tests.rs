@@ -680,3 +680,36 @@ fn path_prefix_is_a_plain_path_that_the_broker_does_not_use() {
         assert_eq!(error.is_empty(), is_valid, "{prefix}: {error}");
     }
 }
+
+#[test]
+fn rabbitmq_setting_that_restricts_tokens_is_refused_beside_an_issuer() {
+    const ISSUER: &str = "[[authentication.issuers]]\nissuer = 'https://a.example'\naudience = 'a'";
+    const BOTH: &str = "auth_backends.1 = internal\nauth_backends.2 = oauth2";
+    let folder = tempfile::tempdir().expect("a directory");
+    let path = folder.path().join("rabbitmq.conf");
+    let variables = [
+        CONTAINER,
+        ("RABBITMQ_CONFIG_FILE", path.to_str().expect("UTF-8")),
+    ];
+    for restriction in [
+        "auth_oauth2.algorithms.1 = ES256",
+        "http_dispatch.auth_backends.1 = internal",
+        "auth_backends.2.authz = internal",
+        "auth_backends.0.authn = oauth2\nauth_backends.0.authz = internal",
+    ] {
+        std::fs::write(&path, format!("{BOTH}\n{restriction}")).expect("written");
+        load("", &variables, &[]).expect(restriction);
+        let error = load(ISSUER, &variables, &[]).expect_err(restriction);
+        assert!(error.to_string().contains("rabbitmq.conf:"), "{error}");
+    }
+    std::fs::write(&path, BOTH).expect("written");
+    load(ISSUER, &variables, &[]).expect("no key restricts tokens");
+}
+
+#[test]
+fn issuer_can_have_several_audiences_and_any_name_beside_the_url_of_its_keys() {
+    let issuer = "[[authentication.issuers]]\nissuer = 'http://uaa:8080/oauth/token'\njwks_uri = 'https://uaa/keys'\n";
+    parse(&format!("{issuer}audience = 'a'\n{issuer}audience = 'b'")).expect("valid");
+    parse(&format!("{issuer}audience = 'a'\nclient_id = 'ui'"))
+        .expect_err("browsers open the name");
+}

@@ -285,10 +285,11 @@ impl HttpsClient {
         tokio::select! {
             response = &mut response => response,
             // The server may close the connection before the client has read the response.
-            ended = connection => {
-                ended?;
-                response.await
-            }
+            // A complete response counts, even if the server has omitted the `close_notify` of TLS.
+            ended = connection => match (response.await, ended) {
+                (Err(_), Err(cause)) => Err(cause.into()),
+                (response, _) => response,
+            },
         }
     }
 }

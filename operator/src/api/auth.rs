@@ -52,7 +52,7 @@ pub struct Auth {
     /// token as the password. The broker applies changes without a restart.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8))]
-    #[x_kube(merge_strategy = ListMerge::Map(vec!["issuer".into()]))]
+    #[x_kube(merge_strategy = ListMerge::Map(vec!["issuer".into(), "audience".into()]))]
     #[schemars(transform = without_defaults)]
     pub oauth: Vec<Issuer>,
 }

@@ -133,11 +133,11 @@ fn oauth() -> Vec<(Value, &'static str)> {
         ),
         (
             json!({"auth": {"oauth": [{"audience": "a"}]}}),
-            "an element that omits all key fields [\"issuer\"]",
+            "spec.auth.oauth[0].issuer: Required value",
         ),
         (
             json!({"auth": {"oauth": [twice, twice]}}),
-            ".spec.auth.oauth: duplicate entries for key [issuer=\"https://login.example.com\"]",
+            ".spec.auth.oauth: duplicate entries for key [audience=\"a\",issuer=\"https://login.example.com\"]",
         ),
         (
             issuer(json!({"issuer": "http://login.example.com"})),

@@ -107,6 +107,9 @@ impl Settings {
             mut invalid,
             ..
         } = layers;
+        if !config.authentication.issuers.is_empty() {
+            invalid.append(rabbitmq.token_restrictions);
+        }
         if invalid.is_empty() {
             config.check(&mut invalid);
             invalid.locate(&origins);

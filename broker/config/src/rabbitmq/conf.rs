@@ -31,7 +31,8 @@ pub(super) fn parse(
         match expand(unquote(value), variables) {
             Ok(value) if value.is_empty() => invalid.add_at(origin, key, "has no value"),
             Ok(value) => entries.push(Entry {
-                key: key.to_owned(),
+                // A backslash keeps a dot inside a name, as in `loopback_users.first\.last`.
+                key: key.replace(r"\.", "."),
                 value,
                 origin,
             }),

@@ -9,7 +9,9 @@ use serde::Serialize;
 use toml::Value;
 
 use super::unsupported::{self, Verdict};
-use super::{Converted, Entry, InvalidSettings, Origin, listeners, logins, plugins, tls, users};
+use super::{
+    Converted, Entry, InvalidSettings, Origin, listeners, logins, plugins, tls, tokens, users,
+};
 use crate::limits::{CHANNEL_MAX, FRAME_MAX, MESSAGE_BYTES_MAX};
 
 /// Settings that describe what Warren always does.
@@ -50,6 +52,7 @@ pub(super) fn convert(entries: &[Entry], invalid: &mut InvalidSettings) -> Conve
     let https = listeners::convert(&mut converter);
     tls::convert(&mut converter, &https);
     logins::convert(&mut converter);
+    converter.converted.token_restrictions = tokens::restrictions(&converter);
     converter.converted.first_user = users::convert(&mut converter);
     for entry in entries {
         if !converter.taken.contains(entry.key.as_str()) {

@@ -8,16 +8,18 @@ const USABLE_MECHANISMS: &str = "PLAIN or AMQPLAIN; EXTERNAL alone needs the plu
                                  `ssl_options.verify = verify_peer`, and the subject or the first alternative name \
                                  of type dns, email or uri";
 
+/// The lists of backends. The last two are those of the management API, in `rabbitmq.conf` and in Erlang terms.
+pub(super) const BACKEND_SECTIONS: [&str; 3] = [
+    "auth_backends",
+    "http_dispatch.auth_backends",
+    "web_dispatch.auth_backends",
+];
+
 /// Converts the settings that decide how and from where a user logs in.
 pub(super) fn convert(converter: &mut Converter<'_>) {
     loopback_users(converter);
     mechanisms(converter);
-    // The last two are the backends of the management API, in `rabbitmq.conf` and in Erlang terms.
-    for section in [
-        "auth_backends",
-        "http_dispatch.auth_backends",
-        "web_dispatch.auth_backends",
-    ] {
+    for section in BACKEND_SECTIONS {
         backends(converter, section);
     }
 }

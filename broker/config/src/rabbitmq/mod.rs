@@ -13,6 +13,7 @@ pub mod plugins;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod tokens;
 mod unsupported;
 mod users;
 mod variables;
@@ -79,6 +80,8 @@ pub(super) struct Converted {
     pub(super) default_vhost: Option<String>,
     /// A line for each setting without effect, with the reason or the replacement.
     pub(super) unsupported: Vec<String>,
+    /// The settings that are invalid if another layer adds a token issuer.
+    pub(super) token_restrictions: InvalidSettings,
 }
 
 /// Reads the files and variables of RabbitMQ's image. `mounts` is the content of `/proc/self/mountinfo`.

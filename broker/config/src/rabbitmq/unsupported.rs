@@ -9,7 +9,7 @@ use super::{Entry, plugins};
 pub(super) enum Verdict {
     /// The broker starts, and logs this line.
     Warning(String),
-    /// The broker would be more open than RabbitMQ. The text has the reason and the remedy.
+    /// The broker would be more open than RabbitMQ, or drop more messages. The text has the reason and the remedy.
     Error(String),
     /// The value switches a restriction off.
     Off,
@@ -219,7 +219,7 @@ const HARMLESS: &[(&str, &str)] = &[
     ("ssl_handshake_timeout", SOCKETS),
     (
         "ssl_cert_login_",
-        "it needs EXTERNAL in `auth_mechanisms`, and the subject or the first alternative name of type dns, email or uri",
+        "it needs EXTERNAL in `auth_mechanisms`, the plugin rabbitmq_auth_mechanism_ssl, and the subject or the first alternative name of type dns, email or uri",
     ),
     ("log.", LOG),
     ("cluster_formation", CLUSTER),
@@ -305,6 +305,12 @@ pub(super) fn judge(entry: &Entry) -> Verdict {
         return Verdict::Error(format!(
             "restricts access, and the broker cannot enforce it; {remedy}"
         ));
+    }
+    // The other keys of such a policy only make RabbitMQ drop more messages.
+    if entry.is_in("default_policies") && key.replace('-', "_").ends_with(".delivery_limit") {
+        let text = "does not apply, so quorum queues would drop a message after 20 failed deliveries; remove it, and load an \
+                    operator policy with delivery-limit from a definitions file";
+        return Verdict::Error(text.to_owned());
     }
     if let Some(plugin) = key.strip_prefix("plugins.") {
         let reason = plugins::replacement(plugin).unwrap_or("Warren does not load plugins");

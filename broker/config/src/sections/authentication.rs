@@ -170,9 +170,12 @@ impl AuthenticationConfig {
             }
             if self.issuers[..index]
                 .iter()
-                .any(|other| other.issuer == issuer.issuer)
+                .any(|other| other.issuer == issuer.issuer && other.audience == issuer.audience)
             {
-                let text = format!("the issuer '{}' is configured twice", issuer.issuer);
+                let text = format!(
+                    "the issuer '{}' is configured twice with the audience '{}'",
+                    issuer.issuer, issuer.audience
+                );
                 invalid.add("authentication.issuers", text);
             }
         }
@@ -212,8 +215,10 @@ impl IssuerConfig {
 
     fn check(&self) -> Result<(), String> {
         let plain_http = self.plain_http();
+        // Otherwise it is only a name, which the broker compares with the claim `iss`.
+        let is_fetched = self.jwks_uri.is_none() || self.client_id.is_some();
         let addresses = [
-            ("issuer", Some(&self.issuer)),
+            ("issuer", is_fetched.then_some(&self.issuer)),
             ("jwks_uri", self.jwks_uri.as_ref()),
         ];
         for (name, address) in addresses
@@ -223,6 +228,7 @@ impl IssuerConfig {
             check_url(address, plain_http).map_err(|error| format!("{name}: {error}"))?;
         }
         let needed = [
+            ("issuer", self.issuer.is_empty()),
             ("audience", self.audience.is_empty()),
             (
                 "resource_server_type",

@@ -127,13 +127,19 @@ impl ScopePermission {
             "read" => Permission::Read,
             _ => return None,
         };
+        // With `{sub}.*`, the user `#` could otherwise bind to the messages of all users.
+        let allows_no_key =
+            permission == Permission::Read && has_wildcard_from_claim(patterns, &claim);
         let mut patterns = ScopePattern::read_all(patterns, claim)?.into_iter();
-        let granted = Self {
+        let mut granted = Self {
             permission,
             vhost: patterns.next()?,
             name: patterns.next()?,
             routing_key: patterns.next(),
         };
+        if allows_no_key {
+            granted.routing_key = None;
+        }
         patterns.next().is_none().then_some(granted)
     }
 
@@ -142,6 +148,17 @@ impl ScopePermission {
             && self.vhost.matches(vhost, vhost)
             && self.name.matches(name, vhost)
     }
+}
+
+/// Returns true if a variable in the routing key of `<vhost>/<name>/<routing key>` has a wildcard of topic bindings as a word.
+fn has_wildcard_from_claim<'c>(patterns: &str, claim: impl Fn(&str) -> Option<&'c str>) -> bool {
+    let routing_key = patterns.splitn(3, '/').nth(2).unwrap_or_default();
+    routing_key
+        .split('{')
+        .filter_map(|part| part.split_once('}'))
+        .filter_map(|(variable, _)| claim(variable))
+        .flat_map(|value| value.split('.'))
+        .any(|word| matches!(word, "*" | "#"))
 }
 
 #[cfg(test)]
@@ -172,6 +189,19 @@ mod tests {
                 assert_eq!(permitted, [text == sub; 3], "{sub} {text}");
                 assert_eq!(identity.has_access_to(text), text == sub, "{sub} {text}");
             }
+        }
+    }
+
+    #[test]
+    fn value_of_a_claim_is_no_wildcard_in_a_binding() {
+        for (sub, expected) in [("#", false), ("a.*", false), ("a#EXT#b", true)] {
+            let identity = with_sub("read:shop/events/{sub}.*", sub);
+            let key = format!("{sub}.paid");
+            assert_eq!(
+                identity.permits_topic(Permission::Read, "shop", "events", &key),
+                expected,
+                "{sub}"
+            );
         }
     }
 

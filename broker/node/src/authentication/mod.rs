@@ -160,8 +160,10 @@ pub enum LoginError {
     /// The token for metrics is wrong.
     #[error("the token is not the one in metrics.token_file")]
     MetricsToken,
-    /// The client has sent a token, but no issuer is configured.
-    #[error("the token is of none of the issuers that are configured")]
+    /// The client has sent a token, but no issuer is configured for it, or several are.
+    #[error(
+        "the token is of none of the issuers that are configured, or is for several of their audiences"
+    )]
     NoIssuer,
     /// The client's certificate names no user.
     #[error("there is no user of the name in the certificate")]

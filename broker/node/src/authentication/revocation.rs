@@ -40,16 +40,15 @@ impl RevocableToken {
             mut verifier,
             mut verifiers,
         } = self;
-        let mut is_verified = true;
+        let accepted_by = verifier.clone();
         loop {
             tokio::select! {
-                reason = verifier.wait_until_rejected(&token, &identity, is_verified) => return reason,
+                reason = verifier.wait_until_rejected(&token, &identity, &accepted_by) => return reason,
                 next = next_verifier(&mut verifiers, &token, &verifier) => match next {
                     Some(next) => verifier = next,
                     None => return UNTRUSTED,
                 },
             }
-            is_verified = false;
         }
     }
 }
@@ -86,19 +85,20 @@ async fn next_verifier(
 }
 
 impl TokenVerifier {
-    /// Waits until the verifier rejects the token, and returns the text for the client. `is_verified`: it accepted the token
-    /// with its present settings.
+    /// Waits until the verifier rejects the token, and returns the text for the client. `accepted_by`: the verifier of the login.
     async fn wait_until_rejected(
         &self,
         token: &Secret,
         identity: &Identity,
-        is_verified: bool,
+        accepted_by: &Self,
     ) -> &'static str {
         match self {
-            Self::Issuer(_) if is_verified => pending().await,
+            Self::Issuer(_) if self.is_same(accepted_by) => pending().await,
             Self::Issuer(issuer) => {
                 sleep(recheck_delay(random())).await;
-                issuer.wait_until_rejected(token, identity).await
+                issuer
+                    .wait_until_rejected(token, identity, accepted_by)
+                    .await
             }
             Self::ApiServer(reviews) => {
                 let is_accepted = UnverifiedToken::parse(token.expose())
@@ -115,12 +115,21 @@ impl TokenVerifier {
 
 impl Issuer {
     /// Verifies a token with new settings, and returns if they reject it or give its holder other rights.
-    async fn wait_until_rejected(&self, token: &Secret, identity: &Identity) -> &'static str {
+    async fn wait_until_rejected(
+        &self,
+        token: &Secret,
+        identity: &Identity,
+        accepted_by: &TokenVerifier,
+    ) -> &'static str {
         loop {
             let Ok(token) = UnverifiedToken::parse(token.expose()) else {
                 return CHANGED;
             };
-            match self.authenticate_cached(&token) {
+            let authenticated = match accepted_by {
+                TokenVerifier::Issuer(earlier) => self.authenticate_again(&token, earlier),
+                TokenVerifier::ApiServer(_) => self.authenticate_cached(&token),
+            };
+            match authenticated {
                 Ok(authenticated) if authenticated.identity == *identity => return pending().await,
                 // The token is accepted until the keys have been fetched.
                 Err(TokenError::KeysUnavailable) => sleep(KEYS_REFRESH_MIN).await,
@@ -181,6 +190,8 @@ mod tests {
             .authenticate_cached(&parsed())
             .expect("a good token")
             .identity;
+        // The issuer rotates the key of the token out.
+        issuer.set_keys(VerificationKeys::default());
         let token = RevocableToken {
             token: token.as_bytes().into(),
             identity,
@@ -206,6 +217,10 @@ mod tests {
             ),
             (
                 with("audience = 'orders'\nusername_claims = ['name', 'sub']"),
+                None,
+            ),
+            (
+                with("audience = 'others'\n") + &with("audience = 'orders'"),
                 None,
             ),
             // The other keys have not been fetched yet.

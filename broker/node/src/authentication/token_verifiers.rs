@@ -71,16 +71,20 @@ impl TokenVerifiers {
     }
 
     fn issuer(&self, config: &IssuerConfig, metrics: &Metrics) -> Arc<RefreshedIssuer> {
-        let mut issuers = self.issuers.iter();
-        let before = issuers.find(|before| before.issuer.name() == config.issuer);
-        match before {
-            Some(before) if before.issuer.config() == config => Arc::clone(before),
-            before => {
-                let before = before.map(|before| &*before.issuer);
-                let issuer = Issuer::new(config.clone(), before, metrics.clone());
-                Arc::new(RefreshedIssuer::start(issuer))
-            }
+        if let Some(unchanged) = self
+            .issuers
+            .iter()
+            .find(|before| before.issuer.config() == config)
+        {
+            return Arc::clone(unchanged);
         }
+        let before = self
+            .issuers
+            .iter()
+            .map(|before| &*before.issuer)
+            .find(|before| before.config().has_keys_of(config));
+        let issuer = Issuer::new(config.clone(), before, metrics.clone());
+        Arc::new(RefreshedIssuer::start(issuer))
     }
 
     /// Returns the settings of all issuers.
@@ -94,13 +98,26 @@ impl TokenVerifiers {
     }
 
     /// Returns the verifier of a token: its issuer, or the API server for tokens of unknown issuers.
+    ///
+    /// An issuer can have settings for several audiences. Like in RabbitMQ, a token for two of them has no verifier.
     pub(super) fn verifier_for(&self, token: &UnverifiedToken<'_>) -> Option<TokenVerifier> {
-        let mut issuers = self.issuers.iter();
-        let issuer = issuers.find(|known| token.issuer() == Some(known.issuer.name()));
-        match issuer {
-            Some(known) => Some(TokenVerifier::Issuer(Arc::clone(&known.issuer))),
-            None => self.service_accounts.clone().map(TokenVerifier::ApiServer),
+        let named = self
+            .issuers
+            .iter()
+            .map(|known| &known.issuer)
+            .filter(|issuer| token.issuer() == Some(issuer.name()));
+        let Some(first) = named.clone().next() else {
+            return self.service_accounts.clone().map(TokenVerifier::ApiServer);
+        };
+        let claims = token.unverified_claims();
+        let mut addressed =
+            named.filter(|issuer| claims.contains("aud", &issuer.config().audience));
+        // Without a match, the first one reports the wrong audience.
+        let issuer = addressed.next().unwrap_or(first);
+        if addressed.next().is_some() {
+            return None;
         }
+        Some(TokenVerifier::Issuer(Arc::clone(issuer)))
     }
 }
 
@@ -111,6 +128,37 @@ impl TokenVerifier {
             (Self::Issuer(one), Self::Issuer(other)) => Arc::ptr_eq(one, other),
             (Self::ApiServer(one), Self::ApiServer(other)) => Arc::ptr_eq(one, other),
             _ => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use warren_config::SignatureAlgorithm;
+
+    use super::super::jwt::tests::Signer;
+    use super::*;
+
+    #[tokio::test]
+    async fn audience_selects_among_the_settings_of_one_issuer() {
+        let section = "[[issuers]]\nissuer = 'https://127.0.0.1:1'\naudience = ";
+        let config = toml::from_str(&format!("{section}'a'\n{section}'b'")).expect("settings");
+        let verifiers =
+            TokenVerifiers::default().with_config(config, &Metrics::new().expect("metrics"));
+        let signer = Signer::new(SignatureAlgorithm::EdDSA);
+        for (audience, expected) in [
+            (json!("a"), Some("a")),
+            (json!(["account", "b"]), Some("b")),
+            (json!(["a", "b"]), None),
+        ] {
+            let token = signer.token("k", &json!({"iss": "https://127.0.0.1:1", "aud": audience}));
+            let token = UnverifiedToken::parse(token.as_bytes()).expect("a token");
+            let selected = match verifiers.verifier_for(&token) {
+                Some(TokenVerifier::Issuer(issuer)) => Some(issuer.config().audience.clone()),
+                _ => None,
+            };
+            assert_eq!(selected.as_deref(), expected, "{audience}");
         }
     }
 }

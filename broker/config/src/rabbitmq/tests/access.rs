@@ -416,3 +416,15 @@ fn key_is_in_the_certificate_file_without_keyfile() {
     );
     assert_sets(read_conf(AMQPS), r#"tls.key = "k""#);
 }
+
+#[test]
+fn loopback_user_can_have_a_dot_in_its_name() {
+    let conf = read_conf(r"loopback_users.first\.last = true");
+    assert_sets(conf, r#"authentication.loopback_users = ["first.last"]"#);
+}
+
+#[test]
+fn delivery_limit_of_a_default_policy_is_refused() {
+    let key = "default_policies.operator.a.delivery_limit";
+    assert_refuses(read_conf(&format!("{key} = -1")), key);
+}

@@ -241,12 +241,12 @@ fn unknown_virtual_host_is_530() {
 }
 
 #[test]
-fn frame_larger_than_8192_before_open_is_501() {
+fn frame_beyond_the_limit_before_open_is_501() {
     let mut broker = started();
     let [s3, s2, s1, s0] = (FRAME_MAX_BEFORE_OPEN + 1).to_be_bytes();
     broker.send_bytes(ME, &[1, 0, 0, s3, s2, s1, s0]);
     let received = broker.received(ME);
-    let text = "FRAME_ERROR - type 1, channel 0: {frame_too_large,8193,8192}";
+    let text = "FRAME_ERROR - type 1, channel 0: {frame_too_large,18433,18432}";
     received[0].closes_connection(501, text, (0, 0));
 }
 

@@ -131,6 +131,14 @@ impl Issuer {
                 self.refreshed_at.set(unix_seconds());
                 Some(url)
             }
+            // This is an answer, and it withdraws the earlier keys.
+            Err(error @ RefreshError::Keys(KeySetError::NoneUsable)) => {
+                self.metrics.issuer_refresh_failures.inc();
+                warn!(issuer, %error, "all tokens of the issuer are refused");
+                self.keys
+                    .end_request(number, Some(VerificationKeys::default()));
+                None
+            }
             Err(error) => {
                 self.metrics.issuer_refresh_failures.inc();
                 warn!(issuer, %error, "the issuer's keys cannot be fetched; the last ones are used for a day");
@@ -197,6 +205,21 @@ impl Issuer {
     ) -> Result<Authenticated, TokenError> {
         let claims = self.keys.verify_cached(token, &self.config.algorithms)?;
         self.check_claims(claims, SystemTime::now())
+    }
+
+    /// Checks a token that `earlier` has accepted, and returns its holder. With the same source of keys, the signature stays
+    /// valid, also if the issuer has withdrawn its key since.
+    pub(super) fn authenticate_again(
+        &self,
+        token: &UnverifiedToken<'_>,
+        earlier: &Self,
+    ) -> Result<Authenticated, TokenError> {
+        if self.config.has_keys_of(&earlier.config)
+            && self.config.algorithms.contains(&token.algorithm())
+        {
+            return self.check_claims(token.unverified_claims(), SystemTime::now());
+        }
+        self.authenticate_cached(token)
     }
 
     /// Checks the claims of a verified token, and returns its holder.

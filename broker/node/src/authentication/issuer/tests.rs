@@ -3,6 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use warren_config::SignatureAlgorithm;
 
 use super::super::jwt::tests::{Signer, document};
@@ -372,5 +373,32 @@ fn token_can_have_the_permissions_of_a_user() {
     assert_eq!(
         found.expires,
         Some(UNIX_EPOCH + Duration::from_secs(NOW + 60))
+    );
+}
+
+#[tokio::test]
+async fn key_set_without_a_usable_key_withdraws_the_earlier_keys() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
+        .await
+        .expect("a free port");
+    let address = listener.local_addr().expect("bound");
+    tokio::spawn(async move {
+        let (mut stream, _) = listener.accept().await?;
+        let _ = stream.read(&mut [0; 1_024]).await?;
+        stream
+            .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 11\r\n\r\n{\"keys\":[]}")
+            .await
+    });
+    let issuer = issuer(&format!(
+        "jwks_uri = 'http://{address}/'\nallow_http_on_loopback = true"
+    ));
+    let signer = Signer::new(SignatureAlgorithm::EdDSA);
+    issuer.set_keys(VerificationKeys::parse(&document(&[signer.public("k")])).expect("a key"));
+    issuer.request_keys(1, None).await;
+    let token = signer.token("k", &claims(json!({})));
+    let token = UnverifiedToken::parse(token.as_bytes()).expect("a token");
+    assert_eq!(
+        issuer.authenticate_cached(&token).err(),
+        Some(JwtError::UnknownKey.into())
     );
 }

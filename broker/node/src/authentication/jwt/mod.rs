@@ -96,6 +96,11 @@ impl<'t> UnverifiedToken<'t> {
         self.claims.get("iss")?.as_str()
     }
 
+    /// Returns the algorithm of the signature.
+    pub(super) fn algorithm(&self) -> SignatureAlgorithm {
+        self.algorithm
+    }
+
     /// Returns the claims, which may be forged.
     pub(super) fn unverified_claims(&self) -> &Claims {
         &self.claims
@@ -124,13 +129,14 @@ impl<'t> UnverifiedToken<'t> {
 }
 
 impl Claims {
-    /// Returns a claim. Dots in the name lead into nested objects.
+    /// Returns a claim, unless it is missing or `null`. Dots in the name lead into nested objects.
     pub(super) fn get(&self, name: &str) -> Option<&Value> {
-        self.0.get(name).or_else(|| {
+        let value = self.0.get(name).or_else(|| {
             let (first, rest) = name.split_once('.')?;
             rest.split('.')
                 .try_fold(self.0.get(first)?, |value, name| value.get(name))
-        })
+        })?;
+        (!value.is_null()).then_some(value)
     }
 
     /// Returns the claim with exactly this name.
@@ -206,7 +212,7 @@ fn library_algorithm(algorithm: SignatureAlgorithm) -> Algorithm {
 }
 
 /// The public keys of an issuer.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct VerificationKeys(Vec<VerificationKey>);
 
 #[derive(Debug)]
@@ -260,7 +266,8 @@ impl VerificationKey {
             && (token.key_id.is_none() || token.key_id == self.id)
     }
 
-    fn read(key: Value) -> Option<Self> {
+    fn read(mut key: Value) -> Option<Self> {
+        normalize_rsa_key(&mut key);
         let jwk: Jwk = serde_json::from_value(key).ok()?;
         let common = &jwk.common;
         let may_verify = matches!(common.public_key_use, None | Some(PublicKeyUse::Signature))
@@ -281,6 +288,21 @@ impl VerificationKey {
             algorithms,
             key,
         })
+    }
+}
+
+/// Removes the traces of Java that UAA and other issuers leave in a key: a sign byte, padding, and its name for RS256.
+fn normalize_rsa_key(key: &mut Value) {
+    for name in ["n", "e"] {
+        if let Some(Value::String(number)) = key.get_mut(name)
+            && let Ok(bytes) = BASE64_URL_SAFE_NO_PAD.decode(number.trim_end_matches('='))
+        {
+            let zeros = bytes.iter().take_while(|byte| **byte == 0).count();
+            *number = BASE64_URL_SAFE_NO_PAD.encode(&bytes[zeros..]);
+        }
+    }
+    if key["alg"] == "SHA256withRSA" {
+        key["alg"] = Value::from("RS256");
     }
 }
 

@@ -452,3 +452,20 @@ fn tokens_of_kubernetes_name_their_pod() {
         assert_eq!(pod(claims), None);
     }
 }
+
+#[test]
+fn rsa_key_can_have_the_encoding_of_java() {
+    let signer = Signer::new(SignatureAlgorithm::RS256);
+    let mut key = signer.public("k");
+    let modulus = BASE64_URL_SAFE_NO_PAD.decode(key["n"].as_str().expect("a text"));
+    let with_sign = [vec![0], modulus.expect("base64")].concat();
+    key["n"] = base64::prelude::BASE64_URL_SAFE.encode(with_sign).into();
+    key["alg"] = json!("SHA256withRSA");
+    assert_eq!(check(&signer.token("k", &json!({})), &keys(&[key])), Ok(()));
+}
+
+#[test]
+fn claim_with_null_counts_as_missing() {
+    let claims = Claims(Map::from_iter([("user_name".to_owned(), Value::Null)]));
+    assert_eq!(claims.get("user_name"), None);
+}
