@@ -60,8 +60,13 @@ impl Scenario {
     /// Returns a scenario in which a consumer has just rejected [`BURST`] messages.
     fn after_rejections(declare: queue::Declare<'_>) -> Result<Self> {
         let mut scenario = Self::new(declare)?;
-        scenario.publish_burst()?;
-        let connection = &mut scenario.connection;
+        scenario.reject_burst()?;
+        Ok(scenario)
+    }
+
+    fn reject_burst(&mut self) -> Result<()> {
+        self.publish_burst()?;
+        let connection = &mut self.connection;
         connection.consume("work", false, 0)?;
         for _ in 0..BURST {
             connection.receive_message()?;
@@ -74,7 +79,7 @@ impl Scenario {
         connection.send(1, ToServer::BasicNack(reject_all))?;
         // The answer shows that the queue has the rejections.
         connection.declare_queue("work", true, true)?;
-        Ok(scenario)
+        Ok(())
     }
 
     fn publish_burst(&mut self) -> Result<()> {
@@ -158,6 +163,30 @@ fn auto_delete_queue_loses_no_dead_letter_and_can_be_declared_again_at_once() ->
     // The old queue has other properties, and would refuse this declaration.
     scenario.connection.declare_queue("work", true, false)?;
     scenario.kill_and_expect(BURST)
+}
+
+#[test]
+fn auto_delete_exchange_can_be_declared_again_while_its_last_queue_waits() -> Result<()> {
+    let mut scenario = Scenario::new(AUTO_DELETE)?;
+    let path = "/api/exchanges/%2F/events";
+    let exchange = json!({"type": "fanout", "auto_delete": true});
+    scenario.broker.put(path, &exchange)?;
+    let bind = queue::Bind {
+        queue: "work",
+        exchange: "events",
+        routing_key: "",
+        no_wait: false,
+        arguments: Table::default(),
+    };
+    scenario.connection.call(1, ToServer::QueueBind(bind))?;
+    scenario.reject_burst()?;
+    scenario.connection.close()?;
+    scenario.broker.put(path, &exchange)?;
+    scenario
+        .broker
+        .put("/api/queues/%2F/work", &json!({"durable": true}))?;
+    assert_eq!(scenario.broker.api(path)?["name"], "events");
+    Ok(())
 }
 
 #[test]

@@ -54,11 +54,14 @@ pub(super) fn check_files(config: &Config, invalid: &mut InvalidSettings) {
     }
 }
 
-/// The node starts without entries that it cannot apply. A check reports them all the same.
+/// The node starts without most entries that it cannot apply. A check reports them all the same.
 fn check_definitions(path: &Path, invalid: &mut InvalidSettings) {
     match definitions::load(path) {
         Err(error) => invalid.add("definitions", error.to_string()),
         Ok(definitions) => {
+            if let Err(error) = definitions.check_restrictions() {
+                invalid.add("definitions", error.to_string());
+            }
             for skipped in definitions
                 .skipped
                 .iter()

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use tokio::sync::oneshot::Receiver;
 use tokio::sync::oneshot::error::RecvError;
 use warren_amqp::ReplyCode;
 use warren_core::Exception;
@@ -11,7 +12,7 @@ use warren_core::session::MetadataRequest;
 use warren_core::topology::{Action, Administration, Identity, Topology};
 use warren_node::authentication::Authenticator;
 use warren_node::limits::METADATA_REQUESTS_AT_ONCE;
-use warren_node::mailbox::metadata::MetadataHandle;
+use warren_node::mailbox::metadata::{MetadataHandle, MetadataResult};
 
 use super::requests::RESERVED_PREFIX;
 use super::{Definition, Definitions, Skipped};
@@ -40,6 +41,7 @@ pub(crate) async fn apply(
     let node_user = node_user(&list, importer);
     let mut pending = VecDeque::new();
     let mut refused_user = None;
+    let mut follows_policy = false;
     for mut definition in list {
         if refused_user.as_ref() == Some(&definition.entry)
             || definition.grants_all_permissions_to(node_user.as_deref())
@@ -57,31 +59,37 @@ pub(crate) async fn apply(
             Some(owner) => Identity::User(owner),
             None => Identity::Node(Arc::clone(user)),
         };
+        // A policy can wait for dead letters. A new queue that overtook it would get messages under the earlier policies.
+        let is_policy = definition.request.action.changes_policies();
+        if follows_policy && !is_policy {
+            receive_answers(&mut pending, 0, &mut skipped).await?;
+        }
+        follows_policy = is_policy;
         let request = MetadataRequest::Topology(definition.request.clone());
         pending.push_back((definition, importer.metadata.request(request)));
         // Requests that wait together become durable together. The next batch waits while the
         // metadata task handles one.
-        if pending.len() > 2 * METADATA_REQUESTS_AT_ONCE
-            && let Some((definition, answer)) = pending.pop_front()
-        {
-            skipped.extend(
-                answer
-                    .await?
-                    .err()
-                    .map(|refusal| definition.refused(&refusal)),
-            );
-        }
+        receive_answers(&mut pending, 2 * METADATA_REQUESTS_AT_ONCE, &mut skipped).await?;
     }
-    for (definition, answer) in pending {
-        skipped.extend(
-            answer
-                .await?
-                .err()
-                .map(|refusal| definition.refused(&refusal)),
-        );
-    }
+    receive_answers(&mut pending, 0, &mut skipped).await?;
     report_once(&mut skipped);
     Ok(skipped)
+}
+
+/// Waits until at most `remaining` requests have no answer, and adds the refused ones to `skipped`.
+async fn receive_answers(
+    pending: &mut VecDeque<(Definition, Receiver<MetadataResult>)>,
+    remaining: usize,
+    skipped: &mut Vec<Skipped>,
+) -> Result<(), RecvError> {
+    while pending.len() > remaining
+        && let Some((definition, answer)) = pending.pop_front()
+    {
+        if let Err(refusal) = answer.await? {
+            skipped.push(definition.refused(&refusal));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the node's own user. That user has all permissions. Stored users replace the built-in one.

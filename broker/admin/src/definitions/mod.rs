@@ -30,7 +30,7 @@ pub use check::{check, check_files};
 pub use files::load;
 pub(crate) use passwords::password_hash;
 pub(crate) use requests::{count_limit, known_limits, limit, policy_target};
-pub(crate) use restrictions::UnusableRestriction;
+pub use restrictions::UnusableRestriction;
 
 /// The content of a definitions document.
 #[derive(Debug, Default)]

@@ -162,6 +162,7 @@ impl RequestBuilder {
         };
         for (index, entry) in entries.into_iter().enumerate() {
             self.is_restriction = has_restrictions
+                || entry["permissions"].is_object()
                 || matches!(
                     entry["component"].as_str(),
                     Some("policy" | "operator_policy")

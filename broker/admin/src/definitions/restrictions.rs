@@ -16,11 +16,14 @@ use super::{Definition, Definitions, Skipped};
 #[error(
     "{0}; correct or remove the entry. Without it, other permissions or another policy would apply, so the broker applies no entry"
 )]
-pub(crate) struct UnusableRestriction(String);
+pub struct UnusableRestriction(String);
 
 impl Definitions {
     /// Checks all permissions and policies. Their users and virtual hosts need not exist.
-    pub(crate) fn check_restrictions(&self) -> Result<(), UnusableRestriction> {
+    ///
+    /// # Errors
+    /// The first one that is invalid, or has an unsupported pattern.
+    pub fn check_restrictions(&self) -> Result<(), UnusableRestriction> {
         if let Some(unreadable) = self.skipped.iter().find(|skipped| skipped.is_restriction) {
             return Err(UnusableRestriction::from(unreadable));
         }

@@ -66,7 +66,7 @@ pub(super) const ROUTES: &[Route] = &[
     delete(
         "/api/queues/{vhost}/{queue}",
         Access::Management,
-        "Delete a queue. With `if-empty=true`, a queue with ready or delayed messages or waiting dead letters stays, and a quorum queue with unacknowledged ones; with \
+        "Delete a queue. With `if-empty=true`, a queue with ready or delayed messages or undeliverable dead letters stays, and a quorum queue with unacknowledged ones; with \
          `if-unused=true`, a queue with consumers; with `if-no-messages=true`, a queue with any message, also in a stream or unacknowledged.",
         Async(|request| Box::pin(remove(request))),
     ),

@@ -308,11 +308,14 @@ async fn declare_missing(
     let mut read = definitions::read(&document, None).map_err(|error| error.to_string())?;
     let new_queues = missing().map(SourceQueue::key).collect();
     read.retain_for_queues(&new_queues, &handles.topology.load());
-    read.check_restrictions()
-        .map_err(|error| error.to_string())?;
-    let user = Arc::from("migration");
-    let applied = definitions::apply(read, &user, &handles.importer).await;
-    applied.map_err(|_| "the node stops".to_owned())?;
+    if let Err(error) = read.check_restrictions() {
+        // The other queues keep moving.
+        warn!(%error, "the new queues of the source cannot be imported");
+    } else {
+        let user = Arc::from("migration");
+        let applied = definitions::apply(read, &user, &handles.importer).await;
+        applied.map_err(|_| "the node stops".to_owned())?;
+    }
     *undeclarable = missing().map(SourceQueue::key).collect();
     Ok(())
 }

@@ -105,7 +105,7 @@ impl Queue {
     }
 
     /// Returns the messages that no client holds and that the queue still has to deliver. A stream has none.
-    pub(super) fn backlog(&self) -> Amount {
+    fn backlog(&self) -> Amount {
         let Some(features) = &self.features else {
             return self.ready_amount();
         };

@@ -28,6 +28,16 @@ struct Flush {
     request: u64,
     /// The value of [`Flushes::departed`] at which the flush is complete.
     until: u64,
+    /// The time at which that value was reached, although the router had returned dead letters.
+    reached_at: Option<u64>,
+}
+
+impl Flush {
+    /// Starts the time for the last attempts of returned dead letters, and returns whether it is over.
+    fn has_waited_for_returned(&mut self, now_ms: u64) -> bool {
+        let since = *self.reached_at.get_or_insert(now_ms);
+        now_ms.saturating_sub(since) >= DEAD_LETTER_STALL_MILLIS
+    }
 }
 
 impl Flushes {
@@ -66,6 +76,7 @@ impl Queue {
         flushes.pending.push(Flush {
             request,
             until: flushes.departed + most,
+            reached_at: None,
         });
     }
 
@@ -81,9 +92,6 @@ impl Queue {
             return;
         };
         let dead_letters = features.dead.count();
-        if is_stalled {
-            context.out.stalled.push((self.id, dead_letters));
-        }
         // Later dead letters overtake one that the router has returned, so their departures prove nothing.
         let is_in_order = !features.dead.are_undeliverable(context.now_ms);
         let flushes = &mut features.flushes;
@@ -91,11 +99,17 @@ impl Queue {
             if !has_overdue {
                 flush.until = flush.until.min(flushes.departed + dead_letters);
             }
-            let has_ended = is_stalled || is_in_order && flushes.departed >= flush.until;
-            if has_ended {
-                context.out.flushed.push(flush.request);
+            let is_reached = flushes.departed >= flush.until;
+            if !(is_reached && is_in_order) {
+                let gives_up =
+                    is_stalled || is_reached && flush.has_waited_for_returned(context.now_ms);
+                if !gives_up {
+                    return true;
+                }
+                context.out.stalled.push((self.id, dead_letters));
             }
-            !has_ended
+            context.out.flushed.push(flush.request);
+            false
         });
     }
 

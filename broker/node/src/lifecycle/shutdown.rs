@@ -17,6 +17,9 @@ use crate::network::http::server::HttpServer;
 /// Time for client connections to close when another node takes over, or this one starts again.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// Time for the last dead letters of a leader. Clients wait for the next one meanwhile.
+const LEADER_DEAD_LETTER_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Time for the last upload.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -74,7 +77,10 @@ impl Node {
         if !self.close_connections(patience).await {
             warn!("some connections did not close in time");
         }
-        let dead_letter_time = self.config.shutdown.grace() / 4;
+        let mut dead_letter_time = self.config.shutdown.grace() / 4;
+        if self.cluster.is_some() {
+            dead_letter_time = dead_letter_time.min(LEADER_DEAD_LETTER_TIMEOUT);
+        }
         if timeout(dead_letter_time, self.flush_dead_letters())
             .await
             .is_err()

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 use warren_amqp::ReplyCode;
 use warren_core::session::MetadataRequest;
-use warren_core::topology::{Action, QueueRecord, Topology};
+use warren_core::topology::{Action, Change, QueueRecord, Topology};
 use warren_core::{ConnectionId, Exception, QueueId};
 
 use super::Stopped;
@@ -34,7 +34,7 @@ pub(crate) struct DeferredRequests {
 /// A message that the metadata task handles after a flush.
 struct Deferred {
     message: Message,
-    subject: Option<Subject>,
+    subjects: Vec<Subject>,
     queues: Vec<Arc<QueueRecord>>,
 }
 
@@ -104,8 +104,10 @@ impl DeferredRequests {
         for queue in &queues {
             *self.flushes.entry(Arc::clone(&queue.vhost)).or_default() += 1;
         }
-        let [subject, _] = subjects(&message, topology);
-        if let Some(subject) = &subject {
+        let [changed, _] = subjects(&message, topology);
+        let mut subjects = Vec::from_iter(changed);
+        subjects.extend(deleted_exchanges(&message, &queues, topology));
+        for subject in &subjects {
             self.later.entry(subject.clone()).or_default();
         }
         let shards = Arc::clone(shards);
@@ -113,7 +115,7 @@ impl DeferredRequests {
             flush(&shards, &queues).await?;
             Ok(Deferred {
                 message,
-                subject,
+                subjects,
                 queues,
             })
         });
@@ -143,10 +145,12 @@ impl DeferredRequests {
                 _ => drop(self.flushes.remove(&queue.vhost)),
             }
         }
-        let later = deferred
-            .subject
-            .and_then(|subject| self.later.remove(&subject))
-            .unwrap_or_default();
+        let later: Vec<_> = deferred
+            .subjects
+            .iter()
+            .filter_map(|subject| self.later.remove(subject))
+            .flatten()
+            .collect();
         // A consumer has come and gone during the flush. The later report also waits for its dead letters.
         let is_outdated = later.iter().any(|message| {
             matches!((&deferred.message, message), (Message::UnusedQueueFlushed(queue), Message::QueueUnused(again)) if queue == again)
@@ -196,6 +200,35 @@ fn subjects(message: &Message, topology: &Topology) -> [Option<Subject>; 2] {
     }
 }
 
+/// Returns the exchanges that a deferred message deletes, such as an auto-delete exchange with its last binding.
+fn deleted_exchanges(
+    message: &Message,
+    flushed: &[Arc<QueueRecord>],
+    topology: &Topology,
+) -> Vec<Subject> {
+    let changes = if let Message::Request(pending) = message
+        && let MetadataRequest::Topology(request) = &*pending.request
+    {
+        topology
+            .prepare(request)
+            .map(|prepared| prepared.changes)
+            .unwrap_or_default()
+    } else {
+        // All other messages delete the queue that they flush.
+        flushed
+            .iter()
+            .flat_map(|queue| topology.prepare_removal(queue.id))
+            .collect()
+    };
+    changes
+        .into_iter()
+        .filter_map(|change| match change {
+            Change::DeleteExchange { vhost, name } => Some(Subject::Exchange(vhost, name)),
+            _ => None,
+        })
+        .collect()
+}
+
 fn subject_of_queue(queue: &Arc<QueueRecord>) -> Subject {
     match queue.exclusive_owner {
         Some(connection) => Subject::Owner(connection),
@@ -229,7 +262,7 @@ mod tests {
     use tracing::Span;
     use warren_core::ShardId;
     use warren_core::limits::TopologyLimits;
-    use warren_core::topology::{Administration, Bind, Change, Identity, Request};
+    use warren_core::topology::{Administration, Bind, Identity, Request};
 
     use super::*;
     use crate::limits::SHARDS;

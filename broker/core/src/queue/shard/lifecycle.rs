@@ -71,7 +71,8 @@ impl Shard {
         }
         let remaining = match queue.settings.kind {
             QueueKind::Quorum => queue.messages().total(),
-            _ => queue.backlog().messages,
+            QueueKind::Classic | QueueKind::Delayed => queue.messages().waiting(),
+            QueueKind::Stream => 0,
         };
         (conditions.empty && remaining > 0).then_some(DeleteError::NotEmpty)
     }

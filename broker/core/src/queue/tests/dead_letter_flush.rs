@@ -179,6 +179,23 @@ fn flush_waits_for_a_returned_dead_letter_that_later_ones_overtake() {
 }
 
 #[test]
+fn flush_gives_up_on_a_dead_letter_that_only_later_ones_pass() {
+    let mut world = with_rejected_message(at_most_once());
+    world.handle(FLUSH);
+    for (later, now) in [(1, NOW), (2, NOW + DEAD_LETTER_STALL_MILLIS - 1)] {
+        world.settle(&[later], Settlement::Reject);
+        for time in (NOW..now).step_by(1_000).chain([now]) {
+            world.tick(time);
+            world.settle(&[0], Settlement::Return);
+        }
+        world.settle(&[later], Settlement::Ack);
+    }
+    assert!(world.flushed.is_empty());
+    world.tick(NOW + DEAD_LETTER_STALL_MILLIS);
+    assert_eq!(world.flushed, [7]);
+}
+
+#[test]
 fn flush_waits_for_the_due_messages_of_a_delayed_exchange() {
     let mut world = World::with(delayed());
     world.publish_with(&[("due", with_delay(10)); BURST]);

@@ -424,6 +424,7 @@ pub(super) static QUEUE_ARGUMENTS: &[QueueArgument] = &[
                 PolicyValue::Between(1, 2),
                 "is not a valid queue-version value",
             )
+            .merged(OperatorMerge::Operator)
             .for_all_types(),
         ),
         precedence: Precedence::Argument,
