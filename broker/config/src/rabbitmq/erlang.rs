@@ -259,6 +259,9 @@ impl<'t> Parser<'t> {
         if self.take("{") {
             return Some(Term::Tuple(self.terms("}", depth)?, line));
         }
+        if self.take("#{") {
+            return self.pairs(depth).map(Term::List);
+        }
         if self.take("<<") {
             let text = self.terms(">>", depth)?.pop();
             return Some(text.unwrap_or(Term::Text(String::new())));
@@ -287,6 +290,23 @@ impl<'t> Parser<'t> {
         self.rest = &self.rest[end..];
         self.skip_comments();
         (!text.is_empty()).then_some(Term::Text(text))
+    }
+
+    /// Reads the rest of a map as tuples of key and value.
+    fn pairs(&mut self, depth: usize) -> Option<Vec<Term>> {
+        let mut pairs = Vec::new();
+        while !self.take("}") {
+            if !pairs.is_empty() && !self.take(",") {
+                return None;
+            }
+            let line = self.line();
+            let key = self.term(depth + 1)?;
+            if !self.take("=>") {
+                return None;
+            }
+            pairs.push(Term::Tuple(vec![key, self.term(depth + 1)?], line));
+        }
+        Some(pairs)
     }
 
     /// Reads terms that commas separate, up to `end`.

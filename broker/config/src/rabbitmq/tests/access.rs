@@ -428,3 +428,12 @@ fn delivery_limit_of_a_default_policy_is_refused() {
     let key = "default_policies.operator.a.delivery_limit";
     assert_refuses(read_conf(&format!("{key} = -1")), key);
 }
+
+#[test]
+fn erlang_map_is_read_like_a_list_of_pairs() {
+    let terms =
+        "[{kernel, [{logger, #{level => info, config => #{}}}]}, {rabbit, [{heartbeat, 5}]}].";
+    assert_sets(read_terms("", terms), "heartbeat_seconds = 5");
+    let terms = "[{rabbit, [{ssl_options, #{unknown => 1}}]}].";
+    assert_refuses(read_terms("", terms), "ssl_options.unknown");
+}
