@@ -242,3 +242,51 @@ fn deleted_exchange_loses_no_dead_letter() -> Result<()> {
     connection.expect(1, |method| matches!(method, ToClient::ExchangeDeleteOk(_)))?;
     scenario.kill_and_expect(BURST)
 }
+
+#[test]
+fn queue_that_has_ended_accepts_no_publish_while_its_dead_letters_leave() -> Result<()> {
+    let scenario = Scenario::after_rejections(AUTO_DELETE)?;
+    scenario.connection.close()?;
+    // The answer shows that the broker has handled the end of the last consumer.
+    scenario
+        .broker
+        .put("/api/queues/%2F/other", &json!({"durable": true}))?;
+    let message = json!({"routing_key": "work", "properties": {}, "payload": "", "payload_encoding": "string"});
+    let path = "/api/exchanges/%2F/amq.default/publish";
+    let (_, answer) = request_as(
+        "guest:guest",
+        scenario.broker.management,
+        "POST",
+        path,
+        Some(&message),
+    )?;
+    assert_eq!(answer["routed"], false);
+    Ok(())
+}
+
+#[test]
+fn change_in_the_middle_of_a_chain_loses_no_dead_letter() -> Result<()> {
+    for path in ["/api/queues/%2F/middle", "/api/policies/%2F/middle"] {
+        let mut scenario = Scenario::new(DURABLE)?;
+        scenario.connection.declare_queue("middle", true, false)?;
+        for (name, definition) in [
+            (
+                "work",
+                json!({"dead-letter-exchange": "", "dead-letter-routing-key": "middle"}),
+            ),
+            (
+                "middle",
+                json!({"dead-letter-exchange": "dead", "max-length": 0}),
+            ),
+        ] {
+            let policy = json!({"pattern": name, "definition": definition});
+            scenario
+                .broker
+                .put(&format!("/api/policies/%2F/{name}"), &policy)?;
+        }
+        scenario.reject_burst()?;
+        scenario.delete(path)?;
+        scenario.kill_and_expect(BURST)?;
+    }
+    Ok(())
+}

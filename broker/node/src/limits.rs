@@ -216,6 +216,10 @@ pub(crate) const DEAD_LETTER_BATCH_BYTES: u64 = 256 << 10;
 /// exceed the limit. Further ones that would have to wait get 406.
 pub(crate) const FLUSHES_OF_VHOST: usize = 10_000;
 
+/// Flushes that one request waits for, one after the other. The dead letters of the first can become dead letters again in
+/// their next queue. A retry loop would need any number.
+pub(crate) const FLUSH_ROUNDS: u8 = 2;
+
 /// Batches of events that the dead-letter task receives at once.
 pub(crate) const DEAD_LETTER_BATCHES_AT_ONCE: usize = 64;
 

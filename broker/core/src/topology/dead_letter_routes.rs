@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 
 use super::Topology;
 use super::binding::BindingTarget;
+use super::change::Change;
 use super::records::QueueRecord;
 use super::request::{Action, Prepared, Request};
 use super::vhost::Vhost;
@@ -30,7 +31,7 @@ impl Topology {
         }
     }
 
-    /// Returns those of the `sending` queues whose dead letters could miss a next queue after `request`. Due messages of
+    /// Returns those of the `sending` queues whose dead letters could have another fate after `request`. Due messages of
     /// delayed exchanges count as dead letters.
     pub fn rerouted_queues(
         &self,
@@ -44,44 +45,72 @@ impl Topology {
             queues.retain(|queue| sending.contains(&queue.id));
             return queues;
         }
-        let mut queues: Vec<_> = sending
-            .iter()
-            .filter_map(|id| self.queue_by_id(*id))
-            .filter(|queue| queue.vhost == request.vhost)
-            .map(Arc::clone)
-            .collect();
+        // A policy can also change the next queues, for example with a TTL that must not apply to earlier messages.
+        if request.action.changes_policies() {
+            return self.queues_in(&request.vhost, sending);
+        }
+        self.queues_losing_routes(&request.vhost, &prepared.changes, sending)
+    }
+
+    /// Returns those of the `sending` queues whose dead letters could miss a next queue after these deletions in a virtual host.
+    pub fn queues_losing_routes(
+        &self,
+        vhost: &str,
+        changes: &[Change],
+        sending: &[QueueId],
+    ) -> Vec<Arc<QueueRecord>> {
+        let mut queues = self.queues_in(vhost, sending);
         if queues.is_empty() {
             return queues;
         }
         let mut after = self.clone();
-        for change in &prepared.changes {
+        for change in changes {
             after.apply(change);
         }
-        let (Some(vhost), Some(vhost_after)) =
-            (self.vhost(&request.vhost), after.vhost(&request.vhost))
-        else {
+        let (Some(vhost), Some(vhost_after)) = (self.vhost(vhost), after.vhost(vhost)) else {
             return Vec::new();
         };
         // Many queues can share a dead-letter exchange.
         let mut verdicts = BTreeMap::new();
-        queues.retain(|queue| {
-            let Some(target) = self.next_exchange(queue.id) else {
-                return false;
-            };
-            if after.next_exchange(queue.id).as_ref() != Some(&target) {
-                return true;
+        queues.retain(|queue| match self.next_exchange(queue) {
+            None => false,
+            Some((exchange, Some(name))) if exchange.is_empty() => {
+                vhost.queue(&name).is_some() && vhost_after.queue(&name).is_none()
             }
-            let (exchange, _) = target;
-            *verdicts
+            Some((exchange, _)) => *verdicts
                 .entry(exchange)
-                .or_insert_with_key(|exchange| loses_route(exchange, vhost, vhost_after))
+                .or_insert_with_key(|exchange| loses_route(exchange, vhost, vhost_after)),
         });
         queues
     }
 
+    /// Returns a copy in which no name and no binding leads to the `closed` queues. Their dead letters still find their routes.
+    ///
+    /// The copy has the same version, so call [`Self::invalidate_routes`] first if the queues are others than last time.
+    #[must_use]
+    pub fn without_routes_to<'q>(&self, closed: impl IntoIterator<Item = &'q QueueId>) -> Self {
+        let mut copy = self.clone();
+        for queue in closed.into_iter().filter_map(|id| self.queue_by_id(*id)) {
+            copy.change_vhost(&queue.vhost, |vhost| vhost.remove_queue(queue));
+        }
+        copy
+    }
+
+    /// Increases the version, so that sessions forget their cached routes.
+    pub fn invalidate_routes(&mut self) {
+        self.version += 1;
+    }
+
+    fn queues_in(&self, vhost: &str, ids: &[QueueId]) -> Vec<Arc<QueueRecord>> {
+        ids.iter()
+            .filter_map(|id| self.queue_by_id(*id))
+            .filter(|queue| *queue.vhost == *vhost)
+            .map(Arc::clone)
+            .collect()
+    }
+
     /// Returns the exchange and the optional routing key for the messages that leave a queue.
-    fn next_exchange(&self, id: QueueId) -> Option<(Arc<str>, Option<Arc<str>>)> {
-        let queue = self.queue_by_id(id)?;
+    fn next_exchange(&self, queue: &QueueRecord) -> Option<(Arc<str>, Option<Arc<str>>)> {
         match queue.delayed_exchange() {
             Some(exchange) => Some((Arc::from(exchange), None)),
             None => self.dead_letter(queue),
@@ -89,7 +118,7 @@ impl Topology {
     }
 }
 
-/// Returns true if the exchange `first`, or one that it routes to, loses a binding or its alternate exchange.
+/// Returns true if the exchange `first`, or one that it routes to, is deleted or loses a binding.
 fn loses_route(first: &Arc<str>, before: &Vhost, after: &Vhost) -> bool {
     let mut seen = BTreeSet::new();
     let mut pending = Vec::from([first]);
@@ -103,13 +132,10 @@ fn loses_route(first: &Arc<str>, before: &Vhost, after: &Vhost) -> bool {
         let Some(changed) = after.exchange_table(name) else {
             return true;
         };
-        let alternate = before.alternate_of(exchange);
-        if changed.bindings < exchange.bindings
-            || alternate.is_some() && after.alternate_of(changed) != alternate
-        {
+        if changed.bindings < exchange.bindings {
             return true;
         }
-        pending.extend(alternate);
+        pending.extend(before.alternate_of(exchange));
         exchange.for_each_binding(|binding| {
             if let BindingTarget::Exchange(next) = &binding.target {
                 pending.push(next);

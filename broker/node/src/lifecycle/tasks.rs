@@ -1,6 +1,6 @@
 //! Starts the tasks of a node.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -412,6 +412,7 @@ fn spawn_metadata(
         signals,
         shards: Arc::from(handles.amqp.shards.as_slice()),
         last_delete: 0,
+        closed_queues: BTreeSet::new(),
         deferred: DeferredRequests::default(),
         reconfigurations: VecDeque::new(),
         pending_deletions: PendingDeletions::default(),

@@ -28,8 +28,8 @@ pub(crate) struct PendingRequest {
     pub(crate) reply: oneshot::Sender<MetadataResult>,
     /// The span of the sender.
     pub(crate) span: Span,
-    /// Set if the request has waited for the dead letters whose routes it ends.
-    pub(crate) is_flushed: bool,
+    /// Number of times that the request has waited for dead letters.
+    pub(crate) flush_rounds: u8,
 }
 
 /// Sends requests to the metadata task.
@@ -51,7 +51,7 @@ impl MetadataHandle {
             request: Box::new(request),
             reply,
             span: Span::current(),
-            is_flushed: false,
+            flush_rounds: 0,
         }));
         answer
     }

@@ -89,7 +89,7 @@ impl DeferredRequests {
             let _ = pending.reply.send(Err(too_many_flushes(&queue.vhost)));
             return;
         }
-        pending.is_flushed = true;
+        pending.flush_rounds += 1;
         self.defer(Message::Request(pending), queues, topology, shards);
     }
 
@@ -145,20 +145,10 @@ impl DeferredRequests {
                 _ => drop(self.flushes.remove(&queue.vhost)),
             }
         }
-        let later: Vec<_> = deferred
-            .subjects
-            .iter()
-            .filter_map(|subject| self.later.remove(subject))
-            .flatten()
-            .collect();
-        // A consumer has come and gone during the flush. The later report also waits for its dead letters.
-        let is_outdated = later.iter().any(|message| {
-            matches!((&deferred.message, message), (Message::UnusedQueueFlushed(queue), Message::QueueUnused(again)) if queue == again)
-        });
-        if !is_outdated {
-            messages.push(deferred.message);
+        messages.push(deferred.message);
+        for subject in &deferred.subjects {
+            messages.extend(self.later.remove(subject).unwrap_or_default());
         }
-        messages.extend(later);
     }
 }
 
@@ -354,7 +344,7 @@ mod tests {
             })),
             reply,
             span: Span::none(),
-            is_flushed: false,
+            flush_rounds: 0,
         };
         (pending, answer)
     }

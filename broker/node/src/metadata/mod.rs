@@ -7,7 +7,7 @@
 //! The task handles signals of the log while it waits for a shard. The shard may be waiting for
 //! disk space, which needs a checkpoint, and a checkpoint needs the metadata's snapshot.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -25,7 +25,7 @@ use warren_core::{Exception, QueueId, ShardId};
 
 use crate::alarms::Alarms;
 use crate::connections::{Connections, DeletedOwners};
-use crate::limits::{METADATA_REQUESTS_AT_ONCE, SHARDS};
+use crate::limits::{FLUSH_ROUNDS, METADATA_REQUESTS_AT_ONCE, SHARDS};
 use crate::mailbox::dead_letter_flush::sending_queues;
 use crate::mailbox::inbox::{InboxSender, ShardMessage, ShardStopped};
 use crate::mailbox::metadata::{Message, MetadataInbox, MetadataResult, PendingRequest};
@@ -69,6 +69,9 @@ pub(crate) struct MetadataTask {
     pub(crate) reconfigurations: VecDeque<Reconfiguration>,
     pub(crate) pending_deletions: PendingDeletions,
     pub(crate) deferred: DeferredRequests,
+    /// Unused and exclusive queues that stay only for their dead letters. Clients know that these queues have ended, so
+    /// `published` has no route to them.
+    pub(crate) closed_queues: BTreeSet<QueueId>,
     pub(crate) checkpoint: CheckpointTrigger,
     /// Changes whenever the topology may have other shovels, another migration or other global parameters.
     pub(crate) shovel_changes: watch::Sender<()>,
@@ -163,7 +166,9 @@ impl MetadataTask {
             self.create_in_shard(queue).await?;
         }
         // From here on, sessions route to the new queues. Their shards have created them above.
-        self.published.store(Arc::new(self.working.clone()));
+        self.published.store(Arc::new(
+            self.working.without_routes_to(&self.closed_queues),
+        ));
         if self.working.version() != before.version() {
             self.statistics.notify_watchers(ShardId::METADATA);
         }
@@ -226,7 +231,7 @@ impl MetadataTask {
             }
             Progress::Answered(answer) if is_partial(&answer) => {
                 // The next step deletes other queues.
-                pending.is_flushed = false;
+                pending.flush_rounds = 0;
                 self.pending_deletions.repeat(pending);
             }
             Progress::Answered(answer) if changes_policies(&pending.request) => {
@@ -262,8 +267,14 @@ impl MetadataTask {
                         Ok(None) => return Ok(Progress::Answered(Ok(MetadataAnswer::Deleted(0)))),
                         Err(exception) => return Ok(Progress::Answered(Err(exception))),
                     };
+                if pending.flush_rounds == 0 {
+                    let sources = self.sources_to_flush(&queue, *conditions, batch).await?;
+                    if !sources.is_empty() {
+                        return Ok(Progress::AwaitsDeadLetters(sources));
+                    }
+                }
                 let conditions = DeleteConditions {
-                    no_dead_letters: !pending.is_flushed,
+                    no_dead_letters: pending.flush_rounds < FLUSH_ROUNDS,
                     ..*conditions
                 };
                 self.delete_queue(queue, (identity, &pending.span), conditions, batch)
@@ -282,10 +293,15 @@ impl MetadataTask {
             Ok(prepared) => prepared,
             Err(exception) => return Ok(Progress::Answered(Err(exception))),
         };
-        if !pending.is_flushed && self.working.may_reroute_dead_letters(request, &prepared) {
+        if pending.flush_rounds < FLUSH_ROUNDS
+            && self.working.may_reroute_dead_letters(request, &prepared)
+        {
             let sending = self.sending_queues(batch).await?;
             let queues = self.working.rerouted_queues(request, &prepared, sending);
             if !queues.is_empty() {
+                for queue in prepared.outcome.released() {
+                    self.close_queue(queue.id);
+                }
                 return Ok(Progress::AwaitsDeadLetters(queues));
             }
         }
@@ -333,6 +349,31 @@ impl MetadataTask {
         Ok(batch.sending.as_deref().unwrap_or_default())
     }
 
+    /// Returns the queues whose dead letters have to arrive before a client deletes `queue`.
+    async fn sources_to_flush(
+        &mut self,
+        queue: &QueueRecord,
+        conditions: DeleteConditions,
+        batch: &mut Batch,
+    ) -> Result<Vec<Arc<QueueRecord>>, Stopped> {
+        let changes = self.working.prepare_removal(queue.id);
+        let deletes_exchange = changes.len() > 1;
+        let passes_messages_on = self.working.dead_letter(queue).is_some();
+        if !(deletes_exchange || passes_messages_on || conditions.empty || conditions.no_messages) {
+            // They would be deleted with the queue.
+            return Ok(Vec::new());
+        }
+        let sending = self.sending_queues(batch).await?;
+        Ok(self
+            .working
+            .queues_losing_routes(&queue.vhost, &changes, sending))
+    }
+
+    fn close_queue(&mut self, id: QueueId) {
+        self.closed_queues.insert(id);
+        self.working.invalidate_routes();
+    }
+
     async fn delete_queue(
         &mut self,
         queue: Arc<QueueRecord>,
@@ -372,9 +413,9 @@ impl MetadataTask {
         let Some(queue) = self.working.queue_by_id(id).cloned() else {
             return Ok(());
         };
-        // The queue stays if a client has used it since.
+        // The queue stays if a client has used it since, unless it has been closed for a flush.
         let conditions = DeleteConditions {
-            still_unused: true,
+            still_unused: !is_flushed,
             no_dead_letters: !is_flushed,
             ..DeleteConditions::default()
         };
@@ -384,6 +425,7 @@ impl MetadataTask {
                     .await?
             }
             Err(DeleteError::SendsDeadLetters) => {
+                self.close_queue(id);
                 let message = Message::UnusedQueueFlushed(id);
                 self.deferred
                     .defer(message, vec![queue], &self.working, &self.shards);
@@ -445,6 +487,7 @@ impl MetadataTask {
                         queues_deleted: 1,
                         ..Traffic::default()
                     });
+                    self.closed_queues.remove(id);
                     batch.created.retain(|created| created.id != *id);
                 }
                 _ => {}

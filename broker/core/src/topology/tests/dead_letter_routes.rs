@@ -43,7 +43,7 @@ fn delete_exchange(name: &str) -> Action {
     }
 }
 
-/// Returns the names of the queues for which a request waits, if all queues are sending dead letters.
+/// Returns the names of the queues for which a request waits, if all queues with a dead-letter exchange are sending.
 fn awaited(fixture: &Fixture, action: &Action) -> Vec<String> {
     let topology = &fixture.topology;
     let request = Request {
@@ -56,7 +56,11 @@ fn awaited(fixture: &Fixture, action: &Action) -> Vec<String> {
     if !topology.may_reroute_dead_letters(&request, &prepared) {
         return Vec::new();
     }
-    let sending: Vec<_> = topology.queues().map(|queue| queue.id).collect();
+    let sending: Vec<_> = topology
+        .queues()
+        .filter(|queue| topology.dead_letter(queue).is_some())
+        .map(|queue| queue.id)
+        .collect();
     let queues = topology.rerouted_queues(&request, &prepared, &sending);
     queues.iter().map(|queue| queue.name.to_string()).collect()
 }
@@ -69,6 +73,7 @@ fn change_at_any_step_of_the_route_waits() {
         set_policy("work", "dead-letter-exchange", "other"),
         set_policy("work", "overflow", "drop-head"),
         delete_policy("first"),
+        set_policy("dead", "overflow", "reject-publish"),
         delete_exchange("first"),
         delete_exchange("second"),
         delete_exchange("third"),
@@ -84,8 +89,6 @@ fn other_changes_do_not_wait() {
     let fixture = fixture();
     for action in [
         set_policy("work", "dead-letter-exchange", "first"),
-        set_policy("dead", "dead-letter-exchange", "other"),
-        set_policy("third", "alternate-exchange", "other"),
         delete_exchange("other"),
         Action::UnbindQueue(bind("other", "dead", "")),
         Action::UnbindQueue(bind("third", "dead", "absent")),
@@ -102,4 +105,24 @@ fn closed_connection_waits_only_for_its_own_queues() {
     fixture.queue_with("my-work", |queue| queue.exclusive = true);
     fixture.bind("third", "my-work", "");
     assert_eq!(awaited(&fixture, &Action::ReleaseConnection), ["my-work"]);
+}
+
+#[test]
+fn deletion_of_a_next_queue_ends_a_route_through_any_exchange() {
+    let mut fixture = fixture();
+    fixture.execute(declare_typed("direct", "classic", |arguments| {
+        arguments
+            .put("x-dead-letter-exchange", "")
+            .put("x-dead-letter-routing-key", "dead");
+    }));
+    let topology = &fixture.topology;
+    let id = |name| topology.queue("/", name).unwrap().id;
+    let sending = [id("work"), id("direct")];
+    for (deleted, count) in [("dead", 2), ("work", 0)] {
+        let changes = topology.prepare_removal(id(deleted));
+        assert_eq!(
+            topology.queues_losing_routes("/", &changes, &sending).len(),
+            count
+        );
+    }
 }
