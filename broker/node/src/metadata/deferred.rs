@@ -106,7 +106,7 @@ impl DeferredRequests {
         }
         let [changed, _] = subjects(&message, topology);
         let mut subjects = Vec::from_iter(changed);
-        subjects.extend(deleted_exchanges(&message, &queues, topology));
+        subjects.extend(deleted_exchanges(&message, topology));
         for subject in &subjects {
             self.later.entry(subject.clone()).or_default();
         }
@@ -147,7 +147,13 @@ impl DeferredRequests {
         }
         messages.push(deferred.message);
         for subject in &deferred.subjects {
-            messages.extend(self.later.remove(subject).unwrap_or_default());
+            for mut message in self.later.remove(subject).unwrap_or_default() {
+                // All policies wait for the same queues. With shared rounds, those of one import apply together.
+                if let (Subject::Policies(_), Message::Request(pending)) = (subject, &mut message) {
+                    pending.flush_rounds = pending.flush_rounds.saturating_add(1);
+                }
+                messages.push(message);
+            }
         }
     }
 }
@@ -191,24 +197,19 @@ fn subjects(message: &Message, topology: &Topology) -> [Option<Subject>; 2] {
 }
 
 /// Returns the exchanges that a deferred message deletes, such as an auto-delete exchange with its last binding.
-fn deleted_exchanges(
-    message: &Message,
-    flushed: &[Arc<QueueRecord>],
-    topology: &Topology,
-) -> Vec<Subject> {
-    let changes = if let Message::Request(pending) = message
-        && let MetadataRequest::Topology(request) = &*pending.request
-    {
-        topology
-            .prepare(request)
-            .map(|prepared| prepared.changes)
-            .unwrap_or_default()
-    } else {
-        // All other messages delete the queue that they flush.
-        flushed
-            .iter()
-            .flat_map(|queue| topology.prepare_removal(queue.id))
-            .collect()
+fn deleted_exchanges(message: &Message, topology: &Topology) -> Vec<Subject> {
+    let changes = match message {
+        Message::QueueUnused(id) | Message::UnusedQueueFlushed(id) => topology.prepare_removal(*id),
+        Message::Request(pending) => match &*pending.request {
+            MetadataRequest::Topology(request) => topology
+                .prepare(request)
+                .map(|prepared| prepared.changes)
+                .unwrap_or_default(),
+            MetadataRequest::DeleteQueue { vhost, name, .. } => topology
+                .queue(vhost, name)
+                .map(|queue| topology.prepare_removal(queue.id))
+                .unwrap_or_default(),
+        },
     };
     changes
         .into_iter()
@@ -395,6 +396,15 @@ mod tests {
         let _third = fixture.keep(delete_policy("third"));
         let expected = ["first", "second", "third"].map(delete_policy);
         assert_eq!(fixture.resumed_actions().await, expected);
+    }
+
+    #[tokio::test]
+    async fn policies_share_their_flushes() {
+        let mut fixture = Fixture::new(None);
+        fixture.defer(delete_policy("first"), 1);
+        let _second = fixture.keep(delete_policy("second"));
+        let resumed = fixture.deferred.resume().await.unwrap_or_default();
+        assert!(matches!(&resumed[..], [_, Message::Request(second)] if second.flush_rounds == 1));
     }
 
     #[tokio::test]

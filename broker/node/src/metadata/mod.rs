@@ -212,7 +212,9 @@ impl MetadataTask {
             }
             Some(Message::QueueUnused(queue)) => self.pending_deletions.add_unused(queue),
             Some(Message::UnusedQueueFlushed(queue)) => {
-                self.delete_unused(queue, true, batch).await?
+                // The queue may have ended with its virtual host, and another one may have its id.
+                let is_flushed = self.closed_queues.contains(&queue);
+                self.delete_unused(queue, is_flushed, batch).await?;
             }
             None => {}
         }
