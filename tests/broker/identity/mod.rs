@@ -364,7 +364,7 @@ fn broker_keeps_keys_if_an_issuer_fails() -> Result<()> {
         (500, b"{\"keys\": []}".to_vec()),
         (200, Vec::new()),
         (200, b"<html>".to_vec()),
-        (200, b"{\"keys\": []}".to_vec()),
+        (200, b"{\"keys\": {}}".to_vec()),
         (200, vec![b' '; 300 << 10]),
         (302, Vec::new()),
         (204, Vec::new()),
