@@ -140,8 +140,7 @@ impl Node {
             // A cluster logs all messages of a durable queue, so the next leader has them.
             .filter(|queue| self.cluster.is_none() || !queue.is_logged())
             .collect();
-        flush(shards, &queues, None).await?;
-        Ok(())
+        flush(shards, &queues).await
     }
 
     /// Waits until the shards have logged the last inputs of their connections, mainly

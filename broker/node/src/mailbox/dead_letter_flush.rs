@@ -1,11 +1,9 @@
 //! Asks the shards about the dead letters on their way, and waits for them.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::oneshot;
 use warren_core::QueueId;
-use warren_core::queue::Flushed;
 use warren_core::topology::QueueRecord;
 
 use crate::mailbox::inbox::{InboxSender, ShardMessage, ShardStopped};
@@ -27,30 +25,22 @@ pub(crate) async fn sending_queues(shards: &[InboxSender]) -> Result<Vec<QueueId
     Ok(queues)
 }
 
-/// Waits until the present dead letters of `queues` have reached their next queues. Returns the queues whose dead letters
-/// have stalled instead, or need longer than `timeout`.
+/// Waits until the present dead letters of `queues` have reached their next queues, or have stalled.
 pub(crate) async fn flush(
     shards: &[InboxSender],
     queues: &[Arc<QueueRecord>],
-    timeout: Option<Duration>,
-) -> Result<Vec<QueueId>, ShardStopped> {
+) -> Result<(), ShardStopped> {
     let mut answers = Vec::with_capacity(queues.len());
     for queue in queues {
         let shard = shards.get(usize::from(queue.shard.0)).ok_or(ShardStopped)?;
         let (reply, answer) = oneshot::channel();
-        let message = ShardMessage::FlushDeadLetters {
-            queue: queue.id,
-            timeout_ms: timeout.map(|timeout| timeout.as_millis() as u64),
-            reply,
-        };
-        shard.send(message).await?;
-        answers.push((queue.id, answer));
+        shard
+            .send(ShardMessage::FlushDeadLetters(queue.id, reply))
+            .await?;
+        answers.push(answer);
     }
-    let mut unflushed = Vec::new();
-    for (queue, answer) in answers {
-        if answer.await.map_err(|_| ShardStopped)? == Flushed::Partly {
-            unflushed.push(queue);
-        }
+    for answer in answers {
+        answer.await.map_err(|_| ShardStopped)?;
     }
-    Ok(unflushed)
+    Ok(())
 }
