@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use warren_testkit::{Broker, Connection, DataFolder, Settings, request_as};
+use warren_testkit::{Broker, Connection, DataFolder, Settings, request_as, to_queue};
 
 /// Starts a broker as in a container, with these lines in `rabbitmq.conf`.
 fn start(folder: &DataFolder, conf: &str) -> Result<Broker> {
@@ -317,6 +317,38 @@ fn unusable_policy_or_permission_refuses_all_definitions() -> Result<()> {
             start_with_definitions(&folder, "", document).is_err(),
             "{document}"
         );
+    }
+    Ok(())
+}
+
+#[test]
+fn imported_policies_of_a_virtual_host_apply_together_or_not_at_all() -> Result<()> {
+    // A virtual host can have 1,000 policies.
+    for (others, expected_status, expected_policies) in [(600, 204, 602), (999, 400, 0)] {
+        let folder = DataFolder::new()?;
+        let broker = start(&folder, "")?;
+        let mut connection = Connection::with_channel(broker.address)?;
+        connection.declare_queue("orders", true, false)?;
+        connection.publish(to_queue("orders"), true, b"kept")?;
+        assert_eq!(connection.declare_queue("orders", true, true)?.0, 1);
+        let policy = |name: &str, priority: u8, limit: u8| json!({"vhost": "/", "name": name, "pattern": ".*", "priority": priority, "definition": {"max-length": limit}});
+        let mut policies = vec![policy("strict", 1, 0)];
+        policies.extend((0..others).map(|number| policy(&format!("other-{number}"), 0, 0)));
+        policies.push(policy("exempt", 9, 10));
+        let document = json!({ "policies": policies });
+
+        let (status, _) = request_as(
+            "guest:guest",
+            broker.management,
+            "POST",
+            "/api/definitions",
+            Some(&document),
+        )?;
+
+        assert_eq!(status, expected_status);
+        ensure!(connection.get("orders")?.is_some());
+        let stored = broker.api("/api/policies")?;
+        assert_eq!(stored.as_array().map(Vec::len), Some(expected_policies));
     }
     Ok(())
 }

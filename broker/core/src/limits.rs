@@ -190,7 +190,7 @@ pub const ANNOUNCED_BODY_BYTES: u64 = 512 << 20;
 pub const DEAD_LETTER_RETRY_MILLIS: u64 = 5_000;
 
 /// Milliseconds for which no dead letter of a queue has found room, after which a deletion or another change no longer
-/// waits for them. It is below the timeout of the management API.
+/// waits for them.
 pub const DEAD_LETTER_STALL_MILLIS: u64 = 3 * DEAD_LETTER_RETRY_MILLIS;
 
 /// Dead letters that were delivered to some of their queues and rejected by others. Beyond the

@@ -220,6 +220,9 @@ pub(crate) const FLUSHES_OF_VHOST: usize = 10_000;
 /// their next queue. A retry loop would need any number.
 pub(crate) const FLUSH_ROUNDS: u8 = 2;
 
+/// The longest wait of a request for dead letters, from its arrival. It is below the timeout of the management API.
+pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(25);
+
 /// Batches of events that the dead-letter task receives at once.
 pub(crate) const DEAD_LETTER_BATCHES_AT_ONCE: usize = 64;
 

@@ -46,7 +46,7 @@ fn check(file: &Path) -> Result<(), CommandError> {
     let errors = skipped.iter().filter(|entry| entry.is_error).count();
     if errors > 0 {
         let reason = format!("invalid entries: {errors}");
-        let hint = "correct them, or import the file without them";
+        let hint = "correct them, or remove them from the file";
         return Err(CommandError::new(
             "the definitions are incomplete",
             1,

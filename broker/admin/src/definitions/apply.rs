@@ -15,7 +15,7 @@ use warren_node::limits::METADATA_REQUESTS_AT_ONCE;
 use warren_node::mailbox::metadata::{MetadataHandle, MetadataResult};
 
 use super::requests::RESERVED_PREFIX;
-use super::{Definition, Definitions, Skipped};
+use super::{Definition, Definitions, Skipped, policies};
 
 /// The parts of the node that [`apply`] uses.
 #[derive(Clone)]
@@ -36,12 +36,14 @@ pub(crate) async fn apply(
     importer: &Importer,
 ) -> Result<Vec<Skipped>, RecvError> {
     let Definitions {
-        list, mut skipped, ..
+        mut list,
+        mut skipped,
+        ..
     } = definitions;
+    policies::combine(&mut list);
     let node_user = node_user(&list, importer);
     let mut pending = VecDeque::new();
     let mut refused_user = None;
-    let mut follows_policy = false;
     for mut definition in list {
         if refused_user.as_ref() == Some(&definition.entry)
             || definition.grants_all_permissions_to(node_user.as_deref())
@@ -59,17 +61,16 @@ pub(crate) async fn apply(
             Some(owner) => Identity::User(owner),
             None => Identity::Node(Arc::clone(user)),
         };
-        // A policy can wait for dead letters. A new queue that overtook it would get messages under the earlier policies.
-        let is_policy = definition.request.action.changes_policies();
-        if follows_policy && !is_policy {
-            receive_answers(&mut pending, 0, &mut skipped).await?;
-        }
-        follows_policy = is_policy;
+        let unanswered = if definition.request.action.changes_policies() {
+            // Policies can wait for dead letters. A new queue that overtook them would get messages under the earlier policies.
+            0
+        } else {
+            // Requests that wait together become durable together. The next batch waits while the metadata task handles one.
+            2 * METADATA_REQUESTS_AT_ONCE
+        };
         let request = MetadataRequest::Topology(definition.request.clone());
         pending.push_back((definition, importer.metadata.request(request)));
-        // Requests that wait together become durable together. The next batch waits while the
-        // metadata task handles one.
-        receive_answers(&mut pending, 2 * METADATA_REQUESTS_AT_ONCE, &mut skipped).await?;
+        receive_answers(&mut pending, unanswered, &mut skipped).await?;
     }
     receive_answers(&mut pending, 0, &mut skipped).await?;
     report_once(&mut skipped);

@@ -33,7 +33,8 @@ fn apply_to_empty_node(definitions: Definitions) -> Vec<Skipped> {
     } = definitions;
     // An empty node has the user `guest` with all permissions until it stores a user.
     let node_user = (!list.iter().any(Definition::creates_user)).then_some(GUEST);
-    let mut topology = Topology::new(NonZeroU16::MIN, TopologyLimits::default());
+    let empty = Topology::new(NonZeroU16::MIN, TopologyLimits::default());
+    let mut topology = empty.clone();
     for definition in list {
         if definition.grants_all_permissions_to(node_user) {
             continue;
@@ -43,7 +44,10 @@ fn apply_to_empty_node(definitions: Definitions) -> Vec<Skipped> {
                 .changes
                 .iter()
                 .for_each(|change| topology.apply(change)),
-            Err(refusal) => skipped.push(definition.refused(&refusal)),
+            Err(refusal) => skipped.push(Skipped {
+                is_restriction: definition.check_restriction(&empty).is_err(),
+                ..definition.refused(&refusal)
+            }),
         }
     }
     report_once(&mut skipped);

@@ -12,6 +12,7 @@ mod entries;
 mod files;
 mod new_queues;
 mod passwords;
+mod policies;
 mod requests;
 mod restrictions;
 #[cfg(test)]
@@ -69,13 +70,19 @@ pub struct Skipped {
     pub is_error: bool,
     /// True for a queue with a reserved name, and for its bindings. An import without them is complete.
     pub is_reserved: bool,
-    /// True for permissions or a policy that cannot be read.
+    /// True for permissions or a policy that no broker could apply.
     is_restriction: bool,
 }
 
 impl fmt::Display for Skipped {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let result = if self.is_whole { "skipped: " } else { "" };
+        let result = if self.is_restriction {
+            "prevents the whole import: "
+        } else if self.is_whole {
+            "skipped: "
+        } else {
+            ""
+        };
         let text = format!("{}: {result}{}", self.entry, self.reason);
         // Names come from the document and must not look like another line of the log.
         formatter.write_str(&text.replace(char::is_control, " "))

@@ -36,7 +36,7 @@ impl Definitions {
 }
 
 impl Definition {
-    fn check_restriction(&self, empty: &Topology) -> Result<(), UnusableRestriction> {
+    pub(super) fn check_restriction(&self, empty: &Topology) -> Result<(), UnusableRestriction> {
         let Action::Administer(asked) = &self.request.action else {
             return Ok(());
         };

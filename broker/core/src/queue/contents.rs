@@ -180,7 +180,10 @@ impl Queue {
             return;
         };
         if self.settings.dead_lettering == DeadLettering::AtMostOnce {
-            context.out.stalled.push((self.id, features.dead.count()));
+            context
+                .out
+                .removed_dead_letters
+                .push((self.id, features.dead.count()));
         }
         let (in_flight, waiting) = features.dead.take_all(context.budget);
         // The router still settles its messages, and the queue then ignores their positions.

@@ -9,7 +9,7 @@
 use alloc::vec::Vec;
 
 use super::dispatch::QueueContext;
-use super::{DeadLettering, Queue};
+use super::{DeadLettering, Flushed, Queue};
 use crate::limits::DEAD_LETTER_STALL_MILLIS;
 
 /// The flushes of a queue, and the progress of its dead letters.
@@ -28,16 +28,8 @@ struct Flush {
     request: u64,
     /// The value of [`Flushes::departed`] at which the flush is complete.
     until: u64,
-    /// The time at which that value was reached, although the router had returned dead letters.
-    reached_at: Option<u64>,
-}
-
-impl Flush {
-    /// Starts the time for the last attempts of returned dead letters, and returns whether it is over.
-    fn has_waited_for_returned(&mut self, now_ms: u64) -> bool {
-        let since = *self.reached_at.get_or_insert(now_ms);
-        now_ms.saturating_sub(since) >= DEAD_LETTER_STALL_MILLIS
-    }
+    /// The time at which the flush gives up, even if dead letters keep leaving.
+    deadline_ms: Option<u64>,
 }
 
 impl Flushes {
@@ -69,14 +61,14 @@ impl Queue {
     }
 
     /// Starts a flush, which [`Self::advance_flushes`] ends.
-    pub(super) fn start_flush(&mut self, request: u64) {
+    pub(super) fn start_flush(&mut self, request: u64, deadline_ms: Option<u64>) {
         // Any ready message may be overdue. The bound becomes exact when none is.
         let most = self.messages().waiting();
         let flushes = &mut self.features.get_or_insert_default().flushes;
         flushes.pending.push(Flush {
             request,
             until: flushes.departed + most,
-            reached_at: None,
+            deadline_ms,
         });
     }
 
@@ -87,30 +79,43 @@ impl Queue {
             return;
         }
         let is_stalled = self.are_dead_letters_stalled(context);
+        let is_parked = self.has_unroutable_at_least_once(context.now_ms);
         let has_overdue = self.is_sending_dead_letters() && self.has_overdue(context.now_ms);
         let Some(features) = &mut self.features else {
             return;
         };
         let dead_letters = features.dead.count();
-        // Later dead letters overtake one that the router has returned, so their departures prove nothing.
-        let is_in_order = !features.dead.are_undeliverable(context.now_ms);
+        let has_returned = features.dead.are_undeliverable(context.now_ms);
         let flushes = &mut features.flushes;
+        let all_present = flushes.departed + dead_letters;
         flushes.pending.retain_mut(|flush| {
+            if has_returned {
+                // A dead letter that the router has returned continues behind all later ones.
+                flush.until = flush.until.max(all_present);
+            }
             if !has_overdue {
-                flush.until = flush.until.min(flushes.departed + dead_letters);
+                flush.until = flush.until.min(all_present);
             }
-            let is_reached = flushes.departed >= flush.until;
-            if !(is_reached && is_in_order) {
-                let gives_up =
-                    is_stalled || is_reached && flush.has_waited_for_returned(context.now_ms);
-                if !gives_up {
-                    return true;
-                }
-                context.out.stalled.push((self.id, dead_letters));
-            }
-            context.out.flushed.push(flush.request);
+            let is_late = flush.deadline_ms.is_some_and(|at| context.now_ms >= at);
+            let result = if flushes.departed >= flush.until || is_parked {
+                Flushed::Completely
+            } else if is_stalled || is_late {
+                Flushed::Partly
+            } else {
+                return true;
+            };
+            context.out.flushed.push((flush.request, result));
             false
         });
+    }
+
+    /// Returns true if at-least-once dead letters wait for a queue that accepts them. RabbitMQ keeps such messages in their
+    /// queue, too, and applies a change to them at once.
+    fn has_unroutable_at_least_once(&self, now_ms: u64) -> bool {
+        self.settings.dead_lettering == DeadLettering::AtLeastOnce
+            && self.features.as_ref().is_some_and(|features| {
+                features.dead.retry_at().is_some() && features.dead.are_undeliverable(now_ms)
+            })
     }
 
     fn track_progress(&mut self, now_ms: u64) {
@@ -125,7 +130,7 @@ impl Queue {
         }
     }
 
-    /// Returns true if the dead letters may never leave. The change that waits for them can be the only way to make room.
+    /// Returns true if the dead letters have found no room for [`DEAD_LETTER_STALL_MILLIS`].
     pub(super) fn are_dead_letters_stalled(&self, context: &QueueContext<'_>) -> bool {
         let Some(features) = &self.features else {
             return false;
@@ -134,13 +139,6 @@ impl Queue {
             return false;
         };
         let has_failed = features.dead.retry_at().is_some();
-        // RabbitMQ keeps such messages in their queue, too, and applies a change to them at once.
-        if has_failed
-            && self.settings.dead_lettering == DeadLettering::AtLeastOnce
-            && features.dead.are_undeliverable(context.now_ms)
-        {
-            return true;
-        }
         // A slow disk or a busy router alone is no reason to give up.
         (has_failed || context.alarms.disk)
             && context.now_ms.saturating_sub(progress_at) >= DEAD_LETTER_STALL_MILLIS

@@ -142,6 +142,15 @@ pub enum DeleteError {
 /// Result of a deletion: the number of ready messages that were deleted with the queue.
 pub type Deleted = Result<u64, DeleteError>;
 
+/// Result of a [flush](super::ShardInput::FlushDeadLetters).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Flushed {
+    /// The dead letters have left, except for at-least-once ones that no queue accepts.
+    Completely,
+    /// Dead letters remain, because they lack room or the time is over.
+    Partly,
+}
+
 /// Maximum number of connections for a linear search. An index is faster for more connections.
 const LINEAR_SEARCH_MAX: usize = 8;
 
@@ -157,9 +166,9 @@ pub struct ShardOutput {
     /// Results of deletions, by request.
     pub deleted: Vec<(u64, Deleted)>,
     /// The [flushes](super::ShardInput::FlushDeadLetters) that have ended, by request.
-    pub flushed: Vec<u64>,
-    /// Queues whose dead letters cannot leave, so that a flush or a purge has given up on them, with their number.
-    pub stalled: Vec<(QueueId, u64)>,
+    pub flushed: Vec<(u64, Flushed)>,
+    /// Number of at-most-once dead letters that a purge or a deletion has removed on their way, by queue.
+    pub removed_dead_letters: Vec<(QueueId, u64)>,
     /// Number of [marks](super::ShardInput::Mark) whose earlier commands are committed.
     pub marks: usize,
     /// The queues of messages that were damaged in the log, once for each message. The queues have

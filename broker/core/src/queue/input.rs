@@ -70,6 +70,15 @@ impl PublishBatch {
         self.copies.binary_search(&queue).is_ok()
     }
 
+    /// Returns true if the publish at `index` comes from the router of dead letters.
+    pub(super) fn is_dead_letter(&self, index: u32) -> bool {
+        self.receipts.iter().any(|receipt| {
+            let first = u64::from(receipt.index);
+            receipt.connection == ConnectionId::NODE
+                && (first..first + receipt.len).contains(&u64::from(index))
+        })
+    }
+
     /// Returns the bytes of the commands and of their linked messages, and those that their queues will need.
     pub fn size(&self) -> usize {
         let linked: usize = self.linked.iter().map(SharedMessage::size).sum();
@@ -239,6 +248,8 @@ pub enum ShardInput {
         queue: QueueId,
         /// Identifies the result.
         request: u64,
+        /// The longest wait. `None`: as long as dead letters keep leaving.
+        timeout_ms: Option<u64>,
     },
     /// Deletes a queue. The result appears in [`ShardOutput::deleted`] under `request`.
     Delete {

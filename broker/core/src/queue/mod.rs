@@ -74,7 +74,7 @@ pub use compaction::{CompactionLimits, CompactionPlan, CompactionPlanner, RunLim
 pub use consumer::{StreamOffset, StreamSubscription, Subscription};
 pub use contents::Contents;
 pub use event::{
-    ClaimAnswer, DeadLetter, DeadLetterReason, DeleteError, Deleted, Event, GotMessage,
+    ClaimAnswer, DeadLetter, DeadLetterReason, DeleteError, Deleted, Event, Flushed, GotMessage,
     ShardOutput, SubscribeError,
 };
 pub(crate) use input::BatchKind;

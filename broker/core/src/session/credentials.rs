@@ -4,6 +4,7 @@ use alloc::format;
 use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::mem::discriminant;
 
 use warren_amqp::{ReplyCode, ToClient, connection};
 
@@ -82,7 +83,10 @@ impl Session {
                 "Secret update failed",
             ));
         };
-        if identity.name() != self.identity.name() {
+        // A stored user and the user of a token are different users, even with the same name.
+        if identity.name() != self.identity.name()
+            || discriminant(&identity) != discriminant(&self.identity)
+        {
             return Err(Exception::connection(
                 ReplyCode::NotAllowed,
                 "New secret was refused by one of the backends",

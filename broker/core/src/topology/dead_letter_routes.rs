@@ -52,7 +52,7 @@ impl Topology {
         self.queues_losing_routes(&request.vhost, &prepared.changes, sending)
     }
 
-    /// Returns those of the `sending` queues whose dead letters could miss a next queue after these deletions in a virtual host.
+    /// Returns those of the `sending` queues whose dead letters could miss a next queue after these changes in a virtual host.
     pub fn queues_losing_routes(
         &self,
         vhost: &str,
@@ -72,14 +72,24 @@ impl Topology {
         };
         // Many queues can share a dead-letter exchange.
         let mut verdicts = BTreeMap::new();
-        queues.retain(|queue| match self.next_exchange(queue) {
-            None => false,
-            Some((exchange, Some(name))) if exchange.is_empty() => {
-                vhost.queue(&name).is_some() && vhost_after.queue(&name).is_none()
+        let deletes_queue = changes
+            .iter()
+            .any(|change| matches!(change, Change::DeleteQueue { .. }));
+        queues.retain(|queue| {
+            let next = self.next_exchange(queue);
+            let is_redirected = next != after.next_exchange(queue);
+            match next {
+                None => false,
+                Some(_) if is_redirected => true,
+                Some((exchange, Some(name))) if exchange.is_empty() => {
+                    vhost.queue(&name).is_some() && vhost_after.queue(&name).is_none()
+                }
+                // The routing key of each message names its next queue.
+                Some((exchange, None)) if exchange.is_empty() => deletes_queue,
+                Some((exchange, _)) => *verdicts
+                    .entry(exchange)
+                    .or_insert_with_key(|exchange| loses_route(exchange, vhost, vhost_after)),
             }
-            Some((exchange, _)) => *verdicts
-                .entry(exchange)
-                .or_insert_with_key(|exchange| loses_route(exchange, vhost, vhost_after)),
         });
         queues
     }
@@ -118,7 +128,7 @@ impl Topology {
     }
 }
 
-/// Returns true if the exchange `first`, or one that it routes to, is deleted or loses a binding.
+/// Returns true if the exchange `first`, or one that it routes to, is deleted, or loses a binding or its alternate exchange.
 fn loses_route(first: &Arc<str>, before: &Vhost, after: &Vhost) -> bool {
     let mut seen = BTreeSet::new();
     let mut pending = Vec::from([first]);
@@ -135,7 +145,12 @@ fn loses_route(first: &Arc<str>, before: &Vhost, after: &Vhost) -> bool {
         if changed.bindings < exchange.bindings {
             return true;
         }
-        pending.extend(before.alternate_of(exchange));
+        if let Some(alternate) = before.alternate_of(exchange) {
+            if after.alternate_of(changed) != Some(alternate) {
+                return true;
+            }
+            pending.push(alternate);
+        }
         exchange.for_each_binding(|binding| {
             if let BindingTarget::Exchange(next) = &binding.target {
                 pending.push(next);

@@ -80,7 +80,8 @@ pub enum PatternError {
     /// The pattern has a look-ahead that does not follow the initial `^`, or that is combined with
     /// alternatives.
     #[error(
-        "look-ahead is supported only after an initial '^', and not together with '|' outside of parentheses"
+        "look-ahead is supported only after an initial '^', and not together with '|' outside of parentheses; \
+         for example, write '^(?!ab)a' instead of '^a(?!b)'"
     )]
     LookAhead,
     /// The pattern has a possessive repetition such as `a++`.

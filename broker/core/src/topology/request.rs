@@ -65,7 +65,11 @@ impl Action {
     pub fn changes_policies(&self) -> bool {
         matches!(
             self,
-            Self::Administer(Administration::PutPolicy(_) | Administration::DeletePolicy { .. })
+            Self::Administer(
+                Administration::PutPolicy(_)
+                    | Administration::PutPolicies(_)
+                    | Administration::DeletePolicy { .. }
+            )
         )
     }
 }

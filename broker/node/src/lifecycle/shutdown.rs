@@ -140,7 +140,8 @@ impl Node {
             // A cluster logs all messages of a durable queue, so the next leader has them.
             .filter(|queue| self.cluster.is_none() || !queue.is_logged())
             .collect();
-        flush(shards, &queues).await
+        flush(shards, &queues, None).await?;
+        Ok(())
     }
 
     /// Waits until the shards have logged the last inputs of their connections, mainly

@@ -1,9 +1,11 @@
 //! Asks the shards about the dead letters on their way, and waits for them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 use warren_core::QueueId;
+use warren_core::queue::Flushed;
 use warren_core::topology::QueueRecord;
 
 use crate::mailbox::inbox::{InboxSender, ShardMessage, ShardStopped};
@@ -25,22 +27,30 @@ pub(crate) async fn sending_queues(shards: &[InboxSender]) -> Result<Vec<QueueId
     Ok(queues)
 }
 
-/// Waits until the present dead letters of `queues` have reached their next queues, or have stalled.
+/// Waits until the present dead letters of `queues` have reached their next queues. Returns the queues whose dead letters
+/// have stalled instead, or need longer than `timeout`.
 pub(crate) async fn flush(
     shards: &[InboxSender],
     queues: &[Arc<QueueRecord>],
-) -> Result<(), ShardStopped> {
+    timeout: Option<Duration>,
+) -> Result<Vec<QueueId>, ShardStopped> {
     let mut answers = Vec::with_capacity(queues.len());
     for queue in queues {
         let shard = shards.get(usize::from(queue.shard.0)).ok_or(ShardStopped)?;
         let (reply, answer) = oneshot::channel();
-        shard
-            .send(ShardMessage::FlushDeadLetters(queue.id, reply))
-            .await?;
-        answers.push(answer);
+        let message = ShardMessage::FlushDeadLetters {
+            queue: queue.id,
+            timeout_ms: timeout.map(|timeout| timeout.as_millis() as u64),
+            reply,
+        };
+        shard.send(message).await?;
+        answers.push((queue.id, answer));
     }
-    for answer in answers {
-        answer.await.map_err(|_| ShardStopped)?;
+    let mut unflushed = Vec::new();
+    for (queue, answer) in answers {
+        if answer.await.map_err(|_| ShardStopped)? == Flushed::Partly {
+            unflushed.push(queue);
+        }
     }
-    Ok(())
+    Ok(unflushed)
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use tokio::sync::{Semaphore, TryAcquireError, mpsc, oneshot};
 use warren_core::QueueId;
-use warren_core::queue::ShardInput;
+use warren_core::queue::{Flushed, ShardInput};
 
 use crate::mailbox::outrun_queues::OutrunQueues;
 
@@ -26,7 +26,11 @@ pub(crate) enum ShardMessage {
     /// Reply with the queues that are sending dead letters.
     SendingQueues(oneshot::Sender<Vec<QueueId>>),
     /// Reply after a [flush](ShardInput::FlushDeadLetters) of the queue.
-    FlushDeadLetters(QueueId, oneshot::Sender<()>),
+    FlushDeadLetters {
+        queue: QueueId,
+        timeout_ms: Option<u64>,
+        reply: oneshot::Sender<Flushed>,
+    },
 }
 
 /// The error if the shard has stopped.
@@ -136,7 +140,7 @@ fn units(message: &ShardMessage) -> usize {
         ShardMessage::Inputs(inputs) => inputs.iter().map(input_size).sum(),
         ShardMessage::Drain(_)
         | ShardMessage::SendingQueues(_)
-        | ShardMessage::FlushDeadLetters(..) => 0,
+        | ShardMessage::FlushDeadLetters { .. } => 0,
     };
     1 + bytes / UNIT
 }

@@ -1,6 +1,7 @@
 //! The channels to the metadata task.
 
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 use tracing::Span;
 use warren_core::queue::Deleted;
 use warren_core::session::{MetadataAnswer, MetadataRequest};
@@ -30,6 +31,22 @@ pub(crate) struct PendingRequest {
     pub(crate) span: Span,
     /// Number of times that the request has waited for dead letters.
     pub(crate) flush_rounds: u8,
+    /// The queues whose dead letters remained after the last of these waits.
+    pub(crate) unflushed: Vec<QueueId>,
+    pub(crate) arrived: Instant,
+}
+
+impl PendingRequest {
+    pub(crate) fn new(request: MetadataRequest, reply: oneshot::Sender<MetadataResult>) -> Self {
+        Self {
+            request: Box::new(request),
+            reply,
+            span: Span::current(),
+            flush_rounds: 0,
+            unflushed: Vec::new(),
+            arrived: Instant::now(),
+        }
+    }
 }
 
 /// Sends requests to the metadata task.
@@ -47,12 +64,9 @@ impl MetadataHandle {
     pub fn request(&self, request: MetadataRequest) -> oneshot::Receiver<MetadataResult> {
         let (reply, answer) = oneshot::channel();
         // If the node is stopping, the reply is dropped and the receiver gets an error.
-        let _ = self.messages.send(Message::Request(PendingRequest {
-            request: Box::new(request),
-            reply,
-            span: Span::current(),
-            flush_rounds: 0,
-        }));
+        let _ = self
+            .messages
+            .send(Message::Request(PendingRequest::new(request, reply)));
         answer
     }
 

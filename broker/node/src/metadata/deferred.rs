@@ -1,7 +1,7 @@
 //! Requests that wait for dead letters, because they delete the queue or the route of these messages.
 //!
-//! The metadata task handles other requests meanwhile. A deferred request has changed nothing, so a crash loses no
-//! dead letter, either.
+//! The metadata task handles other requests meanwhile. A deferred request has changed nothing. If the dead letters lack room
+//! or need too long, a request that would drop them is [refused](would_drop_dead_letters).
 //!
 //! Later requests for the same [`Subject`] wait behind it. Otherwise a client could declare a queue again, and lose it to
 //! the earlier deletion.
@@ -16,7 +16,7 @@ use warren_core::topology::{Action, Change, QueueRecord, Topology};
 use warren_core::{ConnectionId, Exception, QueueId};
 
 use super::Stopped;
-use crate::limits::FLUSHES_OF_VHOST;
+use crate::limits::{FLUSH_TIMEOUT, FLUSHES_OF_VHOST};
 use crate::mailbox::dead_letter_flush::flush;
 use crate::mailbox::inbox::{InboxSender, ShardStopped};
 use crate::mailbox::metadata::{Message, PendingRequest};
@@ -96,7 +96,7 @@ impl DeferredRequests {
     /// Flushes `queues`, after which [`Self::resume`] returns `message`.
     pub(super) fn defer(
         &mut self,
-        message: Message,
+        mut message: Message,
         queues: Vec<Arc<QueueRecord>>,
         topology: &Topology,
         shards: &Arc<[InboxSender]>,
@@ -112,7 +112,16 @@ impl DeferredRequests {
         }
         let shards = Arc::clone(shards);
         self.tasks.spawn(async move {
-            flush(&shards, &queues).await?;
+            match &mut message {
+                Message::Request(pending) if !releases_connection(&pending.request) => {
+                    let timeout = FLUSH_TIMEOUT.saturating_sub(pending.arrived.elapsed());
+                    pending.unflushed = flush(&shards, &queues, Some(timeout)).await?;
+                }
+                // The end of an exclusive or unused queue cannot be refused, so it waits as long as dead letters leave.
+                _ => {
+                    flush(&shards, &queues, None).await?;
+                }
+            }
             Ok(Deferred {
                 message,
                 subjects,
@@ -147,13 +156,7 @@ impl DeferredRequests {
         }
         messages.push(deferred.message);
         for subject in &deferred.subjects {
-            for mut message in self.later.remove(subject).unwrap_or_default() {
-                // All policies wait for the same queues. With shared rounds, those of one import apply together.
-                if let (Subject::Policies(_), Message::Request(pending)) = (subject, &mut message) {
-                    pending.flush_rounds = pending.flush_rounds.saturating_add(1);
-                }
-                messages.push(message);
-            }
+            messages.extend(self.later.remove(subject).unwrap_or_default());
         }
     }
 }
@@ -239,6 +242,16 @@ fn releases_connection(request: &MetadataRequest) -> bool {
     matches!(request, MetadataRequest::Topology(request) if request.action == Action::ReleaseConnection)
 }
 
+/// Returns the error for a request whose flush has left dead letters in `queue`.
+pub(super) fn would_drop_dead_letters(queue: &QueueRecord) -> Exception {
+    let text = format!(
+        "the change would drop dead letters that have not left queue '{}' in vhost '{}'; \
+         try again later, and if they lack room, make some or purge that queue",
+        queue.name, queue.vhost
+    );
+    Exception::channel(ReplyCode::PreconditionFailed, text)
+}
+
 fn too_many_flushes(vhost: &str) -> Exception {
     let text = format!(
         "other changes in vhost '{vhost}' wait for the dead letters of {FLUSHES_OF_VHOST} queues; try again later"
@@ -250,9 +263,9 @@ fn too_many_flushes(vhost: &str) -> Exception {
 mod tests {
     use bytes::Bytes;
     use tokio::sync::oneshot;
-    use tracing::Span;
     use warren_core::ShardId;
     use warren_core::limits::TopologyLimits;
+    use warren_core::queue::Flushed;
     use warren_core::topology::{Administration, Bind, Identity, Request};
 
     use super::*;
@@ -288,8 +301,8 @@ mod tests {
             tokio::spawn(async move {
                 let mut messages = Vec::new();
                 while inbox.recv_many(&mut messages, 1).await > 0 {
-                    if let Some(ShardMessage::FlushDeadLetters(_, reply)) = messages.pop() {
-                        let _ = reply.send(());
+                    if let Some(ShardMessage::FlushDeadLetters { reply, .. }) = messages.pop() {
+                        let _ = reply.send(Flushed::Completely);
                     }
                 }
             });
@@ -336,18 +349,13 @@ mod tests {
 
     fn request(action: Action) -> (PendingRequest, Answer) {
         let (reply, answer) = oneshot::channel();
-        let pending = PendingRequest {
-            request: Box::new(MetadataRequest::Topology(Request {
-                connection: ConnectionId(7),
-                identity: Identity::Node(Arc::from("node")),
-                vhost: Arc::from("/"),
-                action,
-            })),
-            reply,
-            span: Span::none(),
-            flush_rounds: 0,
-        };
-        (pending, answer)
+        let request = MetadataRequest::Topology(Request {
+            connection: ConnectionId(7),
+            identity: Identity::Node(Arc::from("node")),
+            vhost: Arc::from("/"),
+            action,
+        });
+        (PendingRequest::new(request, reply), answer)
     }
 
     fn binding() -> Bind {
@@ -396,15 +404,6 @@ mod tests {
         let _third = fixture.keep(delete_policy("third"));
         let expected = ["first", "second", "third"].map(delete_policy);
         assert_eq!(fixture.resumed_actions().await, expected);
-    }
-
-    #[tokio::test]
-    async fn policies_share_their_flushes() {
-        let mut fixture = Fixture::new(None);
-        fixture.defer(delete_policy("first"), 1);
-        let _second = fixture.keep(delete_policy("second"));
-        let resumed = fixture.deferred.resume().await.unwrap_or_default();
-        assert!(matches!(&resumed[..], [_, Message::Request(second)] if second.flush_rounds == 1));
     }
 
     #[tokio::test]

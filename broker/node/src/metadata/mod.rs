@@ -44,6 +44,7 @@ mod deletions;
 mod reconfiguration;
 
 pub(crate) use deferred::DeferredRequests;
+use deferred::would_drop_dead_letters;
 pub(crate) use deletions::PendingDeletions;
 use reconfiguration::{Answers, Reconfiguration};
 
@@ -269,6 +270,11 @@ impl MetadataTask {
                         Ok(None) => return Ok(Progress::Answered(Ok(MetadataAnswer::Deleted(0)))),
                         Err(exception) => return Ok(Progress::Answered(Err(exception))),
                     };
+                // A deletion flushes only queues whose dead letters it would drop.
+                let mut unflushed = pending.unflushed.iter();
+                if let Some(source) = unflushed.find_map(|id| self.working.queue_by_id(*id)) {
+                    return Ok(Progress::Answered(Err(would_drop_dead_letters(source))));
+                }
                 if pending.flush_rounds == 0 {
                     let sources = self.sources_to_flush(&queue, *conditions, batch).await?;
                     if !sources.is_empty() {
@@ -295,6 +301,14 @@ impl MetadataTask {
             Ok(prepared) => prepared,
             Err(exception) => return Ok(Progress::Answered(Err(exception))),
         };
+        let losing = self.working.queues_losing_routes(
+            &request.vhost,
+            &prepared.changes,
+            &pending.unflushed,
+        );
+        if let Some(source) = losing.first() {
+            return Ok(Progress::Answered(Err(would_drop_dead_letters(source))));
+        }
         if pending.flush_rounds < FLUSH_ROUNDS
             && self.working.may_reroute_dead_letters(request, &prepared)
         {

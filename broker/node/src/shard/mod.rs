@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tracing::{error, info, warn};
 use warren_core::ShardId;
-use warren_core::queue::{Shard, ShardInput, ShardOutput};
+use warren_core::queue::{Flushed, Shard, ShardInput, ShardOutput};
 use warren_core::topology::Topology;
 use warren_platform::logging;
 use warren_platform::timer::Timer;
@@ -66,7 +66,7 @@ pub(crate) struct ShardTask {
     /// Requesters that wait until the log contains all earlier inputs.
     draining: Vec<oneshot::Sender<()>>,
     /// Requesters that wait for the dead letters of a queue, by the number of their flush.
-    flushes: BTreeMap<u64, oneshot::Sender<()>>,
+    flushes: BTreeMap<u64, oneshot::Sender<Flushed>>,
     last_flush: u64,
     /// Compactions that are being written, oldest first.
     compactions: VecDeque<Arc<Compaction>>,
@@ -280,11 +280,19 @@ impl ShardTask {
                     // The requester may have stopped waiting.
                     let _ = reply.send(self.shard.sending_queues().collect());
                 }
-                ShardMessage::FlushDeadLetters(queue, reply) => {
+                ShardMessage::FlushDeadLetters {
+                    queue,
+                    timeout_ms,
+                    reply,
+                } => {
                     self.last_flush += 1;
                     let request = self.last_flush;
                     self.flushes.insert(request, reply);
-                    let flush = ShardInput::FlushDeadLetters { queue, request };
+                    let flush = ShardInput::FlushDeadLetters {
+                        queue,
+                        request,
+                        timeout_ms,
+                    };
                     self.shard.handle(flush, &mut self.bodies, output);
                 }
             }
@@ -423,26 +431,30 @@ impl ShardTask {
         Ok(())
     }
 
-    fn end_flushes(&mut self, output: &mut ShardOutput) {
-        for (queue, dead_letters) in output.stalled.drain(..) {
+    fn log_removed_dead_letters(&self, output: &mut ShardOutput) {
+        for (queue, dead_letters) in output.removed_dead_letters.drain(..) {
             if let Some(queue) = self.topology.load().queue_by_id(queue) {
                 warn!(
                     vhost = &*queue.vhost,
                     queue = &*queue.name,
                     dead_letters,
-                    "dead letters cannot reach their next queues; a purge, a deletion or a change of their route proceeds, and can drop them"
+                    "a purge or the deletion of the queue has dropped dead letters that had not reached their next queues"
                 );
             }
         }
-        for request in output.flushed.drain(..) {
+    }
+
+    fn end_flushes(&mut self, output: &mut ShardOutput) {
+        for (request, result) in output.flushed.drain(..) {
             if let Some(reply) = self.flushes.remove(&request) {
                 // The requester may have stopped waiting.
-                let _ = reply.send(());
+                let _ = reply.send(result);
             }
         }
     }
 
     fn send_output(&mut self, output: &mut ShardOutput) {
+        self.log_removed_dead_letters(output);
         self.end_flushes(output);
         // This comes before the events: a client that has left a queue may declare it again at once.
         for queue in output.unused.drain(..) {

@@ -222,9 +222,11 @@ impl Shard {
                 shard_context.out.send(consumer.connection, answer);
             }
             ShardInput::Create { queue, settings } => self.create(queue, settings, shard_context),
-            ShardInput::FlushDeadLetters { queue, request } => {
-                self.flush_dead_letters(queue, request, shard_context)
-            }
+            ShardInput::FlushDeadLetters {
+                queue,
+                request,
+                timeout_ms,
+            } => self.flush_dead_letters(queue, request, timeout_ms, shard_context),
             ShardInput::Delete {
                 queue,
                 conditions,

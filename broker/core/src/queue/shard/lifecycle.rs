@@ -5,11 +5,11 @@ use alloc::boxed::Box;
 use super::{Shard, ShardContext};
 use crate::command::{self};
 use crate::identity::QueueId;
-use crate::queue::event::{DeleteError, Event, ShardOutput};
+use crate::queue::event::{DeleteError, Event, Flushed, ShardOutput};
 use crate::queue::input::DeleteConditions;
 use crate::queue::memory_use::MemoryUse;
 use crate::queue::message_cache::MessageCache;
-use crate::queue::{Queue, QueueKind, QueueSettings};
+use crate::queue::{DeadLettering, Queue, QueueKind, QueueSettings};
 
 impl Shard {
     pub(super) fn create(
@@ -44,14 +44,19 @@ impl Shard {
         &mut self,
         id: QueueId,
         request: u64,
+        timeout_ms: Option<u64>,
         shard_context: &mut ShardContext<'_>,
     ) {
         if self.sending.contains(&id) {
+            let deadline_ms = timeout_ms.map(|timeout| self.now_ms.saturating_add(timeout));
             self.update(id, shard_context, |queue, _| {
-                queue.start_flush(request);
+                queue.start_flush(request, deadline_ms);
             });
         } else {
-            shard_context.out.flushed.push(request);
+            shard_context
+                .out
+                .flushed
+                .push((request, Flushed::Completely));
         }
     }
 
@@ -97,7 +102,13 @@ impl Shard {
         self.sending.remove(&id);
         if let Some(features) = &queue.features {
             self.budget.release(features.dead.budget_bytes());
-            out.flushed.extend(features.flushes.requests());
+            for request in features.flushes.requests() {
+                out.flushed.push((request, Flushed::Completely));
+            }
+            let dead_letters = features.dead.count();
+            if dead_letters > 0 && queue.settings.dead_lettering == DeadLettering::AtMostOnce {
+                out.removed_dead_letters.push((id, dead_letters));
+            }
         }
         if queue.settings.logged {
             // Only new messages displace cached ones, so those of this queue would stay in an idle shard.

@@ -9,7 +9,11 @@ const BURST: usize = 3 * DEAD_LETTERS_IN_FLIGHT;
 const FLUSH: ShardInput = ShardInput::FlushDeadLetters {
     queue: QUEUE,
     request: 7,
+    timeout_ms: None,
 };
+
+const COMPLETE: [(u64, Flushed); 1] = [(7, Flushed::Completely)];
+const INCOMPLETE: [(u64, Flushed); 1] = [(7, Flushed::Partly)];
 
 const PURGE: ShardInput = ShardInput::Purge {
     queue: QUEUE,
@@ -67,7 +71,7 @@ fn flush_without_dead_letters_ends_at_once() {
     let mut world = World::with(at_most_once());
     world.publish_bodies(&["a"]);
     world.handle(FLUSH);
-    assert_eq!(world.flushed, [7]);
+    assert_eq!(world.flushed, COMPLETE);
 }
 
 #[test]
@@ -87,7 +91,7 @@ fn flush_waits_for_overdue_messages() {
         assert!(world.ready() > 1);
         world.handle(FLUSH);
         assert_eq!(route(&mut world), BURST);
-        assert_eq!(world.flushed, [7]);
+        assert_eq!(world.flushed, COMPLETE);
     }
 }
 
@@ -101,7 +105,7 @@ fn flush_waits_for_the_dead_letters_of_uncommitted_publishes() {
     world.handle(FLUSH);
     world.commit();
     assert_eq!(route(&mut world), 2);
-    assert_eq!(world.flushed, [7]);
+    assert_eq!(world.flushed, COMPLETE);
 }
 
 #[test]
@@ -109,7 +113,7 @@ fn flush_ends_with_its_queue() {
     let mut world = with_rejected_message(at_most_once());
     world.handle(FLUSH);
     world.handle(delete_queue(DeleteConditions::default(), 1));
-    assert_eq!(world.flushed, [7]);
+    assert_eq!(world.flushed, COMPLETE);
     assert_eq!(world.shard.sending_queues().count(), 0);
 }
 
@@ -121,7 +125,7 @@ fn flush_waits_for_a_slow_router_until_the_disk_is_full() {
     assert!(world.flushed.is_empty());
     world.shard.set_disk_alarm(true);
     world.tick(world.shard.next_deadline().expect("the flush has one"));
-    assert_eq!(world.flushed, [7]);
+    assert_eq!(world.flushed, INCOMPLETE);
 }
 
 #[test]
@@ -136,7 +140,7 @@ fn flush_gives_up_when_no_dead_letter_finds_room() {
     world.settle(&[1], Settlement::Return);
     assert!(world.flushed.is_empty());
     world.tick(world.shard.next_deadline().expect("the flush has one"));
-    assert_eq!(world.flushed, [7]);
+    assert_eq!(world.flushed, INCOMPLETE);
 }
 
 #[test]
@@ -150,7 +154,7 @@ fn flush_gives_up_on_a_dead_letter_that_never_fits_into_the_memory() {
     world.handle(FLUSH);
     assert!(world.flushed.is_empty());
     world.tick(NOW + DEAD_LETTER_STALL_MILLIS);
-    assert_eq!(world.flushed, [7]);
+    assert_eq!(world.flushed, INCOMPLETE);
 }
 
 #[test]
@@ -162,7 +166,7 @@ fn flush_does_not_wait_for_an_unroutable_at_least_once_dead_letter() {
     world.handle(FLUSH);
     assert!(world.flushed.is_empty());
     world.settle(&[0], Settlement::Return);
-    assert_eq!(world.flushed, [7]);
+    assert_eq!(world.flushed, COMPLETE);
 }
 
 #[test]
@@ -175,13 +179,45 @@ fn flush_waits_for_a_returned_dead_letter_that_later_ones_overtake() {
     assert!(world.flushed.is_empty());
     world.tick(NOW + DEAD_LETTER_RETRY_MILLIS);
     world.settle(&[0], Settlement::Ack);
-    assert_eq!(world.flushed, [7]);
+    assert_eq!(world.flushed, COMPLETE);
 }
 
 #[test]
-fn flush_gives_up_on_a_dead_letter_that_only_later_ones_pass() {
+fn flush_waits_for_a_returned_dead_letter_behind_a_long_backlog() {
     let mut world = with_rejected_message(at_most_once());
     world.handle(FLUSH);
+    world.settle(&[0], Settlement::Return);
+    world.settle(&[1], Settlement::Reject);
+    world.tick(NOW + DEAD_LETTER_RETRY_MILLIS);
+    world.tick(NOW + 3 * DEAD_LETTER_RETRY_MILLIS);
+    world.settle(&[1], Settlement::Ack);
+    assert!(world.flushed.is_empty());
+    world.settle(&[0], Settlement::Ack);
+    assert_eq!(world.flushed, COMPLETE);
+}
+
+#[test]
+fn deleted_queue_refuses_a_dead_letter() {
+    let mut world = World::with(logged());
+    world.handle(delete_queue(DeleteConditions::default(), 1));
+    let mut batch = publish(&["a"], true);
+    batch.receipts[0].connection = ConnectionId::NODE;
+    world.handle(ShardInput::Publish(batch));
+    world.commit();
+    assert!(matches!(
+        world.events[..],
+        [(ConnectionId::NODE, Event::Refused { len: 1, .. })]
+    ));
+}
+
+#[test]
+fn flush_gives_up_at_its_timeout_on_a_dead_letter_that_only_later_ones_pass() {
+    let mut world = with_rejected_message(at_most_once());
+    world.handle(ShardInput::FlushDeadLetters {
+        queue: QUEUE,
+        request: 7,
+        timeout_ms: Some(DEAD_LETTER_STALL_MILLIS),
+    });
     for (later, now) in [(1, NOW), (2, NOW + DEAD_LETTER_STALL_MILLIS - 1)] {
         world.settle(&[later], Settlement::Reject);
         for time in (NOW..now).step_by(1_000).chain([now]) {
@@ -192,7 +228,7 @@ fn flush_gives_up_on_a_dead_letter_that_only_later_ones_pass() {
     }
     assert!(world.flushed.is_empty());
     world.tick(NOW + DEAD_LETTER_STALL_MILLIS);
-    assert_eq!(world.flushed, [7]);
+    assert_eq!(world.flushed, INCOMPLETE);
 }
 
 #[test]
@@ -203,7 +239,7 @@ fn flush_waits_for_the_due_messages_of_a_delayed_exchange() {
     world.tick(NOW + 10);
     world.handle(FLUSH);
     assert_eq!(route(&mut world), BURST);
-    assert_eq!(world.flushed, [7]);
+    assert_eq!(world.flushed, COMPLETE);
 }
 
 #[test]

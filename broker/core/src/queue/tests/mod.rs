@@ -213,7 +213,7 @@ pub(super) struct World {
     pub(super) events: Vec<(ConnectionId, Event)>,
     pub(super) unused: Vec<QueueId>,
     pub(super) deleted: Vec<(u64, Deleted)>,
-    flushed: Vec<u64>,
+    flushed: Vec<(u64, Flushed)>,
     /// Number of messages that were damaged in the log.
     pub(super) damaged: usize,
 }

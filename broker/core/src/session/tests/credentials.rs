@@ -202,6 +202,11 @@ fn cached_publish_permission_ends_immediately() {
 fn invalid_secret_closes_the_connection() {
     for (secret, text) in [
         ("garbage", "NOT_ALLOWED - Secret update failed"),
+        // The password of the stored user with the same name.
+        (
+            "alice",
+            "NOT_ALLOWED - New secret was refused by one of the backends",
+        ),
         (
             &format!("token bob 20000 {ALL}"),
             "NOT_ALLOWED - New secret was refused by one of the backends",

@@ -137,6 +137,9 @@ pub enum Administration {
     },
     /// Creates or changes a policy.
     PutPolicy(PolicyDeclaration),
+    /// Creates or changes all of these policies at once, or none. One after the other, a length limit could apply to a
+    /// queue that a later policy exempts. Needs the permission for operator policies.
+    PutPolicies(Vec<PolicyDeclaration>),
     /// Deletes a policy.
     DeletePolicy {
         /// True for an operator policy.
@@ -219,7 +222,9 @@ impl Administration {
                 Resource::Permissions
             }
             Self::PutPolicy(declaration) if declaration.operator => Resource::OperatorPolicy,
-            Self::DeletePolicy { operator: true, .. } => Resource::OperatorPolicy,
+            Self::PutPolicies(_) | Self::DeletePolicy { operator: true, .. } => {
+                Resource::OperatorPolicy
+            }
             Self::PutPolicy(_)
             | Self::DeletePolicy { .. }
             | Self::PutShovel { .. }
@@ -311,6 +316,9 @@ impl Topology {
                     vhost: Arc::clone(&request.vhost),
                     exchange: Arc::from(exchange.as_str()),
                 }
+            }
+            Administration::PutPolicies(declarations) => {
+                return self.put_policies(request, declarations);
             }
             Administration::PutPolicy(declaration) => {
                 self.put_policy(self.vhost_of(request)?, declaration)?
@@ -522,6 +530,27 @@ impl Topology {
         Ok(Prepared {
             changes,
             outcome: Outcome::Released(queues),
+        })
+    }
+
+    fn put_policies(
+        &self,
+        request: &Request,
+        declarations: &[PolicyDeclaration],
+    ) -> Result<Prepared, Exception> {
+        // The earlier policies count for the limits of the later ones.
+        let mut trial = self.clone();
+        let mut changes = Vec::new();
+        for declaration in declarations {
+            let asked = Administration::PutPolicy(declaration.clone());
+            for change in trial.administer(request, &asked)?.changes {
+                trial.apply(&change);
+                changes.push(change);
+            }
+        }
+        Ok(Prepared {
+            changes,
+            outcome: Outcome::Done,
         })
     }
 

@@ -126,3 +126,36 @@ fn deletion_of_a_next_queue_ends_a_route_through_any_exchange() {
         );
     }
 }
+
+#[test]
+fn default_exchange_without_a_routing_key_can_lead_to_any_queue() {
+    let mut fixture = fixture();
+    fixture.execute(set_policy("work", "dead-letter-exchange", ""));
+    let topology = &fixture.topology;
+    let id = |name| topology.queue("/", name).unwrap().id;
+    let changes = topology.prepare_removal(id("dead"));
+    assert_eq!(
+        topology
+            .queues_losing_routes("/", &changes, &[id("work")])
+            .len(),
+        1
+    );
+}
+
+#[test]
+fn only_policies_that_redirect_dead_letters_end_their_route() {
+    let fixture = fixture();
+    let topology = &fixture.topology;
+    let sending = [topology.queue("/", "work").unwrap().id];
+    for (action, count) in [
+        (delete_policy("work"), 1),
+        (set_policy("work", "dead-letter-exchange", "other"), 1),
+        (delete_policy("first"), 1),
+        (set_policy("third", "alternate-exchange", "other"), 0),
+        (set_policy("dead", "overflow", "drop-head"), 0),
+    ] {
+        let changes = fixture.prepare_as(ME, action.clone()).unwrap().changes;
+        let losing = topology.queues_losing_routes("/", &changes, &sending);
+        assert_eq!(losing.len(), count, "{action:?}");
+    }
+}
