@@ -58,56 +58,76 @@ const MAY_BE_EMPTY: [&str; 3] = [
     "RABBITMQ_ENABLED_PLUGINS",
 ];
 
-/// The variables whose names begin with `RABBITMQ_`.
+/// Variables that RabbitMQ also reads without [`PREFIX`]. The name with the prefix wins.
+const WITHOUT_PREFIX: [&str; 16] = [
+    "ADVANCED_CONFIG_FILE",
+    "CONFIG_FILE",
+    "CONFIG_FILES",
+    "CONF_ENV_FILE",
+    "DEFAULT_PASS",
+    "DEFAULT_USER",
+    "DEFAULT_VHOST",
+    "ENABLED_PLUGINS",
+    "ENABLED_PLUGINS_FILE",
+    "MNESIA_BASE",
+    "MNESIA_DIR",
+    "NODE_IP_ADDRESS",
+    "NODE_PORT",
+    "SERVER_ADDITIONAL_ERL_ARGS",
+    "SERVER_ERL_ARGS",
+    "SERVER_START_ARGS",
+];
+
+/// The variables of the shell that would start RabbitMQ.
 pub(super) struct Variables(BTreeMap<String, String>);
 
 impl Variables {
     /// Selects RabbitMQ's variables from the environment.
     pub(super) fn new(environment: &[(OsString, OsString)], invalid: &mut InvalidSettings) -> Self {
-        let mut variables = Self(BTreeMap::new());
+        let mut variables = BTreeMap::new();
         for (name, value) in environment {
-            let Some(name) = name.to_str().filter(|name| name.starts_with(PREFIX)) else {
+            let Some(name) = name.to_str() else {
                 continue;
             };
+            if !name.starts_with(PREFIX) && !WITHOUT_PREFIX.contains(&name) {
+                continue;
+            }
             match value.to_str() {
-                Some(value) => variables.insert(name.to_owned(), value),
+                Some(value) => {
+                    variables.insert(name.to_owned(), value.to_owned());
+                }
                 None => invalid.add_at(Origin::Variable(name.to_owned()), name, "must be UTF-8"),
             }
         }
-        variables
+        Self(variables)
     }
 
-    fn insert(&mut self, name: String, value: &str) {
-        // Kubernetes sets `RABBITMQ_NODE_PORT` to such a URL for a Service named `rabbitmq-node`.
-        let is_link = name.ends_with("_PORT") && value.starts_with("tcp://");
-        let is_unset = value.is_empty() && !MAY_BE_EMPTY.contains(&name.as_str());
-        if !is_link && !is_unset {
-            self.0.insert(name, value.to_owned());
-        }
-    }
-
-    /// Adds the variables of `rabbitmq-env.conf` that the environment does not have.
+    /// Adds the variables of `rabbitmq-env.conf`. As in a shell, each replaces the variable with the same name.
     pub(super) fn add_file(&mut self, file: &File, invalid: &mut InvalidSettings) {
-        let mut of_file = Self(BTreeMap::new());
         for (index, line) in file.text.lines().enumerate() {
             let line = line.trim();
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }
             match assignment(line) {
-                Some((name, value)) => of_file.insert(format!("{PREFIX}{name}"), value),
+                Some((name, value)) => {
+                    self.0.insert(name.to_owned(), value.to_owned());
+                }
                 None => {
                     let text = "the broker runs no shell for this file; write `NAME=value`, without `$` and commands";
                     invalid.add_at(file.origin(index + 1), "unsupported line", text);
                 }
             }
         }
-        of_file.0.append(&mut self.0);
-        *self = of_file;
     }
 
+    /// Returns the value of a variable such as `RABBITMQ_NODE_PORT`, or else that of `NODE_PORT`.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
-        self.0.get(name).map(String::as_str)
+        [name, name.trim_start_matches(PREFIX)]
+            .into_iter()
+            .filter_map(|spelling| self.0.get(spelling))
+            .map(String::as_str)
+            .find(|value| is_set(name, value))
     }
 
     /// Returns the settings that files can replace.
@@ -127,10 +147,18 @@ impl Variables {
     }
 }
 
-/// Parses a shell's `NAME=value`, and removes the prefix `RABBITMQ_`. `None`: only a shell knows the effect of the line.
+/// Returns false for a value that counts as a missing variable.
+fn is_set(name: &str, value: &str) -> bool {
+    // Kubernetes sets `RABBITMQ_NODE_PORT` to such a URL for a Service named `rabbitmq-node`.
+    if name.ends_with("_PORT") && value.starts_with("tcp://") {
+        return false;
+    }
+    !value.is_empty() || MAY_BE_EMPTY.contains(&name)
+}
+
+/// Parses a shell's `NAME=value`. `None`: only a shell knows the effect of the line.
 fn assignment(line: &str) -> Option<(&str, &str)> {
     let (name, value) = line.trim_start_matches("export ").split_once('=')?;
-    let name = name.strip_prefix(PREFIX).unwrap_or(name);
     if !name
         .chars()
         .all(|it| it.is_ascii_alphanumeric() || it == '_')
@@ -144,6 +172,6 @@ fn assignment(line: &str) -> Option<(&str, &str)> {
     };
     let rest = rest.trim_start();
     // The broker does not use the node's name, which often contains `$HOSTNAME`.
-    let is_literal = name == "NODENAME" || !value.contains(['$', '`', '\\']);
+    let is_literal = name.ends_with("NODENAME") || !value.contains(['$', '`', '\\']);
     (is_literal && (rest.is_empty() || rest.starts_with('#'))).then_some((name, value))
 }

@@ -306,6 +306,34 @@ fn amqp_ports_are_those_of_rabbitmq() {
     assert_sets(read_terms("listeners.tcp.default = 5673", terms), local);
 }
 
+/// RabbitMQ 4.2.5 listens on the loopback address in each case.
+#[test]
+fn prefix_of_a_variable_wins_and_then_its_last_assignment() {
+    const LONG: &str = "RABBITMQ_NODE_IP_ADDRESS";
+    const SHORT: &str = "NODE_IP_ADDRESS";
+    for (variable, script) in [
+        (("PATH", ""), format!("{LONG}=127.0.0.1\n{SHORT}=0.0.0.0")),
+        ((LONG, "0.0.0.0"), format!("{LONG}=127.0.0.1")),
+        ((LONG, "127.0.0.1"), format!("{SHORT}=0.0.0.0")),
+        ((LONG, ""), format!("{SHORT}=127.0.0.1")),
+        ((SHORT, "0.0.0.0"), format!("{SHORT}=127.0.0.1")),
+        ((SHORT, "127.0.0.1"), String::new()),
+    ] {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        fs::write(&file, script).expect("written");
+        let path = file.path().to_str().expect("UTF-8");
+        let variables = [
+            variable,
+            ("RABBITMQ_CONF_ENV_FILE", path),
+            ("RABBITMQ_NODE_PORT", "1"),
+        ];
+        assert_sets(
+            read_file("rabbitmq.conf", "", &variables),
+            r#"listeners.amqp = ["127.0.0.1:1"]"#,
+        );
+    }
+}
+
 #[test]
 fn http_ports_are_those_of_rabbitmq() {
     let no_management = r#"listeners.management = "none""#;
