@@ -47,7 +47,7 @@ impl Topology {
         }
         // A policy can also change the next queues, for example with a TTL that must not apply to earlier messages.
         if request.action.changes_policies() {
-            return self.queues_in(&request.vhost, sending);
+            return self.queues_meeting_new_policies(&request.vhost, &prepared.changes, sending);
         }
         self.queues_losing_routes(&request.vhost, &prepared.changes, sending)
     }
@@ -63,10 +63,7 @@ impl Topology {
         if queues.is_empty() {
             return queues;
         }
-        let mut after = self.clone();
-        for change in changes {
-            after.apply(change);
-        }
+        let after = self.with_changes(changes);
         let (Some(vhost), Some(vhost_after)) = (self.vhost(vhost), after.vhost(vhost)) else {
             return Vec::new();
         };
@@ -111,6 +108,95 @@ impl Topology {
         self.version += 1;
     }
 
+    /// Returns those of the `sending` queues that get other policies, or whose dead letters can reach an object that does.
+    fn queues_meeting_new_policies(
+        &self,
+        vhost: &str,
+        changes: &[Change],
+        sending: &[QueueId],
+    ) -> Vec<Arc<QueueRecord>> {
+        let mut queues = self.queues_in(vhost, sending);
+        if queues.is_empty() {
+            return queues;
+        }
+        let after = self.with_changes(changes);
+        let (Some(vhost), Some(vhost_after)) = (self.vhost(vhost), after.vhost(vhost)) else {
+            return Vec::new();
+        };
+        // Many queues can share a dead-letter exchange.
+        let mut verdicts = BTreeMap::new();
+        queues.retain(|queue| {
+            let Some(next) = self.next_step(queue) else {
+                return false;
+            };
+            has_new_policy(queue, vhost, vhost_after)
+                || *verdicts
+                    .entry(next)
+                    .or_insert_with_key(|next| self.reaches_new_policy(next, vhost, vhost_after))
+        });
+        queues
+    }
+
+    /// Returns true if `first` or a later step has other policies in `after`.
+    fn reaches_new_policy(&self, first: &Step, before: &Vhost, after: &Vhost) -> bool {
+        let mut seen = BTreeSet::new();
+        let mut pending = Vec::from([first.clone()]);
+        while let Some(step) = pending.pop() {
+            if !seen.insert(step.clone()) {
+                continue;
+            }
+            match step {
+                Step::AnyQueue => return true,
+                Step::Queue(name) => {
+                    let Some(queue) = before.queue(&name) else {
+                        continue;
+                    };
+                    if has_new_policy(queue, before, after) {
+                        return true;
+                    }
+                    pending.extend(self.next_step(queue));
+                }
+                Step::Exchange(name) => {
+                    if before.policy_of_exchange(&name) != after.policy_of_exchange(&name) {
+                        return true;
+                    }
+                    self.add_destinations(&name, before, &mut pending);
+                }
+            }
+        }
+        false
+    }
+
+    fn add_destinations(&self, exchange: &str, vhost: &Vhost, steps: &mut Vec<Step>) {
+        let Some(exchange) = vhost.exchange_table(exchange) else {
+            return;
+        };
+        if let Some(alternate) = vhost.alternate_of(exchange) {
+            steps.push(Step::of_publish(Arc::clone(alternate), None));
+        }
+        exchange.for_each_binding(|binding| match &binding.target {
+            BindingTarget::Exchange(name) => steps.push(Step::Exchange(Arc::clone(name))),
+            BindingTarget::Queue(route) => {
+                if let Some(queue) = self.queue_by_id(route.queue) {
+                    steps.push(Step::Queue(Arc::clone(&queue.name)));
+                }
+            }
+        });
+    }
+
+    fn next_step(&self, queue: &QueueRecord) -> Option<Step> {
+        let (exchange, routing_key) = self.next_exchange(queue)?;
+        Some(Step::of_publish(exchange, routing_key))
+    }
+
+    fn with_changes(&self, changes: &[Change]) -> Self {
+        let mut after = self.clone();
+        for change in changes {
+            after.apply(change);
+        }
+        after
+    }
+
     fn queues_in(&self, vhost: &str, ids: &[QueueId]) -> Vec<Arc<QueueRecord>> {
         ids.iter()
             .filter_map(|id| self.queue_by_id(*id))
@@ -126,6 +212,30 @@ impl Topology {
             None => self.dead_letter(queue),
         }
     }
+}
+
+/// An object on the route of a dead letter, by its name.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Step {
+    Exchange(Arc<str>),
+    Queue(Arc<str>),
+    /// The default exchange, where the routing key of each message names its next queue.
+    AnyQueue,
+}
+
+impl Step {
+    /// `routing_key`: `None` if each message keeps its own.
+    fn of_publish(exchange: Arc<str>, routing_key: Option<Arc<str>>) -> Self {
+        if exchange.is_empty() {
+            routing_key.map_or(Self::AnyQueue, Self::Queue)
+        } else {
+            Self::Exchange(exchange)
+        }
+    }
+}
+
+fn has_new_policy(queue: &QueueRecord, before: &Vhost, after: &Vhost) -> bool {
+    before.policy_of_queue(queue) != after.policy_of_queue(queue)
 }
 
 /// Returns true if the exchange `first`, or one that it routes to, is deleted, or loses a binding or its alternate exchange.

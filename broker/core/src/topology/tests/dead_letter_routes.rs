@@ -89,6 +89,8 @@ fn other_changes_do_not_wait() {
     let fixture = fixture();
     for action in [
         set_policy("work", "dead-letter-exchange", "first"),
+        set_policy("other", "alternate-exchange", "first"),
+        set_policy("absent", "overflow", "reject-publish"),
         delete_exchange("other"),
         Action::UnbindQueue(bind("other", "dead", "")),
         Action::UnbindQueue(bind("third", "dead", "absent")),
@@ -96,6 +98,19 @@ fn other_changes_do_not_wait() {
         Action::ReleaseConnection,
     ] {
         assert!(awaited(&fixture, &action).is_empty(), "{action:?}");
+    }
+}
+
+#[test]
+fn policy_of_a_queue_waits_only_if_a_chain_leads_to_it() {
+    let mut fixture = fixture();
+    fixture.queue("last");
+    fixture.bind("other", "last", "");
+    let action = set_policy("last", "overflow", "reject-publish");
+    assert!(awaited(&fixture, &action).is_empty());
+    for exchange in ["other", ""] {
+        fixture.execute(set_policy("dead", "dead-letter-exchange", exchange));
+        assert_eq!(awaited(&fixture, &action), ["dead", "work"]);
     }
 }
 
