@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tracing::{info, warn};
-use warren_admin::{Admin, read_definitions, usable_definitions};
+use warren_admin::{Admin, check_definitions, read_definitions};
 use warren_backup::parameters::{Parameters, age_of_restore};
 use warren_backup::standby::Standby;
 use warren_backup::{Backup, start_archiver};
@@ -30,7 +30,7 @@ impl Broker {
     /// The definitions are invalid, the data directory is in use or damaged, or an address cannot be
     /// bound. [`MustRestart`] after a restore has filled the data directory.
     pub(crate) async fn start(sources: Sources, config: Config) -> anyhow::Result<Self> {
-        let definitions = read_definitions(&config);
+        check_definitions(&config)?;
         let mut startup = Startup::prepare(sources, config.clone())?;
         if let Some(standby) = Standby::if_needed(&config, startup.metrics()).await? {
             startup
@@ -40,7 +40,7 @@ impl Broker {
         }
         let mut recovered = startup.recover().await?;
         recovered.postpone_expiry(age_of_restore(&config.data_dir)?);
-        let definitions = usable_definitions(definitions, recovered.has_records())?;
+        let definitions = read_definitions(&config, recovered.has_records())?;
         let mut node = startup.start_tasks(recovered).await?;
 
         let parameters = Arc::new(Parameters::new(node.handles()));

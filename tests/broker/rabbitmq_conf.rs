@@ -2,7 +2,9 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use warren_testkit::{Broker, Connection, DataFolder, Settings, request_as, to_queue};
+use warren_testkit::{
+    Broker, Connection, DataFolder, HANG, Settings, request_as, to_queue, wait_until,
+};
 
 /// Starts a broker as in a container, with these lines in `rabbitmq.conf`.
 fn start(folder: &DataFolder, conf: &str) -> Result<Broker> {
@@ -351,6 +353,43 @@ fn imported_policies_of_a_virtual_host_apply_together_or_not_at_all() -> Result<
         assert_eq!(stored.as_array().map(Vec::len), Some(expected_policies));
     }
     Ok(())
+}
+
+#[test]
+fn imported_length_limit_applies_only_after_its_dead_letter_queue_exists() -> Result<()> {
+    let folder = DataFolder::new()?;
+    let broker = start(&folder, "")?;
+    let mut connection = Connection::with_channel(broker.address)?;
+    connection.declare_queue("orders", true, false)?;
+    connection.publish_all((0..100).map(|_| (to_queue("orders"), true, Vec::new())))?;
+    assert_eq!(connection.declare_queue("orders", true, true)?.0, 100);
+    let document = json!({
+        "policies": [{"name": "short", "pattern": "^orders$", "definition": {"max-length": 10, "dead-letter-exchange": "dead"}}],
+        "exchanges": [{"name": "dead", "type": "fanout"}],
+        "queues": [{"name": "dead"}],
+        "bindings": [{"source": "dead", "destination": "dead", "destination_type": "queue"}],
+    });
+
+    for (max_queues, expected_status, expected_length) in [(1, 400, 100), (2, 204, 10)] {
+        broker.put(
+            "/api/vhost-limits/%2F/max-queues",
+            &json!({"value": max_queues}),
+        )?;
+        let (status, answer) = request_as(
+            "guest:guest",
+            broker.management,
+            "POST",
+            "/api/definitions",
+            Some(&document),
+        )?;
+        assert_eq!(status, expected_status, "{answer}");
+        wait_until(HANG, || {
+            Ok(connection.declare_queue("orders", true, true)?.0 == expected_length)
+        })?;
+    }
+    wait_until(HANG, || {
+        Ok(connection.declare_queue("dead", true, true)?.0 == 90)
+    })
 }
 
 #[test]

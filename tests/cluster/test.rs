@@ -2,6 +2,7 @@
 
 mod clocks;
 mod copies;
+mod definitions;
 mod lost_followers;
 mod lost_packets;
 mod old_volumes;

@@ -6,7 +6,7 @@
 //!
 //! # Order of calls
 //!
-//! 1. [`read_definitions`] reads the files of the configuration, and [`usable_definitions`] decides whether a node can start without them.
+//! 1. [`check_definitions`] checks the files of the configuration at the start, and [`read_definitions`] reads them when the node leads.
 //! 2. [`Admin::new`] takes the handles of a node whose tasks run, and [`Admin::create_configured`] applies the definitions.
 //! 3. The node serves [`Admin::router`].
 //! 4. [`Admin::start_moves`] starts the shovels and the migration. They end when the node stops.
@@ -36,4 +36,4 @@ mod migration;
 mod shovel;
 mod startup;
 
-pub use startup::{Admin, read_definitions, usable_definitions};
+pub use startup::{Admin, check_definitions, read_definitions};

@@ -1,15 +1,15 @@
 //! Applies definitions to a running node.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use tokio::sync::oneshot::Receiver;
 use tokio::sync::oneshot::error::RecvError;
 use warren_amqp::ReplyCode;
-use warren_core::Exception;
 use warren_core::session::MetadataRequest;
-use warren_core::topology::{Action, Administration, Identity, Topology};
+use warren_core::topology::{Action, Administration, Identity, Request, Topology};
+use warren_core::{ConnectionId, Exception};
 use warren_node::authentication::Authenticator;
 use warren_node::limits::METADATA_REQUESTS_AT_ONCE;
 use warren_node::mailbox::metadata::{MetadataHandle, MetadataResult};
@@ -26,6 +26,23 @@ pub(crate) struct Importer {
     pub(crate) authentication: Arc<Authenticator>,
 }
 
+impl Importer {
+    /// Sends a request in the name of the node. Returns the reason if the topology refuses it.
+    pub(crate) async fn administer(
+        &self,
+        vhost: Arc<str>,
+        asked: Administration,
+    ) -> Option<Exception> {
+        let request = MetadataRequest::Topology(Request {
+            connection: ConnectionId::NODE,
+            identity: Identity::Node(Arc::from("node")),
+            vhost,
+            action: Action::Administer(asked),
+        });
+        self.metadata.request(request).await.ok()?.err()
+    }
+}
+
 /// Applies definitions in the name of `user`, and returns the entries that are skipped.
 ///
 /// # Errors
@@ -36,61 +53,107 @@ pub(crate) async fn apply(
     importer: &Importer,
 ) -> Result<Vec<Skipped>, RecvError> {
     let Definitions {
-        mut list,
-        mut skipped,
-        ..
+        mut list, skipped, ..
     } = definitions;
-    policies::combine(&mut list);
-    let node_user = node_user(&list, importer);
-    let mut pending = VecDeque::new();
-    let mut refused_user = None;
-    for mut definition in list {
-        if refused_user.as_ref() == Some(&definition.entry)
-            || definition.grants_all_permissions_to(node_user.as_deref())
-        {
-            continue;
+    let policies = policies::take_combined(&mut list);
+    let shovels: Vec<_> = list.extract_if(.., |it| it.is_shovel()).collect();
+    let vhosts_in_use = vhosts_with_queues(&importer.topology.load());
+    let mut import = Import {
+        user,
+        importer,
+        pending: VecDeque::new(),
+        skipped,
+        incomplete_vhosts: BTreeSet::new(),
+    };
+    import.send_all(list).await?;
+    // A policy acts on a backlog at once, so the route of its dead letters has to exist before it.
+    for definition in policies {
+        let vhost = &definition.request.vhost;
+        if vhosts_in_use.contains(vhost) && import.incomplete_vhosts.contains(vhost) {
+            let reason = "their dead letters could need an exchange, queue or binding that was refused; \
+                          correct that error and import again";
+            import.skipped.push(definition.skipped(reason, true));
+        } else {
+            import.send(definition).await?;
         }
-        if let Err(reason) = definition.prepare_user(importer).await {
-            skipped.push(definition.skipped(reason, true));
-            refused_user = Some(definition.entry);
-            continue;
+    }
+    // Shovels must not fill queues that still have the earlier policies.
+    import.receive_answers(0).await?;
+    import.send_all(shovels).await?;
+    report_once(&mut import.skipped);
+    Ok(import.skipped)
+}
+
+/// The state of one call of [`apply`].
+struct Import<'a> {
+    user: &'a Arc<str>,
+    importer: &'a Importer,
+    /// Requests without an answer.
+    pending: VecDeque<(Definition, Receiver<MetadataResult>)>,
+    skipped: Vec<Skipped>,
+    /// Virtual hosts that lack an exchange, a queue or a binding because of an error.
+    incomplete_vhosts: BTreeSet<Arc<str>>,
+}
+
+impl Import<'_> {
+    /// Sends the requests, and waits for all answers.
+    async fn send_all(&mut self, list: Vec<Definition>) -> Result<(), RecvError> {
+        let node_user = node_user(&list, self.importer);
+        let mut refused_user = None;
+        for mut definition in list {
+            if refused_user.as_ref() == Some(&definition.entry)
+                || definition.grants_all_permissions_to(node_user.as_deref())
+            {
+                continue;
+            }
+            if let Err(reason) = definition.prepare_user(self.importer).await {
+                self.skipped.push(definition.skipped(reason, true));
+                refused_user = Some(definition.entry);
+                continue;
+            }
+            self.send(definition).await?;
         }
+        self.receive_answers(0).await
+    }
+
+    async fn send(&mut self, mut definition: Definition) -> Result<(), RecvError> {
         // An import needs no permissions beyond the tag `administrator`, which the caller has. A shovel keeps the
         // permissions of its owner.
         definition.request.identity = match definition.owner.take() {
             Some(owner) => Identity::User(owner),
-            None => Identity::Node(Arc::clone(user)),
-        };
-        let unanswered = if definition.request.action.changes_policies() {
-            // Policies can wait for dead letters. A new queue that overtook them would get messages under the earlier policies.
-            0
-        } else {
-            // Requests that wait together become durable together. The next batch waits while the metadata task handles one.
-            2 * METADATA_REQUESTS_AT_ONCE
+            None => Identity::Node(Arc::clone(self.user)),
         };
         let request = MetadataRequest::Topology(definition.request.clone());
-        pending.push_back((definition, importer.metadata.request(request)));
-        receive_answers(&mut pending, unanswered, &mut skipped).await?;
+        let answer = self.importer.metadata.request(request);
+        self.pending.push_back((definition, answer));
+        // Requests that wait together become durable together. The next batch waits while the metadata task handles one.
+        self.receive_answers(2 * METADATA_REQUESTS_AT_ONCE).await
     }
-    receive_answers(&mut pending, 0, &mut skipped).await?;
-    report_once(&mut skipped);
-    Ok(skipped)
+
+    /// Waits until at most `remaining` requests have no answer, and records the refused ones.
+    async fn receive_answers(&mut self, remaining: usize) -> Result<(), RecvError> {
+        while self.pending.len() > remaining
+            && let Some((definition, answer)) = self.pending.pop_front()
+        {
+            let Err(refusal) = answer.await? else {
+                continue;
+            };
+            let skipped = definition.refused(&refusal);
+            if skipped.is_error && !matches!(definition.request.action, Action::Administer(_)) {
+                self.incomplete_vhosts.insert(definition.request.vhost);
+            }
+            self.skipped.push(skipped);
+        }
+        Ok(())
+    }
 }
 
-/// Waits until at most `remaining` requests have no answer, and adds the refused ones to `skipped`.
-async fn receive_answers(
-    pending: &mut VecDeque<(Definition, Receiver<MetadataResult>)>,
-    remaining: usize,
-    skipped: &mut Vec<Skipped>,
-) -> Result<(), RecvError> {
-    while pending.len() > remaining
-        && let Some((definition, answer)) = pending.pop_front()
-    {
-        if let Err(refusal) = answer.await? {
-            skipped.push(definition.refused(&refusal));
-        }
-    }
-    Ok(())
+fn vhosts_with_queues(topology: &Topology) -> BTreeSet<Arc<str>> {
+    topology
+        .vhosts()
+        .filter(|vhost| vhost.queues().next().is_some())
+        .map(|vhost| Arc::clone(vhost.name()))
+        .collect()
 }
 
 /// Returns the node's own user. That user has all permissions. Stored users replace the built-in one.

@@ -1,13 +1,24 @@
 //! Definitions files, and directories of them.
 
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use warren_node::alarms::memory_limit::process_memory_limit;
 
 use super::{Definitions, DefinitionsError, read};
 use crate::limits::{DEFINITIONS_BYTES, DEFINITIONS_MEMORY};
+
+/// The content and the age of a definitions file, or of all files in a directory.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct FileVersion {
+    /// SHA-256 of the content, in hexadecimal.
+    pub(crate) sha256: String,
+    /// Time of the last change on this host, in milliseconds since 1970.
+    pub(crate) changed_ms: i64,
+}
 
 /// Why a definitions file cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -36,19 +47,29 @@ pub fn load(path: &Path) -> Result<Definitions, DefinitionsFileError> {
         read_file(file, &mut digest).map_err(|error| DefinitionsFileError::new(file, error))
     };
     let mut all = Definitions::default();
+    let mut changed_ms = change_time_ms(path)?;
     if path.is_dir() {
         let files = files_of(path)
             .map_err(|error| DefinitionsFileError::new(path, DefinitionsError::Read(error)))?;
         for file in files {
             let name = file.file_name().unwrap_or_default().to_string_lossy();
+            changed_ms = changed_ms.max(change_time_ms(&file)?);
             all.append(&name, read(&file)?);
         }
     } else {
         all = read(path)?;
     }
     let digest = digest.finalize();
-    all.digest = Some(digest.iter().map(|byte| format!("{byte:02x}")).collect());
+    let sha256 = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+    all.version = Some(FileVersion { sha256, changed_ms });
     Ok(all)
+}
+
+/// Returns the `ctime` of a file. Unlike the modification time, it also advances when `mv` or `cp -p` restores an old file.
+fn change_time_ms(path: &Path) -> Result<i64, DefinitionsFileError> {
+    let metadata = std::fs::metadata(path)
+        .map_err(|error| DefinitionsFileError::new(path, DefinitionsError::Read(error)))?;
+    Ok(metadata.ctime() * 1000 + metadata.ctime_nsec() / 1_000_000)
 }
 
 /// Returns the files of a directory. Kubernetes keeps the versions of a mounted ConfigMap in hidden subfolders.

@@ -28,6 +28,7 @@ use document::Document;
 
 pub(crate) use apply::{Importer, apply};
 pub use check::{check, check_files};
+pub(crate) use files::FileVersion;
 pub use files::load;
 pub(crate) use passwords::password_hash;
 pub(crate) use requests::{count_limit, known_limits, limit, policy_target};
@@ -40,11 +41,11 @@ pub struct Definitions {
     pub(crate) list: Vec<Definition>,
     /// Entries that cannot become requests.
     pub skipped: Vec<Skipped>,
-    /// SHA-256 of the files, in hexadecimal. `None` if the document is not from [`load`].
-    pub(crate) digest: Option<String>,
+    /// `None` if the document is not from [`load`].
+    pub(crate) version: Option<FileVersion>,
 }
 
-/// The global parameter with the [digest](Definitions::digest) of the last load. It has RabbitMQ's name.
+/// The global parameter with the [`FileVersion`] of the last load. It has RabbitMQ's name.
 pub(crate) const DIGEST_PARAMETER: &str = "imported_definition_hash_value";
 
 /// One request of a definitions document.

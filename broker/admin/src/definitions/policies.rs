@@ -11,14 +11,8 @@ use super::Definition;
 /// Policies by their kind and name. Of two equal keys, the later entry applies.
 type Policies = BTreeMap<(bool, String), PolicyDeclaration>;
 
-/// Replaces the policies in `list` by one request for each virtual host, at the position of the first policy.
-pub(super) fn combine(list: &mut Vec<Definition>) {
-    let Some(first) = list
-        .iter()
-        .position(|it| it.request.action.changes_policies())
-    else {
-        return;
-    };
+/// Removes the policies from `list`, and returns one request for each of their virtual hosts.
+pub(super) fn take_combined(list: &mut Vec<Definition>) -> Vec<Definition> {
     let mut by_vhost: BTreeMap<Arc<str>, Policies> = BTreeMap::new();
     list.retain(|Definition { request, .. }| {
         let Action::Administer(Administration::PutPolicy(policy)) = &request.action else {
@@ -28,10 +22,10 @@ pub(super) fn combine(list: &mut Vec<Definition>) {
         policies.insert((policy.operator, policy.name.clone()), policy.clone());
         false
     });
-    let combined = by_vhost
+    by_vhost
         .into_iter()
-        .map(|(vhost, policies)| of_vhost(vhost, policies));
-    list.splice(first..first, combined);
+        .map(|(vhost, policies)| of_vhost(vhost, policies))
+        .collect()
 }
 
 fn of_vhost(vhost: Arc<str>, policies: Policies) -> Definition {

@@ -352,11 +352,11 @@ fn wrong_entries_are_skipped_with_a_reason() {
         ),
         (
             r#"{"policies": [{"vhost": "/", "name": "p", "pattern": "", "definition": {"max-lenght": 5}}]}"#,
-            "policy 'p' in vhost '/' (policies[0]): skipped: 'max-lenght' is not a recognised policy setting",
+            "policy 'p' in vhost '/' (policies[0]): prevents the whole import: 'max-lenght' is not a recognised policy setting",
         ),
         (
             r#"{"policies": [{"name": "p", "pattern": "", "apply-to": "all queues", "definition": {}}]}"#,
-            "policy 'p' in vhost '/' (policies[0]): skipped: apply-to 'all queues' is not one of all, queues, classic_queues, \
+            "policy 'p' in vhost '/' (policies[0]): prevents the whole import: apply-to 'all queues' is not one of all, queues, classic_queues, \
              quorum_queues, streams, exchanges",
         ),
         (

@@ -10,6 +10,7 @@ use super::response::{ApiError, ApiResponse, ApiResult};
 use super::route_types::Handler::{Async, Sync};
 use super::route_types::{Access, ResponseSize, Route, delete, get, put};
 use crate::cluster_name::{CLUSTER_NAME, cluster_name};
+use crate::definitions::DIGEST_PARAMETER;
 
 pub(super) const ROUTES: &[Route] = &[
     get(
@@ -146,6 +147,8 @@ pub(super) fn global_parameters(request: &ApiRequest) -> Vec<Json> {
     request
         .topology
         .global_parameters()
+        // A tool that wrote an old digest back would let the next leader load the definitions again.
+        .filter(|(name, _)| &***name != DIGEST_PARAMETER)
         .filter(|(name, _)| sees_all || !name.starts_with(OPERATOR_PREFIX))
         .map(|(name, value)| {
             let value: Json = serde_json::from_str(value).unwrap_or_default();

@@ -1,6 +1,7 @@
 //! Gives each feature its handles, and starts it.
 
 mod configured_content;
+mod definitions_file;
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use crate::management::{self, ApiHandles};
 use crate::migration::{Migration, MigrationHandles, run_migration};
 use crate::shovel::{ShovelHandles, Shovels};
 
-pub use configured_content::{read_definitions, usable_definitions};
+pub use definitions_file::{check_definitions, read_definitions};
 
 /// The management API, the shovels and the migration of a node.
 pub struct Admin {

@@ -84,7 +84,7 @@ pub struct Config {
     /// broker creates the objects that are missing. Other objects stay. Default: none.
     pub definitions: Option<PathBuf>,
     /// Loads the definitions only if their files have changed since the last load. A restart then keeps the changes
-    /// that administrators have made to these objects. Default: false, as in RabbitMQ.
+    /// that administrators have made to these objects. Default: false, as in RabbitMQ. A cluster always skips unchanged files.
     pub skip_unchanged_definitions: bool,
     /// Addresses to listen on.
     pub listeners: ListenersConfig,

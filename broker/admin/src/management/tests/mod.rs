@@ -90,7 +90,7 @@ impl World {
             listeners,
             ..config(folder.path())
         };
-        let definitions = read_definitions(&config).expect("valid definitions");
+        let definitions = read_definitions(&config, false).expect("valid definitions");
         let mut startup = Startup::prepare(Sources::default(), config.clone()).expect("free ports");
         let recovered = startup.recover().await.expect("an empty log");
         let mut node = startup.start_tasks(recovered).await.expect("it starts");
