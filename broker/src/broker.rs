@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tracing::{info, warn};
-use warren_admin::{Admin, check_definitions, read_definitions};
+use warren_admin::{Admin, read_definitions};
 use warren_backup::parameters::{Parameters, age_of_restore};
 use warren_backup::standby::Standby;
 use warren_backup::{Backup, start_archiver};
@@ -30,7 +30,6 @@ impl Broker {
     /// The definitions are invalid, the data directory is in use or damaged, or an address cannot be
     /// bound. [`MustRestart`] after a restore has filled the data directory.
     pub(crate) async fn start(sources: Sources, config: Config) -> anyhow::Result<Self> {
-        check_definitions(&config)?;
         let mut startup = Startup::prepare(sources, config.clone())?;
         if let Some(standby) = Standby::if_needed(&config, startup.metrics()).await? {
             startup

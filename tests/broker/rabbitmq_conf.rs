@@ -393,6 +393,36 @@ fn imported_length_limit_applies_only_after_its_dead_letter_queue_exists() -> Re
 }
 
 #[test]
+fn invalid_queue_prevents_policies_and_shovels_only_where_a_backlog_can_exist() -> Result<()> {
+    let shovel = json!({"src-uri": "amqp://", "src-queue": "orders", "dest-uri": "amqp://", "dest-queue": "copy"});
+    let document = json!({
+        "parameters": [{"component": "shovel", "name": "move", "value": shovel}],
+        "policies": [{"name": "short", "pattern": "", "definition": {"max-length": 10}}],
+        "queues": [{"nmae": "dead"}, {"name": "orders"}],
+    });
+    for (has_queue, expected) in [(true, 0), (false, 1)] {
+        let folder = DataFolder::new()?;
+        let broker = start(&folder, "")?;
+        if has_queue {
+            broker.put("/api/queues/%2F/orders", &json!({"durable": true}))?;
+        }
+        let (status, answer) = request_as(
+            "guest:guest",
+            broker.management,
+            "POST",
+            "/api/definitions",
+            Some(&document),
+        )?;
+        assert_eq!(status, 400);
+        for path in ["/api/policies", "/api/parameters/shovel"] {
+            let count = broker.api(path)?.as_array().map(Vec::len);
+            assert_eq!(count, Some(expected), "{path}: {answer}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
 fn policy_of_rabbitmq_3_applies_with_its_old_values() -> Result<()> {
     let old =
         json!({"max-length": 100, "queue-version": 1, "queue-leader-locator": "least-leaders"});
@@ -402,5 +432,36 @@ fn policy_of_rabbitmq_3_applies_with_its_old_values() -> Result<()> {
     let broker = start_with_definitions(&folder, "", &definitions)?;
     broker.put("/api/queues/%2F/orders", &json!({"durable": true}))?;
     assert_eq!(broker.api("/api/queues/%2F/orders")?["policy"], "long");
+    Ok(())
+}
+
+#[test]
+fn migration_does_not_begin_without_the_policies_of_its_source() -> Result<()> {
+    let source_folder = DataFolder::new()?;
+    let source = start(&source_folder, "")?;
+    source.put("/api/queues/%2F/orders", &json!({"durable": true}))?;
+    source.put(
+        "/api/policies/%2F/long",
+        &json!({"pattern": "", "definition": {"max-length": 9999}}),
+    )?;
+    let folder = DataFolder::new()?;
+    let broker = start(&folder, "")?;
+    broker.put("/api/queues/%2F/other", &json!({"durable": true}))?;
+    broker.put("/api/vhost-limits/%2F/max-queues", &json!({"value": 1}))?;
+
+    let settings = json!({"management_uri": format!("http://{}", source.management), "username": "guest", "password": "guest"});
+    let (status, answer) = request_as(
+        "guest:guest",
+        broker.management,
+        "PUT",
+        "/api/warren/migration",
+        Some(&settings),
+    )?;
+
+    assert_eq!(status, 400, "{answer}");
+    ensure!(
+        answer.to_string().contains("without the source's policies"),
+        "{answer}"
+    );
     Ok(())
 }

@@ -51,6 +51,24 @@ fn new_leader_loads_each_change_of_the_file_once() -> Result<()> {
 }
 
 #[test]
+fn mistake_in_the_file_ends_no_running_node() -> Result<()> {
+    let file = tempfile::NamedTempFile::new()?;
+    let path = file.path();
+    write_definitions(path, "first")?;
+    let mut cluster = Cluster::start_with(3, &format!("definitions = {path:?}"), "")?;
+    let policy = json!({"name": "short", "pattern": "", "definition": {"max-lenght": 1}});
+    fs::write(path, json!({"policies": [policy]}).to_string())?;
+
+    expect_password_after_hand_over(&cluster, "first")?;
+    cluster.wait_until_complete()?;
+
+    let follower = cluster.followers()?[0];
+    cluster.kill(follower)?;
+    assert!(cluster.start_node(follower).is_err());
+    Ok(())
+}
+
+#[test]
 fn older_copy_of_the_file_is_not_loaded() -> Result<()> {
     // The link stands for the directories of two hosts.
     let folder = tempfile::tempdir()?;

@@ -9,6 +9,7 @@ use std::{env, io};
 use anyhow::Context;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{error, info, warn};
+use warren_admin::check_definitions;
 use warren_cli::error::{CONFLICT, CommandError};
 use warren_config::{Config, DEFAULTS_VARIABLE, Settings, Sources};
 use warren_node::alarms::memory_limit::{configure_memory_limit, process_memory_limit};
@@ -36,6 +37,9 @@ const SMALL_NODE_BYTES: u64 = 192 << 20;
 /// The variable with settings of jemalloc, which reads it at the start of the process.
 const ALLOCATOR_VARIABLE: &str = "_RJEM_MALLOC_CONF";
 
+/// The variable that marks a process which has replaced itself, for example after the end of its leadership.
+const RESTARTED_VARIABLE: &str = "_WARREN_RESTARTED";
+
 /// The time for blocking threads to end after the node has stopped.
 const THREAD_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -49,6 +53,10 @@ pub(super) fn run(flags: &SettingsFlags) -> anyhow::Result<()> {
     let sources = flags.sources();
     let settings = Settings::load(&sources)?;
     configure_memory_limit(&settings.config.memory);
+    // Otherwise a mistake in an edited file would end one node of a cluster at each change of the leader.
+    if env::var_os(RESTARTED_VARIABLE).is_none() {
+        check_definitions(&settings.config)?;
+    }
     let is_small = process_memory_limit().is_ok_and(|limit| limit <= SMALL_NODE_BYTES);
     if is_small && env::var_os(ALLOCATOR_VARIABLE).is_none() {
         return Err(restart(&[(ALLOCATOR_VARIABLE, "dirty_decay_ms:0")]));
@@ -189,6 +197,7 @@ fn restart(variables: &[(&str, &str)]) -> anyhow::Error {
         .arg0(name)
         .args(arguments)
         .env_remove(RECOVER_VARIABLE)
+        .env(RESTARTED_VARIABLE, "1")
         .envs(variables.iter().copied())
         .envs([proof_variable()])
         .exec();

@@ -1,6 +1,6 @@
 //! Applies definitions to a running node.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -15,7 +15,7 @@ use warren_node::limits::METADATA_REQUESTS_AT_ONCE;
 use warren_node::mailbox::metadata::{MetadataHandle, MetadataResult};
 
 use super::requests::RESERVED_PREFIX;
-use super::{Definition, Definitions, Skipped, policies};
+use super::{Definition, Definitions, Missing, Skipped, policies};
 
 /// The parts of the node that [`apply`] uses.
 #[derive(Clone)]
@@ -57,29 +57,16 @@ pub(crate) async fn apply(
     } = definitions;
     let policies = policies::take_combined(&mut list);
     let shovels: Vec<_> = list.extract_if(.., |it| it.is_shovel()).collect();
-    let vhosts_in_use = vhosts_with_queues(&importer.topology.load());
     let mut import = Import {
         user,
         importer,
+        policies,
         pending: VecDeque::new(),
         skipped,
-        incomplete_vhosts: BTreeSet::new(),
     };
-    import.send_all(list).await?;
-    // A policy acts on a backlog at once, so the route of its dead letters has to exist before it.
-    for definition in policies {
-        let vhost = &definition.request.vhost;
-        if vhosts_in_use.contains(vhost) && import.incomplete_vhosts.contains(vhost) {
-            let reason = "their dead letters could need an exchange, queue or binding that was refused; \
-                          correct that error and import again";
-            import.skipped.push(definition.skipped(reason, true));
-        } else {
-            import.send(definition).await?;
-        }
-    }
-    // Shovels must not fill queues that still have the earlier policies.
-    import.receive_answers(0).await?;
-    import.send_all(shovels).await?;
+    import.apply_objects(list).await?;
+    import.apply_policies().await?;
+    import.start_shovels(shovels).await?;
     report_once(&mut import.skipped);
     Ok(import.skipped)
 }
@@ -88,16 +75,17 @@ pub(crate) async fn apply(
 struct Import<'a> {
     user: &'a Arc<str>,
     importer: &'a Importer,
+    /// The policies that are not sent yet, by virtual host.
+    policies: BTreeMap<Arc<str>, Definition>,
     /// Requests without an answer.
     pending: VecDeque<(Definition, Receiver<MetadataResult>)>,
     skipped: Vec<Skipped>,
-    /// Virtual hosts that lack an exchange, a queue or a binding because of an error.
-    incomplete_vhosts: BTreeSet<Arc<str>>,
 }
 
 impl Import<'_> {
-    /// Sends the requests, and waits for all answers.
-    async fn send_all(&mut self, list: Vec<Definition>) -> Result<(), RecvError> {
+    /// Applies all definitions other than policies and shovels.
+    async fn apply_objects(&mut self, list: Vec<Definition>) -> Result<(), RecvError> {
+        let vhosts_in_use = vhosts_with_queues(&self.importer.topology.load());
         let node_user = node_user(&list, self.importer);
         let mut refused_user = None;
         for mut definition in list {
@@ -111,9 +99,56 @@ impl Import<'_> {
                 refused_user = Some(definition.entry);
                 continue;
             }
+            // Without a backlog, the policies can come first. No queue then exists without them, even after a crash.
+            let Request { vhost, action, .. } = &definition.request;
+            if matches!(action, Action::DeclareQueue(_))
+                && !vhosts_in_use.contains(vhost)
+                && let Some(policies) = self.policies.remove(vhost)
+            {
+                self.send(policies).await?;
+            }
             self.send(definition).await?;
         }
         self.receive_answers(0).await
+    }
+
+    /// Applies the remaining policies. They act on a backlog at once, so the routes of its dead letters have to exist.
+    async fn apply_policies(&mut self) -> Result<(), RecvError> {
+        let missing = self.missing();
+        let vhosts_in_use = vhosts_with_queues(&self.importer.topology.load());
+        for (vhost, policies) in std::mem::take(&mut self.policies) {
+            if vhosts_in_use.contains(&vhost) && missing.contains(&Missing::Route(vhost)) {
+                let reason = "their dead letters could need an exchange, queue or binding that was refused; \
+                              correct that error and import again";
+                self.skipped.push(policies.skipped(reason, true));
+            } else {
+                self.send(policies).await?;
+            }
+        }
+        self.receive_answers(0).await
+    }
+
+    /// Creates the shovels, except those that would fill queues with outdated policies.
+    async fn start_shovels(&mut self, shovels: Vec<Definition>) -> Result<(), RecvError> {
+        let missing = self.missing();
+        for shovel in shovels {
+            if missing.contains(&Missing::Policies(Arc::clone(&shovel.request.vhost))) {
+                let reason = "the policies of its virtual host are not applied";
+                self.skipped.push(shovel.skipped(reason, true));
+            } else {
+                self.send(shovel).await?;
+            }
+        }
+        self.receive_answers(0).await
+    }
+
+    /// Returns the objects that are missing because of errors.
+    fn missing(&self) -> BTreeSet<Missing> {
+        self.skipped
+            .iter()
+            .filter(|skipped| skipped.is_error)
+            .filter_map(|skipped| skipped.missing.clone())
+            .collect()
     }
 
     async fn send(&mut self, mut definition: Definition) -> Result<(), RecvError> {
@@ -135,14 +170,9 @@ impl Import<'_> {
         while self.pending.len() > remaining
             && let Some((definition, answer)) = self.pending.pop_front()
         {
-            let Err(refusal) = answer.await? else {
-                continue;
-            };
-            let skipped = definition.refused(&refusal);
-            if skipped.is_error && !matches!(definition.request.action, Action::Administer(_)) {
-                self.incomplete_vhosts.insert(definition.request.vhost);
+            if let Err(refusal) = answer.await? {
+                self.skipped.push(definition.refused(&refusal));
             }
-            self.skipped.push(skipped);
         }
         Ok(())
     }
@@ -237,7 +267,14 @@ impl Definition {
     }
 
     fn skipped(&self, reason: impl std::fmt::Display, is_error: bool) -> Skipped {
+        let vhost = Arc::clone(&self.request.vhost);
+        let missing = match &self.request.action {
+            action if action.changes_policies() => Some(Missing::Policies(vhost)),
+            Action::Administer(_) => None,
+            _ => Some(Missing::Route(vhost)),
+        };
         Skipped {
+            missing,
             entry: Arc::clone(&self.entry),
             reason: reason.to_string(),
             is_whole: true,

@@ -73,6 +73,24 @@ pub struct Skipped {
     pub is_reserved: bool,
     /// True for permissions or a policy that no broker could apply.
     is_restriction: bool,
+    /// `None`: no later step of the import depends on the entry.
+    missing: Option<Missing>,
+}
+
+/// An object that the named virtual host lacks because an entry is skipped.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Missing {
+    /// An exchange, a queue or a binding.
+    Route(Arc<str>),
+    /// All policies of the document.
+    Policies(Arc<str>),
+}
+
+impl Skipped {
+    /// Returns true if a virtual host has kept its earlier policies.
+    pub(crate) fn concerns_policies(&self) -> bool {
+        matches!(self.missing, Some(Missing::Policies(_)))
+    }
 }
 
 impl fmt::Display for Skipped {

@@ -12,7 +12,7 @@ use super::Definition;
 type Policies = BTreeMap<(bool, String), PolicyDeclaration>;
 
 /// Removes the policies from `list`, and returns one request for each of their virtual hosts.
-pub(super) fn take_combined(list: &mut Vec<Definition>) -> Vec<Definition> {
+pub(super) fn take_combined(list: &mut Vec<Definition>) -> BTreeMap<Arc<str>, Definition> {
     let mut by_vhost: BTreeMap<Arc<str>, Policies> = BTreeMap::new();
     list.retain(|Definition { request, .. }| {
         let Action::Administer(Administration::PutPolicy(policy)) = &request.action else {
@@ -24,7 +24,7 @@ pub(super) fn take_combined(list: &mut Vec<Definition>) -> Vec<Definition> {
     });
     by_vhost
         .into_iter()
-        .map(|(vhost, policies)| of_vhost(vhost, policies))
+        .map(|(vhost, policies)| (Arc::clone(&vhost), of_vhost(vhost, policies)))
         .collect()
 }
 

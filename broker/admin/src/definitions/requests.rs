@@ -16,7 +16,7 @@ use super::entries::{
     PermissionsEntry, PolicyEntry, PolicyRule, QueueEntry, TopicPermissionsEntry, UserEntry,
     VhostEntry, VhostMetadata,
 };
-use super::{DIGEST_PARAMETER, Definition, Definitions, Skipped, password_hash};
+use super::{DIGEST_PARAMETER, Definition, Definitions, Missing, Skipped, password_hash};
 use crate::json::arguments::table;
 use crate::json::fields;
 use crate::shovel;
@@ -157,7 +157,7 @@ impl RequestBuilder {
             Json::Object(fields) if fields.is_empty() => return,
             _ => {
                 self.entry = list.into();
-                return self.skip(Refusal::from(String::from("this is not a list")));
+                return self.skip(Refusal::from(String::from("this is not a list")), None);
             }
         };
         for (index, entry) in entries.into_iter().enumerate() {
@@ -169,23 +169,29 @@ impl RequestBuilder {
                 );
             let Json::Object(mut fields) = entry else {
                 self.entry = format!("{list}[{index}]").into();
-                self.skip(Refusal::from(String::from("this is not an object")));
+                self.skip(Refusal::from(String::from("this is not an object")), None);
                 continue;
             };
             if document.has_target || fields.get("vhost").is_none_or(Json::is_null) {
                 fields.insert("vhost".to_owned(), document.vhost.as_str().into());
             }
             self.entry = format!("{} ({list}[{index}])", titled(title, &fields)).into();
+            let missing = match (list, fields["vhost"].as_str()) {
+                ("exchanges" | "queues" | "bindings", Some(vhost)) => {
+                    Some(Missing::Route(Arc::from(vhost)))
+                }
+                _ => None,
+            };
             let result = fields::read(fields)
                 .map_err(Refusal::from)
                 .and_then(|entry| read(self, entry));
             if let Err(refusal) = result {
-                self.skip(refusal);
+                self.skip(refusal, missing);
             }
         }
     }
 
-    fn skip(&mut self, refusal: Refusal) {
+    fn skip(&mut self, refusal: Refusal, missing: Option<Missing>) {
         self.definitions.skipped.push(Skipped {
             entry: Arc::clone(&self.entry),
             reason: refusal.reason,
@@ -193,6 +199,7 @@ impl RequestBuilder {
             is_error: refusal.is_error,
             is_reserved: refusal.is_reserved,
             is_restriction: self.is_restriction,
+            missing,
         });
     }
 
@@ -202,6 +209,7 @@ impl RequestBuilder {
             entry: Arc::clone(&self.entry),
             reason: format!("applied without {part}: {reason}"),
             is_whole: false,
+            missing: None,
             is_restriction: false,
             is_error: false,
             is_reserved: false,
@@ -242,7 +250,7 @@ impl RequestBuilder {
         let fields = fields.map(|(name, value)| (name.to_owned(), value));
         let entry = fields::read(Map::from_iter(fields)).map_err(Refusal::from);
         if let Err(refusal) = entry.and_then(|entry| self.vhost(entry)) {
-            self.skip(refusal);
+            self.skip(refusal, None);
         }
     }
 

@@ -10,7 +10,7 @@ use super::request::ApiRequest;
 use super::response::{ApiError, ApiResponse, ApiResult};
 use super::route_types::Handler::{Async, Sync};
 use super::route_types::{Access, ResponseSize, Route, delete, get, put};
-use crate::definitions::{Definition, report};
+use crate::definitions::{Definition, Skipped, report};
 use crate::json::size::parsed_bytes;
 use crate::limits::IMPORT_TIMEOUT;
 use crate::migration::{Progress, Report, Settings, Source, stored_settings};
@@ -113,6 +113,12 @@ async fn begin(mut request: ApiRequest) -> ApiResult {
     // The source's shovels still run there.
     let is_wanted = |definition: &Definition| !definition.is_shovel();
     let skipped = definitions::apply(&mut request, move || Ok(document), is_wanted).await?;
+    if skipped.iter().any(Skipped::concerns_policies) {
+        let lines = report(&skipped).join("; ");
+        return Err(ApiError::bad_request(format!(
+            "the migration cannot begin without the source's policies: {lines}"
+        )));
+    }
     let text = serde_json::to_string(&settings).map_err(|_| ApiError::defect())?;
     let settings = Some(SecretJson(text.into()));
     request

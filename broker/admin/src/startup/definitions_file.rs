@@ -69,7 +69,7 @@ pub(super) async fn apply(mut definitions: Definitions, config: &Config, importe
         if is_member && version.changed_ms < loaded.changed_ms {
             warn!(
                 "the definitions file of this node is not loaded, because the cluster has loaded a newer one; \
-                 update the file, or apply it with `warren-broker definitions import`"
+                 copy the current file to this node. If this file is the current one, `touch` it on all nodes and hand over"
             );
             return;
         }
@@ -105,7 +105,13 @@ async fn apply_entries(definitions: Definitions, importer: &Importer) {
     for line in definitions::report(&skipped) {
         warn!("definitions: {line}");
     }
-    if count > 0 {
+    if skipped.iter().any(|entry| entry.is_error) {
+        error!(
+            count,
+            skipped = skipped.len(),
+            "definitions are loaded only in part; remove the causes above, and run `warren-broker definitions import`"
+        );
+    } else if count > 0 {
         info!(count, skipped = skipped.len(), "definitions are loaded");
     }
 }
