@@ -39,7 +39,11 @@ impl Broker {
         }
         let mut recovered = startup.recover().await?;
         recovered.postpone_expiry(age_of_restore(&config.data_dir)?);
-        let definitions = read_definitions(&config, recovered.has_records())?;
+        let definitions = read_definitions(
+            &config,
+            recovered.has_records(),
+            &startup.metrics().problems,
+        )?;
         let mut node = startup.start_tasks(recovered).await?;
 
         let parameters = Arc::new(Parameters::new(node.handles()));

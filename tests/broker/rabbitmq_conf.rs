@@ -465,3 +465,94 @@ fn migration_does_not_begin_without_the_policies_of_its_source() -> Result<()> {
     );
     Ok(())
 }
+
+fn has_incomplete_definitions(broker: &Broker) -> Result<bool> {
+    let problems = broker.api("/api/warren/problems")?;
+    Ok(problems.to_string().contains("definitions_incomplete"))
+}
+
+#[test]
+fn changed_hash_in_the_file_always_ends_the_old_password() -> Result<()> {
+    let wrapped = "VLXwdjAM/0IfSRIBLRF26kOY\nxu0mSi2Arxk34E4Yl2scKOhF\n";
+    for (hash, is_usable) in [(wrapped, true), ("disabled", false), ("!", false)] {
+        let folder = DataFolder::new()?;
+        let mut definitions = definitions_with_guest();
+        start_with_definitions(&folder, "", &definitions)?.stop()?;
+        definitions["users"][1] =
+            json!({"name": "app", "password_hash": hash, "tags": "administrator"});
+        // The second start does not load the file, and still knows the error.
+        for _ in 0..2 {
+            let broker = start_with_definitions(
+                &folder,
+                "definitions.skip_if_unchanged = true",
+                &definitions,
+            )?;
+            assert_eq!(export_status(&broker, "app:old")?, 401);
+            assert_eq!(
+                export_status(&broker, "app:orders-secret")? == 200,
+                is_usable
+            );
+            assert_eq!(has_incomplete_definitions(&broker)?, !is_usable);
+            broker.stop()?;
+        }
+        definitions["users"][1]["password"] = "second".into();
+        ensure!(start_with_definitions(&folder, "", &definitions).is_err());
+    }
+    Ok(())
+}
+
+#[test]
+fn queue_of_the_file_exists_or_the_broker_does_not_start() -> Result<()> {
+    for (arguments, starts) in [
+        (json!({"x-consumer-timeout": 1000}), true),
+        (
+            json!({"x-queue-type": "stream", "x-consumer-timeout": 1000}),
+            true,
+        ),
+        (
+            json!({"x-queue-type": "undefined", "x-queue-version": 1}),
+            true,
+        ),
+        (json!({"x-delivery-limit": 5}), true),
+        (json!({"x-message-ttl": "long"}), false),
+    ] {
+        let folder = DataFolder::new()?;
+        let mut definitions = definitions_with_guest();
+        definitions["queues"] = json!([{"name": "orders", "arguments": arguments}]);
+        let started = start_with_definitions(&folder, "default_queue_type = quorum", &definitions);
+        assert_eq!(started.is_ok(), starts, "{arguments}");
+        if let Ok(broker) = started {
+            assert_eq!(broker.api("/api/queues")?[0]["name"], "orders");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn limits_that_an_entry_does_not_name_stay() -> Result<()> {
+    let folder = DataFolder::new()?;
+    let mut definitions = definitions_with_guest();
+    definitions["users"][1]["limits"] = json!({"max-channels": 50});
+    definitions["vhosts"] = json!([{"name": "shop", "limits": {"max-queues": -1}}]);
+    let broker = start_with_definitions(&folder, "", &definitions)?;
+    for limit in [
+        "user-limits/app/max-connections",
+        "vhost-limits/shop/max-connections",
+        "vhost-limits/shop/max-queues",
+    ] {
+        broker.put(&format!("/api/{limit}"), &json!({"value": 0}))?;
+    }
+    broker.put("/api/users/app", &definitions["users"][1])?;
+    broker.stop()?;
+
+    let broker = start_with_definitions(&folder, "", &definitions)?;
+    assert_eq!(
+        broker.api("/api/user-limits/app")?[0]["value"],
+        json!({"max-channels": 50, "max-connections": 0})
+    );
+    assert_eq!(
+        broker.api("/api/vhost-limits/shop")?[0]["value"],
+        json!({"max-connections": 0})
+    );
+    Ok(())
+}

@@ -30,6 +30,13 @@ fn expect_password_after_hand_over(cluster: &Cluster, password: &str) -> Result<
     Ok(())
 }
 
+fn reports_problem(cluster: &Cluster) -> Result<bool> {
+    let problems = cluster
+        .node(cluster.leader()?)?
+        .api("/api/warren/problems")?;
+    Ok(problems.to_string().contains("definitions_incomplete"))
+}
+
 #[test]
 fn new_leader_loads_each_change_of_the_file_once() -> Result<()> {
     let file = tempfile::NamedTempFile::new()?;
@@ -60,6 +67,7 @@ fn mistake_in_the_file_ends_no_running_node() -> Result<()> {
     fs::write(path, json!({"policies": [policy]}).to_string())?;
 
     expect_password_after_hand_over(&cluster, "first")?;
+    assert!(reports_problem(&cluster)?);
     cluster.wait_until_complete()?;
 
     let follower = cluster.followers()?[0];
@@ -81,10 +89,11 @@ fn older_copy_of_the_file_is_not_loaded() -> Result<()> {
     let updated = tempfile::tempdir()?;
     write_definitions(&updated.path().join("users.json"), "new")?;
 
-    for host in [&updated, &outdated] {
+    for (host, is_outdated) in [(&updated, false), (&outdated, true)] {
         fs::remove_file(&link)?;
         symlink(host, &link)?;
         expect_password_after_hand_over(&cluster, "new")?;
+        assert_eq!(reports_problem(&cluster)?, is_outdated);
     }
     Ok(())
 }

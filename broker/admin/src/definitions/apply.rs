@@ -15,7 +15,7 @@ use warren_node::limits::METADATA_REQUESTS_AT_ONCE;
 use warren_node::mailbox::metadata::{MetadataHandle, MetadataResult};
 
 use super::requests::RESERVED_PREFIX;
-use super::{Definition, Definitions, Missing, Skipped, policies};
+use super::{Definition, Definitions, Missing, Skipped, limits, policies};
 
 /// The parts of the node that [`apply`] uses.
 #[derive(Clone)]
@@ -98,6 +98,15 @@ impl Import<'_> {
                 self.skipped.push(definition.skipped(reason, true));
                 refused_user = Some(definition.entry);
                 continue;
+            }
+            if let Some(named) = definition.named_limits.take() {
+                // An earlier file of the directory may have set the other limits.
+                self.receive_answers(0).await?;
+                limits::keep_unnamed(
+                    &mut definition.request,
+                    &named,
+                    &self.importer.topology.load(),
+                );
             }
             // Without a backlog, the policies can come first. No queue then exists without them, even after a crash.
             let Request { vhost, action, .. } = &definition.request;

@@ -2,9 +2,11 @@
 
 use std::num::NonZeroU16;
 use std::path::Path;
+use std::sync::Arc;
 
+use anyhow::bail;
 use warren_core::limits::TopologyLimits;
-use warren_core::topology::Topology;
+use warren_core::topology::{Action, DEFAULT_VHOST, Request, Topology};
 use warren_node::authentication::GUEST;
 
 use super::apply::report_once;
@@ -25,6 +27,57 @@ pub fn check(bytes: &[u8]) -> Result<Vec<Skipped>, DefinitionsError> {
 /// A file cannot be read, is too large, or is not a JSON object.
 pub fn check_files(path: &Path) -> Result<Vec<Skipped>, DefinitionsFileError> {
     load(path).map(apply_to_empty_node)
+}
+
+impl Definitions {
+    /// Checks the arguments of all queues.
+    ///
+    /// # Errors
+    /// The first queue that no virtual host accepts, whichever default queue type it has.
+    pub(crate) fn check_queues(&self) -> anyhow::Result<()> {
+        let topology = with_vhost_for_each_queue_type()?;
+        for definition in &self.list {
+            if !matches!(definition.request.action, Action::DeclareQueue(_)) {
+                continue;
+            }
+            let declare_in = |vhost: &str| {
+                topology.prepare(&Request {
+                    vhost: Arc::from(vhost),
+                    ..definition.request.clone()
+                })
+            };
+            if let Err(refusal) = declare_in(DEFAULT_VHOST)
+                && declare_in("quorum").is_err()
+                && declare_in("stream").is_err()
+            {
+                let Skipped { entry, reason, .. } = definition.refused(&refusal);
+                // The entry names the real virtual host.
+                let reason = reason.replace(" in vhost '/'", "");
+                bail!(
+                    "{entry}: {reason}; correct or remove the entry. Without the queue, its messages would be dropped"
+                );
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns a topology with the virtual hosts `/`, `quorum` and `stream`.
+fn with_vhost_for_each_queue_type() -> Result<Topology, DefinitionsError> {
+    let document = br#"{"vhosts": [
+        {"name": "quorum", "default_queue_type": "quorum"},
+        {"name": "stream", "default_queue_type": "stream"}
+    ]}"#;
+    let mut topology = Topology::new(NonZeroU16::MIN, TopologyLimits::default());
+    for definition in read(document, None)?.list {
+        let prepared = topology
+            .prepare(&definition.request)
+            .expect("the virtual hosts are valid");
+        for change in &prepared.changes {
+            topology.apply(change);
+        }
+    }
+    Ok(topology)
 }
 
 fn apply_to_empty_node(definitions: Definitions) -> Vec<Skipped> {

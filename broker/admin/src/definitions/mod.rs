@@ -2,7 +2,7 @@
 //!
 //! [`load`] and `read` turn a document into requests for the metadata task, and `apply` sends them. Documents are
 //! exports of RabbitMQ 3.7 and later, of a cluster or of one virtual host, or were written by hand. Unknown keys are
-//! ignored. An entry that cannot be applied is skipped and reported, and the others are applied. Permissions and policies are
+//! ignored. An entry that cannot be applied is skipped and reported, and the others are applied. Users, permissions and policies are
 //! the exception, see `restrictions`.
 
 mod apply;
@@ -10,7 +10,9 @@ pub mod check;
 mod document;
 mod entries;
 mod files;
+mod limits;
 mod new_queues;
+mod old_arguments;
 mod passwords;
 mod policies;
 mod requests;
@@ -56,6 +58,8 @@ pub(crate) struct Definition {
     password: Option<Secret>,
     /// The user whose permissions a shovel has. `None`: an administrator's.
     owner: Option<Arc<str>>,
+    /// The only limits that the request may change. `None`: it replaces all limits, or sets none.
+    named_limits: Option<Box<[String]>>,
     /// The entry with its place, such as `queue 'orders' in vhost '/' (queues[3])`.
     entry: Arc<str>,
 }
@@ -71,7 +75,7 @@ pub struct Skipped {
     pub is_error: bool,
     /// True for a queue with a reserved name, and for its bindings. An import without them is complete.
     pub is_reserved: bool,
-    /// True for permissions or a policy that no broker could apply.
+    /// True for a user, permissions or a policy that no broker could apply.
     is_restriction: bool,
     /// `None`: no later step of the import depends on the entry.
     missing: Option<Missing>,

@@ -12,6 +12,8 @@ use warren_core::topology::{HashingAlgorithm, PasswordHash};
 /// # Errors
 /// The text is not Base64, or Warren does not have the algorithm.
 pub(crate) fn password_hash(hash: &str, algorithm: Option<&str>) -> Result<PasswordHash, String> {
+    // The command `base64` wraps its lines, and RabbitMQ accepts that.
+    let hash: String = hash.split_ascii_whitespace().collect();
     let bytes = BASE64_STANDARD.decode(hash).map_err(|error| {
         let error = error.to_string();
         let error = error.trim_end_matches('.');
@@ -30,6 +32,22 @@ pub(crate) fn password_hash(hash: &str, algorithm: Option<&str>) -> Result<Passw
         algorithm: fitting.unwrap_or(named),
         bytes: bytes.into(),
     })
+}
+
+/// Decodes a password hash that can match a password.
+///
+/// # Errors
+/// As for [`password_hash`], or the length fits no algorithm.
+pub(super) fn usable_hash(hash: &str, algorithm: Option<&str>) -> Result<PasswordHash, String> {
+    let hash = password_hash(hash, algorithm)?;
+    let length = hash.bytes.len();
+    let expected = hash.algorithm.salt_bytes() + hash.algorithm.digest_bytes();
+    if length != expected {
+        return Err(format!(
+            "password_hash has {length} bytes instead of {expected}; correct it, or remove it to lock the user"
+        ));
+    }
+    Ok(hash)
 }
 
 fn unknown_algorithm(name: &str) -> String {

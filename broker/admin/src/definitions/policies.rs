@@ -41,5 +41,6 @@ fn of_vhost(vhost: Arc<str>, policies: Policies) -> Definition {
         },
         password: None,
         owner: None,
+        named_limits: None,
     }
 }

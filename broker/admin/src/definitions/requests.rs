@@ -5,8 +5,9 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value as Json};
 use warren_core::topology::{
-    Action, Administration, ApplyTo, Bind, ExchangeDeclaration, Identity, PolicyDeclaration,
-    QueueDeclaration, Request, SecretJson, UserLimits, VhostLimits, is_ignored_policy_key,
+    Action, Administration, ApplyTo, Bind, ExchangeDeclaration, Identity, PasswordHash,
+    PolicyDeclaration, QueueDeclaration, Request, SecretJson, UserLimits, VhostLimits,
+    is_ignored_policy_key, policy_key_applies,
 };
 use warren_core::{ConnectionId, Secret};
 
@@ -16,7 +17,9 @@ use super::entries::{
     PermissionsEntry, PolicyEntry, PolicyRule, QueueEntry, TopicPermissionsEntry, UserEntry,
     VhostEntry, VhostMetadata,
 };
-use super::{DIGEST_PARAMETER, Definition, Definitions, Missing, Skipped, password_hash};
+use super::old_arguments;
+use super::passwords::usable_hash;
+use super::{DIGEST_PARAMETER, Definition, Definitions, Missing, Skipped};
 use crate::json::arguments::table;
 use crate::json::fields;
 use crate::shovel;
@@ -149,7 +152,10 @@ impl RequestBuilder {
         title: &str,
         read: fn(&mut Self, E) -> Result<(), Refusal>,
     ) {
-        let has_restrictions = matches!(list, "permissions" | "topic_permissions" | "policies");
+        let has_restrictions = matches!(
+            list,
+            "users" | "permissions" | "topic_permissions" | "policies"
+        );
         self.is_restriction = has_restrictions;
         let entries = match document.take(list) {
             Json::Array(entries) => entries,
@@ -162,7 +168,6 @@ impl RequestBuilder {
         };
         for (index, entry) in entries.into_iter().enumerate() {
             self.is_restriction = has_restrictions
-                || entry["permissions"].is_object()
                 || matches!(
                     entry["component"].as_str(),
                     Some("policy" | "operator_policy")
@@ -205,7 +210,11 @@ impl RequestBuilder {
 
     /// Reports a part of the current entry that is ignored.
     fn ignore(&mut self, part: &str, reason: &str) {
-        self.definitions.skipped.push(Skipped {
+        self.definitions.skipped.push(self.without(part, reason));
+    }
+
+    fn without(&self, part: &str, reason: &str) -> Skipped {
+        Skipped {
             entry: Arc::clone(&self.entry),
             reason: format!("applied without {part}: {reason}"),
             is_whole: false,
@@ -213,7 +222,7 @@ impl RequestBuilder {
             is_restriction: false,
             is_error: false,
             is_reserved: false,
-        });
+        }
     }
 
     fn push(&mut self, vhost: &str, action: Action) {
@@ -226,6 +235,7 @@ impl RequestBuilder {
             },
             password: None,
             owner: None,
+            named_limits: None,
             entry: Arc::clone(&self.entry),
         });
     }
@@ -276,6 +286,7 @@ impl RequestBuilder {
         }
         if !is_empty(&entry.limits) {
             self.vhost_limits(&entry.name, &entry.limits);
+            self.keep_other_limits(&entry.limits);
         }
         Ok(())
     }
@@ -285,15 +296,20 @@ impl RequestBuilder {
         self.administer(vhost, Administration::SetVhostLimits(limits));
     }
 
+    /// Restricts the last request to the limits that its entry names.
+    fn keep_other_limits(&mut self, limits: &Json) {
+        let names = limit_fields(limits)
+            .filter(|(_, value)| fields::integer_of(value).is_some())
+            .map(|(name, _)| name.clone());
+        if let Some(definition) = self.definitions.list.last_mut() {
+            definition.named_limits = Some(names.collect());
+        }
+    }
+
     /// Returns the limits with these names. Others are reported and ignored.
     fn limits<const N: usize>(&mut self, limits: &Json, known: [&str; N]) -> [Option<u64>; N] {
         let mut values = [None; N];
-        // An empty list is an export without limits. Some tools write a list with an object for each limit.
-        let objects = match limits {
-            Json::Array(list) => list.as_slice(),
-            one => std::slice::from_ref(one),
-        };
-        for (name, value) in objects.iter().filter_map(Json::as_object).flatten() {
+        for (name, value) in limit_fields(limits) {
             let index = known.iter().position(|known| known == name);
             match (index, fields::integer_of(value)) {
                 (Some(index), Some(value)) => values[index] = limit(value),
@@ -314,9 +330,7 @@ impl RequestBuilder {
             let reason = "it has both password and password_hash; remove one of them";
             return Err(String::from(reason).into());
         }
-        let hash = hash
-            .map(|hash| password_hash(&hash, entry.hashing_algorithm.as_deref()))
-            .transpose()?;
+        let hash = hash.and_then(|hash| self.hash(&hash, entry.hashing_algorithm.as_deref()));
         if entry.administrator && tags.is_empty() {
             tags.push(String::from("administrator"));
         }
@@ -342,6 +356,7 @@ impl RequestBuilder {
             };
             let user = name.clone();
             self.administer("/", Administration::SetUserLimits { user, limits });
+            self.keep_other_limits(&entry.limits);
         }
         for (vhost, permissions) in entry.permissions {
             self.permissions(PermissionsEntry {
@@ -351,6 +366,20 @@ impl RequestBuilder {
             })?;
         }
         Ok(())
+    }
+
+    /// Decodes a user's hash. An unusable one locks the user as in RabbitMQ, because the old password must not stay valid.
+    fn hash(&mut self, hash: &str, algorithm: Option<&str>) -> Option<PasswordHash> {
+        match usable_hash(hash, algorithm) {
+            Ok(hash) => Some(hash),
+            Err(reason) => {
+                self.definitions.skipped.push(Skipped {
+                    is_error: true,
+                    ..self.without("a password", &reason)
+                });
+                None
+            }
+        }
     }
 
     fn permissions(&mut self, entry: PermissionsEntry) -> Result<(), Refusal> {
@@ -454,7 +483,11 @@ impl RequestBuilder {
             .filter(|key| is_ignored_policy_key(key))
             .collect();
         if !ignored.is_empty() {
-            self.ignore(&ignored.join(", "), "Warren lacks this feature of RabbitMQ");
+            let mut reason = String::from("Warren lacks this feature of RabbitMQ");
+            if ignored.iter().any(|key| !policy_key_applies(key, "quorum")) {
+                reason.push_str(". With such a key, the policy matches no quorum queue or stream");
+            }
+            self.ignore(&ignored.join(", "), &reason);
         }
         let declaration = PolicyDeclaration {
             definition: table(&definition)?,
@@ -497,9 +530,8 @@ impl RequestBuilder {
                 ..Refusal::unavailable(reason)
             });
         }
-        if let Some(kind) = entry.kind {
-            let argument = entry.arguments.entry(String::from("x-queue-type"));
-            argument.or_insert(Json::String(kind));
+        for (argument, reason) in old_arguments::update(&mut entry) {
+            self.ignore(argument, reason);
         }
         let declaration = QueueDeclaration {
             arguments: table(&entry.arguments)?,
@@ -567,6 +599,16 @@ pub(crate) fn count_limit(limit: Option<u64>) -> Option<u32> {
 pub(crate) fn known_limits(names: &[&str]) -> String {
     let (last, others) = names.split_last().unwrap_or((&"", &[]));
     format!("the known limits are {} and {last}", others.join(", "))
+}
+
+/// Returns the names and values of an entry's limits.
+fn limit_fields(limits: &Json) -> impl Iterator<Item = (&String, &Json)> {
+    // An empty list is an export without limits. Some tools write a list with an object for each limit.
+    let objects = match limits {
+        Json::Array(list) => list.as_slice(),
+        one => std::slice::from_ref(one),
+    };
+    objects.iter().filter_map(Json::as_object).flatten()
 }
 
 /// Returns true if an entry has no limits. As in RabbitMQ, it then keeps those that exist.

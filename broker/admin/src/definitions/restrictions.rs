@@ -1,6 +1,6 @@
-//! Checks the permissions and policies of a document before any of its entries is applied.
+//! Checks the users, permissions and policies of a document before any of its entries is applied.
 //!
-//! Other entries can be skipped, but these cannot. A user would keep wider permissions, and a queue would get another
+//! Other entries can be skipped, but these cannot. A user would keep an old password or wider permissions, and a queue would get another
 //! policy, which can drop its messages.
 
 use std::num::NonZeroU16;
@@ -11,15 +11,15 @@ use warren_core::topology::{Action, Administration, DEFAULT_VHOST, Pattern, Requ
 
 use super::{Definition, Definitions, Skipped};
 
-/// Permissions or a policy that the broker cannot apply.
+/// A user, permissions or a policy that the broker cannot apply.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{0}; correct or remove the entry. Without it, other permissions or another policy would apply, so the broker applies no entry"
+    "{0}; correct or remove the entry. Without it, an old password, other permissions or another policy would apply, so the broker applies no entry"
 )]
 pub struct UnusableRestriction(String);
 
 impl Definitions {
-    /// Checks all permissions and policies. Their users and virtual hosts need not exist.
+    /// Checks all users, permissions and policies. The objects that they refer to need not exist.
     ///
     /// # Errors
     /// The first one that is invalid, or has an unsupported pattern.
@@ -51,7 +51,7 @@ impl Definition {
             Administration::SetTopicPermissions { write, read, .. } => {
                 [write, read].into_iter().try_for_each(check)
             }
-            Administration::PutPolicy(_) => {
+            Administration::PutPolicy(_) | Administration::PutUser { .. } => {
                 let trial = Request {
                     vhost: Arc::from(DEFAULT_VHOST),
                     ..self.request.clone()

@@ -292,7 +292,8 @@ fn entries_for_missing_features_are_no_errors() {
         ),
         (
             r#"{"policies": [{"name": "ha", "pattern": "", "definition": {"ha-mode": "all", "ha-sync-mode": "automatic"}}]}"#,
-            "policy 'ha' in vhost '/' (policies[0]): applied without ha-mode, ha-sync-mode: Warren lacks this feature of RabbitMQ",
+            "policy 'ha' in vhost '/' (policies[0]): applied without ha-mode, ha-sync-mode: Warren lacks this feature of RabbitMQ. \
+             With such a key, the policy matches no quorum queue or stream",
         ),
         (
             r#"{"exchanges": [{"vhost": "/", "name": "x", "type": "x-recent-history"}]}"#,
@@ -325,26 +326,29 @@ fn wrong_entries_are_skipped_with_a_reason() {
         |arguments: &str| format!(r#"{{"queues": [{{"name": "q", "arguments": {arguments}}}]}}"#);
     let nested = "[".repeat(20) + &"]".repeat(20);
     for (text, expected) in [
-        (r#"{"users": "bob"}"#, "users: skipped: this is not a list"),
+        (
+            r#"{"users": "bob"}"#,
+            "users: prevents the whole import: this is not a list",
+        ),
         (
             r#"{"users": [5]}"#,
-            "users[0]: skipped: this is not an object",
+            "users[0]: prevents the whole import: this is not an object",
         ),
         (
             r#"{"users": [{"name": 5}]}"#,
-            "user '' (users[0]): skipped: name: invalid type: integer `5`, expected a string",
+            "user '' (users[0]): prevents the whole import: name: invalid type: integer `5`, expected a string",
         ),
         (
             r#"{"users": [{"name": "u", "password_hash": "?"}]}"#,
-            "user 'u' (users[0]): skipped: password_hash is not Base64 (",
+            "user 'u' (users[0]): applied without a password: password_hash is not Base64 (",
         ),
         (
             r#"{"users": [{"name": "u", "password_hash": "AA==", "hashing_algorithm": "rot13"}]}"#,
-            "user 'u' (users[0]): skipped: unknown hashing_algorithm 'rot13'; the known algorithms are rabbit_password_hashing_",
+            "user 'u' (users[0]): applied without a password: unknown hashing_algorithm 'rot13'; the known algorithms are rabbit_password_hashing_",
         ),
         (
             r#"{"users": [{"name": "u", "password_hash": "AA==", "password": "x"}]}"#,
-            "user 'u' (users[0]): skipped: it has both password and password_hash",
+            "user 'u' (users[0]): prevents the whole import: it has both password and password_hash",
         ),
         (
             r#"{"permissions": [{"user": "u", "vhost": "/", "configure": "", "write": "", "read": ""}]}"#,
@@ -395,7 +399,7 @@ fn other_entries_are_applied_if_one_is_skipped() {
     assert_eq!(
         skipped(text),
         [
-            "user '' (users[0]): skipped: missing field `name`",
+            "user '' (users[0]): prevents the whole import: missing field `name`",
             "queue '' in vhost '/' (queues[0]): skipped: the queue has no name",
         ]
     );

@@ -276,11 +276,18 @@ async fn make(mut request: ApiRequest) -> ApiResult {
         tags,
     };
     request.administer("/", put).await?;
-    if let Some(limits) = limits {
-        let limits = UserLimits {
-            max_connections: count_limit(limits.max_connections.and_then(definitions::limit)),
-            max_channels: count_limit(limits.max_channels.and_then(definitions::limit)),
-        };
+    if let Some(named) = limits {
+        // As in RabbitMQ, the other limits stay.
+        let mut limits = request
+            .topology
+            .user(name)
+            .map_or_else(UserLimits::default, |user| user.limits);
+        if let Some(value) = named.max_connections {
+            limits.max_connections = count_limit(definitions::limit(value));
+        }
+        if let Some(value) = named.max_channels {
+            limits.max_channels = count_limit(definitions::limit(value));
+        }
         let user = name.to_owned();
         request
             .administer("/", Administration::SetUserLimits { user, limits })

@@ -7,12 +7,18 @@ use tracing::warn;
 use warren_config::{Config, FirstUser, StoredUser};
 use warren_core::topology::{Administration, DEFAULT_VHOST};
 use warren_node::authentication::{GUEST, check_default_user_files};
+use warren_node::observability::problems::Problems;
 
 use super::definitions_file;
 use crate::definitions::{self, Definitions, Importer};
 
 /// Creates the virtual host and the definitions, and warns about users that cannot log in or that anybody can use.
-pub(super) async fn create(definitions: Definitions, config: &Config, importer: &Importer) {
+pub(super) async fn create(
+    definitions: Definitions,
+    config: &Config,
+    importer: &Importer,
+    problems: &Problems,
+) {
     if let Some(vhost) = &config.default_variables.vhost {
         create_vhost(Arc::from(&**vhost), importer).await;
     }
@@ -34,7 +40,7 @@ pub(super) async fn create(definitions: Definitions, config: &Config, importer: 
             warn!("any host can log in as guest with the password guest; change the password");
         }
     }
-    definitions_file::apply(definitions, config, importer).await;
+    definitions_file::apply(definitions, config, importer, problems).await;
     let default_user = config.default_user.as_ref();
     if let Some(Err(error)) = default_user.map(check_default_user_files) {
         warn!(%error, "cannot read the files of the default user; it cannot log in until they are readable");

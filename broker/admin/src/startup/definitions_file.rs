@@ -5,23 +5,37 @@
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tracing::{error, info, warn};
+use tracing::{info, warn};
 use warren_config::{Config, FirstUser};
 use warren_core::topology::{Administration, DEFAULT_VHOST, Topology};
+use warren_node::observability::problems::{ProblemKind, Problems};
 
 use crate::definitions::{
-    self, DIGEST_PARAMETER, Definitions, FileVersion, Importer, UnusableRestriction,
+    self, DIGEST_PARAMETER, Definitions, FileVersion, Importer, Skipped, UnusableRestriction,
 };
+
+/// Maximum length of the error that the log keeps for later leaders, in bytes.
+const STORED_ERROR_BYTES: usize = 500;
+
+/// The value of [`DIGEST_PARAMETER`].
+#[derive(Serialize, Deserialize)]
+struct LastLoad {
+    version: FileVersion,
+    /// The first entry that had an error, with the reason.
+    error: Option<String>,
+}
 
 /// Checks the definitions files at the start of the process. A rolling restart then stops at its first node.
 ///
 /// # Errors
-/// Permissions or a policy cannot be used.
+/// A user, permissions, a policy or the arguments of a queue cannot be used.
 pub fn check_definitions(config: &Config) -> anyhow::Result<()> {
     match read(config) {
         Err(error) if error.is::<UnusableRestriction>() => Err(error),
-        _ => Ok(()),
+        Err(_) => Ok(()),
+        Ok(definitions) => definitions.check_queues(),
     }
 }
 
@@ -30,10 +44,17 @@ pub fn check_definitions(config: &Config) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// The files cannot be used, and the log has no records.
-pub fn read_definitions(config: &Config, has_records: bool) -> anyhow::Result<Definitions> {
+pub fn read_definitions(
+    config: &Config,
+    has_records: bool,
+    problems: &Problems,
+) -> anyhow::Result<Definitions> {
     match read(config) {
         Err(error) if has_records => {
-            error!(%error, "the node starts without reading the definitions again");
+            let message = format!(
+                "the broker runs with its earlier definitions: {error}. Then restart the broker, or hand over in a cluster"
+            );
+            problems.set(ProblemKind::DefinitionsIncomplete, message);
             Ok(Definitions::default())
         }
         definitions => definitions,
@@ -56,47 +77,30 @@ fn read(config: &Config) -> anyhow::Result<Definitions> {
 }
 
 /// Applies the definitions, unless the settings or the version of the last load exclude that.
-pub(super) async fn apply(mut definitions: Definitions, config: &Config, importer: &Importer) {
+pub(super) async fn apply(
+    mut definitions: Definitions,
+    config: &Config,
+    importer: &Importer,
+    problems: &Problems,
+) {
     let Some(version) = definitions.version.take() else {
         return;
     };
     let is_member = config.cluster.is_some();
-    if let Some(loaded) = loaded_version(&importer.topology.load()) {
-        if version.sha256 == loaded.sha256 && (is_member || config.skip_unchanged_definitions) {
+    if let Some(last) = LastLoad::stored(&importer.topology.load()) {
+        if version.sha256 == last.version.sha256 && (is_member || config.skip_unchanged_definitions)
+        {
             info!("definitions are unchanged, and are not loaded again");
+            last.report(problems);
             return;
         }
-        if is_member && version.changed_ms < loaded.changed_ms {
-            warn!(
-                "the definitions file of this node is not loaded, because the cluster has loaded a newer one; \
-                 copy the current file to this node. If this file is the current one, `touch` it on all nodes and hand over"
-            );
+        if is_member && version.changed_ms < last.version.changed_ms {
+            let message = "the definitions file of this node is not loaded, because the cluster has loaded a newer one; \
+                           copy the right file to all nodes, or `touch` it there, and run `warren-broker cluster hand-over`";
+            problems.set(ProblemKind::DefinitionsIncomplete, message);
             return;
         }
     }
-    apply_entries(definitions, importer).await;
-    // The version is last in the log, so the next start repeats a load that was interrupted.
-    let asked = Administration::PutGlobalParameter {
-        name: DIGEST_PARAMETER.to_owned(),
-        value: json!(version).to_string(),
-    };
-    if let Some(refusal) = importer.administer(Arc::from(DEFAULT_VHOST), asked).await {
-        warn!(
-            ?refusal,
-            "the digest of the definitions cannot be stored, so the next start or leader loads them again"
-        );
-    }
-}
-
-fn loaded_version(topology: &Topology) -> Option<FileVersion> {
-    let (_, value) = topology
-        .global_parameters()
-        .find(|(name, _)| &***name == DIGEST_PARAMETER)?;
-    serde_json::from_str(value).ok()
-}
-
-/// Applies a definitions file. Entries that cannot be applied are logged and skipped.
-async fn apply_entries(definitions: Definitions, importer: &Importer) {
     let count = definitions.list.len();
     let Ok(skipped) = definitions::apply(definitions, &Arc::from("definitions"), importer).await
     else {
@@ -105,13 +109,50 @@ async fn apply_entries(definitions: Definitions, importer: &Importer) {
     for line in definitions::report(&skipped) {
         warn!("definitions: {line}");
     }
-    if skipped.iter().any(|entry| entry.is_error) {
-        error!(
-            count,
-            skipped = skipped.len(),
-            "definitions are loaded only in part; remove the causes above, and run `warren-broker definitions import`"
-        );
-    } else if count > 0 {
-        info!(count, skipped = skipped.len(), "definitions are loaded");
+    info!(count, skipped = skipped.len(), "definitions are loaded");
+    let load = LastLoad::new(version, &skipped);
+    load.report(problems);
+    // The version is last in the log, so the next start repeats a load that was interrupted.
+    load.store(importer).await;
+}
+
+impl LastLoad {
+    fn new(version: FileVersion, skipped: &[Skipped]) -> Self {
+        let error = skipped.iter().find(|entry| entry.is_error).map(|entry| {
+            let mut text = entry.to_string();
+            text.truncate(text.floor_char_boundary(STORED_ERROR_BYTES));
+            text
+        });
+        Self { version, error }
+    }
+
+    fn stored(topology: &Topology) -> Option<Self> {
+        let (_, value) = topology
+            .global_parameters()
+            .find(|(name, _)| &***name == DIGEST_PARAMETER)?;
+        serde_json::from_str(value).ok()
+    }
+
+    async fn store(&self, importer: &Importer) {
+        let asked = Administration::PutGlobalParameter {
+            name: DIGEST_PARAMETER.to_owned(),
+            value: json!(self).to_string(),
+        };
+        if let Some(refusal) = importer.administer(Arc::from(DEFAULT_VHOST), asked).await {
+            warn!(
+                ?refusal,
+                "the digest of the definitions cannot be stored, so the next start or leader loads them again"
+            );
+        }
+    }
+
+    fn report(&self, problems: &Problems) {
+        if let Some(error) = &self.error {
+            let message = format!(
+                "the definitions file is loaded only in part: {error}. Remove the cause and change the file, \
+                 for example by an empty line. Then restart the broker, or hand over in a cluster"
+            );
+            problems.set(ProblemKind::DefinitionsIncomplete, message);
+        }
     }
 }

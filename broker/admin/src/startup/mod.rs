@@ -81,7 +81,13 @@ impl Admin {
 
     /// Creates the virtual host of `config`, and applies `definitions`. Entries that cannot be applied are logged and skipped.
     pub async fn create_configured(&self, definitions: Definitions, config: &Config) {
-        configured_content::create(definitions, config, &self.api.importer).await;
+        configured_content::create(
+            definitions,
+            config,
+            &self.api.importer,
+            &self.api.metrics.problems,
+        )
+        .await;
     }
 
     /// Runs the shovels and the migration until `node` stops.

@@ -77,7 +77,11 @@ fn definitions<'e>(converter: &mut Converter<'e>) -> Option<&'e Entry> {
         paths.extend(converter.take(key).filter(|entry| entry.value != "none"));
     }
     let Some(first) = paths.first().copied() else {
-        // Each key of the section counts, also the URL from which Warren cannot load definitions.
+        // The document could change a password or withdraw a permission.
+        if let Some(url) = converter.take("definitions.https.url") {
+            converter.refuse(url, "the broker downloads no definitions; mount the file, and name it in load_definitions");
+        }
+        // Each key of the section counts.
         let mut others = converter.section("definitions").into_iter();
         return others.find(|entry| entry.value != "none");
     };

@@ -52,10 +52,12 @@ pub enum ProblemKind {
     RestoreFailed,
     /// A shovel has been unable to move messages for some time.
     ShovelFailed,
+    /// The definitions file is not loaded, or only in part.
+    DefinitionsIncomplete,
 }
 
 impl ProblemKind {
-    const ALL: [Self; 17] = [
+    const ALL: [Self; 18] = [
         Self::NodeStopped,
         Self::RecordsSetAside,
         Self::CommitsStalled,
@@ -73,6 +75,7 @@ impl ProblemKind {
         Self::BackupWindowBroken,
         Self::RestoreFailed,
         Self::ShovelFailed,
+        Self::DefinitionsIncomplete,
     ];
 
     /// Problems of a follower that does not store new messages. They end when it leads.
@@ -109,6 +112,7 @@ impl ProblemKind {
             Self::BackupWindowBroken => "backup_window_broken",
             Self::RestoreFailed => "restore_failed",
             Self::ShovelFailed => "shovel_failed",
+            Self::DefinitionsIncomplete => "definitions_incomplete",
         }
     }
 }

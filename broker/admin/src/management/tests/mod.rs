@@ -90,8 +90,9 @@ impl World {
             listeners,
             ..config(folder.path())
         };
-        let definitions = read_definitions(&config, false).expect("valid definitions");
         let mut startup = Startup::prepare(Sources::default(), config.clone()).expect("free ports");
+        let definitions = read_definitions(&config, false, &startup.metrics().problems)
+            .expect("valid definitions");
         let recovered = startup.recover().await.expect("an empty log");
         let mut node = startup.start_tasks(recovered).await.expect("it starts");
         let parameters = Arc::new(Parameters::new(node.handles()));

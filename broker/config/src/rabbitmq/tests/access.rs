@@ -68,6 +68,7 @@ fn key_that_restricts_access_and_has_no_effect_is_refused() {
         "http_dispatch.auth_backends.1 = ldap",
         "auth_mechanisms.1 = ANONYMOUS",
         "auth_mechanisms.1 = EXTERNAL",
+        "definitions.https.url = https://example.com/d",
         "connection_max = 10",
         "max_connections = 10",
         "ranch_connection_max = 10",
@@ -210,7 +211,6 @@ fn definitions_replace_the_default_user() {
         "load_definitions = d",
         "management.load_definitions = d",
         "definitions.local.path = d",
-        "definitions.https.url = https://example.com/d",
     ] {
         assert_eq!(read_conf(line).0.first_user, FirstUser::Absent, "{line}");
         let variables = [("RABBITMQ_DEFAULT_USER", "app")];

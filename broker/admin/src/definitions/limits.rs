@@ -1,0 +1,36 @@
+//! Keeps the limits that the entry of a user or a virtual host does not name, as RabbitMQ does.
+//!
+//! Administrators block a user or a virtual host with `max-connections` 0. A restart must not lift that block.
+
+use warren_core::topology::{Action, Administration, Request, Topology, VhostLimits};
+
+/// Copies the current limits into a request that sets limits, except for the `named` ones.
+pub(super) fn keep_unnamed(request: &mut Request, named: &[String], topology: &Topology) {
+    let is_named = |limit: &str| named.iter().any(|name| name == limit);
+    match &mut request.action {
+        Action::Administer(Administration::SetUserLimits { user, limits }) => {
+            let Some(current) = topology.user(user) else {
+                return;
+            };
+            if !is_named("max-connections") {
+                limits.max_connections = current.limits.max_connections;
+            }
+            if !is_named("max-channels") {
+                limits.max_channels = current.limits.max_channels;
+            }
+        }
+        Action::Administer(Administration::SetVhostLimits(limits)) => {
+            let Some(current) = topology.vhost(&request.vhost) else {
+                return;
+            };
+            let mut values = current.record().limits.values();
+            for (index, name) in VhostLimits::NAMES.into_iter().enumerate() {
+                if is_named(name) {
+                    values[index] = limits.values()[index];
+                }
+            }
+            *limits = VhostLimits::from_values(values);
+        }
+        _ => {}
+    }
+}
