@@ -311,8 +311,7 @@ impl Definition {
             // RabbitMQ exports bindings of exclusive queues, but not the queues.
             ReplyCode::NotFound if is_binding => self.skipped(text, false),
             ReplyCode::NotFound => self.skipped(format!("{text}; add it to the definitions"), true),
-            // Types of RabbitMQ's plugins have this prefix.
-            _ => self.skipped(text, !text.starts_with("unknown exchange type 'x-")),
+            _ => self.skipped(text, true),
         }
     }
 }

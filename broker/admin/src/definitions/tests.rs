@@ -296,10 +296,6 @@ fn entries_for_missing_features_are_no_errors() {
              With such a key, the policy matches no quorum queue or stream",
         ),
         (
-            r#"{"exchanges": [{"vhost": "/", "name": "x", "type": "x-recent-history"}]}"#,
-            "exchange 'x' in vhost '/' (exchanges[0]): skipped: unknown exchange type 'x-recent-history'",
-        ),
-        (
             r#"{"queues": [{"vhost": "/", "name": "amq.gen-1"}]}"#,
             "queue 'amq.gen-1' in vhost '/' (queues[0]): skipped: names with the prefix 'amq.' belong to the broker",
         ),
@@ -374,6 +370,10 @@ fn wrong_entries_are_skipped_with_a_reason() {
         (
             &queue(&format!(r#"{{"{}": 1}}"#, "x".repeat(256))),
             "queue 'q' in vhost '/' (queues[0]): skipped: the name of an argument is longer than 255",
+        ),
+        (
+            r#"{"exchanges": [{"vhost": "/", "name": "x", "type": "x-recent-history"}]}"#,
+            "exchange 'x' in vhost '/' (exchanges[0]): skipped: unknown exchange type 'x-recent-history'",
         ),
         (
             r#"{"queues": [{"name": "q", "vhost": "v\nv"}]}"#,
