@@ -1,4 +1,4 @@
-//! Clients that do not read their deliveries. The broker must still be able to close them.
+//! Clients that do not read their deliveries.
 
 use std::io::Read;
 use std::net::TcpStream;
@@ -101,5 +101,33 @@ fn closing_a_slow_consumer_requeues_its_messages() -> Result<()> {
     };
     wait_until(HANG, is_gone).context("its socket stays open")?;
     println!("its socket was open for {:?}", begin.elapsed());
+    Ok(())
+}
+
+#[test]
+fn busy_consumer_loses_no_message_within_its_prefetch_limit() -> Result<()> {
+    let (_folder, broker) = crate::broker()?;
+    for argument in ["x-message-ttl", "x-max-length", "x-max-length-bytes"] {
+        let queue = argument;
+        let mut publisher = Connection::with_channel(broker.address)?;
+        publisher.declare_queue_with(queue, |table| {
+            table.put(argument, 0);
+        })?;
+        let mut busy = Connection::with_channel(broker.address)?;
+        busy.consume(queue, false, 250)?;
+        publisher.confirm_select()?;
+        let numbers = 0..MESSAGES as u8;
+        for number in numbers.clone() {
+            publisher.publish(to_queue(queue), false, &vec![number; 4 << 20])?;
+        }
+        publisher.wait_for_confirms(MESSAGES.into())?;
+        for number in numbers {
+            let message = busy.receive_message().context(argument)?;
+            ensure!(
+                message.body[0] == number,
+                "{argument} dropped message {number}"
+            );
+        }
+    }
     Ok(())
 }

@@ -15,6 +15,23 @@ pub const DELIVERY_CREDIT_MIN_MESSAGES: u32 = 256;
 /// return delivery credit for this number of bytes.
 pub const DELIVERY_CREDIT_MIN_BYTES: u64 = 32 << 10;
 
+/// Messages that a classic queue assigns to one consumer, so that they do not expire or overflow before it can send them.
+/// RabbitMQ's classic queues allow as many unsent messages for a channel.
+pub const ASSIGNED_IN_CLASSIC_QUEUE: u16 = 200;
+
+/// Like [`ASSIGNED_IN_CLASSIC_QUEUE`], but only for a consumer that acknowledges and has no prefetch limit. RabbitMQ's quorum
+/// queues give such a consumer this prefetch.
+pub const ASSIGNED_IN_QUORUM_QUEUE: u16 = 2_000;
+
+/// Assigned messages of all consumers of a queue.
+pub const ASSIGNED_OF_QUEUE: u64 = 65_536;
+
+/// Replaces [`ASSIGNED_OF_QUEUE`] during a memory alarm, because each assigned message needs 8 more bytes.
+pub const ASSIGNED_DURING_ALARM: u64 = 64;
+
+/// Positions of one priority that a queue examines to find the next expiry of a message that it could assign.
+pub const EXPIRY_SCAN: usize = 2_000;
+
 /// Estimated memory of a delivery on its way to a session, without its message.
 pub const DELIVERY_BYTES: u64 = 128;
 

@@ -105,8 +105,8 @@ impl Figures {
         self.ready.saturating_add(self.unacked)
     }
 
-    /// Number of clients with unacknowledged messages. Consumers without acknowledgements have
-    /// none; they are treated as busy while messages wait.
+    /// Number of clients with unacknowledged messages. Consumers without acknowledgements rarely
+    /// have any; they are treated as busy while messages wait.
     pub(crate) fn busy_peers(&self) -> u64 {
         let busy = self.peers.iter().filter(|peer| peer.unacked > 0).count();
         if busy == 0 && self.ready > 0 {

@@ -362,7 +362,8 @@ impl Queue {
     /// Records activity after an input was handled.
     pub(super) fn record_activity(&mut self, now_ms: u64) {
         let stalled = self.is_stalled();
-        let unacked = self.messages().unacked;
+        // A client cannot settle a message that it has not got, and may not have to.
+        let unacked = self.messages().unacked - self.consumers.assigned();
         let record = self.activity.record();
         record.stalled(stalled, now_ms);
         record.await_settlement(unacked, now_ms);

@@ -152,6 +152,9 @@ impl Queue {
         }
         // Deliveries to free consumers may make room.
         self.dispatch(context);
+        self.assign_while(context.now_ms, context, |queue| {
+            queue.would_exceed_limit(message)
+        });
         self.would_exceed_limit(message)
     }
 

@@ -1,13 +1,18 @@
 //! A consumer with its options and limits.
 
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use super::QueueKind;
+use super::assignment::AssignedMessages;
 use super::statistics::{ConsumerStatistics, ConsumerStatus};
 use crate::identity::ConsumerKey;
 use crate::limits::{
-    DELIVERY_BYTES, DELIVERY_CREDIT_BYTES, DELIVERY_CREDIT_MESSAGES, DELIVERY_CREDIT_MIN_BYTES,
+    ASSIGNED_IN_CLASSIC_QUEUE, ASSIGNED_IN_QUORUM_QUEUE, DELIVERY_BYTES, DELIVERY_CREDIT_BYTES,
+    DELIVERY_CREDIT_MESSAGES, DELIVERY_CREDIT_MIN_BYTES,
 };
 
 /// Options of a consumer (`basic.consume`).
@@ -99,19 +104,23 @@ struct DeliveryCredit {
 /// Delivery state of a consumer.
 ///
 /// Besides the prefetch limit, delivery credit bounds the messages that wait in the session for the
-/// socket. Messages for a slow client therefore stay in the queue.
+/// socket. Messages for a slow client therefore stay in the queue, ready or [assigned](super::assignment).
 #[derive(Debug)]
 pub(super) struct Consumer {
     subscription: Subscription,
     unsent_messages: u32,
     unsent_bytes: u64,
+    /// `None` instead of an empty list.
+    assigned: Option<Box<AssignedMessages>>,
+    /// Set while the consumer is a candidate for assignments. It saves a search at each acknowledgement.
+    pub(super) is_candidate: bool,
     /// Set while the consumer is in the round-robin order.
     in_turn: bool,
     /// Set while the removal of the consumer waits for the log. It gets no more messages.
     leaving: bool,
     /// Set while the channel of the consumer is at its prefetch limit. The consumer gets no messages.
     paused: bool,
-    /// Set while the connection is drained. The consumer gets no messages.
+    /// Set while the connection is drained. The consumer gets only its assigned messages.
     drained: bool,
 }
 
@@ -122,6 +131,8 @@ impl Consumer {
             subscription,
             unsent_messages: 0,
             unsent_bytes: 0,
+            assigned: None,
+            is_candidate: true,
             in_turn: true,
             leaving: false,
             paused: false,
@@ -189,13 +200,65 @@ impl Consumer {
 
     /// Returns true if the consumer can take a message while it holds `held` unacknowledged ones.
     pub(super) fn can_take(&self, held: u32, room: DeliveryRoom) -> bool {
+        // A ready message must not overtake the assigned ones.
+        self.wants_message(held) && self.assigned.is_none() && self.has_credit(room)
+    }
+
+    /// Returns true if the client asks for a message while it holds `held` unacknowledged ones.
+    fn wants_message(&self, held: u32) -> bool {
         if self.leaving || self.paused || self.drained {
             return false;
         }
         let prefetch = self.subscription.prefetch_count;
-        let below_prefetch = self.no_ack() || prefetch == 0 || held < prefetch;
+        self.no_ack() || prefetch == 0 || held < prefetch
+    }
+
+    fn has_credit(&self, room: DeliveryRoom) -> bool {
         let credit = room.credit();
-        below_prefetch && self.unsent_messages < credit.messages && self.unsent_bytes < credit.bytes
+        self.unsent_messages < credit.messages && self.unsent_bytes < credit.bytes
+    }
+
+    /// Returns true if the consumer has an assigned message and delivery credit for it.
+    pub(super) fn can_send_assigned(&self, room: DeliveryRoom) -> bool {
+        self.assigned.is_some() && !self.leaving && self.has_credit(room)
+    }
+
+    /// Returns true if the consumer has free prefetch, and is below its limit of assigned messages in this `kind` of queue.
+    pub(super) fn can_assign(&self, held: u32, kind: QueueKind) -> bool {
+        let count = self.assigned.as_ref().map_or(0, |it| it.positions.len());
+        let has_room = match kind {
+            QueueKind::Quorum if self.no_ack() || self.subscription.prefetch_count > 0 => true,
+            QueueKind::Quorum => count < ASSIGNED_IN_QUORUM_QUEUE.into(),
+            _ => count < ASSIGNED_IN_CLASSIC_QUEUE.into(),
+        };
+        has_room && self.wants_message(held)
+    }
+
+    pub(super) fn assign(&mut self, position: u64) {
+        let assigned = self.assigned.get_or_insert_default();
+        assigned.positions.push_back(position);
+    }
+
+    pub(super) fn assigned_mut(&mut self) -> Option<&mut AssignedMessages> {
+        self.assigned.as_deref_mut()
+    }
+
+    /// Removes the first assigned message.
+    pub(super) fn pop_assigned(&mut self) {
+        if let Some(assigned) = &mut self.assigned {
+            assigned.positions.pop_front();
+            if assigned.positions.is_empty() {
+                self.assigned = None;
+            }
+        }
+    }
+
+    /// Removes all assigned messages, and returns their positions.
+    pub(super) fn take_assigned(&mut self) -> VecDeque<u64> {
+        self.assigned
+            .take()
+            .map(|it| it.positions)
+            .unwrap_or_default()
     }
 
     /// Uses delivery credit for a message.

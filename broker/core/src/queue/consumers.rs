@@ -4,11 +4,14 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use super::QueueKind;
 use super::ack_timeout::{AGES, AckTimeout};
+use super::assignment::AssignedMessages;
 use super::consumer::{Consumer, DeliveryRoom, Subscription};
 use super::number_table::NumberTable;
 use super::round_robin::RoundRobin;
 use super::statistics::{ConsumerStatistics, ConsumerStatus};
+use super::turns::Turns;
 use crate::identity::{ChannelKey, ClaimToken, ConnectionId, ConsumerKey};
 
 /// A channel that holds messages or has a consumer. The consumer is `None` after `basic.cancel` and
@@ -16,7 +19,7 @@ use crate::identity::{ChannelKey, ClaimToken, ConnectionId, ConsumerKey};
 #[derive(Debug)]
 struct ConsumerEntry {
     key: ConsumerKey,
-    /// Number of unacknowledged messages.
+    /// Number of unacknowledged messages, including assigned ones.
     held: u32,
     consumer: Option<Consumer>,
     /// Set if the messages have an acknowledgement timeout.
@@ -65,6 +68,8 @@ pub(super) struct Consumers {
     consumers: usize,
     /// Sum of the entries' unacknowledged messages. Each input of the queue needs it.
     held: u64,
+    /// The part of `held` that is not sent yet.
+    assigned: u64,
     dispatch_mode: DispatchMode,
     /// Consumers that can take a message. With a single active consumer, the ones that wait to
     /// become active.
@@ -77,6 +82,12 @@ pub(super) struct Consumers {
     room: DeliveryRoom,
     /// Tokens of the entries that were removed since [`Self::take_former_claimants`].
     former_claimants: Vec<ClaimToken>,
+    /// Consumers that may have room for an [assigned](super::assignment) message.
+    candidates: Turns,
+    /// Consumers with assigned messages that may have delivery credit.
+    with_assigned: Turns,
+    /// Positions of the assigned messages that consumers have given back since [`Self::take_unassigned`].
+    unassigned: Vec<u64>,
 }
 
 impl Consumers {
@@ -207,6 +218,7 @@ impl Consumers {
         if !has_claimed || !self.resume_active(number) {
             self.round_robin.push_back(number, priority);
         }
+        self.candidates.insert(number);
         self.consumers += 1;
         self.activate();
         number
@@ -380,6 +392,9 @@ impl Consumers {
         if let Some(number) = self.numbers.get(&key).copied() {
             if let Some(consumer) = &mut self.entry_mut(number).consumer {
                 consumer.return_credit(messages, bytes);
+                if consumer.assigned_mut().is_some() {
+                    self.with_assigned.insert(number);
+                }
             }
             self.rejoin_turn(number);
         }
@@ -390,6 +405,9 @@ impl Consumers {
         if let Some(number) = self.numbers.get(&key).copied() {
             if let Some(consumer) = &mut self.entry_mut(number).consumer {
                 consumer.set_paused(paused);
+            }
+            if paused {
+                self.unassign(number);
             }
             self.rejoin_turn(number);
         }
@@ -661,13 +679,14 @@ impl Consumers {
         let Some(holder) = self.entries.get_mut(number) else {
             return;
         };
-        let held = holder.held;
-        if let Some(priority) = holder
-            .consumer
-            .as_mut()
-            .and_then(|consumer| consumer.rejoin_turn(held, room))
-        {
-            self.round_robin.push_back(number, priority);
+        if let Some(consumer) = &mut holder.consumer {
+            if let Some(priority) = consumer.rejoin_turn(holder.held, room) {
+                self.round_robin.push_back(number, priority);
+            }
+            if !consumer.is_candidate {
+                consumer.is_candidate = true;
+                self.candidates.insert(number);
+            }
         }
         self.replace_drained(number);
     }
@@ -699,7 +718,9 @@ impl Consumers {
 
     /// Ends a consumer, but leaves it in the round-robin order.
     fn take_consumer(&mut self, number: u32) -> Option<Consumer> {
+        self.unassign(number);
         let consumer = self.entry_mut(number).consumer.take()?;
+        self.candidates.remove(number);
         self.consumers -= 1;
         self.active = self.active.filter(|active| *active != number);
         Some(consumer)
@@ -745,5 +766,115 @@ impl Consumers {
 
     fn entry_mut(&mut self, number: u32) -> &mut ConsumerEntry {
         self.entries.get_mut(number).expect(HAS_ENTRY)
+    }
+}
+
+/// The consumers' side of [assigned messages](super::assignment).
+impl Consumers {
+    /// Number of assigned messages.
+    pub(super) fn assigned(&self) -> u64 {
+        self.assigned
+    }
+
+    /// Returns the next consumer with room for an assigned message in this `kind` of queue.
+    pub(super) fn next_candidate(&mut self, kind: QueueKind) -> Option<u32> {
+        if let DispatchMode::SingleActive { takeover } = self.dispatch_mode {
+            if takeover && !self.try_takeover() {
+                return None;
+            }
+            let number = self.active?;
+            let holder = self.entry(number);
+            let consumer = holder.consumer.as_ref()?;
+            return consumer.can_assign(holder.held, kind).then_some(number);
+        }
+        while let Some(number) = self.candidates.current() {
+            let holder = self.entry_mut(number);
+            if let Some(consumer) = &mut holder.consumer {
+                if consumer.can_assign(holder.held, kind) {
+                    return Some(number);
+                }
+                consumer.is_candidate = false;
+            }
+            self.candidates.remove(number);
+        }
+        None
+    }
+
+    /// Assigns a message to the consumer that [`Self::next_candidate`] has returned.
+    pub(super) fn assign(&mut self, number: u32, position: u64) {
+        let holder = self.entries.get_mut(number).expect(HAS_ENTRY);
+        if let Some(consumer) = &mut holder.consumer {
+            consumer.assign(position);
+            holder.held += 1;
+            self.held += 1;
+            self.assigned += 1;
+            self.with_assigned.insert(number);
+        }
+        self.candidates.pass(number);
+    }
+
+    /// Returns true if [`Self::next_with_assigned`] may find a consumer.
+    pub(super) fn may_send_assigned(&self) -> bool {
+        !self.with_assigned.is_empty()
+    }
+
+    /// Returns the next consumer with an assigned message and delivery credit, and whether it needs no acknowledgements.
+    pub(super) fn next_with_assigned(&mut self) -> Option<(u32, bool)> {
+        while let Some(number) = self.with_assigned.current() {
+            if let Some(consumer) = &self.entry(number).consumer
+                && consumer.can_send_assigned(self.room)
+            {
+                return Some((number, consumer.no_ack()));
+            }
+            // The next credit or assignment adds the consumer again.
+            self.with_assigned.remove(number);
+        }
+        None
+    }
+
+    /// Makes [`Self::next_with_assigned`] continue with another consumer.
+    pub(super) fn pass_assigned_turn(&mut self, number: u32) {
+        self.with_assigned.pass(number);
+    }
+
+    pub(super) fn assigned_mut(&mut self, number: u32) -> Option<&mut AssignedMessages> {
+        self.entry_mut(number).consumer.as_mut()?.assigned_mut()
+    }
+
+    /// Like [`Self::record_delivery`], for the first assigned message of the consumer.
+    pub(super) fn record_assigned_delivery(&mut self, number: u32, bytes: usize) -> ConsumerKey {
+        let holder = self.entries.get_mut(number).expect(HAS_ENTRY);
+        let key = holder.key;
+        if let Some(consumer) = &mut holder.consumer {
+            consumer.pop_assigned();
+            self.assigned -= 1;
+            if consumer.no_ack() {
+                holder.held -= 1;
+                self.held -= 1;
+            }
+            consumer.record_delivery(bytes);
+            self.room.record_delivery(bytes);
+        }
+        self.rejoin_turn(number);
+        key
+    }
+
+    /// Gives the assigned messages of a consumer back. The next dispatch makes them ready.
+    fn unassign(&mut self, number: u32) {
+        let holder = self.entries.get_mut(number).expect(HAS_ENTRY);
+        let Some(consumer) = &mut holder.consumer else {
+            return;
+        };
+        let positions = consumer.take_assigned();
+        holder.held -= positions.len() as u32;
+        self.held -= positions.len() as u64;
+        self.assigned -= positions.len() as u64;
+        self.unassigned.extend(positions);
+        self.with_assigned.remove(number);
+    }
+
+    /// Takes the positions of the assigned messages that consumers have given back since the last call.
+    pub(super) fn take_unassigned(&mut self) -> Vec<u64> {
+        core::mem::take(&mut self.unassigned)
     }
 }

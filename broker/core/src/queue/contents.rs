@@ -3,7 +3,7 @@
 //! | state | [total](Contents::total) | [length](Queue::length) | purge |
 //! | --- | --- | --- | --- |
 //! | ready, also behind an ordering key | yes | yes | yes |
-//! | unacknowledged | yes | no | no |
+//! | unacknowledged, also if only [assigned](super::assignment) | yes | no | no |
 //! | in a retry delay | yes | unless the overflow is `drop-head` | yes |
 //! | at-least-once dead letter | yes | yes | yes |
 //! | at-most-once dead letter | yes | while it waits for the router, unless the overflow is `drop-head` | while the router returns dead letters, or they have stalled |
@@ -21,7 +21,7 @@ use super::{DeadLettering, Overflow, Queue};
 pub struct Contents {
     /// Messages that wait for a consumer. For a stream, all messages; for a delayed exchange, those that are not due.
     pub ready: u64,
-    /// Messages that clients hold.
+    /// Messages that clients hold, or that are on their way to clients.
     pub unacked: u64,
     /// Messages in a retry delay.
     pub delayed: u64,

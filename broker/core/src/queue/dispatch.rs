@@ -232,26 +232,15 @@ impl DeliveredCounts {
 impl Recipient for RoundRobinRecipient<'_, '_> {
     fn next(&mut self, bytes: u32, logged: Option<(Location, u64)>) -> Option<AckMode> {
         let (number, no_ack) = self.consumers.next()?;
-        self.sequence = None;
-        if let (Some(window), Some((_, sequence))) = (&mut self.window, logged)
-            && self.consumers.has_token(number)
-        {
-            window.want(sequence);
-            if !window.contains(sequence) && !self.is_urgent {
-                return None;
-            }
-            self.sequence = Some(sequence);
-        }
-        if !self
-            .source
-            .reserve_delivery(bytes, self.queue, self.consumers.room())
-        {
+        self.number = number;
+        self.no_ack = no_ack;
+        let sequence = logged.map(|(_, sequence)| sequence);
+        if !self.reserve(bytes, sequence) {
             return None;
         }
         if logged.is_some_and(|(location, _)| !self.source.prepare_now(location)) {
             return None;
         }
-        (self.number, self.no_ack) = (number, no_ack);
         Some(if no_ack {
             AckMode::Automatic
         } else {
@@ -262,7 +251,7 @@ impl Recipient for RoundRobinRecipient<'_, '_> {
     fn take(&mut self, found: FoundMessage) {
         let position = found.position;
         let redelivered = found.redelivered;
-        let mut delivery = match self.source.delivery(self.queue, found) {
+        let delivery = match self.source.delivery(self.queue, found) {
             Some(delivery) if self.admits(&delivery) => delivery,
             other => {
                 let consumer = self.consumers.record_delivery(self.number, 0);
@@ -276,18 +265,42 @@ impl Recipient for RoundRobinRecipient<'_, '_> {
                 });
             }
         };
-        delivery.sequence = self.sequence;
-        self.delivered.messages += 1;
-        self.delivered.no_ack += u64::from(self.no_ack);
-        self.delivered.redelivered += u64::from(redelivered);
         let key = self
             .consumers
             .record_delivery(self.number, delivery.message.size());
-        self.out.send(key.connection, Event::Deliver(key, delivery));
+        self.send(key, delivery);
     }
 }
 
 impl RoundRobinRecipient<'_, '_> {
+    /// Reserves memory for a message of `bytes` to the current consumer. Returns false if the message has to wait for memory
+    /// or for the claim window. A transient message has no `sequence` number.
+    #[inline]
+    pub(super) fn reserve(&mut self, bytes: u32, sequence: Option<u64>) -> bool {
+        self.sequence = None;
+        if let (Some(window), Some(sequence)) = (&mut self.window, sequence)
+            && self.consumers.has_token(self.number)
+        {
+            window.want(sequence);
+            if !window.contains(sequence) && !self.is_urgent {
+                return false;
+            }
+            self.sequence = Some(sequence);
+        }
+        self.source
+            .reserve_delivery(bytes, self.queue, self.consumers.room())
+    }
+
+    /// Counts a delivery, and sends it to the session of the current consumer.
+    #[inline]
+    pub(super) fn send(&mut self, key: ConsumerKey, mut delivery: Delivery) {
+        delivery.sequence = self.sequence;
+        self.delivered.messages += 1;
+        self.delivered.no_ack += u64::from(self.no_ack);
+        self.delivered.redelivered += u64::from(delivery.redelivered);
+        self.out.send(key.connection, Event::Deliver(key, delivery));
+    }
+
     /// Returns the position of the next message to deliver before those in line.
     pub(super) fn next_due(&self) -> Option<u64> {
         self.order.as_ref().and_then(|(order, _)| order.next_due())

@@ -295,9 +295,20 @@ impl Queue {
     /// `in_batch` includes messages of the current publish batch. If too many dead letters wait,
     /// expired messages stay and block the messages behind them.
     pub(super) fn expire_heads(&mut self, in_batch: bool, context: &mut QueueContext<'_>) -> bool {
-        let mut expired = self.expire_due(context);
+        let has_expired_due = self.expire_due(context);
+        self.expire_heads_at(context.now_ms, in_batch, context) || has_expired_due
+    }
+
+    /// Like [`Self::expire_heads`], for the messages in line that had expired at `at_ms`.
+    pub(super) fn expire_heads_at(
+        &mut self,
+        at_ms: u64,
+        in_batch: bool,
+        context: &mut QueueContext<'_>,
+    ) -> bool {
+        let mut expired = false;
         while self.has_room_to_wait()
-            && let Some(position) = self.expired_head(context.now_ms)
+            && let Some(position) = self.expired_head(at_ms)
             && (in_batch || !self.store.is_in_batch(position))
         {
             self.dead_letter(position, State::Ready, DeadLetterReason::Expired, context);
@@ -325,7 +336,7 @@ impl Queue {
     }
 
     /// Returns true if the queue has to drop a message for its length limits.
-    fn has_excess(&self) -> bool {
+    pub(super) fn has_excess(&self) -> bool {
         // Messages that are held back count as ready, but may be with consumers. The queue would drop newer ones for them.
         self.settings.overflow == Overflow::DropHead
             && !self.store.is_holding_back()

@@ -23,6 +23,8 @@ pub(super) struct FeatureState {
     used_at: u64,
     /// Set when the queue has reported its expiry. Any use resets it.
     expired: bool,
+    /// The time at which a message expires that the queue could [assign](super::assignment).
+    pub(super) assign_at: Option<u64>,
     pub(super) dead: PendingDeadLetters,
     pub(super) flushes: Flushes,
     pub(super) returning: RetryDelays,

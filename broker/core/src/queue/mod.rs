@@ -21,6 +21,7 @@
 mod ack_timeout;
 mod activity;
 mod admission;
+mod assignment;
 mod claim_window;
 mod claimants;
 mod claims;
@@ -61,6 +62,7 @@ mod store;
 mod stream;
 mod stream_dispatch;
 mod subscriptions;
+mod turns;
 
 #[cfg(test)]
 mod tests;
@@ -291,10 +293,16 @@ impl Queue {
             features.expires_at(&self.settings)
         };
         let returns = features.returning.next_end();
-        [others, expires, returns, self.next_time()]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            others,
+            expires,
+            returns,
+            features.assign_at,
+            self.next_time(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Returns true if a client keeps the queue from expiring. As in RabbitMQ, an unacknowledged message does so only in a
@@ -328,6 +336,8 @@ impl Queue {
             self.deliver_ready(context);
             return;
         }
+        self.requeue_unassigned(context);
+        self.assign_if_due(context);
         self.end_retry_delays(context);
         self.end_ordering_key_change();
         self.resume_dead_letters(context);
@@ -337,7 +347,8 @@ impl Queue {
         while self.deliver_ready(context) == StopReason::Expired
             && self.expire_heads(false, context)
         {}
-        // The loop above offered these messages to all free consumers, so messages with a TTL of 0
+        self.assign_before_drops(context);
+        // The steps above offered these messages to all free consumers, so messages with a TTL of 0
         // can expire too.
         self.expire_heads(true, context);
         if self.enforce_length(context) {
@@ -378,7 +389,9 @@ impl Queue {
         skipped: &mut Vec<SkippedMessage>,
         context: &mut QueueContext<'_>,
     ) -> StopReason {
-        if self.store.ready() == 0 || !self.consumers.has_available() || self.is_stopped() {
+        let has_ready = self.store.ready() > 0 && !self.is_stopped();
+        let may_send_ready = has_ready && self.consumers.has_available();
+        if !may_send_ready && !self.consumers.may_send_assigned() {
             return StopReason::NoRecipient;
         }
         let QueueContext {
@@ -409,7 +422,12 @@ impl Queue {
             order: order.zip(self.settings.ordering_key),
             skipped,
         };
-        let mut stop = StopReason::Empty;
+        recipient.send_assigned(&mut self.store, settlements);
+        let mut stop = if has_ready {
+            StopReason::Empty
+        } else {
+            StopReason::NoRecipient
+        };
         while stop == StopReason::Empty
             && let Some(position) = recipient.next_due()
         {
@@ -427,7 +445,7 @@ impl Queue {
         stop
     }
 
-    /// Returns whether the queue delivers no message now.
+    /// Returns whether the queue delivers no ready message now.
     fn is_stopped(&self) -> bool {
         self.settings.paused || self.awaits_claims()
     }
@@ -457,6 +475,8 @@ impl Queue {
     ) -> Option<Delivery> {
         self.record_use(context.now_ms);
         if self.features.is_some() {
+            // A request that has waited for memory is repeated before the deadline of the queue.
+            self.assign_if_due(context);
             self.expire_heads(true, context);
         }
         // A claimant ends when it holds no message, which also happens between the steps of this search.

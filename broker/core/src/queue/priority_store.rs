@@ -260,6 +260,19 @@ impl PriorityStore {
         })
     }
 
+    /// Returns one message, see [`Store::peek_at`].
+    pub(super) fn peek_at(&self, position: u64) -> Option<FoundMessage> {
+        self.store(position)?
+            .peek_at(position, self.redelivered_below)
+    }
+
+    /// The earliest expiry of all priorities, see [`Store::next_expiry`].
+    pub(super) fn next_expiry(&self, now_ms: u64) -> Option<u64> {
+        self.stores()
+            .filter_map(|store| store.next_expiry(now_ms))
+            .min()
+    }
+
     /// Locations of the next ready messages in the log, in the order of delivery.
     pub(super) fn upcoming(&self) -> impl Iterator<Item = Location> {
         self.stores().flat_map(Store::upcoming)

@@ -21,7 +21,7 @@ const WARM_READS: u16 = 1 << 15;
 /// The reads from the log while a queue handles one input.
 #[derive(Debug, Default)]
 pub(super) struct LogReads {
-    /// True if the queue or the stream consumer reads ahead.
+    /// True if the queue or the current consumer reads ahead.
     pub(super) is_cold: bool,
     /// The message of a load that has not ended.
     pub(super) loading: Option<Location>,
@@ -66,12 +66,13 @@ impl LogReads {
             }
             self.has_missed = true;
         }
-        self.awaited = Some(at);
+        // If an assigned and a ready message both wait, the assigned one is first in the next dispatch, too.
+        self.awaited.get_or_insert(at);
         Poll::Pending
     }
 }
 
-/// The messages that a queue, or a consumer of a stream, has requested from the disk.
+/// The messages that a queue or a single consumer has requested from the disk.
 #[derive(Debug, Default)]
 pub(super) struct ReadAhead {
     /// Number of requested messages that were not read yet.
@@ -87,6 +88,11 @@ pub(super) struct ReadAhead {
 impl ReadAhead {
     pub(super) fn is_cold(&self) -> bool {
         self.batch_limit > 0
+    }
+
+    /// Counts a message that leaves the line without a read.
+    pub(super) fn skip_message(&mut self) {
+        self.ahead = self.ahead.saturating_sub(1);
     }
 
     /// Counts new reads, and requests the next batch when they have reached the last one. `upcoming` returns the locations of

@@ -76,13 +76,16 @@ impl Shard {
         }
         let remaining = match queue.settings.kind {
             QueueKind::Quorum => queue.messages().total(),
-            QueueKind::Classic | QueueKind::Delayed => queue.messages().waiting(),
+            // A client can still process the messages that it holds, but not its assigned ones.
+            QueueKind::Classic | QueueKind::Delayed => {
+                queue.messages().waiting() + queue.consumers.assigned()
+            }
             QueueKind::Stream => 0,
         };
         (conditions.empty && remaining > 0).then_some(DeleteError::NotEmpty)
     }
 
-    /// Deletes a queue and returns the number of its ready messages.
+    /// Deletes a queue and returns the number of its ready and assigned messages.
     pub(super) fn delete(&mut self, id: QueueId, out: &mut ShardOutput) -> u64 {
         let Some(queue) = self.queues.remove(&id) else {
             return 0;
@@ -115,6 +118,6 @@ impl Shard {
             self.message_cache = MessageCache::default();
             self.log_command(|commands| command::encode_delete(id, commands));
         }
-        queue.store.ready()
+        queue.store.ready() + queue.consumers.assigned()
     }
 }

@@ -27,6 +27,8 @@ pub(in crate::queue) enum State {
     Ready,
     /// Ready, but behind an earlier message with the same ordering key, or ahead of the line because of it.
     BehindKey,
+    /// [Assigned](crate::queue::assignment) to a consumer, and not sent yet.
+    Assigned,
     /// Held by a client or by the dead-letter router.
     Held,
     /// Waits for a retry, for the dead-letter router or for the commit of its rejection.
@@ -267,14 +269,14 @@ impl Chunk {
         has_changed
     }
 
-    /// Size of the bodies of messages that are held or deferred.
+    /// Size of the bodies of messages that are assigned, held or deferred.
     pub(super) fn unready_bytes(&self) -> u64 {
         if self.live == self.ready {
             return 0;
         }
         self.slots
             .iter()
-            .filter(|slot| matches!(slot.state, State::Held | State::Deferred))
+            .filter(|slot| matches!(slot.state, State::Assigned | State::Held | State::Deferred))
             .map(|slot| u64::from(slot.body_len))
             .sum()
     }
@@ -336,12 +338,14 @@ impl Chunk {
             let bytes = slot.body_len;
             self.ready -= 1;
             self.ready_bytes -= u64::from(bytes);
-            if let AckMode::Hold(holder) = ack_mode {
-                (slot.state, slot.holder) = (State::Held, holder);
-            } else {
-                slot.state = State::Removed;
-                self.live -= 1;
-                self.stored_bytes -= u64::from(slot.location.len);
+            match ack_mode {
+                AckMode::Hold(holder) => (slot.state, slot.holder) = (State::Held, holder),
+                AckMode::Later => slot.state = State::Assigned,
+                AckMode::Automatic => {
+                    slot.state = State::Removed;
+                    self.live -= 1;
+                    self.stored_bytes -= u64::from(slot.location.len);
+                }
             }
             let body = if slot.has(LOGGED) {
                 if ack_mode == AckMode::Automatic {
@@ -394,8 +398,10 @@ impl Chunk {
         if self.live == 0 {
             return None;
         }
-        let index = self.slots.iter().position(|slot| {
-            slot.state.is_ready() || slot.state == State::Held && slot.holder != ignored_holder
+        let index = self.slots.iter().position(|slot| match slot.state {
+            State::Ready | State::BehindKey | State::Assigned => true,
+            State::Held => slot.holder != ignored_holder,
+            State::Deferred | State::Removed => false,
         })?;
         Some(self.position + index as u64)
     }

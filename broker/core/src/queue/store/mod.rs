@@ -26,7 +26,7 @@ use super::PositionRange;
 use super::paging::{PagedMessage, Pager};
 use super::settlement_log::SettlementLog;
 use crate::command::{Message, Publish, SequenceRange};
-use crate::limits::READ_AHEAD_SCAN;
+use crate::limits::{EXPIRY_SCAN, READ_AHEAD_SCAN};
 use crate::location::Location;
 use arrivals::Arrivals;
 pub use chunk::Amount;
@@ -87,6 +87,14 @@ impl Body {
         }
     }
 
+    /// Returns the location of a logged message.
+    pub(super) fn location(&self) -> Option<Location> {
+        match self {
+            Self::Log { location, .. } => Some(*location),
+            Self::Memory(_) | Self::Paged(_) => None,
+        }
+    }
+
     /// Size of the message in bytes, with its properties and names.
     pub(super) fn size(&self) -> u32 {
         match self {
@@ -136,6 +144,8 @@ pub(super) enum AckMode {
     Hold(u32),
     /// The message is settled on delivery.
     Automatic,
+    /// The message is only [assigned](super::assignment), and delivered later.
+    Later,
 }
 
 /// Reason why a dispatch ended.
@@ -518,6 +528,30 @@ impl Store {
         None
     }
 
+    /// Returns the earliest expiry of the ready messages among the next [`EXPIRY_SCAN`] positions. Ignores messages that have
+    /// expired, unless they belong to the current publish batch.
+    pub(super) fn next_expiry(&self, now_ms: u64) -> Option<u64> {
+        let mut earliest = u64::MAX;
+        let mut scanned = 0;
+        for chunk in self.chunks.range(self.chunk_at(self.cursor)..) {
+            let indices = chunk.indices(self.cursor, u64::MAX);
+            scanned += indices.len();
+            let extras = chunk.extras.as_deref().map_or(&[][..], Vec::as_slice);
+            for (index, extra) in extras.iter().enumerate().skip(indices.start) {
+                if extra.time_ms == 0 || extra.time_ms >= earliest || !chunk.is_ready(index) {
+                    continue;
+                }
+                if extra.time_ms > now_ms || chunk.position + index as u64 >= self.batch_start {
+                    earliest = extra.time_ms;
+                }
+            }
+            if scanned >= EXPIRY_SCAN {
+                break;
+            }
+        }
+        (earliest < u64::MAX).then_some(earliest)
+    }
+
     /// Locations of the ready messages in the log among the next [`READ_AHEAD_SCAN`] positions.
     pub(super) fn upcoming(&self) -> impl Iterator<Item = Location> {
         let chunks = self.chunks.range(self.chunk_at(self.cursor)..);
@@ -531,7 +565,7 @@ impl Store {
             .map(|slot| slot.location)
     }
 
-    /// Returns the position and body of the first message that is ready, or held with another token than `ignored_holder`.
+    /// Returns the position and body of the first message that is ready, assigned, or held with another token than `ignored_holder`.
     pub(super) fn oldest(&self, ignored_holder: u32) -> Option<(u64, Body)> {
         let mut chunks = self.chunks.iter();
         chunks.find_map(|chunk| chunk.oldest(ignored_holder))
@@ -549,6 +583,13 @@ impl Store {
             .flat_map(|chunk| chunk.ready_indices().map(move |index| (chunk, index)))
             .skip(skip)
             .filter_map(move |(chunk, index)| chunk.peek(index, redelivered_below))
+    }
+
+    /// Returns the message at `position`, which must not be removed, without a change of its state.
+    pub(super) fn peek_at(&self, position: u64, redelivered_below: u64) -> Option<FoundMessage> {
+        let chunk = self.chunks.get(self.chunk_at(position))?;
+        let index = position.checked_sub(chunk.position)?;
+        chunk.peek(index as usize, redelivered_below)
     }
 
     /// Changes the state of the message at `position` if its state is `from`. Returns the message.

@@ -19,7 +19,7 @@ fn only(queue: QueueId) -> Arc<dyn DrainScope> {
     Arc::new(Only(queue))
 }
 
-fn drain(world: &mut World, connection: u64, drained: bool) -> u64 {
+pub(super) fn drain(world: &mut World, connection: u64, drained: bool) -> u64 {
     static SCOPE: LazyLock<Arc<dyn DrainScope>> = LazyLock::new(|| only(QUEUE));
     drain_in(world, connection, &SCOPE, drained)
 }

@@ -1,6 +1,7 @@
 //! A queue in a shard without sockets, on a log in memory.
 
 mod ack_timeout;
+mod assignment;
 mod claims;
 mod compaction;
 mod consumers;

@@ -38,7 +38,7 @@ impl World {
     }
 
     /// Completes all requests to the disk until no load starts. Returns the delivered bodies and the number of loads.
-    fn run_disk(&mut self) -> (Vec<String>, usize) {
+    pub(super) fn run_disk(&mut self) -> (Vec<String>, usize) {
         let mut loads = 0;
         loop {
             self.log.cached = Some(self.log.requested.concat().into_iter().collect());
@@ -103,10 +103,12 @@ fn message_is_delivered_after_its_load_even_if_the_page_cache_has_dropped_it() {
 fn consumer_gets_messages_while_the_queue_drops_the_loaded_ones() {
     let settings = QueueSettings {
         max_length: Some(1_000),
+        // Without an ordering key, the queue would assign these messages.
+        ordering_key: Some(OrderingKey::header("absent")),
         ..logged()
     };
     let mut world = cold_with(settings, &numbers(1_000));
-    world.subscribe(consumer(1), true, 0);
+    world.subscribe(consumer(1), false, 0);
     for _ in 0..5 {
         world.publish_bodies(&["new"; 40]);
         let requests = world.log.requested.len();
@@ -114,6 +116,19 @@ fn consumer_gets_messages_while_the_queue_drops_the_loaded_ones() {
         assert_eq!(world.take_deliveries().len(), 1);
         assert_eq!(world.log.requested.len(), requests + 1);
     }
+}
+
+#[test]
+fn length_limit_spares_the_messages_that_wait_for_the_disk() {
+    let settings = QueueSettings {
+        max_length: Some(100),
+        ..logged()
+    };
+    let mut world = cold_with(settings, &numbers(100));
+    world.subscribe(consumer(1), true, 0);
+    world.publish_bodies(&["new"; 40]);
+    let (delivered, _) = world.run_disk();
+    assert_eq!(delivered[..100], numbers(100));
 }
 
 #[test]
