@@ -95,6 +95,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires within two weeks."
+      - alert: ClientCaExpiresSoon
+        expr: warren_tls_ca_not_after_seconds > 0 and warren_tls_ca_not_after_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "A CA for the clients of {{ $labels.instance }} expires within two weeks."
       - alert: TlsFilesRefused
         expr: warren_tls_material_refused > 0
         for: 1m

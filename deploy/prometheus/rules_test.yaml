@@ -79,6 +79,9 @@ tests:
       - {series: 'warren_log_lines_dropped_total{instance="a"}', values: "0x5 5x20"}
       - {series: 'warren_tls_material_refused{instance="a"}', values: "0 1x20"}
       - {series: 'warren_config_refused{instance="a"}', values: "0 1x20"}
+      - {series: 'warren_tls_ca_not_after_seconds{instance="a"}', values: "100000x20"}
+      - {series: 'warren_tls_ca_not_after_seconds{instance="b"}', values: "100000000x20"}
+      - {series: 'warren_tls_ca_not_after_seconds{instance="without"}', values: "0x20"}
       - {series: 'warren_tls_certificate_not_after_seconds{instance="a"}', values: "100000x20"}
       - {series: 'warren_tls_certificate_not_after_seconds{instance="b"}', values: "100000000x20"}
       - {series: 'warren_tls_certificate_not_after_seconds{instance="without"}', values: "0x20"}
@@ -127,6 +130,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
             exp_annotations: {summary: "The certificate of a expires within two weeks."}
+      - eval_time: 20m
+        alertname: ClientCaExpiresSoon
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: "A CA for the clients of a expires within two weeks."}
       - eval_time: 20m
         alertname: SlowDisk
         exp_alerts:

@@ -421,3 +421,24 @@ fn required_certificate_login_refuses_passwords_of_amqp_clients() -> Result<()> 
     // This check uses an AMQP client inside the broker.
     broker.api("/api/aliveness-test/%2F").map(drop)
 }
+
+#[test]
+fn expired_ca_admits_no_client_and_fails_the_expiration_check() -> Result<()> {
+    let pki = Pki::new()?;
+    let expired = Authority::with(|params| params.not_after = rcgen::date_time_ymd(2020, 1, 1))?;
+    std::fs::write(
+        pki.volume.path("ca.crt"),
+        pki.authority.pem() + &expired.pem(),
+    )?;
+    let (_folder, broker) = pki.broker("client_certificates = \"required\"")?;
+    pki.client(&broker, Some(&pki.client))?.greet()?;
+    let client = expired.sign(|_| ())?;
+    ensure!(pki.client(&broker, Some(&client))?.greet().is_err());
+    let path = "GET /api/health/checks/certificate-expiration/1/days";
+    let answer = http_request(broker.management, path, &basic("guest", "guest"), "")?;
+    ensure!(
+        answer.starts_with("HTTP/1.1 503") && answer.contains("Jan 2020"),
+        "{answer}"
+    );
+    Ok(())
+}

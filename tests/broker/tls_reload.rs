@@ -292,7 +292,7 @@ fn broker_starts_with_an_expired_certificate_and_logs_it() -> Result<()> {
     let volume = Volume::new(&Files::serving(&authority, &expired)?.list())?;
     let (_folder, broker) = start(&volume, "")?;
     wait_until(HANG, || {
-        Ok(broker.has_logged("clients that verify the certificate will refuse to connect"))
+        Ok(broker.has_logged("handshakes that depend on the invalid part will fail"))
     })
     .context("the broker did not log the expired certificate")?;
     broker.wait_for_metric("warren_tls_material_refused", |value| value == 1.0)?;

@@ -74,7 +74,7 @@ pub(super) const ROUTES: &[Route] = &[
     ),
     check(
         "/api/health/checks/certificate-expiration/{within}/{unit}",
-        "Checks that the TLS certificate is valid for a number of days, weeks, months or years.",
+        "Checks that the TLS certificate and all CAs are valid for a number of days, weeks, months or years.",
         certificate_expiration,
     ),
     check(
@@ -225,8 +225,11 @@ fn certificate_expiration(request: &ApiRequest) -> ApiResult {
         .parameter("within")
         .parse()
         .map_err(|_| ApiError::bad_request("Invalid expiration value."))?;
-    let not_after = request.handles.metrics.tls.certificate_not_after.get();
-    let ends = not_after <= unix_seconds().saturating_add(within.saturating_mul(days * 86_400));
+    let until = unix_seconds().saturating_add(within.saturating_mul(days * 86_400));
+    let metrics = &request.handles.metrics.tls;
+    let certificate = expiry_dates(metrics.certificate_not_after.get(), until);
+    let authorities = expiry_dates(metrics.ca_not_after.get(), until);
+    let ends = !certificate.is_empty() || !authorities.is_empty();
     let listeners = request
         .handles
         .listening
@@ -239,7 +242,8 @@ fn certificate_expiration(request: &ApiRequest) -> ApiResult {
                 "protocol": listener.protocol,
                 "interface": listener.address.ip().to_string(),
                 "port": listener.address.port(),
-                "certfile_expires_on": [date(not_after)],
+                "certfile_expires_on": certificate,
+                "cacertfile_expires_on": authorities,
             })
         })
         .collect();
@@ -250,6 +254,14 @@ fn certificate_expiration(request: &ApiRequest) -> ApiResult {
     Ok(ApiResponse::Unhealthy(
         json!({"status": "failed", "reason": reason, "expired": expired}),
     ))
+}
+
+/// Returns the date of `not_after` unless it is later than `until`. It is 0 for a file that is not configured.
+fn expiry_dates(not_after: i64, until: i64) -> Vec<String> {
+    if not_after == 0 || not_after > until {
+        return Vec::new();
+    }
+    vec![date(not_after)]
 }
 
 /// Formats seconds since 1970 as in RFC 2822.

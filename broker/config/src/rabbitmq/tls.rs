@@ -168,5 +168,7 @@ fn authorities(converter: &mut Converter<'_>, sections: &[&str]) {
     }
     if let Some(file) = trusted.or_else(|| converter.get("ssl_options.cacertfile")) {
         converter.set("tls.ca", file.value.as_str(), file);
+        // RabbitMQ also completes its own chain from this file, so it can have intermediate CAs that sign for anybody.
+        converter.set("tls.require_root_ca", true, file);
     }
 }

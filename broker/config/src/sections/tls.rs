@@ -40,6 +40,10 @@ pub struct TlsConfig {
     /// True if AMQP clients can log in only with their certificate, on all ports. Default: false.
     #[serde(default)]
     pub login_required: bool,
+    /// True if the chain of a client must end at a root CA in `ca`, as in RabbitMQ. Default: false, so an intermediate CA
+    /// or the client's own self-signed certificate in `ca` is enough.
+    #[serde(default)]
+    pub require_root_ca: bool,
     /// True to accept certificates of X.509 version 1, in `certificate` and from clients. Default: false.
     #[serde(default)]
     pub allow_x509_version_1: bool,

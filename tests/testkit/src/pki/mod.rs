@@ -45,6 +45,11 @@ pub struct Identity {
 impl Authority {
     /// Creates a CA with a new key and a name of its own.
     pub fn new() -> Result<Self> {
+        Self::with(|_| ())
+    }
+
+    /// Creates a CA as [`Self::new`] does, after `change` has changed its parameters.
+    pub fn with(change: impl FnOnce(&mut CertificateParams)) -> Result<Self> {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -57,6 +62,7 @@ impl Authority {
         params
             .distinguished_name
             .push(rcgen::DnType::CommonName, format!("authority {name}"));
+        change(&mut params);
         Ok(Self {
             name: params.distinguished_name.clone(),
             issuer: CertifiedIssuer::self_signed(params, key)?,

@@ -74,6 +74,7 @@ fn settings_of_rabbitmq_conf_apply() {
         "tls.certificate = \"/certs/server.pem\"",
         "tls.client_certificates = \"required\"",
         "tls.key = \"/certs/key.pem\"",
+        "tls.require_root_ca = true",
     ];
     assert_eq!(settings(&converted), expected);
 }

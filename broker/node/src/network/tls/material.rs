@@ -8,16 +8,17 @@ use std::time::SystemTime;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
-use rustls::{CertRevocationListError, RootCertStore, ServerConfig, SupportedCipherSuite};
+use rustls::{CertRevocationListError, ServerConfig, SupportedCipherSuite};
 use sha2::{Digest, Sha256};
 use warren_config::{CipherSuite, ClientCertificates, TlsConfig, TlsVersion};
 use warren_core::Secret;
 
 use super::error::TlsError;
+use super::trust::{Authority, ClientVerifier, Trust};
 use super::validity;
 use super::version_1::{self, UpgradingVerifier};
 use crate::limits::TLS_FILE_BYTES;
@@ -39,6 +40,8 @@ pub(super) struct ServerConfigs {
     pub(super) https: Arc<ServerConfig>,
     /// End of the server certificate's validity, in seconds since 1970.
     pub(super) not_after: i64,
+    /// Time at which the first certificate of `tls.ca` expires, in seconds since 1970.
+    pub(super) ca_not_after: Option<i64>,
     /// Time at which the first revocation list expires, in seconds since 1970.
     pub(super) next_update: Option<i64>,
 }
@@ -190,6 +193,7 @@ impl Material {
             amqps,
             https: Arc::new(https),
             not_after,
+            ca_not_after: validity::first_expiry(&parsed.authorities),
             next_update,
         })
     }
@@ -285,8 +289,7 @@ impl ParsedMaterial {
         Ok(CertifiedKey::new(self.chain.clone(), checked.key))
     }
 
-    /// Creates the verifier of client certificates. With revocation lists, each CA in a client's
-    /// chain needs a current list. Other clients are refused.
+    /// Creates the verifier of client certificates.
     fn client_verifier(
         &self,
         config: &TlsConfig,
@@ -295,22 +298,19 @@ impl ParsedMaterial {
     ) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
         let path = config.ca.as_deref().unwrap_or_else(|| Path::new(""));
         let setting = "tls.ca";
-        let mut roots = RootCertStore::empty();
-        for certificate in &self.authorities {
-            roots.add(certificate.clone()).map_err(|error| {
-                unreadable_certificate(ConfiguredFile { path, setting }, &error)
-            })?;
-        }
-        let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-        let builder = builder
-            .with_crls(self.revocation_lists.iter().cloned())
-            .enforce_revocation_expiration();
-        let builder = if clients == ClientCertificates::Required {
-            builder
-        } else {
-            builder.allow_unauthenticated()
+        let authorities = self
+            .authorities
+            .iter()
+            .map(|certificate| Authority::new(ConfiguredFile { path, setting }, certificate))
+            .collect::<Result<_, _>>()?;
+        let trust = Trust {
+            authorities,
+            revocation_lists: self.revocation_lists.clone(),
+            requires_root: config.require_root_ca,
+            is_mandatory: clients == ClientCertificates::Required,
+            provider,
         };
-        builder.build().map_err(|error| match (error, &config.crl) {
+        let verifier = ClientVerifier::new(trust).map_err(|error| match (error, &config.crl) {
             (rustls::server::VerifierBuilderError::InvalidCrl(error), Some(crl)) => {
                 unreadable_list(crl, &error)
             }
@@ -318,7 +318,8 @@ impl ParsedMaterial {
                 "the CA certificates in {}: {error}",
                 path.display()
             )),
-        })
+        })?;
+        Ok(Arc::new(verifier))
     }
 }
 

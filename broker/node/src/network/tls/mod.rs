@@ -10,6 +10,7 @@ mod material;
 mod reload;
 #[cfg(test)]
 mod tests;
+mod trust;
 mod validity;
 mod version_1;
 

@@ -148,7 +148,7 @@ impl TlsReloader {
             Ok(server_configs) => (server_configs, None),
             Err(error) => {
                 let server_configs = material.server_configs(&config, None)?;
-                warn!(%error, "the TLS files are not valid now; clients that verify the certificate will refuse to connect");
+                warn!(%error, "the TLS files are not valid now; handshakes that depend on the invalid part will fail");
                 (
                     server_configs,
                     Some(RejectedFiles {
@@ -253,6 +253,9 @@ impl TlsReloader {
         let metrics = &self.metrics.tls;
         metrics.material_refused.set(self.rejected.is_some().into());
         metrics.certificate_not_after.set(server_configs.not_after);
+        metrics
+            .ca_not_after
+            .set(server_configs.ca_not_after.unwrap_or_default());
         metrics
             .crl_next_update
             .set(server_configs.next_update.unwrap_or_default());

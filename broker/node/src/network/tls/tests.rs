@@ -61,6 +61,7 @@ impl Files {
             cipher_suites: warren_config::CipherSuite::ALL.to_vec(),
             login_from: None,
             login_required: false,
+            require_root_ca: false,
             allow_x509_version_1: false,
         }
     }

@@ -12,6 +12,7 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
 use super::error::TlsError;
 use super::material::{ConfiguredFile, unreadable_certificate};
+use super::trust::is_self_signed;
 use super::version_1;
 
 /// Returns the end of the first certificate's validity, in seconds since 1970. `now`: the time at
@@ -92,7 +93,7 @@ pub(super) fn check_authorities(
     for authority in authorities {
         let authority = parse(file, authority)?;
         // Certificates of X.509 version 1 have no CA flag. Self-signed ones are accepted.
-        if !authority.is_ca() && authority.subject().as_raw() != authority.issuer().as_raw() {
+        if !authority.is_ca() && !is_self_signed(&authority) {
             let subject = authority.subject().to_string();
             return Err(TlsError::NoAuthority {
                 path: file.path.to_path_buf(),
@@ -110,6 +111,15 @@ pub(super) fn check_authorities(
             path: file.path.to_path_buf(),
         })
     }
+}
+
+/// Returns the time at which the first of these certificates expires, in seconds since 1970. Skips unreadable ones.
+pub(super) fn first_expiry(certificates: &[CertificateDer<'static>]) -> Option<i64> {
+    certificates
+        .iter()
+        .filter_map(|certificate| X509Certificate::from_der(certificate).ok())
+        .map(|(_, parsed)| parsed.validity().not_after.timestamp())
+        .min()
 }
 
 /// Returns the time at which the first revocation list expires, in seconds since 1970. `now`: the
@@ -141,7 +151,7 @@ pub(super) fn check_lists(
     Ok(first)
 }
 
-fn parse<'a>(
+pub(super) fn parse<'a>(
     file: ConfiguredFile<'_>,
     certificate: &'a CertificateDer<'static>,
 ) -> Result<X509Certificate<'a>, TlsError> {

@@ -179,6 +179,8 @@ pub struct TlsMetrics {
     pub(crate) material_refused: IntGauge,
     /// End of the server certificate's validity, in seconds since 1970.
     pub certificate_not_after: IntGauge,
+    /// Time at which the first certificate of `tls.ca` expires, in seconds since 1970. 0: no CA.
+    pub ca_not_after: IntGauge,
     /// Time at which the first revocation list expires, in seconds since 1970. 0: no list.
     pub(crate) crl_next_update: IntGauge,
 }
@@ -453,6 +455,11 @@ impl TlsMetrics {
                 registry,
                 "warren_tls_certificate_not_after_seconds",
                 "Expiry of the server certificate in use, in seconds since 1970",
+            )?,
+            ca_not_after: gauge(
+                registry,
+                "warren_tls_ca_not_after_seconds",
+                "Earliest expiry of the CAs for client certificates, in seconds since 1970",
             )?,
             crl_next_update: gauge(
                 registry,
