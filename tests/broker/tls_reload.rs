@@ -345,3 +345,18 @@ fn clients_get_the_old_or_the_new_certificate_during_a_change() -> Result<()> {
         changed
     })
 }
+
+#[test]
+fn expired_file_is_a_problem_until_it_is_replaced() -> Result<()> {
+    let valid = Authority::new()?;
+    let expired = Authority::with(|params| params.not_after = date_time_ymd(2_020, 1, 1))?;
+    let server = valid.sign(|_| ())?;
+    let volume = Volume::new(&Files::serving(&expired, &server)?.list())?;
+    let (_folder, broker) = start(&volume, "client_certificates = \"required\"")?;
+    let problem = "warren_problem{kind=\"tls_expired\"}";
+    broker.wait_for_metric(problem, |value| value == 1.0)?;
+    wait_until(HANG, || Ok(broker.has_logged("tls.ca has expired")))?;
+    volume.publish(&Files::serving(&valid, &server)?.list())?;
+    broker.wait_for_metric(problem, |value| value == 0.0)?;
+    Ok(())
+}

@@ -54,10 +54,12 @@ pub enum ProblemKind {
     ShovelFailed,
     /// The definitions file is not loaded, or only in part.
     DefinitionsIncomplete,
+    /// The server certificate, a revocation list or the last CA for clients has expired.
+    TlsExpired,
 }
 
 impl ProblemKind {
-    const ALL: [Self; 18] = [
+    const ALL: [Self; 19] = [
         Self::NodeStopped,
         Self::RecordsSetAside,
         Self::CommitsStalled,
@@ -76,6 +78,7 @@ impl ProblemKind {
         Self::RestoreFailed,
         Self::ShovelFailed,
         Self::DefinitionsIncomplete,
+        Self::TlsExpired,
     ];
 
     /// Problems of a follower that does not store new messages. They end when it leads.
@@ -113,6 +116,7 @@ impl ProblemKind {
             Self::RestoreFailed => "restore_failed",
             Self::ShovelFailed => "shovel_failed",
             Self::DefinitionsIncomplete => "definitions_incomplete",
+            Self::TlsExpired => "tls_expired",
         }
     }
 }

@@ -44,6 +44,16 @@ pub(super) struct ServerConfigs {
     pub(super) ca_not_after: Option<i64>,
     /// Time at which the first revocation list expires, in seconds since 1970.
     pub(super) next_update: Option<i64>,
+    pub(super) expiry: Expiry,
+}
+
+/// The time from which handshakes fail because of an expired file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Expiry {
+    /// In seconds since 1970.
+    pub(super) not_after: i64,
+    /// The setting that names the file.
+    pub(super) setting: &'static str,
 }
 
 /// A file and the setting that names it.
@@ -189,11 +199,28 @@ impl Material {
             }
             None => None,
         };
+        let mut expiry = Expiry {
+            not_after,
+            setting: "tls.certificate",
+        };
+        if config
+            .client_certificates
+            .max(config.https_client_certificates)
+            != ClientCertificates::None
+        {
+            let last_authority = validity::expiries(&parsed.authorities).max();
+            for (not_after, setting) in [(last_authority, "tls.ca"), (next_update, "tls.crl")] {
+                if let Some(not_after) = not_after {
+                    expiry = expiry.min(Expiry { not_after, setting });
+                }
+            }
+        }
         Ok(ServerConfigs {
             amqps,
             https: Arc::new(https),
             not_after,
-            ca_not_after: validity::first_expiry(&parsed.authorities),
+            ca_not_after: validity::expiries(&parsed.authorities).min(),
+            expiry,
             next_update,
         })
     }

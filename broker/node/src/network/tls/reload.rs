@@ -11,13 +11,14 @@ use tokio::time::{Instant, MissedTickBehavior, interval, interval_at};
 use tokio_rustls::TlsAcceptor;
 use tracing::{error, info, warn};
 use warren_config::{CertificateLogin, TlsConfig};
-use warren_platform::wall_clock::rfc3339;
+use warren_platform::wall_clock::{rfc3339, unix_seconds};
 
 use super::error::TlsError;
-use super::material::{Material, ServerConfigs};
+use super::material::{Expiry, Material, ServerConfigs};
 use super::version_1::RENEWAL;
 use crate::limits::{LOG_SAMPLE_INTERVAL, LOGGED_FAILURES, TLS_POLL_INTERVAL};
 use crate::observability::metrics::Metrics;
+use crate::observability::problems::ProblemKind;
 use crate::throttling::log_sampling::LogSampler;
 use crate::throttling::source_network;
 
@@ -122,6 +123,7 @@ pub(crate) struct TlsReloader {
     amqps: Arc<ReloadableTls>,
     https: Arc<ReloadableTls>,
     digest: [u8; 32],
+    expiry: Expiry,
     rejected: Option<RejectedFiles>,
     metrics: Metrics,
 }
@@ -165,6 +167,7 @@ impl TlsReloader {
             https: ReloadableTls::new(&server_configs.https, None, &failed),
             config: Arc::new(config),
             digest: material.digest(),
+            expiry: server_configs.expiry,
             rejected,
             metrics,
         };
@@ -206,6 +209,20 @@ impl TlsReloader {
             Ok(ReloadOutcome::RejectedFiles(rejected)) => self.reject(rejected),
             Err(error) => error!(%error, "cannot check the TLS files for changes"),
         }
+        self.report_expiry();
+    }
+
+    /// Reports a problem while a file in use has expired.
+    fn report_expiry(&self) {
+        let problems = &self.metrics.problems;
+        let Expiry { not_after, setting } = self.expiry;
+        if unix_seconds() <= not_after {
+            return problems.clear(ProblemKind::TlsExpired);
+        }
+        let message = format!(
+            "{setting} has expired, so TLS handshakes fail; replace the file, which needs no restart"
+        );
+        problems.set(ProblemKind::TlsExpired, message);
     }
 
     /// Clears an earlier rejection: the files are again those in use.
@@ -225,6 +242,7 @@ impl TlsReloader {
         self.amqps.current.store(server_configs.amqps.clone());
         self.https.current.store(server_configs.https.clone());
         self.digest = digest;
+        self.expiry = server_configs.expiry;
         self.rejected = None;
         self.metrics.tls.reloads_taken.inc();
         self.report(server_configs);

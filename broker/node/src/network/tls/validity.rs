@@ -113,13 +113,12 @@ pub(super) fn check_authorities(
     }
 }
 
-/// Returns the time at which the first of these certificates expires, in seconds since 1970. Skips unreadable ones.
-pub(super) fn first_expiry(certificates: &[CertificateDer<'static>]) -> Option<i64> {
+/// Returns the times at which these certificates expire, in seconds since 1970. Skips unreadable ones.
+pub(super) fn expiries(certificates: &[CertificateDer<'static>]) -> impl Iterator<Item = i64> {
     certificates
         .iter()
         .filter_map(|certificate| X509Certificate::from_der(certificate).ok())
         .map(|(_, parsed)| parsed.validity().not_after.timestamp())
-        .min()
 }
 
 /// Returns the time at which the first revocation list expires, in seconds since 1970. `now`: the
