@@ -145,21 +145,28 @@ impl AlternativeName {
     }
 }
 
-/// The attribute types that RFC 4514 abbreviates. Others are written by their OID.
-static KINDS: [(Oid<'static>, &str); 9] = [
+/// The attribute types that RabbitMQ 4.2 writes by name. Others are written by their OID.
+static KINDS: [(Oid<'static>, &str); 16] = [
     (oid!(2.5.4.3), "CN"),
     (oid!(2.5.4.7), "L"),
     (oid!(2.5.4.8), "ST"),
     (oid!(2.5.4.10), "O"),
     (oid!(2.5.4.11), "OU"),
     (oid!(2.5.4.6), "C"),
-    (oid!(2.5.4.9), "STREET"),
+    (oid!(2.5.4.4), "SN"),
+    (oid!(2.5.4.5), "SERIALNUMBER"),
+    (oid!(2.5.4.12), "TITLE"),
+    (oid!(2.5.4.42), "GIVENNAME"),
+    (oid!(2.5.4.43), "INITIALS"),
+    (oid!(2.5.4.44), "GENERATIONQUALIFIER"),
+    (oid!(2.5.4.65), "PSEUDONYM"),
+    (oid!(1.2.840.113549.1.9.1), "EMAILADDRESS"),
     (oid!(0.9.2342.19200300.100.1.25), "DC"),
     (oid!(0.9.2342.19200300.100.1.1), "UID"),
 ];
 
-/// Formats a name as RFC 4514 does. Special characters in values are escaped, so that two different
-/// names never have the same text.
+/// Formats a name in RabbitMQ's form of RFC 4514, which imported users have. Special characters in values
+/// are escaped, so that two different names never have the same text.
 fn distinguished_name(name: &X509Name<'_>) -> String {
     let mut text = String::new();
     let parts: Vec<_> = name.iter_rdn().collect();
@@ -181,23 +188,26 @@ fn distinguished_name(name: &X509Name<'_>) -> String {
 
 fn write_attribute(attribute: &AttributeTypeAndValue<'_>, text: &mut String) -> fmt::Result {
     let kind = KINDS.iter().find(|(oid, _)| oid == attribute.attr_type());
-    match (kind, attribute.as_str()) {
-        (Some((_, kind)), Ok(value)) => {
-            write!(text, "{kind}=")?;
-            escape(value, text);
-            Ok(())
-        }
-        _ => {
-            write!(text, "{}=#", attribute.attr_type().to_id_string())?;
-            let value = attribute.attr_value().to_der_vec().unwrap_or_default();
-            value.iter().try_for_each(|byte| write!(text, "{byte:02x}"))
-        }
+    match kind {
+        Some((_, kind)) => write!(text, "{kind}=")?,
+        None => write!(text, "{}=", attribute.attr_type().to_id_string())?,
     }
+    if let Ok(value) = attribute.as_str() {
+        return escape(value, text);
+    }
+    text.push('#');
+    let value = attribute.attr_value().to_der_vec().unwrap_or_default();
+    value.iter().try_for_each(|byte| write!(text, "{byte:02x}"))
 }
 
-fn escape(value: &str, text: &mut String) {
-    let last = value.chars().count().saturating_sub(1);
-    for (index, character) in value.chars().enumerate() {
+fn escape(value: &str, text: &mut String) -> fmt::Result {
+    let last = value.len().saturating_sub(1);
+    for (index, byte) in value.bytes().enumerate() {
+        if byte >= b'~' {
+            write!(text, "\\{byte:02X}")?;
+            continue;
+        }
+        let character = char::from(byte);
         let has_meaning = match character {
             '"' | '+' | ',' | ';' | '<' | '>' | '\\' => true,
             '#' => index == 0,
@@ -209,6 +219,7 @@ fn escape(value: &str, text: &mut String) {
         }
         text.push(character);
     }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -352,6 +363,7 @@ mod tests {
             ("admin,O=x", r"CN=admin\,O=x,O=o"),
             (r#"a"b+c;d<e>f\g"#, r#"CN=a\"b\+c\;d\<e\>f\\g,O=o"#),
             (" #a ", r"CN=\ #a\ ,O=o"),
+            ("Müller", r"CN=M\C3\BCller,O=o"),
             ("#a", r"CN=\#a,O=o"),
         ] {
             assert_eq!(dn(common_name), expected);
@@ -366,6 +378,17 @@ mod tests {
                 DnValue::PrintableString("a".try_into().expect("printable")),
             );
         });
-        assert_eq!(names.subject, "1.2.3.4=#130161");
+        assert_eq!(names.subject, "1.2.3.4=a");
+    }
+
+    #[test]
+    fn email_address_has_the_name_that_rabbitmq_gives_it() {
+        let names = read(|params| {
+            let email = DnType::CustomDnType(vec![1, 2, 840, 113_549, 1, 9, 1]);
+            params
+                .distinguished_name
+                .push(email, DnValue::Ia5String(ia5("a@example")));
+        });
+        assert_eq!(names.subject, "EMAILADDRESS=a@example");
     }
 }
