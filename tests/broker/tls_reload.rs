@@ -153,7 +153,7 @@ fn invalid_files_are_rejected_and_the_old_certificate_stays() -> Result<()> {
                 ca: server.certificate.clone(),
                 ..good()?
             }),
-            "which is not a CA",
+            "no CA certificate in",
         ),
         (
             Ok(Files {
@@ -206,6 +206,9 @@ fn check_rejection(
     wait_until(HANG, || Ok(rejected_reloads(&broker)? == 1.0))?;
     wait_until(HANG, || Ok(broker.has_logged(word))).context("the broker did not log the error")?;
     broker.wait_for_metric("warren_tls_material_refused", |value| value == 1.0)?;
+    broker.wait_for_metric("warren_problem{kind=\"tls_reload_failed\"}", |value| {
+        value == 1.0
+    })?;
     ensure!(
         served_certificate(&broker, authority)? == der(server)?,
         "the broker uses another certificate"
@@ -358,5 +361,22 @@ fn expired_file_is_a_problem_until_it_is_replaced() -> Result<()> {
     wait_until(HANG, || Ok(broker.has_logged("tls.ca has expired")))?;
     volume.publish(&Files::serving(&valid, &server)?.list())?;
     broker.wait_for_metric(problem, |value| value == 0.0)?;
+    Ok(())
+}
+
+#[test]
+fn full_chain_in_the_ca_file_is_valid_and_completes_the_server_certificate() -> Result<()> {
+    let root = Authority::new()?;
+    let upper = Authority::new()?;
+    let lower = Authority::new()?;
+    let server = lower.sign(|_| ())?;
+    let mut files = Files::serving(&root, &server)?;
+    files.ca += &root.certify(&upper)?;
+    files.ca += &upper.certify(&lower)?;
+    files.ca += &server.certificate;
+    let volume = Volume::new(&files.list())?;
+    let (_folder, broker) = start(&volume, "")?;
+    ensure!(served_certificate(&broker, &root)? == der(&server)?);
+    ensure!(broker.metric("warren_tls_material_refused")? == 0.0);
     Ok(())
 }

@@ -166,7 +166,10 @@ fn authorities(converter: &mut Converter<'_>, sections: &[&str]) {
             (Some(_), _) => trusted = trusted.or(file),
         }
     }
-    if let Some(file) = trusted.or_else(|| converter.get("ssl_options.cacertfile")) {
+    let first = sections
+        .iter()
+        .find_map(|section| converter.get(&format!("{section}.cacertfile")));
+    if let Some(file) = trusted.or(first) {
         converter.set("tls.ca", file.value.as_str(), file);
         // RabbitMQ also completes its own chain from this file, so it can have intermediate CAs that sign for anybody.
         converter.set("tls.require_root_ca", true, file);

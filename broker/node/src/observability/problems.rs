@@ -56,10 +56,12 @@ pub enum ProblemKind {
     DefinitionsIncomplete,
     /// The server certificate, a revocation list or the last CA for clients has expired.
     TlsExpired,
+    /// Changed TLS files are invalid, so the earlier ones are still in use.
+    TlsReloadFailed,
 }
 
 impl ProblemKind {
-    const ALL: [Self; 19] = [
+    const ALL: [Self; 20] = [
         Self::NodeStopped,
         Self::RecordsSetAside,
         Self::CommitsStalled,
@@ -79,6 +81,7 @@ impl ProblemKind {
         Self::ShovelFailed,
         Self::DefinitionsIncomplete,
         Self::TlsExpired,
+        Self::TlsReloadFailed,
     ];
 
     /// Problems of a follower that does not store new messages. They end when it leads.
@@ -117,6 +120,7 @@ impl ProblemKind {
             Self::ShovelFailed => "shovel_failed",
             Self::DefinitionsIncomplete => "definitions_incomplete",
             Self::TlsExpired => "tls_expired",
+            Self::TlsReloadFailed => "tls_reload_failed",
         }
     }
 }

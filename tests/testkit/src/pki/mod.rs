@@ -120,6 +120,15 @@ impl Authority {
         })
     }
 
+    /// Returns a certificate that makes `other` an intermediate CA below this one, in PEM.
+    pub fn certify(&self, other: &Self) -> Result<String> {
+        let signed = self.sign_for(other.issuer.key(), |params| {
+            params.distinguished_name = other.name.clone();
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        })?;
+        Ok(signed.certificate)
+    }
+
     /// Returns a chain whose intermediate certificate has version 1, and is therefore no CA.
     pub fn sign_through_version_1(&self) -> Result<Identity> {
         let middle = Self::new()?;

@@ -127,19 +127,10 @@ pub enum TlsError {
         /// The cause.
         reason: String,
     },
-    /// A certificate in `tls.ca` is not a CA certificate.
-    #[error(
-        "{path}, which is tls.ca, has the certificate of {subject}, which is not a CA: it may not sign certificates, \
-         and is not self-signed; configure the file with the CAs that sign client certificates"
-    )]
-    NoAuthority {
-        /// The file.
-        path: PathBuf,
-        /// The subject of the certificate.
-        subject: String,
-    },
     /// No CA certificate is valid now.
-    #[error("no CA certificate in {path}, which is tls.ca, is valid now; issue new ones")]
+    #[error(
+        "no CA certificate in {path}, which is tls.ca, is valid now; add the current CAs that sign client certificates"
+    )]
     OldAuthorities {
         /// The file.
         path: PathBuf,
@@ -172,7 +163,7 @@ impl TlsError {
             Self::OutOfTime { .. } | Self::Version1 { .. } | Self::Chain { .. } => {
                 "tls.certificate"
             }
-            Self::NoAuthority { .. } | Self::OldAuthorities { .. } => "tls.ca",
+            Self::OldAuthorities { .. } => "tls.ca",
             Self::OldList { .. } => "tls.crl",
             Self::Other(_) => "tls",
         }

@@ -40,7 +40,7 @@ pub(super) struct ServerConfigs {
     pub(super) https: Arc<ServerConfig>,
     /// End of the server certificate's validity, in seconds since 1970.
     pub(super) not_after: i64,
-    /// Time at which the first certificate of `tls.ca` expires, in seconds since 1970.
+    /// Time at which the first CA of `tls.ca` expires, in seconds since 1970.
     pub(super) ca_not_after: Option<i64>,
     /// Time at which the first revocation list expires, in seconds since 1970.
     pub(super) next_update: Option<i64>,
@@ -313,7 +313,8 @@ impl ParsedMaterial {
             .map(CertificateDer::into_owned)
             .collect();
         let checked = CertifiedKey::from_der(upgraded, self.key.clone_key(), provider)?;
-        Ok(CertifiedKey::new(self.chain.clone(), checked.key))
+        let chain = validity::complete_chain(&self.chain, &self.authorities);
+        Ok(CertifiedKey::new(chain, checked.key))
     }
 
     /// Creates the verifier of client certificates.

@@ -233,6 +233,7 @@ impl TlsReloader {
             .is_some_and(|rejected| rejected.digest != Some(self.digest))
         {
             self.rejected = None;
+            self.metrics.problems.clear(ProblemKind::TlsReloadFailed);
             self.metrics.tls.material_refused.set(0);
             info!("the rejected TLS files have been replaced by the ones in use");
         }
@@ -244,6 +245,7 @@ impl TlsReloader {
         self.digest = digest;
         self.expiry = server_configs.expiry;
         self.rejected = None;
+        self.metrics.problems.clear(ProblemKind::TlsReloadFailed);
         self.metrics.tls.reloads_taken.inc();
         self.report(server_configs);
         info!(
@@ -262,6 +264,10 @@ impl TlsReloader {
         }
         let error = &rejected.error;
         error!(%error, "the changed TLS files are invalid; the node keeps using the old ones");
+        let message = "the earlier TLS files are still in use; correct the changed ones, whose error is in the log";
+        self.metrics
+            .problems
+            .set(ProblemKind::TlsReloadFailed, message);
         self.metrics.tls.reloads_refused.inc();
         self.metrics.tls.material_refused.set(1);
         self.rejected = Some(rejected);

@@ -89,6 +89,23 @@ pub(super) struct Trust {
 }
 
 impl Trust {
+    /// Refuses the certificates of clients that rustls accepts and RabbitMQ does not.
+    fn check_client(&self, client: &CertificateDer<'_>) -> Result<(), CertificateError> {
+        let (_, client) =
+            X509Certificate::from_der(client).map_err(|_| CertificateError::BadEncoding)?;
+        if self.requires_root && is_self_signed(&client) {
+            return Err(CertificateError::UnknownIssuer);
+        }
+        // RFC 5280 §4.2.1.12: if a certificate has both extensions, both must allow the use.
+        if let (Ok(Some(usage)), Ok(Some(_))) = (client.key_usage(), client.extended_key_usage())
+            && !usage.value.digital_signature()
+            && !usage.value.key_agreement()
+        {
+            return Err(CertificateError::InvalidPurpose);
+        }
+        Ok(())
+    }
+
     /// Returns whether the chain of `client` may end at `authority`.
     fn is_anchor(&self, authority: &Authority, client: &CertificateDer<'_>, now: UnixTime) -> bool {
         let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
@@ -96,7 +113,7 @@ impl Trust {
             return false;
         }
         if authority.certificate == *client {
-            return authority.is_self_signed && !self.requires_root;
+            return authority.is_self_signed;
         }
         authority.may_sign && (authority.is_self_signed || !self.requires_root)
     }
@@ -176,6 +193,7 @@ impl ClientCertVerifier for ClientVerifier {
         sent: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
+        self.trust.check_client(client)?;
         // rustls ignores the key usage of intermediate CAs.
         let mut intermediates: Vec<CertificateDer<'_>> = sent
             .iter()
@@ -337,6 +355,17 @@ mod tests {
         assert_eq!(verdicts(&[&root], &[&client, &middle]), [true; 2]);
         assert_eq!(verdicts(&[&root, &middle], &[&client]), [true; 2]);
         assert_eq!(verdicts(&[&middle], &[&client, &root]), [true, false]);
+    }
+
+    #[test]
+    fn client_whose_key_is_only_for_encryption_is_refused() {
+        let root = issue("root", None, |_| ());
+        let client = issue("client", Some(&root), |params| {
+            no_ca(params);
+            params.key_usages = vec![KeyUsagePurpose::KeyEncipherment];
+            params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
+        });
+        assert_eq!(verdicts(&[&root], &[&client]), [false; 2]);
     }
 
     #[test]

@@ -80,10 +80,10 @@ fn check_chain(
     )
 }
 
-/// Checks that all certificates are CAs and at least one is valid at `now`.
+/// Checks that at least one certificate is a CA that is valid at `now`. Handshakes ignore the others.
 ///
 /// # Errors
-/// A certificate is not a CA, or none is valid.
+/// A certificate cannot be parsed, or there is no valid CA.
 pub(super) fn check_authorities(
     file: ConfiguredFile<'_>,
     authorities: &[CertificateDer<'static>],
@@ -94,11 +94,7 @@ pub(super) fn check_authorities(
         let authority = parse(file, authority)?;
         // Certificates of X.509 version 1 have no CA flag. Self-signed ones are accepted.
         if !authority.is_ca() && !is_self_signed(&authority) {
-            let subject = authority.subject().to_string();
-            return Err(TlsError::NoAuthority {
-                path: file.path.to_path_buf(),
-                subject,
-            });
+            continue;
         }
         let period = authority.validity();
         valid |=
@@ -113,11 +109,48 @@ pub(super) fn check_authorities(
     }
 }
 
-/// Returns the times at which these certificates expire, in seconds since 1970. Skips unreadable ones.
+/// Returns the certificates to send to clients. As in RabbitMQ, a server certificate without a chain gets its intermediate
+/// CAs from `authorities`.
+pub(super) fn complete_chain(
+    chain: &[CertificateDer<'static>],
+    authorities: &[CertificateDer<'static>],
+) -> Vec<CertificateDer<'static>> {
+    let mut complete = chain.to_vec();
+    if chain.len() > 1 {
+        return complete;
+    }
+    while let Some(issuer) = complete
+        .last()
+        .and_then(|last| intermediate_of(last, authorities))
+        && !complete.contains(issuer)
+    {
+        complete.push(issuer.clone());
+    }
+    complete
+}
+
+/// Returns the intermediate CA with the name of the issuer of `certificate`. Of several, it is the last one to expire.
+fn intermediate_of<'a>(
+    certificate: &CertificateDer<'_>,
+    authorities: &'a [CertificateDer<'static>],
+) -> Option<&'a CertificateDer<'static>> {
+    let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
+    authorities
+        .iter()
+        .filter_map(|der| Some((der, X509Certificate::from_der(der).ok()?.1)))
+        .filter(|(_, ca)| {
+            ca.subject().as_raw() == certificate.issuer().as_raw() && !is_self_signed(ca)
+        })
+        .max_by_key(|(_, ca)| ca.validity().not_after.timestamp())
+        .map(|(der, _)| der)
+}
+
+/// Returns the times at which the CAs among these certificates expire, in seconds since 1970.
 pub(super) fn expiries(certificates: &[CertificateDer<'static>]) -> impl Iterator<Item = i64> {
     certificates
         .iter()
         .filter_map(|certificate| X509Certificate::from_der(certificate).ok())
+        .filter(|(_, parsed)| parsed.is_ca() || is_self_signed(parsed))
         .map(|(_, parsed)| parsed.validity().not_after.timestamp())
 }
 

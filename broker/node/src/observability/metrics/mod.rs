@@ -179,7 +179,7 @@ pub struct TlsMetrics {
     pub(crate) material_refused: IntGauge,
     /// End of the server certificate's validity, in seconds since 1970.
     pub certificate_not_after: IntGauge,
-    /// Time at which the first certificate of `tls.ca` expires, in seconds since 1970. 0: no CA.
+    /// Time at which the first CA of `tls.ca` expires, in seconds since 1970. 0: no CA.
     pub ca_not_after: IntGauge,
     /// Time at which the first revocation list expires, in seconds since 1970. 0: no list.
     pub(crate) crl_next_update: IntGauge,
