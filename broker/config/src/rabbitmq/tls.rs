@@ -125,7 +125,7 @@ fn client_certificates<'e>(
     {
         let text = format!(
             "is {:?}, but the broker accepts up to {INTERMEDIATES_MAX} intermediate certificates; \
-             remove the key, and limit the path length in the certificate of your CA",
+             remove the key, and limit the path length in the certificates of your intermediate CAs",
             entry.value
         );
         converter.refuse(entry, text);
