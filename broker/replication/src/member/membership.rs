@@ -85,15 +85,7 @@ impl Member {
         let current = self.node.members().clone();
         let members = match change {
             Change::Add(node, nodes_max) => self.members_with(*node, *nodes_max)?,
-            Change::Remove(node, stuck) => {
-                let members = self.members_without(*node, stuck)?;
-                if members.is_some() {
-                    // Any new node can get the free place. The others then replace a member that may have answered after
-                    // their first request.
-                    self.newcomers.waiting.clear();
-                }
-                members
-            }
+            Change::Remove(node, stuck) => self.members_without(*node, stuck)?,
             Change::Limit(limit) if *limit == current.limit => None,
             Change::Limit(limit) => Some(Members {
                 limit: *limit,
@@ -146,6 +138,9 @@ impl Member {
         };
         if count < nodes_max {
             members.learners.push(node);
+            // Any new node can get the free place. The others then replace a member that may have answered after their
+            // first request. So does this node, if it loses the place again.
+            self.newcomers.waiting.clear();
         } else {
             // A record changes one member. The next step finds the free place and adds the node.
             remove(&mut members, self.replaced_member(node, nodes_max)?);
@@ -326,15 +321,21 @@ mod tests {
     }
 
     #[test]
-    fn new_nodes_wait_again_after_a_removal() {
+    fn new_nodes_wait_again_when_one_gets_a_place() {
         let mut member = leader();
         sync(&mut member, 1);
         acknowledge(&mut member, 2, 1);
-        member.newcomers.waited(NodeId(7), Duration::ZERO);
-        let removal = member.prepare_change(&Change::Remove(NodeId(3), Vec::new()));
-        assert!(removal.expect("node 2 answers").is_some());
-        let waited = member.newcomers.waited(NodeId(7), Duration::from_secs(9));
-        assert_eq!(waited, Duration::ZERO);
+        for node in [7, 8] {
+            member.newcomers.waited(NodeId(node), Duration::ZERO);
+        }
+        let addition = member.prepare_change(&Change::Add(NodeId(7), 4));
+        assert!(addition.expect("a place is free").is_some());
+        for node in [7, 8] {
+            let waited = member
+                .newcomers
+                .waited(NodeId(node), Duration::from_secs(9));
+            assert_eq!(waited, Duration::ZERO);
+        }
     }
 
     /// Returns the only voter with these learners, which have connected and have its first record.
