@@ -122,6 +122,36 @@ fn follower_without_space_copies_the_leaders_log() -> Result<()> {
 }
 
 #[test]
+fn leader_restarts_beside_a_follower_with_a_full_volume() -> Result<()> {
+    const BACKLOG: u64 = 20;
+    let volume = || DataFolder::on_volume(64);
+    let mut cluster = Cluster::start_on(vec![volume()?, volume()?, volume()?], "", "")?;
+    let leader = cluster.leader()?;
+    let full = cluster.followers()?[0];
+    let _filler = Filler::write(cluster.folder(full).path())?;
+    let mut client = Connection::with_channel(cluster.node(leader)?.address)?;
+    client.declare_queue("backlog", true, false)?;
+    client.confirm_select()?;
+    for number in 1..=BACKLOG {
+        client.publish(to_queue("backlog"), true, &vec![1; 1 << 20])?;
+        client.wait_for_confirms_after(number - 1, number)?;
+    }
+    wait_until(HANG, || {
+        Ok(cluster.node(full)?.has_logged("the volume is full"))
+    })?;
+
+    cluster.kill(leader)?;
+    // The full follower helps to elect the other one, which then needs the restarted node for its commits.
+    wait_until(HANG, || {
+        Ok(cluster.node(full)?.has_logged("voted for a candidate"))
+    })?;
+    cluster.start_node(leader)?;
+    let mut client = Connection::with_channel(cluster.node(cluster.leader()?)?.address)?;
+    ensure!(u64::from(client.purge_queue("backlog")?) == BACKLOG);
+    Ok(())
+}
+
+#[test]
 fn cluster_with_slow_disks_elects_a_leader_and_keeps_it() -> Result<()> {
     let mut cluster = Cluster::start(3)?;
     let delay = Duration::from_millis(600);

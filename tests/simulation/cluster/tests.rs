@@ -95,3 +95,16 @@ fn leader_whose_large_packets_get_lost_is_replaced() {
 fn majority_elects_a_leader_while_the_others_stay_away() {
     check_lasting_fault("majority_elects_a_leader", World::check_absent_minority);
 }
+
+#[test]
+fn nodes_restart_beside_followers_with_full_volumes() {
+    check_lasting_fault("followers_with_full_volumes", World::check_full_followers);
+}
+
+#[test]
+fn nodes_restart_beside_followers_with_stalled_disks() {
+    check_lasting_fault(
+        "followers_with_stalled_disks",
+        World::check_stalled_followers,
+    );
+}

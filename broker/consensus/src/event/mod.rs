@@ -131,6 +131,9 @@ pub enum Rejection {
     /// A leader may still have its lease.
     #[error("this node has heard from a leader or started less than a second ago")]
     HasLeader,
+    /// The node might be unable to save a vote.
+    #[error("this node waits for its disk")]
+    Saving,
     /// The candidate could lack committed records.
     #[error("the candidate's log ends at record {candidate}, before record {required}")]
     LogBehind {
@@ -169,6 +172,12 @@ pub enum Resignation {
         "the followers answer heartbeats, but receive no records; check whether the network drops large packets (MTU)"
     )]
     RecordsDoNotArrive,
+    /// A majority stores records, but includes a follower that is not proven.
+    #[error(
+        "a follower stores no records, and another one has restarted and counts only after an election; check the volumes of \
+         the followers"
+    )]
+    ProofIsMissing,
     /// See [`Stop`].
     #[error("this node takes no further part in the cluster")]
     Stopped,

@@ -36,13 +36,13 @@ impl Node {
         } else if !self.can_lead() && self.now >= self.election_at {
             // A learner must not forward clients to a leader that does not respond any more.
             self.role = Role::Follower { leader: None };
-        } else if self.now >= self.repeat_at {
+        } else if self.now >= self.repeat_at && self.is_saved() {
             self.repeat_requests();
         }
     }
 
-    /// Returns the time of the next [`tick`](Self::tick). `None`: the node needs none, because it
-    /// has no other members, or because it cannot lead and has no leader.
+    /// Returns the time of the next [`tick`](Self::tick). `None`: the node needs none. It has no other
+    /// members, cannot lead and has no leader, or waits for its member file.
     pub fn next_tick(&self) -> Option<Duration> {
         match &self.role {
             Role::Leader(leadership) => {
@@ -53,18 +53,15 @@ impl Node {
             }
             // Such a node needs a tick only to forget a silent leader.
             _ if !self.can_lead() => self.leader().is_some().then_some(self.election_at),
-            Role::Candidate(_) => {
-                let election_at = self.next_election().unwrap_or(self.repeat_at);
-                Some(self.repeat_at.min(election_at))
-            }
+            Role::Candidate(_) => Some(self.next_election()?.min(self.repeat_at)),
             Role::Follower { .. } => self.next_election(),
         }
     }
 
-    /// Returns the time of the next election, unless a slow disk still saves the vote in the last one.
+    /// Returns the time of the next election. A node whose member file waits for the disk requests no votes, because it
+    /// cannot win, and its requests would delay the other candidates.
     fn next_election(&self) -> Option<Duration> {
-        let is_saving_vote = self.unsaved > 0 && self.file.vote.is_some();
-        if is_saving_vote || !self.can_lead() {
+        if !self.is_saved() || !self.can_lead() {
             return None;
         }
         Some(self.election_at)
@@ -307,6 +304,10 @@ impl Node {
         let is_silent = self.now >= self.silent_until || ballot == Ballot::HandOver;
         if self.is_leader() || !is_silent {
             return Some(Rejection::HasLeader);
+        }
+        // If the disk does not respond, the candidate would count on a vote that never comes, and never wait without it.
+        if ballot == Ballot::PreVote && !self.is_saved() {
+            return Some(Rejection::Saving);
         }
         let mut required = self.known_commit();
         // The candidate could lack committed records (Raft §5.4.1). A learner can have records that their leader lost in a

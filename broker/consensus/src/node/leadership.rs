@@ -22,6 +22,8 @@ pub(super) struct Leadership {
     pub(super) replicas: Vec<Replica>,
     /// The next leader, from the request until it has all records.
     successor: Option<NodeId>,
+    /// Time since which commits wait only because a follower is not proven.
+    lacks_proof_since: Option<Duration>,
 }
 
 /// The error if another node has to handle a request.
@@ -128,9 +130,35 @@ impl Node {
             .any(|proof| proof > self.synced)
     }
 
-    /// Resigns if a majority without this leader has waited for its records for `timeout`. Heartbeats have their own
-    /// connection, so they can arrive while records do not. That majority can elect another leader.
-    pub fn resign_if_records_do_not_arrive(&mut self, timeout: Duration) {
+    /// Resigns if commits have waited for `timeout`, and an election would help. Call it with each heartbeat.
+    pub fn resign_if_commits_stall(&mut self, timeout: Duration) {
+        self.resign_if_records_do_not_arrive(timeout);
+        self.resign_if_proof_is_missing(timeout);
+    }
+
+    /// A restarted follower needs a commit for its proof. If the other followers answer heartbeats but store no records,
+    /// that commit needs the restarted one. Only an election that needs its vote lets it count (rule 2).
+    fn resign_if_proof_is_missing(&mut self, timeout: Duration) {
+        let stored = self.reached(self.synced, |replica| replica.synced);
+        let counted = self.reached(self.synced, |replica| replica.counted);
+        let Role::Leader(leadership) = &mut self.role else {
+            return;
+        };
+        if stored <= counted {
+            leadership.lacks_proof_since = None;
+            return;
+        }
+        let since = *leadership.lacks_proof_since.get_or_insert(self.now);
+        if since + timeout <= self.now {
+            // With this proof, the same nodes would elect a leader without the restarted one again.
+            self.is_proven = false;
+            self.resign(Resignation::ProofIsMissing);
+        }
+    }
+
+    /// Heartbeats have their own connection, so they can arrive while records do not. If a majority without this leader
+    /// waits for records, it can elect another one.
+    fn resign_if_records_do_not_arrive(&mut self, timeout: Duration) {
         let voters = &self.members().voters;
         let mut starving = 0;
         for replica in self.replicas() {
@@ -306,6 +334,7 @@ impl Node {
             heartbeat_at: self.now,
             replicas: Vec::new(),
             successor: None,
+            lacks_proof_since: None,
         });
         self.outputs.push_back(Output::Lead);
         self.update_replicas();

@@ -68,7 +68,10 @@ pub(super) fn log_event(event: &Event) {
 }
 
 fn log_end(term: u64, reason: Resignation) {
-    if reason == Resignation::RecordsDoNotArrive {
+    if matches!(
+        reason,
+        Resignation::RecordsDoNotArrive | Resignation::ProofIsMissing
+    ) {
         warn!(term, %reason, "this node does not lead the cluster any more");
     } else {
         info!(term, %reason, "this node does not lead the cluster any more");

@@ -283,7 +283,7 @@ impl Member {
     /// Handles the timers that are due. See [`Node::tick`].
     pub fn tick(&mut self, election_timeout: Duration) {
         self.node.tick(self.now, election_timeout);
-        self.resign_if_records_do_not_arrive();
+        self.resign_if_commits_stall();
     }
 
     /// Handles a message from another node.

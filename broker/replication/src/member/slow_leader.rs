@@ -67,8 +67,8 @@ impl Member {
         Some(successor)
     }
 
-    /// See [`Node::resign_if_records_do_not_arrive`](warren_consensus::Node::resign_if_records_do_not_arrive).
-    pub(super) fn resign_if_records_do_not_arrive(&mut self) {
+    /// See [`Node::resign_if_commits_stall`](warren_consensus::Node::resign_if_commits_stall).
+    pub(super) fn resign_if_commits_stall(&mut self) {
         // A follower reports no progress during a record, so the longest uncommitted one extends the timeout.
         let longest = self
             .synced
@@ -78,7 +78,7 @@ impl Member {
             .unwrap_or(0);
         let transfer = Duration::from_secs(u64::from(longest / LINK_SPEED_MIN));
         let timeout = self.newcomers.timeouts.records + transfer;
-        self.node.resign_if_records_do_not_arrive(timeout);
+        self.node.resign_if_commits_stall(timeout);
     }
 }
 

@@ -1,14 +1,23 @@
 //! Checks the time until a cluster serves clients, while a single fault lasts.
 
+use warren_storage::{Disk, Record};
+
 use super::World;
 use super::faults::Fault;
-use super::machine::USUAL_DISK_DELAY;
+use super::machine::{Machine, USUAL_DISK_DELAY};
 
 /// Time for an election without the wait, in milliseconds. It permits some split votes.
 const ELECTION: usize = 10_000;
 
 /// Time for which slow disks must not end a leadership, in milliseconds.
 const LEADERSHIP_MIN: usize = 10_000;
+
+/// Time for a cluster to continue without followers that store no records, in milliseconds. Five nodes can need several
+/// elections, each after the wait.
+const BAD_DISK_MAX: usize = 120_000;
+
+/// Duration of an operation on a disk that does not respond, in milliseconds.
+const STALLED: usize = 1 << 40;
 
 impl World {
     /// Starts the cluster. Returns the machine of the leader, and the largest minority without it.
@@ -57,6 +66,44 @@ impl World {
         let has_other = |world: &Self| world.serving().is_some_and(|it| it != leader);
         let has_other = self.pass_until(60_000, has_other);
         assert!(has_other, "no other node takes over: {}", self.describe());
+    }
+
+    /// Checks that the other nodes can restart while the volumes of a minority are full.
+    pub(in crate::cluster) fn check_full_followers(&mut self) {
+        self.check_restarts_beside(|machine| {
+            machine.limit_free_space(0);
+            machine.volume = machine.disk.space().expect("the disk works").total;
+        });
+    }
+
+    /// Checks that the other nodes can restart while the disks of a minority do not respond.
+    pub(in crate::cluster) fn check_stalled_followers(&mut self) {
+        self.check_restarts_beside(|machine| {
+            machine.log_delay = STALLED;
+            machine.member_file_delay = STALLED;
+        });
+    }
+
+    /// Causes a `fault` on a minority of followers, which keep answering heartbeats. Restarts each other node in turn.
+    fn check_restarts_beside(&mut self, fault: impl Fn(&mut Machine)) {
+        let (_, minority) = self.start_healthy();
+        for number in &minority {
+            fault(&mut self.machines[*number]);
+        }
+        // The clients would not publish beside a full volume, so empty records fill the last segment.
+        for _ in 0..500 {
+            self.with_clients(|_, leader, _| leader.append(Record::first_of_term()));
+            self.step();
+        }
+        self.is_quiet = true;
+        for number in (0..self.machines.len()).filter(|it| !minority.contains(it)) {
+            self.cause(Fault::KilledProcess, number);
+            // The proof needs a commit.
+            let has_committed = self.pass_until(BAD_DISK_MAX, |world| {
+                world.serving().is_some() && world.is_proven_voter(number)
+            });
+            assert!(has_committed, "the cluster stops: {}", self.describe());
+        }
     }
 
     /// Checks that the smallest majority replaces a leader at once if no process has ended, and otherwise after the wait.

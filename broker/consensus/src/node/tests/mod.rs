@@ -98,6 +98,7 @@ fn receive(node: &mut Node, now: u64, from: u64, term: u64, body: Body) -> Vec<(
 /// Elects node 1 at 1500 ms, with the votes of node 2.
 fn leader(voters: &[u64]) -> Node {
     let mut node = start(voters);
+    sent(&mut node);
     node.tick(ms(1500), TIMEOUT);
     for (term, ballot) in [(0, Ballot::PreVote), (1, Ballot::Election)] {
         receive(&mut node, 1500, 2, term, vote(2, ballot));
