@@ -7,10 +7,11 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
+use warren_amqp::ToClient;
 use warren_testkit::machine::packages::install_missing;
 use warren_testkit::sample::sample_size;
-use warren_testkit::{Cluster, Connection, DataFolder, HANG, to_queue, wait_until};
+use warren_testkit::{Cluster, Connection, DataFolder, Event, HANG, to_queue, wait_until};
 
 use crate::cluster::Trial;
 use crate::kills::CONFIG;
@@ -148,6 +149,42 @@ fn leader_restarts_beside_a_follower_with_a_full_volume() -> Result<()> {
     cluster.start_node(leader)?;
     let mut client = Connection::with_channel(cluster.node(cluster.leader()?)?.address)?;
     ensure!(u64::from(client.purge_queue("backlog")?) == BACKLOG);
+    Ok(())
+}
+
+#[test]
+fn small_volumes_of_a_majority_block_publishers_until_a_purge() -> Result<()> {
+    const ALARM: &str = "rabbitmq_alarms_free_disk_space_watermark";
+    let volumes = [96, 64, 64].map(DataFolder::on_volume);
+    let cluster = Cluster::start_on(volumes.into_iter().collect::<Result<_>>()?, "", "")?;
+    let leader = cluster.node(cluster.leader()?)?;
+    let mut client = Connection::with_channel(leader.address)?;
+    client.declare_queue("backlog", true, false)?;
+    client.confirm_select()?;
+    let body = vec![1; 256 << 10];
+    // The followers report their volumes with their next messages.
+    wait_until(HANG, || {
+        let nodes = leader.api("/api/nodes")?;
+        Ok((0..3).all(|node| nodes[node]["disk_free"].is_u64()))
+    })?;
+    loop {
+        client.publish(to_queue("backlog"), true, &body)?;
+        let answer = client
+            .receive()
+            .context("a message waits without an alarm")?;
+        let Event::Method { payload, .. } = answer else {
+            bail!("the connection has ended");
+        };
+        if matches!(ToClient::decode(&payload)?, ToClient::ConnectionBlocked(_)) {
+            break;
+        }
+    }
+    leader.wait_for_metric(ALARM, |alarm| alarm == 1.0)?;
+    Connection::with_channel(leader.address)?.purge_queue("backlog")?;
+    leader.wait_for_metric(ALARM, |alarm| alarm == 0.0)?;
+    for node in 0..3 {
+        ensure!(!cluster.node(node)?.has_logged("the volume is full"));
+    }
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! Health checks. The status is 200 with `{"status": "ok"}`, or 503 with `failed` and a reason.
 
-use serde_json::{Value as Json, json};
+use serde_json::json;
 use warren_contract::node;
 use warren_node::cluster::{MemberReport, MemberRole};
 use warren_platform::wall_clock::unix_seconds;
@@ -167,12 +167,15 @@ fn alarms(request: &ApiRequest) -> ApiResult {
     if set.reason().is_none() {
         return fine(request);
     }
-    let resources = [("memory", set.memory()), ("disk", set.disk())]
-        .into_iter()
-        .filter(|(_, since)| since.is_some());
-    let alarms: Json = resources
-        .map(|(resource, _)| json!({"node": node::name(), "resource": resource}))
-        .collect();
+    let mut alarms = Vec::new();
+    if set.memory().is_some() {
+        alarms.push(json!({"node": node::name(), "resource": "memory"}));
+    }
+    if set.disk().is_some() {
+        let follower = request.handles.alarms.full_follower();
+        let node = follower.unwrap_or_else(|| node::name().to_owned());
+        alarms.push(json!({"node": node, "resource": "disk"}));
+    }
     let reason = "There are alarms in effect in the cluster";
     Ok(ApiResponse::Unhealthy(
         json!({"status": "failed", "reason": reason, "alarms": alarms}),

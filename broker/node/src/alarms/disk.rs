@@ -1,15 +1,32 @@
 //! The disk alarm, and the rate of dead letters while it is on.
+//!
+//! The alarm watches the volumes that commits need: that of this node, and in a cluster those of a majority.
 
-use std::sync::Arc;
+use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use tokio::sync::watch;
 use tracing::{info, warn};
 use warren_platform::blocking;
-use warren_storage::{FileDisk, Retention};
+use warren_storage::{FileDisk, Retention, Space};
 
-use super::Alarms;
+use super::{Alarms, DiskLevel};
 use crate::limits::{DEAD_LETTER_SPACE_SHARE, SPACE_INTERVAL};
+
+/// The volume of a follower. Sizes are in bytes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct FollowerVolume {
+    /// The name of the follower.
+    pub(crate) node: String,
+    /// The follower's log plus its free space. Unlike the free space, this stays valid between two reports.
+    pub(crate) capacity: u64,
+    /// The alarm is on below this free space.
+    pub(crate) reserve: u64,
+}
+
+/// Returns the smallest volume of a follower that commits need.
+type NeededVolume = Box<dyn Fn() -> Option<FollowerVolume> + Send + Sync>;
 
 /// Measures the free disk space and sets the disk alarm. Clones share their state.
 #[derive(Clone)]
@@ -23,6 +40,7 @@ pub(crate) struct DiskMonitor {
     /// The log is waiting for disk space. This can happen even if some bytes are free, because a
     /// segment needs many at once.
     log_waits: Arc<AtomicBool>,
+    needed_volume: Arc<OnceLock<NeededVolume>>,
 }
 
 impl DiskMonitor {
@@ -33,6 +51,7 @@ impl DiskMonitor {
             alarms,
             dead_letter_bytes: watch::Sender::new(None),
             log_waits: Arc::default(),
+            needed_volume: Arc::default(),
         }
     }
 
@@ -40,6 +59,12 @@ impl DiskMonitor {
     /// [`SPACE_INTERVAL`]. `None`: no limit, because there is enough space.
     pub(crate) fn dead_letter_bytes(&self) -> watch::Receiver<Option<u64>> {
         self.dead_letter_bytes.subscribe()
+    }
+
+    /// Watches the volumes of the followers, too.
+    pub(crate) fn watch_followers(&self, needed_volume: NeededVolume) {
+        // A process leads once.
+        let _ = self.needed_volume.set(needed_volume);
     }
 
     /// Sets whether the log is waiting for disk space.
@@ -56,42 +81,45 @@ impl DiskMonitor {
     /// Measures the free space. `renew`: whether to allow more dead letters, because the earlier
     /// ones are in the log by now.
     fn measure_and_renew(&self, renew: bool) {
-        let space = match self.retention.space() {
-            Ok(space) => space,
+        let own = match self.own_level() {
+            Ok(level) => level,
             Err(error) => return warn!(%error, "cannot measure the free disk space"),
         };
-        // The alarm ends a quarter above the reserve, so that it does not flicker.
+        let levels = &self.alarms.levels;
+        levels.disk_free.store(own.free, Ordering::Relaxed);
+        levels.disk_reserve.store(own.reserve, Ordering::Relaxed);
+
         let raised = self.alarms.current().disk().is_some();
-        let threshold = if raised {
-            self.reserve + self.reserve / 4
-        } else {
-            self.reserve
-        };
         let log_waits = self.log_waits.load(Ordering::Relaxed);
-        let low = space.available < threshold || log_waits;
+        let mut level = own;
+        let mut full_follower = None;
+        if !log_waits
+            && let Some((follower, of_follower)) = self.follower_level()
+            && of_follower.is_low(raised)
+            && (!own.is_low(raised) || of_follower.free < own.free)
+        {
+            level = of_follower;
+            full_follower = Some(follower.node);
+        }
+        let low = level.is_low(raised) || log_waits;
         let allowed = low.then(|| {
             if log_waits {
                 0
             } else {
-                dead_letter_allowance(space.available, self.reserve)
+                dead_letter_allowance(level.free, level.reserve)
             }
         });
         self.allow_dead_letters(allowed, renew);
-        self.alarms
-            .levels
-            .disk_free
-            .store(space.available, Ordering::Relaxed);
-        self.alarms
-            .levels
-            .disk_reserve
-            .store(self.reserve, Ordering::Relaxed);
+        levels.full_follower.lock().clone_from(&full_follower);
         if low == raised {
             return;
         }
         self.alarms.set_disk(low);
-        let (available, reserve) = (space.available, self.reserve);
+        let available = level.free;
+        let reserve = level.reserve;
         if low {
             warn!(
+                follower = full_follower,
                 available,
                 reserve,
                 "disk alarm: the volume is almost full; publishers are blocked until messages have been consumed"
@@ -102,6 +130,44 @@ impl DiskMonitor {
                 reserve, "disk alarm cleared: the volume has free space again; publishers continue"
             );
         }
+    }
+
+    /// Returns the bytes by which the log can grow while it stays one reserve away from the alarm. Blocks for one `statvfs`.
+    pub(crate) fn spare_bytes(&self) -> u64 {
+        let own = self.own_level().map_or(0, DiskLevel::spare_bytes);
+        match self.follower_level() {
+            Some((_, of_follower)) => own.min(of_follower.spare_bytes()),
+            None => own,
+        }
+    }
+
+    /// Returns the space that the log has on all volumes that commits need. Blocks for one `statvfs`.
+    pub(crate) fn common_space(&self) -> io::Result<Space> {
+        let mut space = self.retention.space()?;
+        if let Some((follower, level)) = self.follower_level() {
+            space.available = space.available.min(level.free);
+            space.total = space.total.min(follower.capacity);
+        }
+        Ok(space)
+    }
+
+    fn own_level(&self) -> io::Result<DiskLevel> {
+        Ok(DiskLevel {
+            free: self.retention.space()?.available,
+            reserve: self.reserve,
+        })
+    }
+
+    /// Returns the needed volume of a follower, and the space that it has left with all records of this node.
+    fn follower_level(&self) -> Option<(FollowerVolume, DiskLevel)> {
+        let needed_volume = self.needed_volume.get()?;
+        let follower = needed_volume()?;
+        let log_bytes = self.retention.segment_bytes();
+        let level = DiskLevel {
+            free: follower.capacity.saturating_sub(log_bytes),
+            reserve: follower.reserve,
+        };
+        Some((follower, level))
     }
 
     fn allow_dead_letters(&self, bytes: Option<u64>, renew: bool) {
@@ -132,6 +198,18 @@ impl DiskMonitor {
                 request_checkpoint();
             }
         }
+    }
+}
+
+impl DiskLevel {
+    /// A raised alarm ends a quarter above the reserve, so that it does not flicker.
+    fn is_low(self, is_raised: bool) -> bool {
+        let margin = if is_raised { self.reserve / 4 } else { 0 };
+        self.free < self.reserve.saturating_add(margin)
+    }
+
+    fn spare_bytes(self) -> u64 {
+        self.free.saturating_sub(self.reserve.saturating_mul(2))
     }
 }
 

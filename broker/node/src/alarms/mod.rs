@@ -23,6 +23,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use tokio::sync::watch;
+use warren_platform::sync::Mutex;
 
 use crate::observability::metrics::Metrics;
 
@@ -95,6 +96,7 @@ struct Levels {
     measured_ms: AtomicU64,
     disk_free: AtomicU64,
     disk_reserve: AtomicU64,
+    full_follower: Mutex<Option<String>>,
 }
 
 /// Memory use of the process in bytes.
@@ -178,7 +180,13 @@ impl Alarms {
             .saturating_sub(Duration::from_millis(load(&self.levels.measured_ms)))
     }
 
-    /// Returns the last measurement of disk space.
+    /// Returns the name of the follower whose volume causes the disk alarm. `None`: there is no alarm, or the volume of
+    /// this node causes it.
+    pub fn full_follower(&self) -> Option<String> {
+        self.levels.full_follower.lock().clone()
+    }
+
+    /// Returns the last measurement of this node's disk space.
     pub fn volume(&self) -> DiskLevel {
         let [free, reserve] = [&self.levels.disk_free, &self.levels.disk_reserve].map(load);
         DiskLevel { free, reserve }

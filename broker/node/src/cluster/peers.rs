@@ -84,8 +84,8 @@ pub(super) struct Dialer {
     pub(super) identity: Identity,
     /// The problems of this node, which the other nodes receive.
     pub(super) problems: Problems,
-    /// The resources of this node, until its next message contains them.
-    pub(super) resources: Mutex<Option<NodeResources>>,
+    /// The last resources that this node has measured as a follower.
+    pub(super) resources: watch::Sender<Option<NodeResources>>,
     pub(super) settings: watch::Receiver<ClusterConfig>,
     client_turns: Semaphore,
 }
@@ -104,7 +104,7 @@ impl Dialer {
                 generation: file.generation,
             },
             problems,
-            resources: Mutex::default(),
+            resources: watch::Sender::default(),
             settings: settings.clone(),
             client_turns: Semaphore::new(CLIENTS_AT_ONCE),
         }
@@ -408,6 +408,9 @@ impl LocalNode {
         self.peers.add(welcome, address, Some(messages));
         let mut changes = problems.subscribe();
         changes.mark_changed();
+        // A new leader needs the size of this volume for its disk alarm, and gets it with the vote.
+        let mut measured = self.dialer.resources.subscribe();
+        measured.mark_changed();
         loop {
             tokio::select! {
                 message = waiting.recv() => {
@@ -420,7 +423,10 @@ impl LocalNode {
                         changes.mark_unchanged();
                     }
                     let problems = has_changed.then(|| problems.list());
-                    let resources = self.dialer.resources.lock().take();
+                    let resources = match measured.has_changed() {
+                        Ok(true) => *measured.borrow_and_update(),
+                        _ => None,
+                    };
                     let time = self.clock.reading();
                     let frame = MessageFrame { message, problems, resources, time };
                     if wire::send(&mut stream, &frame).await.is_err() {

@@ -1,5 +1,6 @@
 //! The state of the cluster, for probes, metrics and the management API.
 
+use std::cmp::Reverse;
 use std::iter;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use warren_replication::{Member, Members, NodeId, SharedMember, View};
 use super::leader_link::LeaderConnection;
 use super::wire::{self, LeaderStatus, Purpose};
 use super::{ClusterHandle, LocalNode};
+use crate::alarms::disk::FollowerVolume;
 use crate::consensus::Consensus;
 use crate::observability::problems::Problem;
 use crate::statistics::resources::NodeResources;
@@ -133,6 +135,28 @@ impl ClusterHandle {
             .map_or_else(Vec::new, LocalNode::members)
     }
 
+    /// Returns the smallest volume of a follower that commits need. A smaller one may fill up without stopping the cluster.
+    /// `None`: this node is the majority, or too few followers have reported their volumes.
+    pub(crate) fn needed_volume(&self) -> Option<FollowerVolume> {
+        let mut volumes = Vec::new();
+        for member in self.node.as_ref()?.members() {
+            if member.role == MemberRole::Follower
+                && member.answers
+                && let Some(resources) = member.resources
+            {
+                volumes.push(FollowerVolume {
+                    node: member.name(),
+                    capacity: resources.disk_free.saturating_add(resources.log_bytes),
+                    reserve: resources.disk_limit,
+                });
+            }
+        }
+        volumes.sort_by_key(|volume| Reverse(volume.capacity.saturating_sub(volume.reserve)));
+        // The leader and half of the voters, rounded down, are a majority.
+        let needed = self.consensus.members().voters.len() / 2;
+        volumes.into_iter().nth(needed.checked_sub(1)?)
+    }
+
     /// Describes all members except this node.
     pub fn other_members(&self) -> Vec<MemberReport> {
         let mut members = self.members();
@@ -142,9 +166,9 @@ impl ClusterHandle {
 }
 
 impl LocalNode {
-    /// Adds the resources of this follower to its next message.
+    /// Adds the resources of this follower to its next message for each node.
     pub(crate) fn report_resources(&self, resources: NodeResources) {
-        *self.dialer.resources.lock() = Some(resources);
+        self.dialer.resources.send_replace(Some(resources));
     }
 
     /// Describes all members. This node leads. A removed member is absent when its removal is committed.

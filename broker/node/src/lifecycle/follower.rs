@@ -4,7 +4,7 @@ use std::future::pending;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 use tokio::task::block_in_place;
@@ -145,15 +145,19 @@ async fn keep_local_access(
     pending().await
 }
 
-/// Reports memory and disk space to the leader, whose management API shows them.
+/// Time between two checks whether the log is open, so that its volume can be measured.
+const START_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Reports memory and disk space to the leader, for its disk alarm and its management API.
 async fn report_resources(
     node: watch::Receiver<Option<Arc<LocalNode>>>,
     probe: Arc<OnceLock<NodeProbe>>,
     watermark: MemoryWatermark,
 ) -> ! {
     loop {
-        sleep(SAMPLE_INTERVAL).await;
-        let (Some(node), Some(probe)) = (node.borrow().clone(), probe.get()) else {
+        let node = node.borrow().clone();
+        let (Some(node), Some(probe)) = (node, probe.get()) else {
+            sleep(START_INTERVAL).await;
             continue;
         };
         let report = probe.read().await;
@@ -162,6 +166,7 @@ async fn report_resources(
             memory_watermark: process_memory_limit().map_or(0, |limit| watermark.bytes(limit)),
             ..NodeResources::of(&report)
         });
+        sleep(SAMPLE_INTERVAL).await;
     }
 }
 

@@ -148,8 +148,7 @@ pub(super) fn start_tasks(
         spawn_vital("shard", ShardTask::new(parts, &log, &shard_handles).run());
     }
     let checked_bytes = config.log.check_bytes_per_second;
-    let backup = handles.backup_needs.clone();
-    let writer = start_log_maintenance(log, checked_bytes, handles.alarms.clone(), metrics, backup);
+    let writer = start_log_maintenance(log, checked_bytes, &handles);
     Ok((handles, writer))
 }
 
@@ -326,13 +325,8 @@ fn dead_letter_handles(node: &Handles) -> DeadLetterHandles {
 
 /// Starts the tasks that make checkpoints, check the log and watch the free space of the volume.
 /// `checked_bytes`: maximum speed of the check in bytes per second.
-fn start_log_maintenance(
-    log: NodeLog,
-    checked_bytes: u64,
-    alarms: Arc<Alarms>,
-    metrics: Metrics,
-    backup: BackupNeeds,
-) -> LogWriter {
+fn start_log_maintenance(log: NodeLog, checked_bytes: u64, handles: &Handles) -> LogWriter {
+    let metrics = handles.metrics.clone();
     let NodeLog {
         writer,
         repair,
@@ -371,7 +365,7 @@ fn start_log_maintenance(
         log: writer.handle(),
         repair: repair.clone(),
         shards: signals[1..].to_vec(),
-        alarms,
+        alarms: Arc::clone(&handles.alarms),
         metrics: metrics.clone(),
     };
     let schedule = CompactionSchedule::new(compactor, bounds.compaction_bytes);
@@ -383,11 +377,13 @@ fn start_log_maintenance(
         reader: repair.reader().clone(),
         signals,
         pending_links,
-        backup,
-        reserve_bytes: bounds.reserve_bytes,
+        backup: handles.backup_needs.clone(),
+        space: space.clone(),
         metrics,
     };
     spawn_vital("checkpoint", checkpointer.run(schedule));
+    let cluster = handles.cluster.clone();
+    space.watch_followers(Box::new(move || cluster.needed_volume()));
     spawn_vital("space", space.run(move || checkpoint.now()));
     writer
 }

@@ -25,6 +25,7 @@ use warren_platform::{blocking, logging};
 use warren_replication::{Member, SharedMember};
 use warren_storage::{CheckpointPlan, FileDisk, LogEnd, LogError, LogReader, Retained, Retention};
 
+use crate::alarms::disk::DiskMonitor;
 use crate::consensus::Consensus;
 use crate::mailbox::signal::{Contribution, ShardSignal, ShardState};
 use crate::node_log::backup_needs::BackupNeeds;
@@ -44,8 +45,7 @@ pub(crate) struct Checkpointer {
     pub(crate) signals: Vec<UnboundedSender<ShardSignal>>,
     pub(crate) pending_links: Arc<Mutex<PendingLinks>>,
     pub(crate) backup: BackupNeeds,
-    /// Free space in bytes below which the disk alarm blocks publishers.
-    pub(crate) reserve_bytes: u64,
+    pub(crate) space: DiskMonitor,
     pub(crate) metrics: Metrics,
 }
 
@@ -235,13 +235,13 @@ impl Checkpointer {
     /// Keeps the records that followers or the backup lack, up to a limit. A follower that lacks more copies the whole log,
     /// and the backup continues with a new base.
     fn keep_segments_of_followers(&self) {
-        if let Ok(space) = self.retention.space() {
+        if let Ok(space) = self.space.common_space() {
             let oldest = self.retention.oldest();
             let (mut last, limit) = self
                 .consensus
                 .read(|member| (member.last_of_followers(oldest), member.kept_bytes(space)));
             // The backup must not cause the disk alarm.
-            if space.available > 2 * self.reserve_bytes {
+            if self.space.spare_bytes() > 0 {
                 last.extend(self.backup.needed_after(oldest.index));
             }
             self.retention.keep_after(&last, limit);
@@ -300,12 +300,11 @@ impl Checkpointer {
                 live: *live,
             })
         });
-        let available = self.retention.space().map_or(0, |space| space.available);
         LogUsage {
             live,
             retained: retained.collect(),
             written: self.due.total(),
-            spare_space: available.saturating_sub(2 * self.reserve_bytes),
+            spare_space: self.space.spare_bytes(),
             checkpoint_bytes,
         }
     }

@@ -16,6 +16,8 @@ pub struct NodeResources {
     pub disk_free: u64,
     /// A leader blocks publishers below this value.
     pub disk_limit: u64,
+    /// Length of the log's segments.
+    pub log_bytes: u64,
     /// Open files and sockets.
     pub files_open: u64,
     /// Maximum number of open files and sockets.
@@ -39,6 +41,7 @@ impl NodeResources {
             memory_watermark: 0,
             disk_free: report.disk_free,
             disk_limit: report.disk_limit,
+            log_bytes: report.log_bytes,
             files_open: report.files_open,
             files_max: report.files_max,
             uptime_ms: u64::try_from(report.uptime.as_millis()).unwrap_or(u64::MAX),
