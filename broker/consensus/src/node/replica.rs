@@ -28,7 +28,7 @@ pub struct Replica {
     /// The process whose vote the election needed.
     pub(super) elector: Option<ProcessId>,
     /// The process that has answered the newest heartbeat.
-    answering: Option<ProcessId>,
+    pub answering: Option<ProcessId>,
     /// Time since which the leader sends heartbeats to the node.
     pub(super) since: Duration,
     /// Time at which the leader sent the last heartbeat that the node answered.

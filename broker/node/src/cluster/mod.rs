@@ -120,7 +120,6 @@ impl Cluster {
         tokio::spawn(forwarding::end_abandoned(consensus.clone(), connections));
         tokio::spawn(hand_over::leave_slow_disk(consensus.clone(), log.clone()));
         tokio::spawn(append_proofs(consensus.clone(), log.clone()));
-        tokio::spawn(problems::report_missing_commits(Arc::clone(&self.node)));
         // A process serves clients once.
         let _ = self.node.writer.set(log);
         tokio::spawn(Arc::clone(&self.node).promote_learners());

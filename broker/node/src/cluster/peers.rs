@@ -263,7 +263,7 @@ impl Peers {
     }
 
     /// Returns the address and the process of a connected node.
-    fn connected(&self, node: NodeId) -> Option<(Arc<str>, ProcessId)> {
+    pub(super) fn connected(&self, node: NodeId) -> Option<(Arc<str>, ProcessId)> {
         let nodes = self.nodes.lock();
         let peer = nodes.get(&node).filter(|peer| peer.is_connected())?;
         Some((Arc::clone(&peer.address), peer.process))

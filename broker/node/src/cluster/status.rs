@@ -197,8 +197,14 @@ impl LocalNode {
             } else {
                 MemberRole::Learner
             };
+            // The answers of a process that has ended count for the lease a little longer.
+            let process = self
+                .peers
+                .connected(replica.node)
+                .map(|(_, process)| process);
+            let is_running = process.is_some() && process == replica.answering;
             MemberReport {
-                answers: self.consensus.read(|member| member.answers(replica.node)),
+                answers: is_running && self.consensus.read(|member| member.answers(replica.node)),
                 is_proven: replica.is_proven(),
                 problems: problems.remove(&replica.node).unwrap_or_default(),
                 resources: self.peers.resources.lock().get(&replica.node).copied(),

@@ -196,6 +196,7 @@ impl LocalNode {
             log = begun => log?,
             () = should_resign(&self.consensus) => bail!(MustRestart),
         };
+        tokio::spawn(problems::report_missing_commits(Arc::clone(self)));
         let committed = view.wait_for(|view| view.has_committed || view.must_restart);
         ensure!(committed.await?.has_committed, MustRestart);
         opened.log.retention().use_spare_segment(false);

@@ -89,9 +89,18 @@ impl Node {
                 "timeout while routing the last dead letters; those that are not in the log are lost"
             );
         }
-        if timeout_at(end, self.drain()).await.is_err() {
+        let drained = async {
+            match &self.cluster {
+                Some(cluster) => cluster.while_leading(self.drain()).await.is_ok(),
+                None => {
+                    self.drain().await;
+                    true
+                }
+            }
+        };
+        if timeout_at(end, drained).await != Ok(true) {
             warn!(
-                "timeout while writing the last acknowledgements to the log; some messages will be redelivered after the restart"
+                "cannot write the last acknowledgements to the log; some messages will be redelivered after the restart"
             );
         }
         if let Some(traces) = &self.handles.amqp.traces {

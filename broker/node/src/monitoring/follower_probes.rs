@@ -161,7 +161,14 @@ impl FollowerPages {
                     ProblemKind::CopyFailed,
                 ])
                 .or_else(|| self.missing(state)),
-            Ok(None) => Some("this node begins to lead the cluster".to_owned()),
+            Ok(None) => {
+                let reason = "this node begins to lead the cluster".to_owned();
+                Some(
+                    problems
+                        .message(&[ProblemKind::CommitsStalled])
+                        .unwrap_or(reason),
+                )
+            }
             Err(_) => {
                 let reason = "the leader of the cluster is not reachable".to_owned();
                 Some(problems.message(&[ProblemKind::NoLeader]).unwrap_or(reason))
