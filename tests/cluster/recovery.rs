@@ -5,7 +5,7 @@ use std::fs;
 use std::process::Output;
 
 use anyhow::{Context, Result, ensure};
-use warren_testkit::{Broker, Cluster};
+use warren_testkit::{Broker, Cluster, DataFolder};
 
 use super::{check_all_nodes, publish};
 
@@ -142,4 +142,28 @@ fn empty_nodes_report_that_there_is_no_cluster() -> Result<()> {
     ensure!(message.contains("restore a backup"), "{message}");
     ensure!(cluster.node(0)?.http("/readyz")?.1.contains(&message));
     Ok(())
+}
+
+#[test]
+fn bootstrapping_node_joins_a_running_cluster_and_reports_one_that_starts_later() -> Result<()> {
+    let mut cluster = cluster_with_messages()?;
+    (0..3).try_for_each(|node| cluster.kill(node))?;
+    // Unlike `empty_folder`, this keeps `cluster.bootstrap`.
+    cluster.replace_folder(0, DataFolder::new()?);
+    cluster.start_node(0)?;
+    cluster.leader()?;
+    (1..3).try_for_each(|node| cluster.start_node(node))?;
+    for node in 0..3 {
+        problem(&cluster, node, "second_cluster")?;
+    }
+
+    cluster.kill(0)?;
+    cluster.replace_folder(0, DataFolder::new()?);
+    cluster.start_node(0)?;
+    cluster.wait_until_ready(0)?;
+    ensure!(cluster.node(0)?.has_logged("another node has data"));
+    let is_solved =
+        |line: &serde_json::Value| line["kind"] == "second_cluster" && line["level"] == "INFO";
+    cluster.node(1)?.wait_for_line(is_solved)?;
+    check_all_nodes(&cluster, 10)
 }

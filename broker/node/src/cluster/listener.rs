@@ -255,6 +255,11 @@ impl LocalNode {
         if latest > own.generation {
             return Some(Answer::Empty);
         }
+        // A new node does not know its cluster.
+        let joins = matches!(hello.purpose, Purpose::Join(_)) && hello.cluster == 0;
+        if !is_same_cluster && !joins {
+            return Some(Answer::OtherCluster);
+        }
         // A twin has to see the rank of this node.
         if hello.node != own.node && self.peers.is_twin(hello.process) {
             let reason = "another running node has the same id".to_owned();
@@ -266,18 +271,16 @@ impl LocalNode {
     /// Returns the reason why a connection cannot be used.
     fn objection(&self, hello: &Hello) -> Option<String> {
         let own = self.dialer.identity;
-        // A new node does not know its cluster.
-        let joins = matches!(hello.purpose, Purpose::Join(_)) && hello.cluster == 0;
         if hello.version.abs_diff(VERSION) > 1 {
             return Some(format!(
                 "this node has version {VERSION} of the protocol, and you have version {}: upgrade one release at a time",
                 hello.version
             ));
         }
-        if !joins && (hello.cluster, hello.generation) != (own.cluster, own.generation) {
+        if hello.cluster == own.cluster && hello.generation != own.generation {
             return Some(format!(
-                "this node belongs to generation {} of cluster {:032x}, and you to generation {} of cluster {:032x}",
-                own.generation, own.cluster, hello.generation, hello.cluster
+                "this node belongs to generation {} of the cluster, and you to generation {}",
+                own.generation, hello.generation
             ));
         }
         None

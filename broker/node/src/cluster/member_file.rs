@@ -11,6 +11,8 @@ use warren_platform::random::random;
 use warren_platform::sync::Mutex;
 use warren_replication::{MemberFile, NodeId, SlotWrite, Slots};
 
+const FILE_NAME: &str = "members";
+
 /// The open member file of this node.
 pub(super) struct StoredMemberFile {
     path: PathBuf,
@@ -20,10 +22,15 @@ pub(super) struct StoredMemberFile {
 }
 
 impl StoredMemberFile {
+    /// Returns whether a data directory has a member file.
+    pub(super) fn exists(data_dir: &Path) -> bool {
+        data_dir.join(FILE_NAME).exists()
+    }
+
     /// Opens the member file, and returns it with its content. A new node gets a random id. `founds`: whether
     /// it creates a cluster, too.
     pub(super) fn open(data_dir: &Path, founds: bool) -> anyhow::Result<(Self, MemberFile)> {
-        let path = data_dir.join("members");
+        let path = data_dir.join(FILE_NAME);
         let cannot = |action| format!("cannot {action} {}", path.display());
         let bytes = match fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -46,7 +53,7 @@ impl StoredMemberFile {
         data_dir: &Path,
         cluster: Option<u128>,
     ) -> anyhow::Result<(Self, MemberFile)> {
-        let path = data_dir.join("members");
+        let path = data_dir.join(FILE_NAME);
         create(&path, cluster)
             .with_context(|| format!("cannot create the file {}", path.display()))?;
         Self::open(data_dir, false)

@@ -29,6 +29,7 @@
 //!
 //! - `member_file` and `stored_member`: the node's vote and the members, in the data directory.
 //! - `joining`: makes a new node a member.
+//! - `second_cluster`: prevents and reports a second cluster among the listed nodes.
 //! - `take_over`: copies the leader's log until this node leads.
 //! - `local_node`: the state that the tasks of these modules share.
 //! - `driver` and `events`: save the member file, send messages, wait for timers and log elections.
@@ -64,6 +65,7 @@ mod peers;
 mod ports;
 mod problems;
 mod recover;
+mod second_cluster;
 mod secret;
 mod sender;
 mod status;

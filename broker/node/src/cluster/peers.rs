@@ -1,6 +1,6 @@
 //! Connections to the other nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,6 +64,11 @@ pub(super) struct NeedsFiles;
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{0} has no data of this cluster")]
 pub(super) struct EmptyNode(String);
+
+/// The error if the node at this address belongs to another cluster.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{0} belongs to another cluster")]
+struct OtherCluster(String);
 
 /// The error if the cluster has continued without this node, in this generation.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
@@ -138,6 +143,7 @@ impl Dialer {
             Answer::Welcome(welcome) => Ok((stream, welcome)),
             Answer::NeedsFiles => Err(NeedsFiles.into()),
             Answer::Empty => Err(EmptyNode(address.to_owned()).into()),
+            Answer::OtherCluster => Err(OtherCluster(address.to_owned()).into()),
             Answer::LaterGeneration(generation) => Err(LaterGeneration(generation).into()),
             Answer::Refused(reason) => bail!("{address} refuses the connection: {reason}"),
             Answer::State(_) => bail!("{address} answers a survey that this node has not begun"),
@@ -215,6 +221,8 @@ pub(super) struct Peers {
     nodes: Mutex<BTreeMap<NodeId, Peer>>,
     /// By address, the last process that had the id of another connected node.
     twins: Mutex<BTreeMap<Arc<str>, ProcessId>>,
+    /// The listed addresses at which a node of another cluster answers.
+    pub(super) in_other_clusters: Mutex<BTreeSet<String>>,
     /// The last problems that each node has reported.
     pub(super) problems: Mutex<BTreeMap<NodeId, Vec<Problem>>>,
     /// The last resources that each follower has reported.
@@ -338,6 +346,10 @@ impl LocalNode {
                 .ok()
                 .map(|(_, welcome)| (welcome.node, welcome.process));
             lost_leader = lost_leader.and_then(|leader| leader.check(found, consensus));
+            let is_other = opened
+                .as_ref()
+                .is_err_and(|error| error.is::<OtherCluster>());
+            self.note_cluster_of(&address, is_other);
             match opened {
                 Ok((_, welcome)) if welcome.process == proof::process() => {
                     report(Listed::Node(welcome.node));

@@ -15,6 +15,7 @@ use super::joining::join;
 use super::member_file::{StoredMemberFile, random_id};
 use super::ports::ClusterPorts;
 use super::recover::{found_with_log, recover_if_requested};
+use super::second_cluster::may_bootstrap;
 use super::surveyor::Surveyor;
 use crate::consensus::Consensus;
 
@@ -70,7 +71,8 @@ impl StoredMember {
         ports: &ClusterPorts,
     ) -> anyhow::Result<Self> {
         let failure = block_in_place(|| recover_if_requested(data_dir)).err();
-        let founds = settings.borrow().bootstrap;
+        let is_founder = settings.borrow().bootstrap && !StoredMemberFile::exists(data_dir);
+        let founds = is_founder && may_bootstrap(settings, &ports.problems).await;
         let has_others = settings.borrow().nodes.len() > 1;
         let mut member = Self::open(data_dir, founds, has_others)?;
         let surveyor =

@@ -133,6 +133,8 @@ pub(super) enum Answer {
     NeedsFiles,
     /// The receiver has no data of the sender's cluster and generation.
     Empty,
+    /// The receiver belongs to another cluster.
+    OtherCluster,
     /// The sender's cluster has continued in this generation.
     LaterGeneration(u64),
     /// The answer to [`Purpose::Survey`], which ends the connection.

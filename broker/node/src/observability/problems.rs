@@ -24,6 +24,8 @@ pub enum ProblemKind {
     QuorumLost,
     /// All nodes of a cluster are empty, and none creates the cluster.
     NoCluster,
+    /// A listed node belongs to another cluster.
+    SecondCluster,
     /// A follower cannot copy the leader's log.
     CopyFailed,
     /// A follower has no disk space for the leader's records.
@@ -61,7 +63,8 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    const ALL: [Self; 20] = [
+    const ALL: [Self; 21] = [
+        Self::SecondCluster,
         Self::NodeStopped,
         Self::RecordsSetAside,
         Self::CommitsStalled,
@@ -104,6 +107,7 @@ impl ProblemKind {
             Self::NoLeader => "no_leader",
             Self::QuorumLost => "quorum_lost",
             Self::NoCluster => "no_cluster",
+            Self::SecondCluster => "second_cluster",
             Self::CopyFailed => "copy_failed",
             Self::VolumeFull => "volume_full",
             Self::DiskStalled => "disk_stalled",

@@ -1,0 +1,61 @@
+//! Prevents a second cluster among the listed nodes, and reports one that exists.
+//!
+//! A node with `cluster.bootstrap` and a lost volume would create one. Clients behind a load balancer would then reach
+//! different queues with the same names.
+
+use futures::future::join_all;
+use tokio::sync::watch;
+use tracing::warn;
+use warren_config::ClusterConfig;
+use warren_contract::survey::LogState;
+use warren_replication::MemberFile;
+
+use super::LocalNode;
+use super::member_file::random_id;
+use super::peers::Dialer;
+use crate::observability::problems::{ProblemKind, Problems};
+
+/// Returns whether a new node may create a cluster, because no listed node answers with data of an existing one.
+pub(super) async fn may_bootstrap(
+    settings: &watch::Receiver<ClusterConfig>,
+    problems: &Problems,
+) -> bool {
+    let dialer = Dialer::new(settings, &MemberFile::new(random_id()), problems.clone());
+    let addresses = settings.borrow().nodes.clone();
+    let states = join_all(addresses.iter().map(|address| dialer.ask_state(address))).await;
+    for (address, state) in addresses.iter().zip(states) {
+        if state.is_some_and(|state| state.log != LogState::Empty) {
+            warn!(
+                address,
+                "cluster.bootstrap is set, but another node has data; joining its cluster. Remove the setting"
+            );
+            return false;
+        }
+    }
+    true
+}
+
+impl LocalNode {
+    /// Notes whether the node at a listed address belongs to another cluster, and reports all nodes that do.
+    pub(super) fn note_cluster_of(&self, address: &str, is_other: bool) {
+        let mut foreign = self.peers.in_other_clusters.lock();
+        if is_other {
+            foreign.insert(address.to_owned());
+        } else {
+            foreign.remove(address);
+        }
+        foreign.retain(|address| self.dialer.settings.borrow().nodes.contains(address));
+        let problems = &self.dialer.problems;
+        if foreign.is_empty() {
+            return problems.clear(ProblemKind::SecondCluster);
+        }
+        let addresses: Vec<&str> = foreign.iter().map(String::as_str).collect();
+        let message = format!(
+            "cluster.nodes lists nodes of another cluster, so clients can reach different queues with the same names: {}. \
+             Choose the cluster to keep, and move the messages of the other one to it with `warren-broker move`. Then start \
+             the nodes of the other one with empty data directories",
+            addresses.join(", ")
+        );
+        problems.set(ProblemKind::SecondCluster, message);
+    }
+}
