@@ -32,6 +32,10 @@ pub struct NodeState {
     /// False if the node cannot help to elect a leader with all confirmed records: it has stopped, or has lost the end of its
     /// log.
     pub can_vouch: bool,
+    /// True if the node has damage that the others have not repaired without a leader. Its vote counts only together with
+    /// those of all voters.
+    #[serde(default)]
+    pub stays_damaged: bool,
     /// The voters that the node knows.
     pub voters: Vec<u64>,
     /// The log on its volume.
@@ -70,7 +74,7 @@ pub enum Diagnosis {
     HasLeader,
     /// A majority of the voters may exist, at least with the nodes that do not answer.
     MayElect,
-    /// Too many nodes answer without the data of a voter, so that no majority can exist.
+    /// Too many nodes answer with damage or without the data of a voter, so that no majority can exist.
     QuorumLost,
     /// All nodes answer, and all are empty.
     NoCluster,
@@ -103,9 +107,23 @@ impl Survey {
 
     /// Returns the node with the newest log, which a recovery should continue. `None`: no node that answers has a whole log.
     pub fn best_survivor(&self) -> Option<&ListedNode> {
+        self.best_of(|_| true)
+    }
+
+    /// Returns the node with the newest intact log, if the [newest log](Self::best_survivor) is damaged. One lacks recent
+    /// messages and the other the damaged ones, so a person has to choose.
+    pub fn intact_alternative(&self) -> Option<&ListedNode> {
+        let intact = self.best_of(|log| !matches!(log, LogState::Damaged(_)))?;
+        (Some(intact) != self.best_survivor()).then_some(intact)
+    }
+
+    fn best_of(&self, is_eligible: impl Fn(LogState) -> bool) -> Option<&ListedNode> {
         let ranked = self.nodes.iter().filter_map(|listed| {
-            let rank = self.rank(listed.state.as_ref()?)?;
-            Some((rank, listed))
+            let state = listed
+                .state
+                .as_ref()
+                .filter(|state| is_eligible(state.log))?;
+            Some((self.rank(state)?, listed))
         });
         // Among equal logs, the first one in the list is the result.
         let (_, best) = ranked.rev().max_by_key(|(rank, _)| *rank)?;
@@ -144,12 +162,19 @@ impl Survey {
 
     /// Returns whether most of `voters` may still have their volumes. `silent`: the number of nodes that do not answer.
     fn may_have_majority(&self, voters: &[u64], silent: usize) -> bool {
-        let found = self
-            .states()
-            .filter(|state| state.can_vouch && voters.contains(&state.node));
         // The list of this node can be older than the growth of the cluster.
         let unlisted = voters.len().saturating_sub(self.nodes.len());
-        2 * (found.count() + silent + unlisted) > voters.len()
+        let unknown = silent + unlisted;
+        let mut found: Vec<&NodeState> = self
+            .states()
+            .filter(|state| voters.contains(&state.node))
+            .collect();
+        if found.len() + unknown < voters.len() {
+            // A voter is gone, so no election has the votes of all.
+            found.retain(|state| !state.stays_damaged);
+        }
+        found.retain(|state| state.can_vouch);
+        2 * (found.len() + unknown) > voters.len()
     }
 }
 
@@ -170,6 +195,12 @@ impl ListedNode {
             LogState::Damaged(last) => format!("has a damaged log {}", up_to(last)),
             LogState::WithoutMemberFile(last) => {
                 format!("has lost its member file, and has a log {}", up_to(last))
+            }
+            LogState::Open(last) if state.stays_damaged => {
+                format!(
+                    "has a log {}, and may have lost later records",
+                    up_to(Some(last))
+                )
             }
             LogState::Open(last) => format!("has a log {}", up_to(Some(last))),
         }
@@ -198,6 +229,7 @@ mod tests {
             generation: None,
             has_leader: false,
             can_vouch: true,
+            stays_damaged: false,
             voters: Vec::new(),
             log: LogState::Empty,
         })
@@ -294,6 +326,21 @@ mod tests {
         }
         let empty = survey(&[empty(4), empty(5), empty(6)]);
         assert_eq!(empty.diagnosis(), Diagnosis::NoCluster);
+    }
+
+    #[test]
+    fn damaged_voter_counts_only_while_all_voters_may_exist() {
+        let node = |node| member(node, &[1, 2, 3], 9);
+        let mut damaged = node(2);
+        damaged.as_mut().unwrap().stays_damaged = true;
+        for (third, expected) in [
+            (node(3), Diagnosis::MayElect),
+            (SILENT, Diagnosis::MayElect),
+            (empty(4), Diagnosis::QuorumLost),
+        ] {
+            let survey = survey(&[node(1), damaged.clone(), third]);
+            assert_eq!(survey.diagnosis(), expected, "{survey}");
+        }
     }
 
     #[test]

@@ -34,6 +34,9 @@ pub(super) struct Recover {
     /// Give up the volumes of pods that do not answer, for example after the loss of a zone.
     #[arg(long)]
     force: bool,
+    /// Continue with the volume of this pod, instead of the one with the newest log.
+    #[arg(long, value_name = "POD")]
+    from: Option<String>,
 }
 
 impl Recover {
@@ -47,7 +50,7 @@ impl Recover {
                 .map(|node| json!({"pod": pod_of(node), "state": node.describe()}))
                 .collect();
             stdout::print(table(&["pod", "state"], &rows).as_bytes())?;
-            let pod = pod_of(choose(&survey, self.force)?);
+            let pod = pod_of(choose(&survey, self.force, self.from.as_deref())?);
             self.confirm(pod)?;
             self.recover(kubectl, pod, &survey)
         })
@@ -169,9 +172,12 @@ fn merge(surveys: Vec<Survey>) -> Survey {
     Survey { nodes }
 }
 
-/// Returns the node that continues the cluster.
-fn choose(survey: &Survey, force: bool) -> Result<&ListedNode, CommandError> {
-    let refusal = |why: &str, hint: &str| CommandError::new(WHAT, CONFLICT, why, hint);
+/// Returns the node that continues the cluster. `from`: the pod that the user has chosen.
+fn choose<'a>(
+    survey: &'a Survey,
+    force: bool,
+    from: Option<&str>,
+) -> Result<&'a ListedNode, CommandError> {
     match survey.diagnosis() {
         Diagnosis::HasLeader => Err(refusal(
             "it has a leader",
@@ -181,13 +187,46 @@ fn choose(survey: &Survey, force: bool) -> Result<&ListedNode, CommandError> {
             "it may still elect a leader and keep all messages",
             "start the pods that do not answer. If their volumes are lost for good, add --force",
         )),
-        _ => survey.best_survivor().ok_or_else(|| {
-            refusal(
-                "no pod that answers has a whole log",
-                "if all volumes are lost, restore a backup to a new MessageQueue; see docs/backup.md",
-            )
-        }),
+        _ => match from {
+            Some(pod) => named_node(survey, pod),
+            None => best_node(survey),
+        },
     }
+}
+
+fn named_node<'a>(survey: &'a Survey, pod: &str) -> Result<&'a ListedNode, CommandError> {
+    let found = survey.nodes.iter().find(|node| pod_of(node) == pod);
+    found.ok_or_else(|| {
+        refusal(
+            &format!("{pod} is not a broker pod of this MessageQueue"),
+            "name a pod from the table above",
+        )
+    })
+}
+
+fn best_node(survey: &Survey) -> Result<&ListedNode, CommandError> {
+    let Some(best) = survey.best_survivor() else {
+        return Err(refusal(
+            "no pod that answers has a whole log",
+            "if all volumes are lost, restore a backup to a new MessageQueue; see docs/backup.md",
+        ));
+    };
+    let Some(intact) = survey.intact_alternative() else {
+        return Ok(best);
+    };
+    let damaged = pod_of(best);
+    let intact = pod_of(intact);
+    Err(refusal(
+        &format!("{damaged} has the newest log, but that log is damaged"),
+        &format!(
+            "take snapshots of both volumes. Then add `--from {intact}` to lose the newest messages, or `--from {damaged}` to \
+             lose the damaged ones"
+        ),
+    ))
+}
+
+fn refusal(why: &str, hint: &str) -> CommandError {
+    CommandError::new(WHAT, CONFLICT, why, hint)
 }
 
 /// Describes the result, and the volumes that the user has to delete.
@@ -236,12 +275,25 @@ mod tests {
     #[test]
     fn silent_pods_are_given_up_only_by_force() {
         let survey = survey([Value::Null, voter(1, 7, false), Value::Null]);
-        let refusal = choose(&survey, false).unwrap_err().to_string();
+        let refusal = choose(&survey, false, None).unwrap_err().to_string();
         assert!(refusal.contains("--force"), "{refusal}");
-        assert_eq!(pod_of(choose(&survey, true).unwrap()), "orders-1");
+        assert_eq!(pod_of(choose(&survey, true, None).unwrap()), "orders-1");
         let steps = next_steps(&survey, "orders-1");
         assert!(steps.contains("data-orders-0") && steps.contains("data-orders-2"));
         assert!(!steps.contains("data-orders-1"), "{steps}");
+    }
+
+    #[test]
+    fn user_chooses_between_a_damaged_log_and_an_older_one() {
+        let mut damaged = voter(1, 0, false);
+        damaged["log"] = json!({"damaged": {"term": 1, "index": 8}});
+        let survey = survey([Value::Null, damaged, voter(2, 7, false)]);
+        let refusal = choose(&survey, true, None).unwrap_err().to_string();
+        for pod in ["orders-1", "orders-2"] {
+            assert!(refusal.contains(&format!("--from {pod}")), "{refusal}");
+            assert_eq!(pod_of(choose(&survey, true, Some(pod)).unwrap()), pod);
+        }
+        assert!(choose(&survey, true, Some("orders-3")).is_err());
     }
 
     #[test]
@@ -250,7 +302,7 @@ mod tests {
             survey([voter(0, 7, false), Value::Null, Value::Null]),
             survey([Value::Null, voter(1, 9, true), voter(2, 9, true)]),
         ]);
-        let refusal = choose(&merged, true).unwrap_err().to_string();
+        let refusal = choose(&merged, true, None).unwrap_err().to_string();
         assert!(refusal.contains("has a leader"), "{refusal}");
     }
 }

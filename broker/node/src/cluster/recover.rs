@@ -50,6 +50,11 @@ pub(super) fn objection(survey: &Survey, own: Option<&NodeState>, force: bool) -
                       lost for good, add --force";
         return Some(reason.to_owned());
     }
+    if let Some(intact) = survey.intact_alternative()
+        && intact.state.as_ref().is_some_and(|it| it.node == own.node)
+    {
+        return None;
+    }
     if survey.states().any(|other| survey.rank(other) > Some(rank)) {
         let best = &survey.best_survivor()?.address;
         return Some(format!(

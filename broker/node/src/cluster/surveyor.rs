@@ -23,6 +23,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Time without a heartbeat after which a node does not count as having a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Time in which nodes without a leader usually repair each other.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Makes the surveys of this node, before and after it has joined a cluster.
 pub(crate) struct Surveyor {
     pub(super) dialer: Arc<Dialer>,
@@ -50,6 +53,7 @@ impl Surveyor {
                 generation: None,
                 has_leader: false,
                 can_vouch: false,
+                stays_damaged: false,
                 voters: Vec::new(),
                 log: log_of_new_node(&data_dir.join("log"))?,
             });
@@ -135,13 +139,20 @@ impl Surveyor {
 /// Returns the problem of nodes that cannot elect a leader, with the remedy.
 fn problem(survey: &Survey) -> Option<(ProblemKind, String)> {
     const LOST: &str = "most voters of the cluster have lost their data, so no node can lead";
+    let alternative = match survey.intact_alternative() {
+        Some(intact) => format!(
+            " That log is damaged, so older messages can be missing, too. To lose only recent ones, recover {} instead.",
+            intact.address
+        ),
+        None => String::new(),
+    };
     match (survey.diagnosis(), survey.best_survivor()) {
         (Diagnosis::HasLeader | Diagnosis::MayElect, _) => None,
         (Diagnosis::QuorumLost, Some(best)) => Some((
             ProblemKind::QuorumLost,
             format!(
                 "{LOST}. To continue with the log of {}, run `warren-broker cluster recover --accept-loss` on that node. Recent \
-                 messages can be missing then. Nodes: {survey}",
+                 messages can be missing then.{alternative} Nodes: {survey}",
                 best.address
             ),
         )),
@@ -192,6 +203,7 @@ impl LocalNode {
             generation: Some(identity.generation),
             has_leader: view.leader.is_some() && silence < LEADER_TIMEOUT,
             can_vouch: view.stopped.is_none() && !has_lost_end,
+            stays_damaged: damage.is_some() && silence >= REPAIR_TIMEOUT,
             voters: voters.iter().map(|voter| voter.0).collect(),
             log: self.log_state(),
         }
