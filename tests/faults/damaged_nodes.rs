@@ -408,3 +408,36 @@ fn only_the_queue_of_a_damaged_message_waits_for_the_node_that_has_it() -> Resul
     }
     Ok(())
 }
+
+#[test]
+fn segments_that_are_replaced_under_running_nodes_lose_no_message() -> Result<()> {
+    let mut queue = ClusterWithQueue::start()?;
+    queue.publish()?;
+    queue.cluster.wait_until_complete()?;
+    let leader = queue.cluster.leader()?;
+    let followers = queue.cluster.followers()?;
+    let folder = queue.cluster.folder(followers[0]);
+    // A tool such as rsync replaces files in this way.
+    let copy = folder.path().join("copy");
+    for segment in segments(folder)? {
+        fs::copy(&segment, &copy)?;
+        fs::rename(&copy, &segment)?;
+    }
+    let replaced = queue.cluster.node(followers[0])?;
+    wait_until(HANG, || {
+        Ok(replaced.http("/readyz")?.1.contains("deleted or replaced"))
+    })?;
+
+    // Without the other follower, this one takes over.
+    queue.cluster.kill(followers[1])?;
+    queue.publish()?;
+    queue.cluster.command(&["cluster", "hand-over"])?;
+    queue.cluster.leader_after(leader)?;
+    queue.cluster.wait_until_follows(leader)?;
+    queue.cluster.start_node(followers[1])?;
+    queue.check("the node with the replaced files leads")?;
+    queue.cluster.kill(followers[0])?;
+    queue.cluster.start_node(followers[0])?;
+    queue.cluster.wait_until_ready(followers[0])?;
+    queue.check("the node has restarted")
+}

@@ -60,6 +60,11 @@ pub trait Disk: Files {
         None
     }
 
+    /// Returns false if another program has deleted, renamed or replaced the open `file` that had this name.
+    fn has_name(&self, _file: &Self::File, _name: &str) -> bool {
+        true
+    }
+
     /// Starts to read `len` bytes at `offset` into memory. Waits only while the request queue of the device is full.
     fn start_read(&self, _file: &Self::File, _offset: u64, _len: u64) {}
 
@@ -464,6 +469,13 @@ impl Disk for FileDisk {
         let file = File::open(self.path.join(name)).ok()?;
         rustix::fs::fadvise(&file, 0, None, Advice::Random).ok()?;
         Some(file)
+    }
+
+    fn has_name(&self, file: &File, name: &str) -> bool {
+        match (file.metadata(), self.path.join(name).metadata()) {
+            (Ok(open), Ok(named)) => open.dev() == named.dev() && open.ino() == named.ino(),
+            _ => false,
+        }
     }
 
     fn start_read(&self, file: &File, mut offset: u64, len: u64) {

@@ -194,9 +194,11 @@ impl<D: Disk> LogReader<D> {
 
     fn random_file<'a>(&self, segment: &'a Segment<D::File>) -> &'a D::File {
         let disk = &self.folder.disk;
-        let file = segment
-            .random_file
-            .get_or_init(|| disk.open_for_random_reads(&file_name(segment.seq)));
+        let file = segment.random_file.get_or_init(|| {
+            let name = file_name(segment.seq);
+            let file = disk.open_for_random_reads(&name)?;
+            disk.has_name(&segment.file, &name).then_some(file)
+        });
         file.as_ref().unwrap_or(&segment.file)
     }
 

@@ -24,7 +24,7 @@ use super::LocalNode;
 use super::copies::RECORDS_TIMEOUT;
 use super::wire::{self, Purpose};
 use crate::node_log::log;
-use crate::node_log::log_check::LogCheck;
+use crate::node_log::log_check::{LogCheck, report_missing_files};
 use crate::observability::problems::ProblemKind;
 
 /// Time between two attempts to repair the log.
@@ -195,7 +195,8 @@ impl LocalNode {
                 problems.clear(ProblemKind::CheckpointDamaged);
             }
         };
-        tokio::join!(checks, repairs);
+        let files = report_missing_files(retention.clone(), self.dialer.problems.clone());
+        tokio::join!(checks, repairs, files);
     }
 
     async fn install_leaders_checkpoint(

@@ -42,7 +42,7 @@ use crate::node_log::compaction_schedule::CompactionSchedule;
 use crate::node_log::compactor::Compactor;
 use crate::node_log::damage_report::DamageReport;
 use crate::node_log::log::{CheckpointTrigger, NodeLog, OpenedLog};
-use crate::node_log::log_check::LogCheck;
+use crate::node_log::log_check::{LogCheck, report_missing_files};
 use crate::node_log::recovery::RecoveredState;
 use crate::observability::metrics::Metrics;
 use crate::observability::traces::Traces;
@@ -360,6 +360,10 @@ fn start_log_maintenance(log: NodeLog, checked_bytes: u64, handles: &Handles) ->
         }),
     );
     let problems = metrics.problems.clone();
+    spawn_vital(
+        "file check",
+        report_missing_files(retention.clone(), problems.clone()),
+    );
     spawn_vital("repair", repair.clone().repair_awaited(problems));
     let compactor = Compactor {
         log: writer.handle(),

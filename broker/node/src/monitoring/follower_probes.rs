@@ -156,6 +156,7 @@ impl FollowerPages {
         match timeout(READY_TIMEOUT, node.follower_state()).await {
             Ok(Some(state)) => problems
                 .message(&[
+                    ProblemKind::FilesMissing,
                     ProblemKind::DiskStalled,
                     ProblemKind::VolumeFull,
                     ProblemKind::CopyFailed,

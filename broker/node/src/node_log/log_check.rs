@@ -14,9 +14,13 @@ use warren_replication::Repaired;
 use warren_storage::{FileDisk, LogError, Retention};
 
 use crate::node_log::repair::LogRepair;
+use crate::observability::problems::{ProblemKind, Problems};
 
 /// Pause after all segments were checked.
 const PAUSE: Duration = Duration::from_mins(1);
+
+/// Time between two checks whether the segments still have their files.
+const FILES_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Bytes that are read between two pauses of a limited check.
 const STEP: u32 = 1 << 20;
@@ -60,6 +64,31 @@ impl LogCheck {
             }
         }
     }
+}
+
+/// Reports segments that another program has deleted or replaced. Runs until the node stops.
+///
+/// The node does not restart itself, because its open files can be the last copies.
+pub(crate) async fn report_missing_files(retention: Retention<FileDisk>, problems: Problems) {
+    loop {
+        let retention = retention.clone();
+        // This fails only if the runtime is going away.
+        if let Ok(missing) = blocking::run(move || retention.missing_files()).await {
+            match missing.first() {
+                None => problems.clear(ProblemKind::FilesMissing),
+                Some(name) => problems.set(ProblemKind::FilesMissing, describe_missing(name)),
+            }
+        }
+        sleep(FILES_INTERVAL).await;
+    }
+}
+
+fn describe_missing(name: &str) -> String {
+    format!(
+        "another program has deleted or replaced files of the log, such as {name}. This node loses their messages when it \
+         stops. If the other nodes of its cluster have no problems, restart it, and they repair it. Otherwise consume or move \
+         all messages first"
+    )
 }
 
 fn check(repair: &LogRepair, segment: u32, mut pace: Pace) -> Result<Repaired, LogError> {

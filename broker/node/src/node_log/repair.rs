@@ -14,7 +14,9 @@ use warren_platform::sync::Mutex;
 use warren_platform::{blocking, logging};
 use warren_replication::{FoundRecords, OtherLogs, Repaired, repair_segment};
 use warren_storage::segment::file_name;
-use warren_storage::{DamagedPart, FileDisk, LogError, LogReader, ReadError, is_bad_sector};
+use warren_storage::{
+    DamagedPart, FileDisk, LogError, LogReader, ReadError, VerifiedPart, is_bad_sector,
+};
 
 use crate::node_log::log::{CheckpointTrigger, position};
 use crate::observability::problems::{ProblemKind, Problems};
@@ -129,8 +131,18 @@ impl LogRepair {
         if let Some(command) = self.read(at)? {
             return Ok(StoredCommand::Intact(command));
         }
-        if repaired != Repaired::NotYet {
-            return Ok(StoredCommand::Lost);
+        match repaired {
+            Repaired::NotYet => {}
+            Repaired::Partly => return Ok(StoredCommand::Lost),
+            // Either the message had changed before the log wrote it, so that no node has it, or this disk is unreliable.
+            Repaired::Completely => match self.reader.read_verified_part(position(at))? {
+                VerifiedPart::Damaged => {}
+                VerifiedPart::Absent => return Ok(StoredCommand::Lost),
+                VerifiedPart::Written(bytes) => {
+                    let command = self.checked(at, bytes);
+                    return Ok(command.map_or(StoredCommand::Lost, StoredCommand::Intact));
+                }
+            },
         }
         self.awaited.lock().insert(at.segment);
         self.has_awaited.notify_one();
@@ -172,21 +184,21 @@ impl LogRepair {
     /// # Errors
     /// The disk fails.
     pub(crate) fn read(&self, at: Location) -> Result<Option<PlacedCommand>, ReadError> {
-        let Some(range) = self.reader.stamp(position(at)) else {
-            return Ok(None);
-        };
-        let place = at.stamped(range.stamp);
         match self.reader.read_part(position(at)) {
-            Ok(bytes) => {
-                let checked = Publish::decode(&bytes).and_then(|publish| publish.check_at(place));
-                Ok(checked.is_ok().then_some(PlacedCommand { bytes, place }))
-            }
+            Ok(bytes) => Ok(self.checked(at, bytes)),
             Err(ReadError::Io { source, position }) if !is_bad_sector(&source) => {
                 Err(ReadError::Io { source, position })
             }
             // The segment was lost, or the disk cannot read this part of it.
             Err(_) => Ok(None),
         }
+    }
+
+    /// Returns the publish command in `bytes`, if it matches its checksum at the location `at`.
+    fn checked(&self, at: Location, bytes: Bytes) -> Option<PlacedCommand> {
+        let place = at.stamped(self.reader.stamp(position(at))?.stamp);
+        Publish::decode(&bytes).ok()?.check_at(place).ok()?;
+        Some(PlacedCommand { bytes, place })
     }
 
     /// Verifies all records of a segment, and replaces damaged ones. Waits for the disk and for other nodes, so do not

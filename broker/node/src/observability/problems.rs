@@ -32,6 +32,8 @@ pub enum ProblemKind {
     VolumeFull,
     /// The disk of a follower does not store the leader's records.
     DiskStalled,
+    /// Another program has deleted or replaced open files of the log.
+    FilesMissing,
     /// A node takes no part in its cluster: the leader lacks confirmed records, or the cluster has continued without it.
     NodeStopped,
     /// A node keeps records that the leader lacks, and that may be confirmed.
@@ -63,7 +65,8 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    const ALL: [Self; 21] = [
+    const ALL: [Self; 22] = [
+        Self::FilesMissing,
         Self::SecondCluster,
         Self::NodeStopped,
         Self::RecordsSetAside,
@@ -111,6 +114,7 @@ impl ProblemKind {
             Self::CopyFailed => "copy_failed",
             Self::VolumeFull => "volume_full",
             Self::DiskStalled => "disk_stalled",
+            Self::FilesMissing => "files_missing",
             Self::NodeStopped => "node_stopped",
             Self::RecordsSetAside => "records_set_aside",
             Self::CommitsStalled => "commits_stalled",
@@ -182,7 +186,8 @@ impl Problems {
                 kind: kind.name().to_owned(),
                 message: message.clone(),
                 since: before.map_or_else(unix_seconds, |before| before.since),
-                lacks_messages: ProblemKind::OF_FOLLOWERS.contains(&kind),
+                lacks_messages: ProblemKind::OF_FOLLOWERS.contains(&kind)
+                    || kind == ProblemKind::FilesMissing,
             };
             current.insert(kind, problem);
             true

@@ -18,7 +18,7 @@ use crate::checkpoint::{
 use crate::disk::{Disk, Space};
 use crate::error::{LogError, OpenError};
 use crate::folder::{Checkpoints, Folder};
-use crate::segment::{LogPoint, SEGMENT_HEADER_LEN};
+use crate::segment::{LogPoint, SEGMENT_HEADER_LEN, file_name};
 
 mod install;
 
@@ -108,6 +108,21 @@ impl<D: Disk> Retention<D> {
             Err(OpenError::Disk(error)) => Err(error),
             Err(_) => Ok(false),
         }
+    }
+
+    /// Returns the names of the segments that another program has deleted or replaced. The log can use them until it is
+    /// closed. Waits for the disk.
+    pub fn missing_files(&self) -> Vec<String> {
+        // Checkpoints and cuts hold this lock while they delete or replace files.
+        let _checkpoints = self.folder.checkpoints();
+        let mut missing = Vec::new();
+        for segment in self.folder.segments() {
+            let name = file_name(segment.seq);
+            if !self.folder.disk.has_name(&segment.file, &name) {
+                missing.push(name);
+            }
+        }
+        missing
     }
 
     /// Permits the log to use the space of its [spare segment](crate::Options::has_spare_segment), or forbids it
