@@ -346,8 +346,8 @@ impl<D: Disk> LogReader<D> {
         Ok(true)
     }
 
-    /// Returns whether another node could open a copy of this log, because no record behind the checkpoint is damaged or
-    /// lost. Reads all these records.
+    /// Returns whether another node could open a copy of this log, because no segment of the checkpoint is lost, and no
+    /// later record is damaged. Reads all these records.
     ///
     /// # Errors
     /// The disk fails.

@@ -90,7 +90,7 @@ impl<D: Disk> Log<D> {
     /// this when it becomes the leader.
     pub fn replay(&mut self, visit: impl FnMut(Recovered)) -> Result<(), OpenError> {
         self.sync()?;
-        let replayed = recovery::replay_open_log(&self.folder, self.options.accepts_loss, visit)?;
+        let replayed = recovery::replay_open_log(&self.folder, &self.options, visit)?;
         let found = replayed.records.last();
         let last = self.last();
         if found != last {

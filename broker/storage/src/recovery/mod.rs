@@ -431,7 +431,7 @@ fn earlier_terms<D: Disk>(folder: &Folder<D>, head: Option<&Head>) -> Result<Log
 /// Visits the content of a log that is open and synced. Returns the records that it has visited.
 pub(crate) fn replay_open_log<D: Disk>(
     folder: &Folder<D>,
-    accepts_loss: bool,
+    options: &Options,
     mut visit: impl FnMut(Recovered),
 ) -> Result<Replayed, OpenError> {
     // No other thread may delete segments meanwhile.
@@ -442,23 +442,45 @@ pub(crate) fn replay_open_log<D: Disk>(
         let restored = checkpoint::read(&folder.disk)?;
         previous = restored.head.previous;
         start = restored.head.replay_from;
+        for seq in lost_segments(folder, &restored.head) {
+            let error = corrupt(
+                seq,
+                0,
+                "the file is unreadable, but the checkpoint needs it",
+            );
+            report_lost_segment(options, seq, error, &mut visit)?;
+        }
         for snapshot in restored.snapshots {
             visit(Recovered::Snapshot(snapshot));
         }
     }
     let mut replayed = Replayed::of_open_log(folder, previous);
     replayed.lost_parts.clone_from(&folder.lost_parts);
-    replayed.accepts_loss = accepts_loss;
+    replayed.accepts_loss = options.accepts_loss;
     visit_records(folder, start, &mut replayed, &mut visit)?;
     Ok(replayed)
 }
 
-/// Returns whether all records of an open log from its checkpoint on can be read.
+/// Returns the segments that the checkpoint needs, and without which the log has opened.
+fn lost_segments<D: Disk>(folder: &Folder<D>, head: &Head) -> Vec<u32> {
+    let retained = head.retained.keys().copied();
+    retained
+        .filter(|seq| folder.segment(*seq).is_none())
+        .collect()
+}
+
+/// Returns whether an open log has all segments of its checkpoint, and can read all later records.
 pub(crate) fn is_replayable<D: Disk>(folder: &Folder<D>) -> Result<bool, OpenError> {
     // No other thread may delete segments meanwhile.
     let checkpoints = folder.checkpoints();
     let start = match checkpoints.last {
-        Some(checkpoint) => checkpoint.replay_from,
+        Some(checkpoint) => {
+            let head = checkpoint::CheckpointReader::open(&folder.disk)?.head;
+            if !lost_segments(folder, &head).is_empty() {
+                return Ok(false);
+            }
+            checkpoint.replay_from
+        }
         None => LogEnd {
             point: ORIGIN,
             last: RecordId::default(),

@@ -191,6 +191,29 @@ fn lost_segment_with_live_records_does_not_prevent_checkpoints() {
 }
 
 #[test]
+fn log_without_a_segment_of_its_checkpoint_is_not_intact() {
+    let disk = FaultyDisk::new(512);
+    let (mut log, _) = open(&disk, 1);
+    fill(&mut log, 0, 60);
+    let plan = CheckpointPlan {
+        replay_from: log.end(),
+        snapshots: Vec::new(),
+        live: BTreeMap::from([(1, 900)]),
+    };
+    log.retention().checkpoint(plan.clone()).unwrap();
+    drop(log);
+    disk.remove(&file_name(1)).unwrap();
+    let (mut log, _) = open(&disk, 2);
+    log.refuse_loss();
+    assert!(!log.reader().is_intact_behind_checkpoint().unwrap());
+    assert!(log.replay(|_| {}).is_err());
+
+    log.retention().checkpoint(plan).unwrap();
+    assert!(log.reader().is_intact_behind_checkpoint().unwrap());
+    log.replay(|_| {}).unwrap();
+}
+
+#[test]
 fn either_copy_of_the_checkpoint_is_sufficient() {
     let disk = FaultyDisk::new(512);
     let (mut log, _) = open(&disk, 1);
