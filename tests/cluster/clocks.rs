@@ -14,7 +14,7 @@ const HOUR_MS: i32 = 3_600_000;
 fn shift_clock(folder: &DataFolder, offset_ms: i32) -> Result<()> {
     Ok(fs::write(
         folder.path().join("clock-offset"),
-        offset_ms.to_string(),
+        format!("{offset_ms} {offset_ms}"),
     )?)
 }
 

@@ -240,10 +240,23 @@ fn offset(time_ms: u64, wall_ms: u64) -> i64 {
     time_ms.wrapping_sub(wall_ms).cast_signed()
 }
 
-/// Returns 0 if there is no valid file.
+/// Returns 0 if there is no valid file. The file has the offset twice, because a changed digit could expire all messages.
 fn read_offset(path: &Path) -> i64 {
-    let text = std::fs::read_to_string(path).unwrap_or_default();
-    text.trim().parse().unwrap_or_default()
+    let Ok(bytes) = std::fs::read(path) else {
+        return 0;
+    };
+    let text = String::from_utf8_lossy(&bytes);
+    if let Some((first, second)) = text.trim().split_once(' ')
+        && first == second
+        && let Ok(offset_ms) = first.parse()
+    {
+        return offset_ms;
+    }
+    warn!(
+        file = %path.display(),
+        "the offset of the clock is damaged, so the queues use the time of this machine; delete the file"
+    );
+    0
 }
 
 fn store_offset(path: &Path, offset_ms: i64) -> std::io::Result<()> {
@@ -255,7 +268,7 @@ fn store_offset(path: &Path, offset_ms: i64) -> std::io::Result<()> {
     }
     // A kill or a full volume must not leave an empty file.
     let unfinished = path.with_extension("new");
-    std::fs::write(&unfinished, offset_ms.to_string())?;
+    std::fs::write(&unfinished, format!("{offset_ms} {offset_ms}"))?;
     std::fs::rename(unfinished, path)
 }
 
@@ -359,6 +372,16 @@ mod tests {
         assert_eq!(millis(course.compare(now, 0, true).time), 4 * HOUR);
         let corrected = course.compare(now, BEGIN_MS, true);
         assert_eq!(millis(corrected.time), BEGIN_MS - HOUR);
+    }
+
+    #[test]
+    fn damaged_offset_is_ignored() {
+        let folder = tempfile::tempdir().expect("a data directory");
+        let file = folder.path().join(OFFSET_FILE);
+        for text in ["", "86400000", "86400000 -6400000"] {
+            std::fs::write(&file, text).expect("written");
+            assert_eq!(read_offset(&file), 0, "{text}");
+        }
     }
 
     #[test]
