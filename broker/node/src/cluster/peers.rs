@@ -160,7 +160,9 @@ impl Dialer {
 
     /// Connects, sends a [`Hello`], and receives the answer.
     async fn greet(&self, address: &str, purpose: Purpose) -> anyhow::Result<(NodeStream, Answer)> {
-        let stream = TcpStream::connect(address).await?;
+        let stream = TcpStream::connect(address)
+            .await
+            .with_context(|| format!("cannot connect to {address}"))?;
         set_options(&stream)?;
         let mut stream = self.tls.connect(address, stream).await?;
         let hello = Hello {

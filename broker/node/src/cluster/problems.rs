@@ -20,7 +20,7 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 const COMMITS_STALLED: &str = "the leader confirms no messages, because no majority of the nodes stores its records. \
-                               The logs and /readyz of the followers name their problems, such as a full volume";
+                               Start all stopped nodes. /readyz of each follower names its problem, such as a full volume";
 
 /// Reports that this node has stopped taking part in its cluster, which lasts as long as the process.
 pub(super) async fn report_stop(node: Arc<LocalNode>) {
