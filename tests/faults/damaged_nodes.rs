@@ -441,3 +441,28 @@ fn segments_that_are_replaced_under_running_nodes_lose_no_message() -> Result<()
     queue.cluster.wait_until_ready(followers[0])?;
     queue.check("the node has restarted")
 }
+
+#[test]
+fn leader_whose_reads_fail_delivers_the_copies_of_its_followers() -> Result<()> {
+    let mut queue = ClusterWithQueue::start()?;
+    // A leader that cannot read its newest segment sends no records, and resigns.
+    while segments(queue.cluster.folder(0))?.len() < 2 {
+        queue.publish()?;
+    }
+    let cluster = &queue.cluster;
+    for interval in [2, 1] {
+        // A new leader has no messages in its memory.
+        cluster.wait_until_complete()?;
+        let last = cluster.leader()?;
+        cluster.command(&["cluster", "hand-over"])?;
+        let leader = cluster.leader_after(last)?;
+        cluster.wait_until_follows(last)?;
+        cluster.wait_until_complete()?;
+        let segment = &segments(cluster.folder(leader))?[0];
+        let _fault = cluster.node(leader)?.fail_reads(segment, interval)?;
+        queue.check(&format!("one of {interval} reads fails"))?;
+    }
+    let leader = cluster.node(cluster.leader()?)?;
+    leader.wait_for_line(|line| line["kind"] == "repair_failed")?;
+    Ok(())
+}

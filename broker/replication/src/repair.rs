@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use warren_consensus::{Listed, Node, NodeId, RecordId};
 use warren_storage::{
-    DamagedPart, Disk, Log, LogError, LogReader, Missing, OpenError, Options, Recovered,
-    disk::is_no_space,
+    DamagedPart, Disk, Log, LogError, LogReader, Missing, OpenError, Options, Position, ReadError,
+    Recovered, disk::is_no_space, is_bad_sector,
 };
 
 use crate::member::SharedMember;
@@ -152,6 +152,20 @@ impl<D: Disk> OfferedLog<D> {
             *self = Self::Readable(segments()?);
         }
         Ok(())
+    }
+
+    /// Returns the bytes at a position without verifying them. Waits for the disk.
+    pub fn bytes(&self, position: Position) -> MemberAnswer {
+        match self {
+            Self::Readable(log) => match log.read_part(position) {
+                Ok(bytes) => Some(Ok(bytes)),
+                // The next read may succeed, and this can be the last copy.
+                Err(ReadError::Io { source, .. }) if !is_bad_sector(&source) => None,
+                Err(_) => Some(Err(Missing::Absent)),
+            },
+            Self::Closed => None,
+            Self::Replaced => Some(Err(Missing::Absent)),
+        }
     }
 
     /// Searches records that are damaged on another node. `leads`: whether that node leads the cluster. Waits for the disk.

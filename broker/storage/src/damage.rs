@@ -23,7 +23,7 @@ use crate::error::{LogError, OpenError};
 use crate::reader::LogReader;
 use crate::recovery::{UNKNOWN_END, is_replayable, repair_header};
 use crate::segment::{
-    Kind, Position, RECORD_HEADER_LEN, RecordHeader, RecordHeaders, SEGMENT_HEADER_LEN, Segment,
+    Kind, RECORD_HEADER_LEN, RecordHeader, RecordHeaders, SEGMENT_HEADER_LEN, Segment,
     SegmentReader, file_name,
 };
 
@@ -40,52 +40,7 @@ pub enum Missing {
     Absent,
 }
 
-/// The result of [`LogReader::read_verified_part`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum VerifiedPart {
-    /// The bytes are those that the log has written.
-    Written(Bytes),
-    /// The record, or the header of an earlier one, does not match its checksum.
-    Damaged,
-    /// No record contains the part.
-    Absent,
-}
-
 impl<D: Disk> LogReader<D> {
-    /// Returns a part of a payload from the same read that verifies its record. A failing disk can answer two reads
-    /// differently. Reads the segment up to the part, so do not call this from async tasks.
-    ///
-    /// # Errors
-    /// The disk fails.
-    pub fn read_verified_part(&self, part: Position) -> Result<VerifiedPart, LogError> {
-        let folder = self.folder();
-        let Some(segment) = folder.segment(part.segment) else {
-            return Ok(VerifiedPart::Absent);
-        };
-        let written = folder.ends().written.point;
-        let mut segment_reader = SegmentReader::new(&folder.disk, &segment);
-        let mut offset = SEGMENT_HEADER_LEN;
-        while segment.point(offset) < written
-            && let Some(start) = part.offset.checked_sub(offset + RECORD_HEADER_LEN)
-        {
-            let Some(header) = disk_error(segment_reader.header(offset))?.flatten() else {
-                return Ok(VerifiedPart::Damaged);
-            };
-            let range = start as usize..start as usize + part.len as usize;
-            if range.end <= header.len as usize {
-                return Ok(match disk_error(segment_reader.record(offset))?.flatten() {
-                    Some((_, payload)) => VerifiedPart::Written(payload.slice(range)),
-                    None => VerifiedPart::Damaged,
-                });
-            }
-            if header.tag.kind == Kind::Seal {
-                break;
-            }
-            offset += header.record_len() as u32;
-        }
-        Ok(VerifiedPart::Absent)
-    }
-
     /// Verifies all records of a segment, and repairs its header. Returns the parts that are
     /// damaged. A deleted segment has none. Reads the whole segment, so do not call this from async
     /// tasks.

@@ -63,7 +63,7 @@ pub mod writer;
 
 pub use archive::{RecoveryFiles, change_owner};
 pub use checkpoint::{Checkpoint, CheckpointPlan, Reclaimed, Retained, Snapshot};
-pub use damage::{Missing, VerifiedPart};
+pub use damage::Missing;
 pub use damaged_part::DamagedPart;
 pub use disk::{
     Disk, FileDisk, Files, FolderError, ReadOnlyFolder, Space, is_bad_sector, is_no_space,

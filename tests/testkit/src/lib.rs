@@ -33,7 +33,7 @@ pub mod services;
 pub mod third_party;
 
 pub use broker::{
-    Broker, DataFolder, HTTP_OK, PodFiles, PodSidecar, Settings, SlowDisk, request_as,
+    Broker, DataFolder, DiskFault, HTTP_OK, PodFiles, PodSidecar, Settings, request_as,
 };
 pub use cluster::{Cluster, Network, Service};
 pub use connection::{Connection, Event, Message, to_exchange, to_queue};

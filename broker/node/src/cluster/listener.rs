@@ -145,12 +145,12 @@ impl LocalNode {
             }
             Purpose::IntactRecords(part) => {
                 let leads = self.consensus.view().borrow().leader == Some(from);
-                let found = block_in_place(|| match self.log.get() {
-                    Some((log, _)) => {
-                        OfferedLog::Readable(log.reader().clone()).records(&part, leads)
-                    }
-                    None => self.offered_log.lock().records(&part, leads),
-                })?;
+                let found = self.read_offered_log(|log| log.records(&part, leads))?;
+                self.welcome(&mut stream).await?;
+                sender::send_intact_records(stream, found).await
+            }
+            Purpose::StoredMessage(position) => {
+                let found = self.read_offered_log(|log| log.bytes(position));
                 self.welcome(&mut stream).await?;
                 sender::send_intact_records(stream, found).await
             }
@@ -231,6 +231,14 @@ impl LocalNode {
             Err(error) => Answer::Refused(error.to_string()),
         };
         Ok(wire::send(&mut stream, &answer).await?)
+    }
+
+    /// Reads this node's log for a node that has damage. Waits for the disk.
+    fn read_offered_log<T>(&self, read: impl FnOnce(&OfferedLog<FileDisk>) -> T) -> T {
+        block_in_place(|| match self.log.get() {
+            Some((log, _)) => read(&OfferedLog::Readable(log.reader().clone())),
+            None => read(&self.offered_log.lock()),
+        })
     }
 
     fn log(&self) -> anyhow::Result<&(LogRepair, Retention<FileDisk>)> {

@@ -15,16 +15,17 @@ use tracing::{debug, error, info};
 use warren_config::Config;
 use warren_platform::blocking;
 use warren_replication::{
-    DamagedLog, FoundRecords, NextStep, NodeId, OfferedLog, OtherLogs, RecordId, SharedMember,
-    ask_members,
+    DamagedLog, FoundRecords, MemberAnswer, NextStep, NodeId, OfferedLog, OtherLogs, RecordId,
+    SharedMember, ask_members,
 };
-use warren_storage::{DamagedPart, FileDisk, Missing, Retention, reader_of_segments};
+use warren_storage::{DamagedPart, FileDisk, Missing, Position, Retention, reader_of_segments};
 
 use super::LocalNode;
 use super::copies::RECORDS_TIMEOUT;
 use super::wire::{self, Purpose};
 use crate::node_log::log;
 use crate::node_log::log_check::{LogCheck, report_missing_files};
+use crate::node_log::repair::{OtherCopies, PlacedCommand, StoredCommand};
 use crate::observability::problems::ProblemKind;
 
 /// Time between two attempts to repair the log.
@@ -36,6 +37,9 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 const CHECKPOINT_DAMAGED: &str = "the checkpoint of this node is damaged, so the node cannot take over from the leader. It \
                                   requests the leader's checkpoint. Replace the volume, because it has changed stored data";
 
+const REPAIR_FAILED: &str = "the leader cannot read messages from its disk, even after a repair. It fetches each one from another \
+                             node, which is slow. Run `warren-broker cluster hand-over`, and replace the volume of this node";
+
 /// The logs of the other members.
 #[derive(Clone)]
 pub(super) struct PeerLogs(pub(super) Arc<LocalNode>);
@@ -44,31 +48,75 @@ impl OtherLogs for PeerLogs {
     /// Do not call this from async tasks.
     fn records(&self, part: &DamagedPart) -> FoundRecords {
         ask_members(&self.0.consensus, part, |node, part| {
-            let answer =
-                async { timeout(RECORDS_TIMEOUT, self.0.ask_for_records(node, part)).await? };
-            match Handle::current().block_on(answer) {
-                Ok(answer) => Some(answer),
-                Err(error) => {
-                    let error = format!("{error:#}");
-                    debug!(node = node.0, error, "cannot ask for records");
-                    None
-                }
-            }
+            self.ask(node, Purpose::IntactRecords(*part), part.len())
         })
     }
 }
 
+impl OtherCopies for PeerLogs {
+    fn command(
+        &self,
+        position: Position,
+        check: &dyn Fn(Bytes) -> Option<PlacedCommand>,
+    ) -> StoredCommand {
+        let consensus = &self.0.consensus;
+        let own = self.0.dialer.identity.node;
+        let mut found = StoredCommand::Lost;
+        for node in consensus.members().all().filter(|node| *node != own) {
+            // A silent node would delay each message by a timeout.
+            if !consensus.read(|member| member.answers(node)) {
+                found = StoredCommand::Awaited;
+                continue;
+            }
+            match self.ask(node, Purpose::StoredMessage(position), position.len) {
+                Some(Ok(bytes)) => {
+                    if let Some(command) = check(bytes) {
+                        return StoredCommand::Intact(command);
+                    }
+                }
+                Some(Err(_)) => {}
+                None => found = StoredCommand::Awaited,
+            }
+        }
+        found
+    }
+
+    fn report_failed_repair(&self) {
+        self.0
+            .dialer
+            .problems
+            .set(ProblemKind::RepairFailed, REPAIR_FAILED);
+    }
+}
+
+impl PeerLogs {
+    /// Requests `len` bytes from a node, and waits for them.
+    fn ask(&self, node: NodeId, purpose: Purpose, len: u32) -> MemberAnswer {
+        let answer =
+            async { timeout(RECORDS_TIMEOUT, self.0.ask_for_bytes(node, purpose, len)).await? };
+        match Handle::current().block_on(answer) {
+            Ok(answer) => Some(answer),
+            Err(error) => {
+                let error = format!("{error:#}");
+                debug!(node = node.0, error, "cannot ask for records");
+                None
+            }
+        }
+    }
+}
+
 impl LocalNode {
-    async fn ask_for_records(
+    async fn ask_for_bytes(
         &self,
         node: NodeId,
-        part: &DamagedPart,
+        purpose: Purpose,
+        len: u32,
     ) -> anyhow::Result<Result<Bytes, Missing>> {
-        let mut stream = self.open(node, Purpose::IntactRecords(*part)).await?;
+        let mut stream = self.open(node, purpose).await?;
         if let Some(missing) = wire::receive(&mut stream).await? {
             return Ok(Err(missing));
         }
-        Ok(Ok(wire::receive_bytes(&mut stream, part.len()).await?))
+        Ok(Ok(wire::receive_bytes(&mut stream, len).await?))
     }
 
     /// Repairs a log that is damaged at the start, and returns the parts that no node has any more. Returns `None` if the node

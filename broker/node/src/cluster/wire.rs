@@ -21,7 +21,7 @@ use warren_replication::{
     ReceivedPiece, RecordId,
 };
 use warren_storage::segment::SEGMENT_HEADER_LEN;
-use warren_storage::{DamagedPart, LogPoint, MAX_PAYLOAD_LEN, Piece};
+use warren_storage::{DamagedPart, LogPoint, MAX_PAYLOAD_LEN, Piece, Position};
 
 use crate::clock::ClockReading;
 use crate::network::port::Service;
@@ -73,6 +73,9 @@ pub(super) enum Purpose {
     /// Records that are damaged on the sender's disk. A `bool` follows, which is true if the receiver has them, and then
     /// their bytes. Earlier releases close the connection.
     IntactRecords(DamagedPart),
+    /// The bytes of a message that the sender cannot read, with the answers of [`Self::IntactRecords`]. The sender verifies
+    /// them.
+    StoredMessage(Position),
     /// Only the answer [`Answer::State`]. Nodes of any cluster and generation send it, and so do nodes that have not joined one.
     Survey,
 }

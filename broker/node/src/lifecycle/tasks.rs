@@ -364,7 +364,7 @@ fn start_log_maintenance(log: NodeLog, checked_bytes: u64, handles: &Handles) ->
         "file check",
         report_missing_files(retention.clone(), problems.clone()),
     );
-    spawn_vital("repair", repair.clone().repair_awaited(problems));
+    spawn_vital("repair", repair.clone().watch_awaited(problems));
     let compactor = Compactor {
         log: writer.handle(),
         repair: repair.clone(),

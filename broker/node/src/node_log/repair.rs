@@ -1,32 +1,31 @@
 //! Repairs damaged records of the log with those of other nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::sleep;
-use tracing::{error, info, warn};
+use tracing::{info, warn};
 use warren_core::command::Publish;
 use warren_core::{Location, Place};
+use warren_platform::blocking;
 use warren_platform::sync::Mutex;
-use warren_platform::{blocking, logging};
 use warren_replication::{FoundRecords, OtherLogs, Repaired, repair_segment};
 use warren_storage::segment::file_name;
 use warren_storage::{
-    DamagedPart, FileDisk, LogError, LogReader, ReadError, VerifiedPart, is_bad_sector,
+    DamagedPart, FileDisk, LogError, LogReader, Position, ReadError, is_bad_sector,
 };
 
 use crate::node_log::log::{CheckpointTrigger, position};
 use crate::observability::problems::{ProblemKind, Problems};
 
-/// Time between two repairs of a segment with records that no node has. Each damaged message would otherwise read the whole
+/// Time between two repairs of a segment that stays damaged. Each damaged message would otherwise read the whole
 /// segment.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Time before the next attempt if a node that could have the records does not answer. It doubles each time, because each
-/// attempt reads the whole segment.
+/// Time before the next attempt if a node that could have the records does not answer. It doubles each time.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
@@ -45,9 +44,22 @@ pub(crate) enum StoredCommand {
     Lost,
 }
 
+/// The copies of this leader's messages on the other members.
+pub(crate) trait OtherCopies: OtherLogs {
+    /// Returns the first copy at `position` that `check` accepts. Waits for the other members.
+    fn command(
+        &self,
+        position: Position,
+        check: &dyn Fn(Bytes) -> Option<PlacedCommand>,
+    ) -> StoredCommand;
+
+    /// Reports that this node depends on these copies, because a repair had no effect.
+    fn report_failed_repair(&self);
+}
+
 /// The logs of the other nodes. `cluster` has the connections to them.
 #[derive(Clone)]
-pub(crate) struct OtherNodes(pub(crate) Arc<dyn OtherLogs + Send + Sync>);
+pub(crate) struct OtherNodes(pub(crate) Arc<dyn OtherCopies + Send + Sync>);
 
 impl OtherLogs for OtherNodes {
     fn records(&self, part: &DamagedPart) -> FoundRecords {
@@ -63,10 +75,10 @@ pub(crate) struct LogRepair {
     others: Option<OtherNodes>,
     /// Locked during a repair. Several shards can find the same damage at once.
     running: Arc<Mutex<()>>,
-    /// Segments with records that no node has, and the time of their last repair.
-    lossy: Arc<Mutex<BTreeMap<u32, Instant>>>,
-    /// Segments with damaged messages that queues wait for.
-    awaited: Arc<Mutex<BTreeSet<u32>>>,
+    /// Segments that stay damaged, and the time of their last repair.
+    unrepaired: Arc<Mutex<BTreeMap<u32, Instant>>>,
+    /// Segments with damaged messages that queues wait for, each with one of these messages.
+    awaited: Arc<Mutex<BTreeMap<u32, Location>>>,
     /// Notified when a segment is added to `awaited`.
     has_awaited: Arc<Notify>,
     /// Set when the node serves clients.
@@ -79,7 +91,7 @@ impl LogRepair {
             reader,
             others,
             running: Arc::default(),
-            lossy: Arc::default(),
+            unrepaired: Arc::default(),
             awaited: Arc::default(),
             has_awaited: Arc::default(),
             checkpoint: Arc::default(),
@@ -108,49 +120,52 @@ impl LogRepair {
     /// # Errors
     /// The disk fails.
     pub(crate) fn publish_command(&self, at: Location) -> anyhow::Result<StoredCommand> {
-        // This comes first, because the repair may end right after the read.
-        let is_awaited = self.awaited.lock().contains(&at.segment);
         if let Some(command) = self.read(at)? {
             return Ok(StoredCommand::Intact(command));
         }
-        if is_awaited {
+        if self.awaited.lock().contains_key(&at.segment) {
             return Ok(StoredCommand::Awaited);
         }
-        let last_repair = self.lossy.lock().get(&at.segment).copied();
+        // Only the answers about this message decide whether it is lost. The result of a repair depends on further reads
+        // from a disk that has just failed.
+        let copy = self.copy_of_others(at);
+        if matches!(copy, StoredCommand::Awaited) {
+            self.awaited.lock().insert(at.segment, at);
+            self.has_awaited.notify_one();
+            return Ok(copy);
+        }
+        let last_repair = self.unrepaired.lock().get(&at.segment).copied();
         if last_repair.is_some_and(|last| last.elapsed() < REPAIR_INTERVAL) {
-            return Ok(StoredCommand::Lost);
+            return Ok(copy);
         }
         warn!(
             ?at,
             "a message has changed on the disk; repairing its segment of the log"
         );
-        let repaired = self.repair(at.segment)?;
-        if repaired == Repaired::Partly {
-            self.lossy.lock().insert(at.segment, Instant::now());
-        }
+        self.repair(at.segment)?;
         if let Some(command) = self.read(at)? {
             return Ok(StoredCommand::Intact(command));
         }
-        match repaired {
-            Repaired::NotYet => {}
-            Repaired::Partly => return Ok(StoredCommand::Lost),
-            // Either the message had changed before the log wrote it, so that no node has it, or this disk is unreliable.
-            Repaired::Completely => match self.reader.read_verified_part(position(at))? {
-                VerifiedPart::Damaged => {}
-                VerifiedPart::Absent => return Ok(StoredCommand::Lost),
-                VerifiedPart::Written(bytes) => {
-                    let command = self.checked(at, bytes);
-                    return Ok(command.map_or(StoredCommand::Lost, StoredCommand::Intact));
-                }
-            },
+        self.unrepaired.lock().insert(at.segment, Instant::now());
+        if let (StoredCommand::Intact(_), Some(others)) = (&copy, &self.others) {
+            others.0.report_failed_repair();
         }
-        self.awaited.lock().insert(at.segment);
-        self.has_awaited.notify_one();
-        Ok(StoredCommand::Awaited)
+        Ok(copy)
     }
 
-    /// Repairs the segments that queues wait for, as soon as the other nodes answer. Runs until the node stops.
-    pub(crate) async fn repair_awaited(self, problems: Problems) {
+    /// Asks the other nodes for the publish command at `at`, and waits for their answers.
+    fn copy_of_others(&self, at: Location) -> StoredCommand {
+        match &self.others {
+            // A leader lacks a segment only if it had the last copy, or no queue needs the segment any more.
+            Some(others) if self.reader.has_segment(at.segment) => others
+                .0
+                .command(position(at), &|bytes| self.checked(at, bytes)),
+            _ => StoredCommand::Lost,
+        }
+    }
+
+    /// Lets queues that wait for damaged messages try again, as soon as the other nodes answer. Runs until the node stops.
+    pub(crate) async fn watch_awaited(self, problems: Problems) {
         let mut pause = FIRST_PAUSE;
         loop {
             let segments = self.awaited.lock().clone();
@@ -163,16 +178,12 @@ impl LogRepair {
             problems.set(ProblemKind::MessageUnavailable, unavailable(&segments));
             sleep(pause).await;
             pause = PAUSE_MAX.min(2 * pause);
-            for segment in segments {
+            for (segment, at) in segments {
                 let repair = self.clone();
-                match blocking::run(move || repair.repair(segment)).await {
-                    Ok(Ok(Repaired::NotYet)) | Err(_) => {}
-                    Ok(Ok(Repaired::Completely | Repaired::Partly)) => {
+                match blocking::run(move || repair.copy_of_others(at)).await {
+                    Ok(StoredCommand::Awaited) | Err(_) => {}
+                    Ok(StoredCommand::Intact(_) | StoredCommand::Lost) => {
                         self.awaited.lock().remove(&segment);
-                    }
-                    Ok(Err(error)) => {
-                        error!(%error, "cannot repair the log; ending the process");
-                        logging::abort();
                     }
                 }
             }
@@ -234,8 +245,8 @@ impl LogRepair {
 }
 
 /// Describes the problem that queues wait for messages in these segments.
-fn unavailable(segments: &BTreeSet<u32>) -> String {
-    let files: Vec<String> = segments.iter().copied().map(file_name).collect();
+fn unavailable(segments: &BTreeMap<u32, Location>) -> String {
+    let files: Vec<String> = segments.keys().copied().map(file_name).collect();
     format!(
         "messages in {} are damaged on the disk of the leader, and a node that could have them does not answer. Their queues \
          deliver no further messages until all nodes have answered. Start the missing node, or remove it from the cluster",

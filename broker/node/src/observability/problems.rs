@@ -44,6 +44,8 @@ pub enum ProblemKind {
     MessagesDamaged,
     /// A message is damaged on the leader, and a node that could have it does not answer.
     MessageUnavailable,
+    /// The leader cannot read messages that another node has, even after a repair.
+    RepairFailed,
     /// The checkpoint of a follower is damaged.
     CheckpointDamaged,
     /// The backup lacks old records, or its destination belongs to another log.
@@ -65,7 +67,8 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    const ALL: [Self; 22] = [
+    const ALL: [Self; 23] = [
+        Self::RepairFailed,
         Self::FilesMissing,
         Self::SecondCluster,
         Self::NodeStopped,
@@ -120,6 +123,7 @@ impl ProblemKind {
             Self::CommitsStalled => "commits_stalled",
             Self::MessagesDamaged => "messages_damaged",
             Self::MessageUnavailable => "message_unavailable",
+            Self::RepairFailed => "repair_failed",
             Self::CheckpointDamaged => "checkpoint_damaged",
             Self::BackupFailed => "backup_failed",
             Self::BackupUnverified => "backup_unverified",

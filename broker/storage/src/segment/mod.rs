@@ -149,7 +149,9 @@ impl Tag {
 }
 
 /// Location of a payload, or of a part of one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,
+)]
 pub struct Position {
     /// The segment's sequence number.
     pub segment: u32,

@@ -1,13 +1,8 @@
 //! Damage to synced data. It is an error, unless a second copy repairs it or the log accepts the loss. Only
 //! records that a crash interrupted are discarded.
 
-use std::io::IoSlice;
-
 use warren_storage::segment::{SEGMENT_HEADER_LEN, file_name};
-use warren_storage::{
-    Disk, FaultyDisk, Files, OpenError, Options, Position, Random, VerifiedPart,
-    last_readable_record,
-};
+use warren_storage::{Disk, FaultyDisk, OpenError, Options, Random, last_readable_record};
 
 use crate::replicas::leader;
 use crate::world::{Item, item, open, record, small};
@@ -316,31 +311,4 @@ fn records_behind_a_damaged_one_are_found() {
     leader.append(&record(&item(7, 10))).unwrap();
     leader.sync().unwrap();
     assert_eq!(pieces.next(1_000).unwrap().unwrap().last, leader.last());
-}
-
-#[test]
-fn verified_part_needs_an_intact_record() {
-    let valid = valid_log();
-    let disk = valid.with(|_| ());
-    let (log, _) = open(disk.clone(), small(SEGMENT_LEN, 1)).unwrap();
-    let read = |offset: usize| {
-        let part = Position {
-            segment: 0,
-            offset: offset as u32,
-            len: 5,
-        };
-        log.reader().read_verified_part(part).unwrap()
-    };
-    let payload = valid.offsets[4] + 40;
-    let bytes = disk.contents(&file_name(0)).unwrap();
-    let expected = bytes[payload + 2..][..5].to_vec();
-    assert_eq!(read(payload + 2), VerifiedPart::Written(expected.into()));
-    assert_eq!(read(payload - 2), VerifiedPart::Absent);
-    assert_eq!(read(SEGMENT_LEN as usize - 100), VerifiedPart::Absent);
-
-    let file = disk.open(&file_name(0)).unwrap();
-    let changed = [!bytes[payload]];
-    disk.write_at(&file, &mut [IoSlice::new(&changed)], payload as u64)
-        .unwrap();
-    assert_eq!(read(payload + 2), VerifiedPart::Damaged);
 }

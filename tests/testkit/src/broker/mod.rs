@@ -85,11 +85,11 @@ pub struct Broker {
     reader: Option<JoinHandle<()>>,
 }
 
-/// A process that delays the syncs of a broker.
+/// A process that delays the syncs of a broker, or lets its reads fail.
 #[derive(Debug)]
-pub struct SlowDisk(Child);
+pub struct DiskFault(Child);
 
-impl Drop for SlowDisk {
+impl Drop for DiskFault {
     fn drop(&mut self) {
         self.0.kill().ok();
         self.0.wait().ok();
@@ -385,19 +385,39 @@ impl Broker {
     ///
     /// # Errors
     /// The process cannot be traced, which needs root.
-    pub fn delay_syncs(&self, delay: Duration) -> Result<SlowDisk> {
-        install_missing(&[("strace", "strace")])?;
+    pub fn delay_syncs(&self, delay: Duration) -> Result<DiskFault> {
         let delay = format!("inject=fdatasync,fsync:delay_enter={}", delay.as_micros());
+        self.trace(&["-e", "trace=fdatasync,fsync", "-e", &delay])
+    }
+
+    /// Lets the first and then each `interval`-th read of a file fail with `EIO`, until the value is dropped.
+    ///
+    /// # Errors
+    /// As for [`Self::delay_syncs`].
+    pub fn fail_reads(&self, file: &Path, interval: u32) -> Result<DiskFault> {
+        let file = file.to_str().context("the path is not UTF-8")?;
+        let fault = format!("inject=pread64,preadv2:error=EIO:when=1+{interval}");
+        self.trace(&["-P", file, "-e", "trace=pread64,preadv2", "-e", &fault])
+    }
+
+    fn trace(&self, arguments: &[&str]) -> Result<DiskFault> {
+        install_missing(&[("strace", "strace")])?;
         let mut tracer = Command::new("strace")
-            .args(["-f", "-o", "/dev/null", "-e", "trace=fdatasync,fsync", "-e"])
-            .args([&delay, "-p", &self.process.id().to_string()])
+            .args([
+                "-f",
+                "-o",
+                "/dev/null",
+                "-p",
+                &self.process.id().to_string(),
+            ])
+            .args(arguments)
             .stderr(Stdio::piped())
             .spawn()
             .context("start strace")?;
         let mut lines = BufReader::new(tracer.stderr.take().context("it has an output")?);
         let mut attached = String::new();
         lines.read_line(&mut attached)?;
-        let disk = SlowDisk(tracer);
+        let disk = DiskFault(tracer);
         ensure!(attached.contains("attached"), "{attached}");
         // It writes a line for each new thread.
         std::thread::spawn(move || std::io::copy(&mut lines, &mut std::io::sink()));
