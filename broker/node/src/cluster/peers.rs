@@ -408,8 +408,8 @@ impl LocalNode {
         {
             warn!(
                 node = welcome.node.0,
-                "{address} has the same node id as {first_address}: one volume is a copy of the other. The node with fewer \
-                 records joins again with a new id"
+                "{address} has the same node id as {first_address}: one volume is a copy of the other. One of them \
+                 joins again with a new id"
             );
         }
         true

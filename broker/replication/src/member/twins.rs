@@ -1,15 +1,24 @@
 //! Twins: two running nodes with the same id, because the volume of one is a copy of the other's.
 //!
-//! Each of them could vote in the same term. So the one with fewer records gives up the id, and joins as a new node.
+//! Each of them could vote in the same term. So a damaged one, or else the one with fewer records, gives up the id and joins
+//! as a new node.
+
+use std::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
-use warren_consensus::{NodeId, OldRecords, ProcessId, RecordId, is_later_era};
+use warren_consensus::{NodeId, OldRecords, ProcessId, RecordId, Stop, is_later_era};
 
 use super::Member;
 
 /// The claim of a process to its node's id. The higher one wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Rank {
+    /// A repair can raise the other values after the process has given up. Its twin must not give up, too.
+    #[serde(default)]
+    has_given_up: Reverse<bool>,
+    /// A damaged node needs the votes of all voters, and the copy has replaced the volume of one of them.
+    #[serde(default)]
+    is_damaged: Reverse<bool>,
     /// The last record that the node has, or had before its log was damaged.
     last: RecordId,
     is_proven: bool,
@@ -21,6 +30,8 @@ impl Member {
     pub fn rank(&self) -> Rank {
         let before_damage = self.node.damage().and_then(|damage| damage.last);
         Rank {
+            has_given_up: Reverse(self.node.stopped() == Some(Stop::Twin)),
+            is_damaged: Reverse(self.node.damage().is_some()),
             last: self.node.log().end().max(before_damage.unwrap_or_default()),
             is_proven: self.node.is_proven(),
             process: self.node.process(),
@@ -39,8 +50,9 @@ impl Member {
         if twin.process == own.process || own >= twin {
             return false;
         }
-        // The twin may be an old copy that has helped to elect a leader while this node was away.
-        let old_records = if is_later_era(twin.last.term, own.last.term) {
+        // The twin may be an old copy that has helped to elect a leader while this node was away. A damaged node can also
+        // have records that the twin lacks.
+        let old_records = if is_later_era(twin.last.term, own.last.term) || own.last > twin.last {
             OldRecords::SetAside
         } else {
             OldRecords::Delete
@@ -69,7 +81,14 @@ mod tests {
         };
         assert!(!member.found_twin(copy));
         let last = RecordId { term: 1, index: 1 };
+        let damaged = Rank {
+            is_damaged: Reverse(true),
+            last,
+            ..copy
+        };
+        assert!(!member.found_twin(damaged));
         assert!(member.found_twin(Rank { last, ..copy }));
+        assert!(member.rank() < damaged, "no twin gives up against this one");
         assert!(!member.view().must_restart, "the decision is not saved");
         save(&mut member);
         assert!(member.view().must_restart);
@@ -80,6 +99,8 @@ mod tests {
         for (term, fate) in [(7, OldRecords::Delete), (1 << 40, OldRecords::SetAside)] {
             let mut member = member(&[2, 3], &[]);
             assert!(member.found_twin(Rank {
+                has_given_up: Reverse(false),
+                is_damaged: Reverse(false),
                 last: RecordId { term, index: 1 },
                 is_proven: true,
                 process: ProcessId(9),
