@@ -210,7 +210,8 @@ impl ManagementClient {
         }
         if let (false, Some(folder)) = (has_flags, self.data_folder.named()) {
             let reason = format!("no running node is accessible in {}", folder.display());
-            let hint = "start the node, run the command as the node's user or root, or use --url and --user";
+            let hint = "start the node, run the command as the node's user or root, or use --url and --user. A node of a \
+                        cluster also needs a leader: see `warren-broker cluster inspect`";
             return Err(call.error(error::NOT_REACHABLE, reason, hint));
         }
         let user = self.user.as_deref().unwrap_or("guest");

@@ -27,7 +27,7 @@ pub struct NodeState {
     pub node: u64,
     /// Generation of its cluster. `None`: the node has not joined a cluster.
     pub generation: Option<u64>,
-    /// True if the node leads, or has just heard from a leader.
+    /// True if the node leads or has just heard from a leader, and that leader has committed a record.
     pub has_leader: bool,
     /// False if the node cannot help to elect a leader with all confirmed records: it has stopped, or has lost the end of its
     /// log.
@@ -169,12 +169,22 @@ impl Survey {
             .states()
             .filter(|state| voters.contains(&state.node))
             .collect();
+        if unknown == 0 && !found.iter().any(|state| state.may_lead()) {
+            return false;
+        }
         if found.len() + unknown < voters.len() {
             // A voter is gone, so no election has the votes of all.
             found.retain(|state| !state.stays_damaged);
         }
         found.retain(|state| state.can_vouch);
         2 * (found.len() + unknown) > voters.len()
+    }
+}
+
+impl NodeState {
+    /// Returns false if the node cannot open its log without a leader.
+    fn may_lead(&self) -> bool {
+        !self.stays_damaged || matches!(self.log, LogState::Open(_))
     }
 }
 
@@ -341,6 +351,14 @@ mod tests {
             let survey = survey(&[node(1), damaged.clone(), third]);
             assert_eq!(survey.diagnosis(), expected, "{survey}");
         }
+    }
+
+    #[test]
+    fn quorum_is_lost_if_no_voter_can_open_its_log() {
+        let mut damaged = with_log(member(1, &[1], 0), LogState::Damaged(None));
+        damaged.as_mut().unwrap().stays_damaged = true;
+        let survey = survey(&[damaged, empty(4), empty(5)]);
+        assert_eq!(survey.diagnosis(), Diagnosis::QuorumLost);
     }
 
     #[test]

@@ -70,6 +70,13 @@ impl Status {
             format!("consumers    {}", number(totals, "consumers")),
             format!("messages     {messages}"),
         ];
+        if let Some(all) = nodes.as_array().filter(|all| all.len() > 1) {
+            let running = all.iter().filter(|node| node["running"] == true).count();
+            lines.push(format!(
+                "cluster      {running} of {} nodes answer",
+                all.len()
+            ));
+        }
         let problems = problems.iter().map(describe_problem);
         lines.extend(problems.map(|problem| format!("PROBLEM      {problem}")));
         Ok(stdout::print((lines.join("\n") + "\n").as_bytes())?)

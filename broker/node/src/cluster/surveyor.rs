@@ -196,12 +196,16 @@ impl LocalNode {
         let silence = self.consensus.read(Member::silence);
         let damage = self.consensus.read(|member| member.node().damage());
         let has_lost_end = damage.is_some_and(|damage| damage.last.is_none());
+        // A leader without a commit serves nobody, and may wait for a node that only a recovery can give up.
+        let has_commit = self
+            .consensus
+            .read(|member| member.node().known_commit().term >= view.term);
         let identity = self.dialer.identity;
         let voters = self.consensus.members().voters;
         NodeState {
             node: identity.node.0,
             generation: Some(identity.generation),
-            has_leader: view.leader.is_some() && silence < LEADER_TIMEOUT,
+            has_leader: view.leader.is_some() && silence < LEADER_TIMEOUT && has_commit,
             can_vouch: view.stopped.is_none() && !has_lost_end,
             stays_damaged: damage.is_some() && silence >= REPAIR_TIMEOUT,
             voters: voters.iter().map(|voter| voter.0).collect(),
