@@ -18,7 +18,7 @@ use warren_replication::{
 };
 use warren_storage::faulty::interleaved;
 use warren_storage::{
-    FaultyDisk, Kind, Log, LogError, OpenError, Options, Random, Recovered, Retention,
+    FaultyDisk, Kind, Log, LogError, OpenError, Options, Random, Recovered, Retention, is_no_space,
     last_readable_record,
 };
 
@@ -171,6 +171,10 @@ impl Process {
         );
         let found = match found {
             Err(OpenError::Disk(LogError::NoSpace { .. })) => return None,
+            // The repair of a shortened file needs space.
+            Err(OpenError::Disk(LogError::Io { source, .. })) if is_no_space(&source) => {
+                return None;
+            }
             found => found.expect("the disk works"),
         };
         let terms = found.opened().map(|log| log.terms().clone());

@@ -27,8 +27,15 @@ impl World {
         let machine = &self.machines[number];
         let end = process.durable.end();
         let has_log = process.log().is_some();
+        // The damage of a single broker stays in its log until a checkpoint. With listed nodes, it asks them before it opens
+        // that log.
+        let has_old_damage =
+            self.ledger.has_accepted_loss && !has_log && process.node == self.members.founder;
         assert!(
-            machine.is_bad || process.saved.pending_copy.is_some() || end >= machine.durable,
+            machine.is_bad
+                || has_old_damage
+                || process.saved.pending_copy.is_some()
+                || end >= machine.durable,
             "machine {number} has lost synced records: {}",
             self.describe()
         );
