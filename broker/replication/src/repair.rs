@@ -50,14 +50,15 @@ pub fn ask_members(
     part: &DamagedPart,
     mut ask: impl FnMut(NodeId, &DamagedPart) -> MemberAnswer,
 ) -> FoundRecords {
-    if let Some(answer) = member.read(|member| answer_for_only_voter(&member.node)) {
-        return answer;
-    }
+    let asked = match member.read(|member| members_to_ask(&member.node)) {
+        Ok(asked) => asked,
+        Err(answer) => return answer,
+    };
     let last = member.read(|member| last_damaged_record(&member.node, part));
     let own = member.read(|member| member.node.id());
     let members = member.members();
     let mut reasons = vec![(own, Some(Missing::Damaged))];
-    for node in members.all().filter(|node| *node != own) {
+    for node in asked {
         match ask(node, &DamagedPart { last, ..*part }) {
             Some(Ok(records)) => return FoundRecords::Records(records),
             Some(Err(missing)) => reasons.push((node, Some(missing))),
@@ -65,6 +66,28 @@ pub fn ask_members(
         }
     }
     without_records(&reasons, &members.voters)
+}
+
+/// Returns the other members that may have damaged records, or the answer if it is known without them.
+fn members_to_ask(node: &Node) -> Result<Vec<NodeId>, FoundRecords> {
+    let mut asked: Vec<NodeId> = node
+        .members()
+        .all()
+        .filter(|other| *other != node.id())
+        .collect();
+    if node.members().voters != [node.id()] || node.leader() == Some(node.id()) {
+        return Ok(asked);
+    }
+    if let Some(answer) = answer_for_only_voter(node) {
+        return Err(answer);
+    }
+    // All listed nodes answer, so a learner that is none of them has lost its volume. Only a leader could remove it.
+    asked.retain(|learner| {
+        node.listed()
+            .values()
+            .any(|it| *it == Listed::Node(*learner))
+    });
+    Ok(asked)
 }
 
 /// Returns the last record of `part`, if this node knows it.
@@ -83,9 +106,6 @@ fn last_damaged_record(node: &Node, part: &DamagedPart) -> Option<RecordId> {
 /// growth of the cluster. Its members are not those that have the records then. `None`: ask the members.
 fn answer_for_only_voter(node: &Node) -> Option<FoundRecords> {
     let members = node.members();
-    if members.voters != [node.id()] || node.leader() == Some(node.id()) {
-        return None;
-    }
     // This node answers, too.
     let mut answering = 1;
     for listed in node.listed().values() {
@@ -348,6 +368,7 @@ mod tests {
         let mut file = MemberFile::new(NodeId(1));
         file.membership.current.voters = vec![NodeId(1)];
         assert!(file.is_alone(1) && !file.is_alone(3));
+        file.membership.current.learners = vec![NodeId(4), NodeId(5)];
         let start = Start {
             now: Duration::ZERO,
             election_timeout: Duration::from_secs(1),
@@ -361,12 +382,13 @@ mod tests {
         let mut node = Node::start(file, LogTerms::default(), start);
         node.found(Duration::ZERO, "b", Listed::Empty);
         for (third, expected) in [
-            (Listed::Silent, "Some(Unknown)"),
-            (Listed::Node(NodeId(3)), "Some(Nobody)"),
-            (Listed::Empty, "None"),
+            (Listed::Silent, "Err(Unknown)"),
+            (Listed::Node(NodeId(3)), "Err(Nobody)"),
+            (Listed::Empty, "Ok([])"),
+            (Listed::Node(NodeId(4)), "Ok([NodeId(4)])"),
         ] {
             node.found(Duration::ZERO, "c", third);
-            assert_eq!(format!("{:?}", answer_for_only_voter(&node)), expected);
+            assert_eq!(format!("{:?}", members_to_ask(&node)), expected);
         }
     }
 
