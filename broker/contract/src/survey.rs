@@ -113,7 +113,12 @@ impl Survey {
     /// Returns the node with the newest intact log, if the [newest log](Self::best_survivor) is damaged. One lacks recent
     /// messages and the other the damaged ones, so a person has to choose.
     pub fn intact_alternative(&self) -> Option<&ListedNode> {
-        let intact = self.best_of(|log| !matches!(log, LogState::Damaged(_)))?;
+        let intact = self.best_of(|log| {
+            matches!(
+                log,
+                LogState::Open(_) | LogState::WithoutMemberFile(Some(_))
+            )
+        })?;
         (Some(intact) != self.best_survivor()).then_some(intact)
     }
 

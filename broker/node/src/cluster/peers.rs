@@ -9,7 +9,7 @@ use anyhow::{Context, bail};
 use rustix::net::sockopt;
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, mpsc, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, info, warn};
 use warren_config::ClusterConfig;
@@ -235,6 +235,7 @@ struct Peer {
     address: Arc<str>,
     process: ProcessId,
     release: Option<Arc<str>>,
+    connected_at: Instant,
     /// `None`: the node is not connected.
     messages: Option<mpsc::Sender<Message>>,
 }
@@ -267,6 +268,14 @@ impl Peers {
         self.nodes.lock().get(&node)?.release.clone()
     }
 
+    /// Returns whether the connection to another node is younger than `age`.
+    pub(super) fn has_new_connection(&self, age: Duration) -> bool {
+        let nodes = self.nodes.lock();
+        nodes
+            .values()
+            .any(|peer| peer.is_connected() && peer.connected_at.elapsed() < age)
+    }
+
     /// Returns whether this process has the id of another one, which is connected.
     pub(super) fn is_twin(&self, process: ProcessId) -> bool {
         self.twins.lock().values().any(|twin| *twin == process)
@@ -284,6 +293,7 @@ impl Peers {
             address: Arc::clone(address),
             process: welcome.process,
             release: welcome.release.as_deref().map(Arc::from),
+            connected_at: Instant::now(),
             messages,
         };
         self.nodes.lock().insert(welcome.node, peer);

@@ -207,7 +207,9 @@ impl LocalNode {
             generation: Some(identity.generation),
             has_leader: view.leader.is_some() && silence < LEADER_TIMEOUT && has_commit,
             can_vouch: view.stopped.is_none() && !has_lost_end,
-            stays_damaged: damage.is_some() && silence >= REPAIR_TIMEOUT,
+            stays_damaged: damage.is_some()
+                && silence >= REPAIR_TIMEOUT
+                && !self.peers.has_new_connection(REPAIR_TIMEOUT),
             voters: voters.iter().map(|voter| voter.0).collect(),
             log: self.log_state(),
         }
