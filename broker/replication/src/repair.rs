@@ -75,17 +75,23 @@ fn members_to_ask(node: &Node) -> Result<Vec<NodeId>, FoundRecords> {
         .all()
         .filter(|other| *other != node.id())
         .collect();
-    if node.members().voters != [node.id()] || node.leader() == Some(node.id()) {
+    let own = node.id();
+    if node.leader() == Some(own) {
+        // After a commit, a majority of running nodes has had all records.
+        if node.committed() == 0 || node.listed().values().any(|it| *it == Listed::Silent) {
+            return Ok(asked);
+        }
+    } else if node.members().voters != [own] {
+        // The node would start without the records, although an unlisted voter may have them.
         return Ok(asked);
-    }
-    if let Some(answer) = answer_for_only_voter(node) {
+    } else if let Some(answer) = answer_for_only_voter(node) {
         return Err(answer);
     }
-    // All listed nodes answer, so a learner that is none of them has lost its volume. Only a leader could remove it.
-    asked.retain(|learner| {
+    // All listed nodes answer, so a member that is none of them has lost its volume. Its removal can depend on this repair.
+    asked.retain(|member| {
         node.listed()
             .values()
-            .any(|it| *it == Listed::Node(*learner))
+            .any(|it| *it == Listed::Node(*member))
     });
     Ok(asked)
 }
