@@ -442,27 +442,50 @@ fn segments_that_are_replaced_under_running_nodes_lose_no_message() -> Result<()
     queue.check("the node has restarted")
 }
 
-#[test]
-fn leader_whose_reads_fail_delivers_the_copies_of_its_followers() -> Result<()> {
-    let mut queue = ClusterWithQueue::start()?;
-    // A leader that cannot read its newest segment sends no records, and resigns.
-    while segments(queue.cluster.folder(0))?.len() < 2 {
-        queue.publish()?;
-    }
-    let cluster = &queue.cluster;
-    for interval in [2, 1] {
-        // A new leader has no messages in its memory.
+impl ClusterWithQueue {
+    /// Lets a new leader take over, which has to read messages from an old segment. Returns that leader.
+    fn start_cold_leader(&mut self) -> Result<usize> {
+        // A leader that cannot read its newest segment sends no records, and resigns.
+        while segments(self.cluster.folder(0))?.len() < 2 {
+            self.publish()?;
+        }
+        let cluster = &self.cluster;
         cluster.wait_until_complete()?;
         let last = cluster.leader()?;
         cluster.command(&["cluster", "hand-over"])?;
         let leader = cluster.leader_after(last)?;
         cluster.wait_until_follows(last)?;
         cluster.wait_until_complete()?;
+        Ok(leader)
+    }
+}
+
+#[test]
+fn leader_whose_reads_stall_hands_over() -> Result<()> {
+    let mut queue = ClusterWithQueue::start()?;
+    let leader = queue.start_cold_leader()?;
+    let cluster = &queue.cluster;
+    let segment = &segments(cluster.folder(leader))?[0];
+    let fault = cluster.node(leader)?.stall_reads(segment)?;
+    let mut consumer = queue.connect()?;
+    consumer.consume(QUEUE, false, 1)?;
+    cluster.leader_after(leader)?;
+    drop(fault);
+    cluster.wait_until_follows(leader)?;
+    queue.check("the reads of the last leader have stalled")
+}
+
+#[test]
+fn leader_whose_reads_fail_delivers_the_copies_of_its_followers() -> Result<()> {
+    let mut queue = ClusterWithQueue::start()?;
+    for interval in [2, 1] {
+        let leader = queue.start_cold_leader()?;
+        let cluster = &queue.cluster;
         let segment = &segments(cluster.folder(leader))?[0];
         let _fault = cluster.node(leader)?.fail_reads(segment, interval)?;
         queue.check(&format!("one of {interval} reads fails"))?;
     }
-    let leader = cluster.node(cluster.leader()?)?;
+    let leader = queue.cluster.node(queue.cluster.leader()?)?;
     leader.wait_for_line(|line| line["kind"] == "repair_failed")?;
     Ok(())
 }

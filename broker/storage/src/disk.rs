@@ -9,9 +9,12 @@ use std::io::{self, IoSlice, IoSliceMut};
 use std::num::NonZeroU64;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use rustix::fs::{Advice, FallocateFlags};
 use rustix::io::{Errno, ReadWriteFlags};
+
+use crate::running_reads::RunningReads;
 
 #[expect(clippy::disallowed_types, reason = "only this module opens files")]
 type File = std::fs::File;
@@ -58,6 +61,11 @@ pub trait Disk: Files {
     /// opened, or the disk has no such mode.
     fn open_for_random_reads(&self, _name: &str) -> Option<Self::File> {
         None
+    }
+
+    /// Returns whether a thread has waited for a read for 10 seconds, plus one for each MiB.
+    fn has_stalled_read(&self) -> bool {
+        false
     }
 
     /// Returns false if another program has deleted, renamed or replaced the open `file` that had this name.
@@ -186,6 +194,7 @@ pub enum FolderError {
 pub struct FileDisk {
     path: PathBuf,
     folder: File,
+    reads: RunningReads,
     _lock: File,
 }
 
@@ -207,6 +216,7 @@ impl FileDisk {
         Ok(Self {
             path,
             folder,
+            reads: RunningReads::default(),
             _lock: lock,
         })
     }
@@ -417,11 +427,15 @@ impl Files for FileDisk {
     }
 
     fn read_at(&self, file: &File, buf: &mut [u8], offset: u64) -> io::Result<()> {
-        read_at(file, buf, offset)
+        self.reads.watch(buf.len(), || read_at(file, buf, offset))
     }
 }
 
 impl Disk for FileDisk {
+    fn has_stalled_read(&self) -> bool {
+        self.reads.is_overdue(Instant::now())
+    }
+
     fn create(&self, name: &str, len: u64) -> io::Result<File> {
         let mut options = File::options();
         options

@@ -38,6 +38,7 @@
 //! | [`segment`] | the format of the log, and a single open segment |
 //! | [`faulty`] | an in-memory disk that simulates power cuts and errors, for the tests of this and other crates |
 //! | [`disk`], `error`, `random` | the file operations and a real directory; the errors; seeded random numbers |
+//! | `running_reads` | the deadlines of reads |
 
 mod archive;
 pub mod checkpoint;
@@ -56,6 +57,7 @@ mod random;
 pub mod reader;
 pub mod recovery;
 pub mod retention;
+mod running_reads;
 pub mod segment;
 pub mod set_aside;
 pub mod synced_end;

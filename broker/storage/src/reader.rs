@@ -176,6 +176,11 @@ impl<D: Disk> LogReader<D> {
         })
     }
 
+    /// See [`Disk::has_stalled_read`].
+    pub fn has_stalled_read(&self) -> bool {
+        self.folder.disk.has_stalled_read()
+    }
+
     /// Returns the length of a segment in bytes.
     pub fn segment_len(&self, segment: u32) -> Result<u32, ReadError> {
         match self.folder.segment(segment) {

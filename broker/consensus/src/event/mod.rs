@@ -169,8 +169,8 @@ pub enum Resignation {
     HandedOver(NodeId),
     /// A majority answers heartbeats and waits for records, which do not arrive.
     #[error(
-        "the followers answer heartbeats, but receive no records; check whether the network drops large packets (MTU). \
-         If this node is elected again, stop it"
+        "the followers answer heartbeats, but receive no records; check whether the network drops large packets (MTU), \
+         and whether the disk of this node is readable. If this node is elected again, stop it"
     )]
     RecordsDoNotArrive,
     /// A majority stores records, but includes a follower that is not proven.

@@ -176,7 +176,7 @@ impl Link {
         }
         let message = format!(
             "this node cannot copy new messages from the leader, so it does not protect them: {error:#}. If this does not \
-             end by itself, start all stopped nodes, or let another node lead with `warren-broker cluster hand-over`"
+             end by itself, start all stopped nodes, and then restart the leader"
         );
         self.node
             .dialer

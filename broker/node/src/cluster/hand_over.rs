@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use warren_replication::{Member, SharedMember};
-use warren_storage::LogHandle;
+use warren_storage::{FileDisk, LogHandle, LogReader};
 
 use super::Cluster;
 use crate::consensus::Consensus;
@@ -48,6 +48,21 @@ pub(super) async fn leave_slow_disk(consensus: Consensus, log: LogHandle) {
                 is_full,
                 node = successor.0,
                 "the disk is full, or much slower than that of another node; that node takes over"
+            );
+        }
+    }
+}
+
+/// Hands over the leadership if the disk of this node does not answer a read. Never returns.
+pub(super) async fn leave_stalled_read(consensus: Consensus, log: LogReader<FileDisk>) {
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        if log.has_stalled_read()
+            && let Some(successor) = consensus.step(Member::hand_over)
+        {
+            warn!(
+                node = successor.0,
+                "the disk does not answer a read, so another node takes over; replace the volume of this node"
             );
         }
     }

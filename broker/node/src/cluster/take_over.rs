@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::timeout;
@@ -21,6 +21,7 @@ use warren_storage::{
 };
 
 use super::follower::{Follower, SPACE_RETRY};
+use super::hand_over::leave_stalled_read;
 use super::joining::join_again;
 use super::other_logs::PeerLogs;
 use super::peers::{Dialer, Identity};
@@ -139,7 +140,7 @@ impl LocalNode {
         let folder = config.data_dir.join("log");
         self.prepare_copy(&folder).await?;
         let membership = self.copy_log(&folder).await;
-        let opened = self.finish_copy(config, membership, Vec::new())?;
+        let opened = self.finish_copy(config, membership, Vec::new()).context("cannot open a new copy of the leader's log. The leader has all messages, so replace the volume of this node")?;
         self.copy.end();
         Ok(opened)
     }
@@ -197,6 +198,11 @@ impl LocalNode {
             () = should_resign(&self.consensus) => bail!(MustRestart),
         };
         tokio::spawn(problems::report_missing_commits(Arc::clone(self)));
+        // The replay of the log can stall, too.
+        tokio::spawn(leave_stalled_read(
+            self.consensus.clone(),
+            opened.log.reader(),
+        ));
         let committed = view.wait_for(|view| view.has_committed || view.must_restart);
         ensure!(committed.await?.has_committed, MustRestart);
         opened.log.retention().use_spare_segment(false);

@@ -400,6 +400,26 @@ impl Broker {
         self.trace(&["-P", file, "-e", "trace=pread64,preadv2", "-e", &fault])
     }
 
+    /// Lets all reads of a file wait until the value is dropped.
+    ///
+    /// # Errors
+    /// As for [`Self::delay_syncs`].
+    pub fn stall_reads(&self, file: &Path) -> Result<DiskFault> {
+        let file = file.to_str().context("the path is not UTF-8")?;
+        let not_cached = "inject=preadv2:error=EAGAIN";
+        let delay = format!("inject=pread64:delay_enter={}", 2 * HANG.as_micros());
+        self.trace(&[
+            "-P",
+            file,
+            "-e",
+            "trace=pread64,preadv2",
+            "-e",
+            not_cached,
+            "-e",
+            &delay,
+        ])
+    }
+
     fn trace(&self, arguments: &[&str]) -> Result<DiskFault> {
         install_missing(&[("strace", "strace")])?;
         let mut tracer = Command::new("strace")
