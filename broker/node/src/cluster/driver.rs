@@ -19,6 +19,9 @@ use super::member_file::StoredMemberFile;
 /// copy would delay the next vote.
 const COPY_DELAY: Duration = Duration::from_secs(10);
 
+/// Time between two checks whether the member file still exists.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
 /// Saves the member file, sends messages and waits for timers. Never returns.
 ///
 /// Timers and most messages do not wait for the disk, because the leader's lease depends on them.
@@ -28,6 +31,7 @@ pub(super) async fn drive(node: Arc<LocalNode>, file: StoredMemberFile) {
     let mut saving: Option<BlockingWork<anyhow::Result<()>>> = None;
     // The last process may have ended before it wrote the second copy.
     let mut _copying = copy_later(&file);
+    let _restoring = AbortOnDropHandle::new(tokio::spawn(keep_file(Arc::clone(&file))));
     loop {
         while let Some(event) = consensus.next_event() {
             log_event(&event);
@@ -48,6 +52,20 @@ pub(super) async fn drive(node: Arc<LocalNode>, file: StoredMemberFile) {
                 }
                 () = consensus.wait() => {}
             },
+        }
+    }
+}
+
+/// Restores the member file whenever another program has deleted it. Never returns.
+async fn keep_file(file: Arc<StoredMemberFile>) {
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let file = Arc::clone(&file);
+        if let Ok(Err(error)) = blocking::run(move || file.restore()).await {
+            error!(
+                error = format!("{error:#}"),
+                "cannot restore the member file"
+            );
         }
     }
 }

@@ -3,10 +3,11 @@
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::iter;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use tracing::warn;
 use warren_platform::random::random;
 use warren_platform::sync::Mutex;
 use warren_replication::{MemberFile, NodeId, SlotWrite, Slots};
@@ -16,9 +17,13 @@ const FILE_NAME: &str = "members";
 /// The open member file of this node.
 pub(super) struct StoredMemberFile {
     path: PathBuf,
-    file: File,
     /// Locked during a write. `None`: a write has failed, so the next one could replace the only complete slot.
-    slots: Mutex<Option<Slots>>,
+    open: Mutex<Option<OpenFile>>,
+}
+
+struct OpenFile {
+    file: File,
+    slots: Slots,
 }
 
 impl StoredMemberFile {
@@ -40,12 +45,13 @@ impl StoredMemberFile {
         };
         let (slots, content) = Slots::read(&bytes).with_context(|| cannot("read"))?;
         let file = File::options()
+            .read(true)
             .write(true)
             .open(&path)
             .with_context(|| cannot("write"))?;
         file.sync_data().with_context(|| cannot("sync"))?;
-        let slots = Mutex::new(Some(slots));
-        Ok((Self { path, file, slots }, content))
+        let open = Mutex::new(Some(OpenFile { file, slots }));
+        Ok((Self { path, open }, content))
     }
 
     /// Replaces the file by that of a new node. `cluster`: the cluster whose only member it is.
@@ -61,30 +67,54 @@ impl StoredMemberFile {
 
     /// Writes and syncs the content. Call [`write_second_copy`](Self::write_second_copy) later.
     pub(super) fn save(&self, content: &MemberFile) -> anyhow::Result<()> {
-        self.change(|slots| self.write(&slots.save(content)))
+        self.change(|file, slots| write(file, &slots.save(content)))
     }
 
     /// See [`Slots::second_copy`].
     pub(super) fn write_second_copy(&self) -> anyhow::Result<()> {
-        self.change(|slots| {
-            iter::from_fn(|| slots.second_copy()).try_for_each(|it| self.write(&it))
+        self.change(|file, slots| {
+            iter::from_fn(|| slots.second_copy()).try_for_each(|it| write(file, &it))
         })
     }
 
-    fn change(&self, write: impl FnOnce(&mut Slots) -> anyhow::Result<()>) -> anyhow::Result<()> {
-        let mut locked = self.slots.lock();
-        let mut slots = locked.take().context("an earlier write has failed")?;
-        write(&mut slots)?;
-        *locked = Some(slots);
+    /// Creates the file again if another program has deleted or replaced it. The next process would otherwise lack the id
+    /// or the vote of this node.
+    pub(super) fn restore(&self) -> anyhow::Result<()> {
+        let mut locked = self.open.lock();
+        let open = locked.as_mut().context("an earlier write has failed")?;
+        let metadata = open.file.metadata()?;
+        if fs::metadata(&self.path).is_ok_and(|named| named.ino() == metadata.ino()) {
+            return Ok(());
+        }
+        let mut bytes = vec![0; usize::try_from(metadata.len())?];
+        open.file.read_exact_at(&mut bytes, 0)?;
+        open.file = create_with(&self.path, &bytes).with_context(|| {
+            format!(
+                "cannot create the deleted file {} again",
+                self.path.display()
+            )
+        })?;
+        warn!(file = %self.path.display(), "another program has deleted or replaced the member file; it is restored");
         Ok(())
     }
 
-    fn write(&self, write: &SlotWrite) -> anyhow::Result<()> {
-        self.file
-            .write_all_at(&write.bytes, write.offset)
-            .and_then(|()| self.file.sync_data())
-            .with_context(|| format!("cannot write {}", self.path.display()))
+    fn change(
+        &self,
+        write: impl FnOnce(&File, &mut Slots) -> io::Result<()>,
+    ) -> anyhow::Result<()> {
+        self.restore()?;
+        let mut locked = self.open.lock();
+        let mut open = locked.take().context("an earlier write has failed")?;
+        write(&open.file, &mut open.slots)
+            .with_context(|| format!("cannot write {}", self.path.display()))?;
+        *locked = Some(open);
+        Ok(())
     }
+}
+
+fn write(file: &File, write: &SlotWrite) -> io::Result<()> {
+    file.write_all_at(&write.bytes, write.offset)?;
+    file.sync_data()
 }
 
 /// Returns the id for a new node.
@@ -98,14 +128,20 @@ fn create(path: &Path, cluster: Option<u128>) -> io::Result<()> {
     if let Some(cluster) = cluster {
         content.found(cluster);
     }
+    create_with(path, &content.encode().repeat(2)).map(drop)
+}
+
+/// Creates or replaces a file durably, and returns it.
+fn create_with(path: &Path, bytes: &[u8]) -> io::Result<File> {
     let unfinished = path.with_extension("new");
-    fs::write(&unfinished, content.encode().repeat(2))?;
-    File::open(&unfinished)?.sync_all()?;
+    fs::write(&unfinished, bytes)?;
+    let file = File::options().read(true).write(true).open(&unfinished)?;
+    file.sync_all()?;
     fs::rename(&unfinished, path)?;
     if let Some(folder) = path.parent() {
         File::open(folder)?.sync_all()?;
     }
-    Ok(())
+    Ok(file)
 }
 
 #[cfg(test)]
@@ -125,6 +161,26 @@ mod tests {
         stored.write_second_copy().expect("written");
         let bytes = fs::read(folder.path().join("members")).expect("read");
         assert_eq!(bytes, content.encode().repeat(2));
+    }
+
+    #[test]
+    fn deleted_or_replaced_file_is_restored() {
+        let folder = tempfile::tempdir().expect("created");
+        let path = folder.path().join(FILE_NAME);
+        let read = || {
+            StoredMemberFile::open(folder.path(), false)
+                .expect("read")
+                .1
+        };
+        let (stored, mut content) = StoredMemberFile::open(folder.path(), true).expect("created");
+        fs::remove_file(&path).expect("deleted");
+        stored.restore().expect("restored");
+        assert_eq!(read(), content);
+
+        create(&path, None).expect("replaced");
+        content.revision += 1;
+        stored.save(&content).expect("written");
+        assert_eq!(read(), content);
     }
 
     #[test]
