@@ -15,6 +15,9 @@ use crate::member::SharedMember;
 pub trait OtherLogs {
     /// Returns the records of `part` from the first member that has them. See [`ask_members`].
     fn records(&self, part: &DamagedPart) -> FoundRecords;
+
+    /// Reports that this node depends on the other logs, because its disk does not keep their records.
+    fn report_failed_repair(&self) {}
 }
 
 /// Without other members, this node has the only copy.
@@ -23,6 +26,12 @@ impl<T: OtherLogs> OtherLogs for Option<T> {
         match self {
             Some(others) => others.records(part),
             None => FoundRecords::Nobody,
+        }
+    }
+
+    fn report_failed_repair(&self) {
+        if let Some(others) = self {
+            others.report_failed_repair();
         }
     }
 }
@@ -267,7 +276,7 @@ fn unrepaired_parts<D: Disk>(
         // A member may have had only some records of a part, and another member has the rest.
         let remaining = reader.damaged_parts(segment)?;
         if remaining == parts {
-            // The disk does not keep the records.
+            others.report_failed_repair();
             return Ok(answers);
         }
         parts = remaining;

@@ -37,8 +37,9 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 const CHECKPOINT_DAMAGED: &str = "the checkpoint of this node is damaged, so the node cannot take over from the leader. It \
                                   requests the leader's checkpoint. Replace the volume, because it has changed stored data";
 
-const REPAIR_FAILED: &str = "the leader cannot read messages from its disk, even after a repair. It fetches each one from another \
-                             node, which is slow. Run `warren-broker cluster hand-over`, and replace the volume of this node";
+const REPAIR_FAILED: &str = "this node cannot read messages from its disk, even after a repair. Replace its volume. If it leads, \
+                             first run `warren-broker cluster hand-over`: it fetches each of these messages from another node, and \
+                             new nodes cannot copy its log";
 
 /// The logs of the other members.
 #[derive(Clone)]
@@ -50,6 +51,13 @@ impl OtherLogs for PeerLogs {
         ask_members(&self.0.consensus, part, |node, part| {
             self.ask(node, Purpose::IntactRecords(*part), part.len())
         })
+    }
+
+    fn report_failed_repair(&self) {
+        self.0
+            .dialer
+            .problems
+            .set(ProblemKind::RepairFailed, REPAIR_FAILED);
     }
 }
 
@@ -79,13 +87,6 @@ impl OtherCopies for PeerLogs {
             }
         }
         found
-    }
-
-    fn report_failed_repair(&self) {
-        self.0
-            .dialer
-            .problems
-            .set(ProblemKind::RepairFailed, REPAIR_FAILED);
     }
 }
 

@@ -52,9 +52,6 @@ pub(crate) trait OtherCopies: OtherLogs {
         position: Position,
         check: &dyn Fn(Bytes) -> Option<PlacedCommand>,
     ) -> StoredCommand;
-
-    /// Reports that this node depends on these copies, because a repair had no effect.
-    fn report_failed_repair(&self);
 }
 
 /// The logs of the other nodes. `cluster` has the connections to them.
@@ -64,6 +61,10 @@ pub(crate) struct OtherNodes(pub(crate) Arc<dyn OtherCopies + Send + Sync>);
 impl OtherLogs for OtherNodes {
     fn records(&self, part: &DamagedPart) -> FoundRecords {
         self.0.records(part)
+    }
+
+    fn report_failed_repair(&self) {
+        self.0.report_failed_repair();
     }
 }
 
@@ -147,8 +148,8 @@ impl LogRepair {
             return Ok(StoredCommand::Intact(command));
         }
         self.unrepaired.lock().insert(at.segment, Instant::now());
-        if let (StoredCommand::Intact(_), Some(others)) = (&copy, &self.others) {
-            others.0.report_failed_repair();
+        if matches!(copy, StoredCommand::Intact(_)) {
+            self.others.report_failed_repair();
         }
         Ok(copy)
     }

@@ -44,7 +44,7 @@ pub enum ProblemKind {
     MessagesDamaged,
     /// A message is damaged on the leader, and a node that could have it does not answer.
     MessageUnavailable,
-    /// The leader cannot read messages that another node has, even after a repair.
+    /// A node cannot read messages that another one has, even after a repair.
     RepairFailed,
     /// The checkpoint of a follower is damaged.
     CheckpointDamaged,
