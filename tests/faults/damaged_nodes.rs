@@ -489,3 +489,21 @@ fn leader_whose_reads_fail_delivers_the_copies_of_its_followers() -> Result<()> 
     leader.wait_for_line(|line| line["kind"] == "repair_failed")?;
     Ok(())
 }
+
+#[test]
+fn node_that_has_lost_its_id_repairs_the_only_other_copy() -> Result<()> {
+    let mut queue = ClusterWithQueue::start()?;
+    let leader = queue.cluster.leader()?;
+    let followers = queue.cluster.followers()?;
+    queue.cluster.kill(followers[0])?;
+    queue.publish()?;
+    queue.cluster.kill(leader)?;
+    queue.cluster.kill(followers[1])?;
+    zero_block(queue.cluster.folder(leader), 150)?;
+    fs::write(
+        queue.cluster.folder(followers[1]).path().join("members"),
+        [],
+    )?;
+    (0..3).try_for_each(|node| queue.cluster.start_node(node))?;
+    queue.check("only a node without an id has the intact records")
+}

@@ -45,8 +45,8 @@ pub use lost_leader::LostLeader;
 pub use member::{Change, MEMBERS_SHARD, Member, Progress, Rank, SharedMember, Timeouts, View};
 pub use record_sender::{FromLeader, LinkError, RecordSender, last_for_checkpoint};
 pub use repair::{
-    DamagedLog, FoundRecords, MemberAnswer, NextStep, OfferedLog, OtherLogs, Repaired, ask_members,
-    repair_segment,
+    DamagedLog, FoundRecords, MemberAnswer, NextStep, OfferedLog, OtherLogs, Repaired, Source,
+    ask_members, repair_segment,
 };
 pub use slots::{SlotWrite, Slots};
 pub use warren_consensus::*;

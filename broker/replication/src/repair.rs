@@ -53,25 +53,42 @@ pub enum FoundRecords {
 /// The records of one member, or the reason why it has none. `None`: the member does not answer.
 pub type MemberAnswer = Option<Result<Bytes, Missing>>;
 
-/// Asks one member after the other for the records of `part`, until one has them. `ask` may wait for the answer.
+/// A node that may have records.
+#[derive(Debug, Clone, Copy)]
+pub enum Source<'a> {
+    /// Another member.
+    Member(NodeId),
+    /// The node at this listed address, which has not joined the cluster. It has a log if it has lost its id.
+    Joining(&'a str),
+}
+
+/// Asks one node after the other for the records of `part`, until one has them. `ask` may wait for the answer.
 pub fn ask_members(
     member: &impl SharedMember,
     part: &DamagedPart,
-    mut ask: impl FnMut(NodeId, &DamagedPart) -> MemberAnswer,
+    mut ask: impl FnMut(Source<'_>, &DamagedPart) -> MemberAnswer,
 ) -> FoundRecords {
     let asked = match member.read(|member| members_to_ask(&member.node)) {
         Ok(asked) => asked,
         Err(answer) => return answer,
     };
     let last = member.read(|member| last_damaged_record(&member.node, part));
+    let part = &DamagedPart { last, ..*part };
     let own = member.read(|member| member.node.id());
     let members = member.members();
     let mut reasons = vec![(own, Some(Missing::Damaged))];
     for node in asked {
-        match ask(node, &DamagedPart { last, ..*part }) {
+        match ask(Source::Member(node), part) {
             Some(Ok(records)) => return FoundRecords::Records(records),
             Some(Err(missing)) => reasons.push((node, Some(missing))),
             None => reasons.push((node, None)),
+        }
+    }
+    for (address, listed) in member.read(|member| member.node.listed().clone()) {
+        if listed == Listed::Empty
+            && let Some(Ok(records)) = ask(Source::Joining(&address), part)
+        {
+            return FoundRecords::Records(records);
         }
     }
     without_records(&reasons, &members.voters)

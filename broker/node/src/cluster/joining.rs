@@ -1,12 +1,16 @@
 //! Makes a node a member of the cluster.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
-use tracing::info;
+use tracing::{info, warn};
 use warren_contract::survey::NodeState;
-use warren_replication::{Member, MemberFile, SharedMember};
+use warren_platform::sync::Mutex;
+use warren_replication::{Member, MemberFile, OfferedLog, SharedMember};
+use warren_storage::{FileDisk, Options, owner_of_log, reader_of_segments};
 
 use super::LocalNode;
 use super::listener::answer_as_empty;
@@ -34,15 +38,44 @@ pub(super) async fn join(
     state: &NodeState,
     ports: &ClusterPorts,
     content: MemberFile,
+    log_dir: &Path,
 ) -> anyhow::Result<MemberFile> {
     let address = dialer.settings.borrow().listen;
     let listener = ports
         .listen()
         .map_err(|error| cannot_listen(address, error))?;
-    tokio::select! {
-        content = wait_for_membership(dialer, ports, content) => Ok(content),
-        never = answer_as_empty(&listener, dialer, state) => never,
+    let log = block_in_place(|| offer_old_log(log_dir)).unwrap_or_else(|error| {
+        warn!(
+            error = format!("{error:#}"),
+            "cannot read the old log, so it cannot repair other nodes"
+        );
+        OfferedLog::Replaced
+    });
+    let log = Arc::new(Mutex::new(log));
+    let content = tokio::select! {
+        content = wait_for_membership(dialer, ports, content) => content,
+        never = answer_as_empty(&listener, dialer, state, &log) => never,
+    };
+    // This unlocks the directory, also if a connection is still open.
+    block_in_place(|| *log.lock() = OfferedLog::Replaced);
+    Ok(content)
+}
+
+/// Opens the log of a node that has lost its id. A damaged leader can need its records before it can add the node again.
+fn offer_old_log(log_dir: &Path) -> anyhow::Result<OfferedLog<FileDisk>> {
+    // Opening would create the directory.
+    if !log_dir.exists() {
+        return Ok(OfferedLog::Replaced);
     }
+    let disk = FileDisk::open(log_dir)?;
+    let Some(cluster_id) = owner_of_log(&disk)? else {
+        return Ok(OfferedLog::Replaced);
+    };
+    let options = Options {
+        cluster_id,
+        ..Options::default()
+    };
+    Ok(OfferedLog::Readable(reader_of_segments(disk, &options)?))
 }
 
 async fn wait_for_membership(

@@ -9,6 +9,7 @@ use tokio::task::block_in_place;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 use warren_contract::survey::NodeState;
+use warren_platform::sync::Mutex;
 use warren_replication::{
     ConnectError, LogTerms, Member, NodeId, OfferedLog, ProcessId, RecordSender, SharedMember, Stop,
 };
@@ -60,11 +61,12 @@ pub(super) async fn listen(
 }
 
 /// Answers other nodes that this one has no data yet. They can then elect a leader without waiting for it. Never returns.
-/// `state`: the answer to a survey.
+/// `state`: the answer to a survey. `log`: the log of a node that has lost its id, which can repair the others.
 pub(super) async fn answer_as_empty(
     listener: &TcpListener,
     dialer: &Arc<Dialer>,
     state: &NodeState,
+    log: &Arc<Mutex<OfferedLog<FileDisk>>>,
 ) -> ! {
     let handshakes = NodeHandshakes::default();
     loop {
@@ -76,6 +78,7 @@ pub(super) async fn answer_as_empty(
         let mut handshake = handshakes.add(peer.ip());
         let dialer = Arc::clone(dialer);
         let state = state.clone();
+        let log = Arc::clone(log);
         tokio::spawn(async move {
             let answer = async {
                 let (mut stream, hello) = dialer.receive_hello(stream).await?;
@@ -83,13 +86,20 @@ pub(super) async fn answer_as_empty(
                     Purpose::Survey => Answer::State(state),
                     _ => Answer::Empty,
                 };
-                anyhow::Ok(wire::send(&mut stream, &answer).await?)
+                wire::send(&mut stream, &answer).await?;
+                anyhow::Ok((stream, hello.purpose))
             };
             // The other node asks again after a failure.
-            tokio::select! {
-                () = handshake.ended() => {}
-                _ = timeout(HELLO_TIMEOUT, answer) => {}
+            let (stream, purpose) = tokio::select! {
+                () = handshake.ended() => return Ok(()),
+                answered = timeout(HELLO_TIMEOUT, answer) => answered??,
+            };
+            drop(handshake);
+            if let Purpose::IntactRecords(part) = purpose {
+                let found = block_in_place(|| log.lock().records(&part, false))?;
+                sender::send_intact_records(stream, found).await?;
             }
+            anyhow::Ok(())
         });
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use tokio::io::AsyncReadExt;
 use tokio::runtime::Handle;
@@ -16,13 +16,13 @@ use warren_config::Config;
 use warren_platform::blocking;
 use warren_replication::{
     DamagedLog, FoundRecords, MemberAnswer, NextStep, NodeId, OfferedLog, OtherLogs, RecordId,
-    SharedMember, ask_members,
+    SharedMember, Source, ask_members,
 };
 use warren_storage::{DamagedPart, FileDisk, Missing, Position, Retention, reader_of_segments};
 
 use super::LocalNode;
 use super::copies::RECORDS_TIMEOUT;
-use super::wire::{self, Purpose};
+use super::wire::{self, Answer, Purpose};
 use crate::node_log::log;
 use crate::node_log::log_check::{LogCheck, report_missing_files};
 use crate::node_log::repair::{OtherCopies, PlacedCommand, StoredCommand};
@@ -48,8 +48,8 @@ pub(super) struct PeerLogs(pub(super) Arc<LocalNode>);
 impl OtherLogs for PeerLogs {
     /// Do not call this from async tasks.
     fn records(&self, part: &DamagedPart) -> FoundRecords {
-        ask_members(&self.0.consensus, part, |node, part| {
-            self.ask(node, Purpose::IntactRecords(*part), part.len())
+        ask_members(&self.0.consensus, part, |source, part| {
+            self.ask(source, Purpose::IntactRecords(*part), part.len())
         })
     }
 
@@ -76,7 +76,11 @@ impl OtherCopies for PeerLogs {
                 found = StoredCommand::Awaited;
                 continue;
             }
-            match self.ask(node, Purpose::StoredMessage(position), position.len) {
+            match self.ask(
+                Source::Member(node),
+                Purpose::StoredMessage(position),
+                position.len,
+            ) {
                 Some(Ok(bytes)) => {
                     if let Some(command) = check(bytes) {
                         return StoredCommand::Intact(command);
@@ -92,14 +96,14 @@ impl OtherCopies for PeerLogs {
 
 impl PeerLogs {
     /// Requests `len` bytes from a node, and waits for them.
-    fn ask(&self, node: NodeId, purpose: Purpose, len: u32) -> MemberAnswer {
+    fn ask(&self, source: Source<'_>, purpose: Purpose, len: u32) -> MemberAnswer {
         let answer =
-            async { timeout(RECORDS_TIMEOUT, self.0.ask_for_bytes(node, purpose, len)).await? };
+            async { timeout(RECORDS_TIMEOUT, self.0.ask_for_bytes(source, purpose, len)).await? };
         match Handle::current().block_on(answer) {
             Ok(answer) => Some(answer),
             Err(error) => {
                 let error = format!("{error:#}");
-                debug!(node = node.0, error, "cannot ask for records");
+                debug!(?source, error, "cannot ask for records");
                 None
             }
         }
@@ -109,11 +113,17 @@ impl PeerLogs {
 impl LocalNode {
     async fn ask_for_bytes(
         &self,
-        node: NodeId,
+        source: Source<'_>,
         purpose: Purpose,
         len: u32,
     ) -> anyhow::Result<Result<Bytes, Missing>> {
-        let mut stream = self.open(node, purpose).await?;
+        let mut stream = match source {
+            Source::Member(node) => self.open(node, purpose).await?,
+            Source::Joining(address) => match self.dialer.greet(address, purpose).await? {
+                (stream, Answer::Empty) => stream,
+                _ => bail!("{address} has joined a cluster"),
+            },
+        };
         if let Some(missing) = wire::receive(&mut stream).await? {
             return Ok(Err(missing));
         }

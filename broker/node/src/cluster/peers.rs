@@ -159,7 +159,11 @@ impl Dialer {
     }
 
     /// Connects, sends a [`Hello`], and receives the answer.
-    async fn greet(&self, address: &str, purpose: Purpose) -> anyhow::Result<(NodeStream, Answer)> {
+    pub(super) async fn greet(
+        &self,
+        address: &str,
+        purpose: Purpose,
+    ) -> anyhow::Result<(NodeStream, Answer)> {
         let stream = TcpStream::connect(address)
             .await
             .with_context(|| format!("cannot connect to {address}"))?;

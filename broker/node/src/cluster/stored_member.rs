@@ -86,7 +86,8 @@ impl StoredMember {
             failure,
         );
         if let Some(state) = &surveyor.joining {
-            member.content = join(&surveyor.dialer, state, ports, member.content).await?;
+            let log_dir = data_dir.join("log");
+            member.content = join(&surveyor.dialer, state, ports, member.content, &log_dir).await?;
             member.stored.save(&member.content)?;
         }
         Ok(member)

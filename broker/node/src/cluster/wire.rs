@@ -71,7 +71,7 @@ pub(super) enum Purpose {
     /// [`Self::Records`] in compressed pieces.
     CompressedRecords(LogTerms),
     /// Records that are damaged on the sender's disk. A `bool` follows, which is true if the receiver has them, and then
-    /// their bytes. Earlier releases close the connection.
+    /// their bytes. A node that joins sends them, too, after [`Answer::Empty`].
     IntactRecords(DamagedPart),
     /// The bytes of a message that the sender cannot read, with the answers of [`Self::IntactRecords`]. The sender verifies
     /// them.

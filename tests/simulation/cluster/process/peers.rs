@@ -20,8 +20,8 @@ pub(in crate::cluster) enum Presence {
     Off,
     /// The machine refuses connections.
     NoProcess,
-    /// The node has not joined the cluster yet.
-    Empty,
+    /// The node has not joined the cluster yet. Its disk has a log if it has lost its id.
+    Empty(FaultyDisk),
     Runs(Box<Listener>),
 }
 
@@ -227,7 +227,7 @@ impl Process {
         let listener = match &env.machines[machine] {
             Presence::Off => return Answer::None,
             Presence::NoProcess => return Answer::Refused,
-            Presence::Empty => return Answer::Empty,
+            Presence::Empty(_) => return Answer::Empty,
             Presence::Runs(listener) => listener,
         };
         let generation = self.saved.generation;

@@ -2,11 +2,11 @@
 
 use warren_replication::{
     DamagedLog, FoundRecords, NextStep, OfferedLog, OtherLogs, RecordId, Repaired, SharedMember,
-    ask_members, last_for_checkpoint, repair_segment,
+    Source, ask_members, last_for_checkpoint, repair_segment,
 };
 use warren_storage::{DamagedPart, FaultyDisk, Retention, reader_of_segments};
 
-use super::peers::Listener;
+use super::peers::{Listener, Presence};
 use super::{Environment, Process, Stage};
 
 /// The logs that a process can reach now.
@@ -16,14 +16,34 @@ impl OtherLogs for ReachableLogs<'_> {
     fn records(&self, part: &DamagedPart) -> FoundRecords {
         let Self(process, env) = self;
         ask_members(&process.consensus, part, |asked, part| {
-            let listener = process.dial(asked, env)?;
-            let found = listener.log.records(part, process.view().leads);
+            let log = match asked {
+                Source::Member(node) => process.dial(node, env)?.log.clone(),
+                Source::Joining(address) => process.log_of_joining_node(address, env)?,
+            };
+            let found = log.records(part, process.view().leads);
             found.expect("the disk works")
         })
     }
 }
 
 impl Process {
+    /// Returns the old log of a node that has not joined, if this process reaches it.
+    fn log_of_joining_node(
+        &self,
+        address: &str,
+        env: &Environment<'_>,
+    ) -> Option<OfferedLog<FaultyDisk>> {
+        let machine: usize = address.parse().expect("an address is a number");
+        let Presence::Empty(disk) = &env.machines[machine] else {
+            return None;
+        };
+        if !env.network.reaches(self.endpoint.machine, machine) {
+            return None;
+        }
+        let reader = reader_of_segments(disk.restart(), &self.options).ok()?;
+        Some(OfferedLog::Readable(reader))
+    }
+
     /// Begins the repair of a log that does not open. `last`: its last readable record.
     pub(super) fn begin_repair(&mut self, last: RecordId) {
         let reader = reader_of_segments(self.disk.clone(), &self.options).expect("it reads");

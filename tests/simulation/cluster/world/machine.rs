@@ -111,7 +111,7 @@ impl Machine {
         }
         match &self.process {
             Some(process) => process.presence(),
-            None if self.is_joining => Presence::Empty,
+            None if self.is_joining => Presence::Empty(self.disk.clone()),
             None => Presence::NoProcess,
         }
     }
