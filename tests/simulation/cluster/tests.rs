@@ -108,3 +108,8 @@ fn nodes_restart_beside_followers_with_stalled_disks() {
         World::check_stalled_followers,
     );
 }
+
+#[test]
+fn checkpoint_keeps_the_messages_of_a_late_shard() {
+    check_lasting_fault("messages_of_a_late_shard", World::check_late_shard);
+}

@@ -97,6 +97,8 @@ pub(super) struct World {
     isolates_next_leader: bool,
     /// True if the clients are idle.
     is_quiet: bool,
+    /// A shard of the leader that writes no entries. No checkpoint begins meanwhile.
+    late_shard: Option<u16>,
     /// The last number of a process, a log or a node.
     counter: u64,
     pub(super) coverage: Coverage,
@@ -147,6 +149,7 @@ impl World {
             healed_at: None,
             isolates_next_leader: false,
             is_quiet: false,
+            late_shard: None,
             counter: count as u64,
             coverage: Coverage::default(),
             random,
@@ -163,6 +166,30 @@ impl World {
             self.run_scenario();
         }
         self.end_faults();
+        self.check_recovery();
+    }
+
+    /// Checks a checkpoint while one shard has consumed shared messages, and another has not stored its links to them.
+    pub(super) fn check_late_shard(&mut self) {
+        self.end_faults();
+        self.late_shard = Some(self.random.pick(&SHARDS));
+        self.wait_for_next_leader(10_000);
+        self.pass(2_000);
+        for _ in 0..200 {
+            self.step();
+            self.with_clients(|clients, leader, _| clients.drain(leader));
+        }
+        self.with_clients(|_, leader, _| {
+            leader.begin_checkpoint();
+            while leader.request_snapshot() {}
+        });
+        self.late_shard = None;
+        self.is_quiet = true;
+        self.pass(2_000);
+        // The next leader reads the messages from the log.
+        if let Some(leader) = self.serving() {
+            self.restart_process(leader);
+        }
         self.check_recovery();
     }
 
@@ -325,7 +352,8 @@ impl World {
             return;
         };
         self.connect_clients(number);
-        let makes_checkpoint = self.random.once_in(30);
+        let late_shard = self.late_shard;
+        let makes_checkpoint = self.random.once_in(30) && late_shard.is_none();
         let is_slow = self.machines[number].log_delay > 100;
         let has_made_one = self.with_clients(|clients, leader, random| {
             for shard in SHARDS {
@@ -334,7 +362,9 @@ impl World {
                 {
                     clients.handle(leader, result);
                 }
-                leader.propose(shard, random.once_in(4));
+                if late_shard != Some(shard) {
+                    leader.propose(shard, random.once_in(4));
+                }
             }
             if !makes_checkpoint {
                 return false;
