@@ -112,6 +112,8 @@ pub(super) struct Process {
     leader_tasks_at: Duration,
     /// True if all needed records of the log are intact.
     pub(super) is_intact: bool,
+    /// True if the process ends after this step, because of an error of the disk.
+    pub(super) has_aborted: bool,
 }
 
 /// Opens the log, and updates the members with the last change in it.
@@ -208,6 +210,7 @@ impl Process {
             unsynced_since: None,
             leader_tasks_at: Duration::ZERO,
             is_intact: false,
+            has_aborted: false,
         };
         match found {
             LogAtStart::Opened(log) => process.follow_with(log),

@@ -4,7 +4,9 @@ use warren_replication::{
     DamagedLog, FoundRecords, NextStep, OfferedLog, OtherLogs, RecordId, Repaired, SharedMember,
     Source, ask_members, last_for_checkpoint, repair_segment,
 };
-use warren_storage::{DamagedPart, FaultyDisk, Retention, reader_of_segments};
+use warren_storage::{
+    DamagedPart, FaultyDisk, LogError, Retention, is_no_space, reader_of_segments,
+};
 
 use super::peers::{Listener, Presence};
 use super::{Environment, Process, Stage};
@@ -92,12 +94,22 @@ impl Process {
                 NextStep::Copy => self.stage = Stage::Copies(None),
             }
         } else if let Some(log) = self.log() {
-            let mut segments = log.retention().segments().into_iter();
-            self.is_intact = segments.all(|segment| {
-                let repaired = repair_segment(&log.reader(), segment, &others);
-                // The other nodes may have deleted a segment without messages.
-                repaired.expect("the disk works") != Repaired::NotYet
-            });
+            let mut is_intact = true;
+            for segment in log.retention().segments() {
+                match repair_segment(&log.reader(), segment, &others) {
+                    // The repair of a shortened file needs space.
+                    Err(LogError::Io { source, .. }) if is_no_space(&source) => {
+                        self.has_aborted = true;
+                        return;
+                    }
+                    // The other nodes may have deleted a segment without messages.
+                    repaired => is_intact = repaired.expect("the disk works") != Repaired::NotYet,
+                }
+                if !is_intact {
+                    break;
+                }
+            }
+            self.is_intact = is_intact;
         }
     }
 

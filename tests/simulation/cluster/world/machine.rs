@@ -277,7 +277,7 @@ impl World {
         // A process on a slow disk ends later.
         let pause = if machine.log_delay > 100 { 200 } else { 8 };
 
-        if machine.stop_at.is_some_and(|at| at <= self.network.now) {
+        if process.has_aborted || machine.stop_at.is_some_and(|at| at <= self.network.now) {
             self.restart_process(number);
         } else if is_elected && (mem::take(&mut self.isolates_next_leader) || self.has_bad_luck(1))
         {
