@@ -507,3 +507,51 @@ fn node_that_has_lost_its_id_repairs_the_only_other_copy() -> Result<()> {
     (0..3).try_for_each(|node| queue.cluster.start_node(node))?;
     queue.check("only a node without an id has the intact records")
 }
+
+#[test]
+fn new_node_is_not_ready_with_a_damaged_copy() -> Result<()> {
+    let mut cluster = Cluster::start_with_network(3, CONFIG, "")?;
+    let leader = cluster.leader()?;
+    let mut client = Connection::with_channel(cluster.node(leader)?.address)?;
+    // The first segment is larger than the others, and would not pass the connections below.
+    while segments(cluster.folder(leader))?[0].ends_with("wal-00000000") {
+        publish(cluster.node(leader)?, 0)?;
+        client.purge_queue(QUEUE)?;
+    }
+    client.confirm_select()?;
+    // These messages fill their segments, so that compaction leaves them there.
+    for number in 1..=100 {
+        client.publish(to_queue(QUEUE), true, &vec![7; 40_000])?;
+        client.wait_for_confirms_after(number - 1, number)?;
+    }
+    // The copy waits at this message while connections end early.
+    client.publish(to_queue(QUEUE), true, &vec![7; 2 << 20])?;
+    client.wait_for_confirms_after(100, 101)?;
+    cluster.wait_until_complete()?;
+    let new = cluster.followers()?[0];
+    cluster.kill(new)?;
+    cluster.empty_folder(new)?;
+    cluster.network()?.end_connections_after(900_000);
+    cluster.start_node(new)?;
+
+    let folder = cluster.folder(new);
+    wait_until(
+        HANG,
+        || Ok(segments(folder).is_ok_and(|all| all.len() > 12)),
+    )?;
+    let copied = segments(folder)?.remove(11);
+    // This block follows the two copies of the header.
+    let block = 8192..12_288;
+    let intact = fs::read(&copied)?;
+    File::options()
+        .write(true)
+        .open(&copied)?
+        .write_all_at(&[9; 4096], block.start as u64)?;
+    cluster.network()?.end_connections_after(usize::MAX);
+    cluster.wait_until_ready(new)?;
+    ensure!(
+        fs::read(&copied)?[block.clone()] == intact[block],
+        "the copy is still damaged"
+    );
+    Ok(())
+}

@@ -14,15 +14,13 @@ use tokio_util::io::SyncIoBridge;
 use tracing::{debug, info, warn};
 use warren_platform::blocking;
 use warren_platform::sync::Mutex;
-use warren_replication::{
-    Member, Membership, NodeId, OfferedLog, OldRecords, RecordId, SharedMember,
-};
+use warren_replication::{Member, NodeId, OfferedLog, OldRecords, RecordId, SharedMember};
 use warren_storage::{FileDisk, Retention, is_no_space, remove_log, set_aside_log};
 
 use super::LocalNode;
 use super::log_transfer::LogCopy;
 use super::peers::set_transfer_options;
-use super::wire::{self, Purpose};
+use super::wire::{self, LogFrame, Purpose};
 use crate::observability::problems::ProblemKind;
 
 /// Time between two attempts to copy the log.
@@ -168,8 +166,8 @@ impl LocalNode {
     }
 
     /// Replaces the log in `folder` by a copy of the leader's log. After a failure, the next attempt keeps the files that have
-    /// arrived. Returns the members of the cluster.
-    pub(super) async fn copy_log(&self, folder: &Path) -> Membership {
+    /// arrived. Returns the leader's description of the log.
+    pub(super) async fn copy_log(&self, folder: &Path) -> LogFrame {
         let consensus = &self.consensus;
         let problems = &self.dialer.problems;
         info!("copying the log of the leader");
@@ -192,10 +190,10 @@ impl LocalNode {
                     retry_after = RETRY_INTERVAL;
                 }
                 match attempt {
-                    Ok((membership, bytes)) => {
+                    Ok((frame, bytes)) => {
                         info!(bytes, "the log is copied");
                         problems.clear(ProblemKind::CopyFailed);
-                        return membership;
+                        return frame;
                     }
                     Err(error) if has_failed => {
                         problems.set(ProblemKind::CopyFailed, describe_failure(&error));
@@ -223,17 +221,17 @@ impl LocalNode {
         let _ = changed.await;
     }
 
-    /// Begins or continues `copy`. Returns the members and the size of the log in bytes.
+    /// Begins or continues `copy`. Returns the description of the log, and its size in bytes.
     async fn copy_files(
         &self,
         folder: &Path,
         address: &str,
         copy: &mut Option<LogCopy<FileDisk>>,
-    ) -> anyhow::Result<(Membership, u64)> {
+    ) -> anyhow::Result<(LogFrame, u64)> {
         let (mut stream, _) = self.dialer.open(address, Purpose::Files).await?;
         set_transfer_options(stream.socket())?;
         // The leader has repaired its log by now.
-        let membership = wire::receive(&mut stream).await?;
+        let frame = wire::receive(&mut stream).await?;
         let copy = match copy {
             Some(copy) => copy,
             None => copy.insert(LogCopy::new(block_in_place(|| {
@@ -246,7 +244,7 @@ impl LocalNode {
             }
         };
         let bytes = copy.receive(&mut stream, report).await?;
-        Ok((membership, bytes))
+        Ok((frame, bytes))
     }
 
     /// Removes the log that the copy replaces, and returns its directory.

@@ -73,6 +73,7 @@ pub(super) async fn send_files(
     repair: &LogRepair,
 ) -> anyhow::Result<()> {
     set_transfer_options(stream.socket())?;
+    let mut damaged_segments = Vec::new();
     for segment in retention.segments() {
         // The receiver would otherwise replace its own, intact copy by a damaged one.
         let repaired = block_in_place(|| repair.repair(segment))?;
@@ -81,6 +82,9 @@ pub(super) async fn send_files(
             "{} is damaged, and a node that could repair it does not answer",
             file_name(segment)
         );
+        if repaired == Repaired::Partly {
+            damaged_segments.push(segment);
+        }
     }
     let can_be_opened = block_in_place(|| {
         anyhow::Ok(retention.check_checkpoint()? && repair.reader().is_intact_behind_checkpoint()?)
@@ -93,7 +97,11 @@ pub(super) async fn send_files(
     }
     let files = block_in_place(|| retention.files())?;
     // The files contain no later change of the members.
-    wire::send(&mut stream, &consensus.membership()).await?;
+    let frame = wire::LogFrame {
+        membership: consensus.membership(),
+        damaged_segments,
+    };
+    wire::send(&mut stream, &frame).await?;
     log_transfer::send(&mut stream, files).await
 }
 

@@ -4,17 +4,17 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use tokio::sync::watch;
 use tokio::task::block_in_place;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 use warren_config::{ClusterConfig, Config};
 use warren_platform::blocking;
 use warren_replication::{
-    Damage, FirstRecord, LogAtStart, LogTerms, Membership, RecordId, SharedMember,
-    note_lost_synced_end,
+    Damage, FirstRecord, LogAtStart, LogTerms, Membership, RecordId, Repaired, SharedMember,
+    note_lost_synced_end, repair_segment,
 };
 use warren_storage::{
     DamagedPart, FileDisk, Log, OpenError, last_readable_record, reader_of_segments,
@@ -25,6 +25,7 @@ use super::hand_over::leave_stalled_read;
 use super::joining::join_again;
 use super::other_logs::PeerLogs;
 use super::peers::{Dialer, Identity};
+use super::wire::LogFrame;
 use super::{
     Cluster, ClusterPorts, LocalNode, MustRestart, StoredMember, driver, listener, problems,
 };
@@ -37,6 +38,12 @@ use crate::observability::problems::ProblemKind;
 
 /// Time for the disk to write the first record of a leader. Beyond it, another node should lead.
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time between a damaged copy of the leader's log and the next one.
+const DAMAGED_COPY_PAUSE: Duration = Duration::from_secs(10);
+
+const COPY_DAMAGED: &str = "the copy of the leader's log is damaged, so this node copies it again. If this repeats, run `warren-broker \
+                            cluster hand-over`. If that helps, replace the volume of the last leader, and otherwise that of this node";
 
 impl Cluster {
     /// Connects to the other nodes and copies their records, until this node leads. Returns the log, which
@@ -126,10 +133,17 @@ impl LocalNode {
         if let Some(last) = damaged_end
             && let Some(lost_parts) = self.repair_log(config, last).await?
         {
-            match self.finish_copy(config, self.consensus.membership(), lost_parts) {
+            let mut membership = self.consensus.membership();
+            match open_log(
+                config,
+                self.dialer.identity,
+                &mut membership,
+                false,
+                lost_parts,
+            ) {
                 // The log can have damage that no record repairs, such as a missing segment.
                 Err(error) if is_damage(&error) => {}
-                opened => return opened,
+                opened => return Ok(self.follow_with(opened?, membership)),
             }
         }
         let segments = || {
@@ -139,30 +153,55 @@ impl LocalNode {
         block_in_place(|| self.offered_log.lock().wait_for_copy(segments))?;
         let folder = config.data_dir.join("log");
         self.prepare_copy(&folder).await?;
-        let membership = self.copy_log(&folder).await;
-        let opened = self.finish_copy(config, membership, Vec::new()).context("cannot open a new copy of the leader's log. The leader has all messages, so replace the volume of this node")?;
-        self.copy.end();
-        Ok(opened)
+        loop {
+            let mut frame = self.copy_log(&folder).await;
+            let opened = self.open_copy(config, &mut frame)?;
+            if let Some(opened) = opened {
+                self.copy.end();
+                return Ok(self.follow_with(opened, frame.membership));
+            }
+            self.dialer
+                .problems
+                .set(ProblemKind::CopyFailed, COPY_DAMAGED);
+            sleep(DAMAGED_COPY_PAUSE).await;
+        }
     }
 
-    /// Opens the repaired or copied log, and lets this node follow with it. `lost_parts`: records that no node has.
-    fn finish_copy(
-        &self,
+    /// Opens a copy of the leader's log, and verifies all its records. `None`: the copy is damaged beyond repair.
+    ///
+    /// The leader sends its files as its disk returns them. Without this check, one bad disk could damage the logs of all nodes.
+    fn open_copy(
+        self: &Arc<Self>,
         config: &Config,
-        mut membership: Membership,
-        lost_parts: Vec<DamagedPart>,
-    ) -> anyhow::Result<OpenedLog> {
-        let opened = open_log(
+        frame: &mut LogFrame,
+    ) -> anyhow::Result<Option<OpenedLog>> {
+        let opened = match open_log(
             config,
             self.dialer.identity,
-            &mut membership,
+            &mut frame.membership,
             false,
-            lost_parts,
-        )?;
+            Vec::new(),
+        ) {
+            Err(error) if is_damage(&error) => return Ok(None),
+            opened => opened?,
+        };
+        let reader = opened.log.reader();
+        let others = PeerLogs(Arc::clone(self));
+        for segment in opened.log.retention().segments() {
+            let repaired = block_in_place(|| repair_segment(&reader, segment, &others))?;
+            if repaired != Repaired::Completely && !frame.damaged_segments.contains(&segment) {
+                return Ok(None);
+            }
+        }
+        Ok(Some(opened))
+    }
+
+    /// Lets this node follow with a repaired or copied log.
+    fn follow_with(&self, opened: OpenedLog, membership: Membership) -> OpenedLog {
         let terms = opened.log.terms().clone();
         self.consensus
             .step(|member| member.open_log(terms, membership));
-        Ok(opened)
+        opened
     }
 
     /// Copies records until this node leads, and commits the first record of its term.

@@ -62,7 +62,7 @@ pub(super) enum Purpose {
     /// The last checkpoint. The [`RecordId`] up to which its snapshots can contain records follows, then its length as a
     /// little-endian `u64`, and its bytes.
     Checkpoint,
-    /// All files of the log. The [`Membership`] follows, and then a [transfer](super::log_transfer).
+    /// All files of the log. A [`LogFrame`] follows, and then a [transfer](super::log_transfer).
     Files,
     /// A [`LeaderStatus`], which ends the connection.
     Status,
@@ -105,6 +105,16 @@ pub(super) struct MessageFrame {
     /// The time of the queues, if the sender knows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) time: Option<ClockReading>,
+}
+
+/// Describes a log whose files follow.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct LogFrame {
+    #[serde(flatten)]
+    pub(super) membership: Membership,
+    /// The segments with records that no node has any more. All others have to arrive intact.
+    #[serde(default)]
+    pub(super) damaged_segments: Vec<u32>,
 }
 
 /// Describes a file of the log.

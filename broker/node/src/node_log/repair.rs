@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::sleep;
-use tracing::{info, warn};
+use tracing::warn;
 use warren_core::command::Publish;
 use warren_core::{Location, Place};
 use warren_platform::blocking;
@@ -235,7 +235,7 @@ impl LogRepair {
         let _running = self.running.lock();
         let repaired = repair_segment(&self.reader, segment, &self.others)?;
         if self.others.is_some() {
-            info!(
+            warn!(
                 segment,
                 ?repaired,
                 "asked the other nodes for damaged records of the log"
