@@ -98,6 +98,10 @@ pub fn recover_cluster(data_dir: &Path) -> anyhow::Result<()> {
         stored,
         mut content,
     } = StoredMember::open(data_dir, false, true)?;
+    if content.cluster == 0 {
+        // A twin that has given up its id keeps its log until it has joined again.
+        content.pending_copy = None;
+    }
     // A new member file has no cluster, or one that the node has bootstrapped in error.
     if let Some(owner) = owner_of_log(&disk)?.filter(|owner| *owner != 0) {
         content.cluster = owner;
@@ -192,5 +196,13 @@ mod tests {
         assert!(recovered.generation > content.generation);
         assert_eq!(recovered.damage, None);
         assert!(!recovered.may_lead_alone, "a snapshot could contain it");
+
+        // The node has given up its id, and its twin is lost before the node has joined again.
+        let (stored, mut twin) = StoredMemberFile::open(folder.path(), false).expect("read");
+        twin.needs_new_id = true;
+        twin.pending_copy = Some(OldRecords::Delete);
+        twin.revision += 1;
+        stored.save(&twin).expect("written");
+        recover_cluster(folder.path()).expect("its log is whole");
     }
 }
