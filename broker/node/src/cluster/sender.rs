@@ -5,6 +5,7 @@ use std::io::Read;
 use anyhow::{Context, bail, ensure};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::task::block_in_place;
+use tracing::warn;
 use warren_replication::{
     LinkError, MemberAnswer, RecordSender, Repaired, SharedMember, last_for_checkpoint,
 };
@@ -90,6 +91,9 @@ pub(super) async fn send_files(
         anyhow::Ok(retention.check_checkpoint()? && repair.reader().is_intact_behind_checkpoint()?)
     })?;
     if !can_be_opened {
+        warn!(
+            "another node cannot copy the log until the next checkpoint, because the last one or a later record is damaged"
+        );
         repair.request_checkpoint();
         bail!(
             "the checkpoint or a later record is damaged, and the next checkpoint will replace them"

@@ -92,19 +92,20 @@ impl<D: Disk> Retention<D> {
     /// The disk fails.
     pub fn check_checkpoint(&self) -> Result<bool, LogError> {
         let checkpoints = self.folder.checkpoints();
-        if checkpoints.last.is_none() {
+        let Some(last) = checkpoints.last else {
             return Ok(true);
-        }
+        };
         let disk = &self.folder.disk;
-        let mut checked = checkpoint::copy::verify(disk, FILE_NAME).map(|_| ());
+        let mut checked = checkpoint::copy::verify(disk, FILE_NAME);
         if self.folder.has_checkpoint_copy
             && (checked.is_err() || checkpoint::copy::verify(disk, COPY_NAME).is_err())
         {
             // Only the repair needs the whole checkpoint in memory.
-            checked = checkpoint::copy::read(disk).map(|_| ());
+            checked = checkpoint::copy::read(disk).map(|restored| restored.head);
         }
         match checked {
-            Ok(()) => Ok(true),
+            // After a lost write, the file can be an earlier checkpoint with valid checksums.
+            Ok(head) => Ok(head.checkpoint(last.len) == last),
             Err(OpenError::Disk(error)) => Err(error),
             Err(_) => Ok(false),
         }

@@ -214,6 +214,20 @@ fn log_without_a_segment_of_its_checkpoint_is_not_intact() {
 }
 
 #[test]
+fn earlier_checkpoint_in_place_of_the_last_one_is_damage() {
+    let disk = FaultyDisk::new(512);
+    let (mut log, _) = open(&disk, 1);
+    fill(&mut log, 0, 5);
+    checkpoint(&log);
+    let earlier = disk.contents("checkpoint").unwrap();
+    fill(&mut log, 5, 5);
+    checkpoint(&log);
+    assert!(log.retention().check_checkpoint().unwrap());
+    disk.set_contents("checkpoint", &earlier);
+    assert!(!log.retention().check_checkpoint().unwrap());
+}
+
+#[test]
 fn either_copy_of_the_checkpoint_is_sufficient() {
     let disk = FaultyDisk::new(512);
     let (mut log, _) = open(&disk, 1);
