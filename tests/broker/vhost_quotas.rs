@@ -361,30 +361,30 @@ fn dead_letters_grow_only_into_the_reserve_and_continue_to_consumers() -> Result
     wait_until(HANG, || Ok(length(&mut connection, "kept")? == 200))
 }
 
-/// Returns a full broker whose queue `work` has 200 dead letters for the queue `dead`. Most of them have no room.
+/// Returns a full broker whose queue `mail` has 200 dead letters for the queue `dead`. Most of them have no room.
 fn with_stalled_dead_letters(
     folder: &DataFolder,
     auto_delete: bool,
 ) -> Result<(Broker, Connection)> {
     let broker = broker_with(folder, STORED, 1 << 30)?;
-    let policy = json!({"pattern": "^work$", "definition": {"dead-letter-exchange": "dead"}});
-    broker.put("/api/policies/team/work", &policy)?;
+    let policy = json!({"pattern": "^mail$", "definition": {"dead-letter-exchange": "dead"}});
+    broker.put("/api/policies/team/mail", &policy)?;
     broker.put(
-        "/api/queues/team/work",
+        "/api/queues/team/mail",
         &json!({"durable": true, "auto_delete": auto_delete}),
     )?;
     let mut connection = connect(&broker, "team")?;
     connection.declare_queue("dead", true, false)?;
     connection.declare_fanout("dead", &["dead"])?;
-    connection.publish_all((0..200).map(|_| (to_queue("work"), true, Vec::new())))?;
+    connection.publish_all((0..200).map(|_| (to_queue("mail"), true, Vec::new())))?;
     connection.wait_for_confirms(200)?;
     set_limit(&broker, STORED, stored_bytes(&broker)?)?;
     wait_until_full(&broker, true)?;
     for _ in 0..200 {
-        reject_one(&mut connection, "work")?;
+        reject_one(&mut connection, "mail")?;
     }
     // The answer shows that the queue has the rejections.
-    length(&mut connection, "work")?;
+    length(&mut connection, "mail")?;
     Ok((broker, connection))
 }
 
@@ -394,7 +394,7 @@ fn delete(broker: &Broker, path: &str) -> Result<(u16, serde_json::Value)> {
 
 fn expect_warning_about_dropped_dead_letters(broker: &Broker) -> Result<()> {
     let warning = broker.wait_for_line(|line| line["dead_letters"].is_number())?;
-    assert_eq!(warning["queue"], "work");
+    assert_eq!(warning["queue"], "mail");
     let arrived = length(&mut connect(broker, "team")?, "dead")?;
     // Dead letters that the router had taken can still arrive.
     ensure!(warning["dead_letters"].as_u64() >= Some(u64::from(200 - arrived)));
@@ -406,21 +406,21 @@ fn change_that_would_drop_dead_letters_without_room_is_refused() -> Result<()> {
     let folder = DataFolder::new()?;
     let (broker, mut connection) = with_stalled_dead_letters(&folder, false)?;
     for path in [
-        "/api/queues/team/work",
-        "/api/policies/team/work",
+        "/api/queues/team/mail",
+        "/api/policies/team/mail",
         "/api/bindings/team/e/dead/q/dead/~",
         "/api/exchanges/team/dead",
     ] {
         let (status, answer) = delete(&broker, path)?;
         assert_eq!(status, 400, "{path}");
-        ensure!(answer.to_string().contains("queue 'work'"), "{answer}");
+        ensure!(answer.to_string().contains("queue 'mail'"), "{answer}");
     }
     // A policy that keeps the route applies. It could be the way to make room.
     let shorter = json!({"pattern": QUEUE, "definition": {"max-length": 1}});
     broker.put("/api/policies/team/shorter", &shorter)?;
     set_limit(&broker, STORED, 1 << 30)?;
     wait_until(HANG, || Ok(length(&mut connection, "dead")? == 200))?;
-    connection.delete_queue("work")?;
+    connection.delete_queue("mail")?;
     Ok(())
 }
 
@@ -428,9 +428,9 @@ fn change_that_would_drop_dead_letters_without_room_is_refused() -> Result<()> {
 fn queue_whose_dead_letters_have_no_room_can_be_deleted_after_a_purge() -> Result<()> {
     let folder = DataFolder::new()?;
     let (broker, mut connection) = with_stalled_dead_letters(&folder, false)?;
-    assert_eq!(delete(&broker, "/api/queues/team/work")?.0, 400);
-    assert_eq!(delete(&broker, "/api/queues/team/work/contents")?.0, 204);
-    connection.delete_queue("work")?;
+    assert_eq!(delete(&broker, "/api/queues/team/mail")?.0, 400);
+    assert_eq!(delete(&broker, "/api/queues/team/mail/contents")?.0, 204);
+    connection.delete_queue("mail")?;
     expect_warning_about_dropped_dead_letters(&broker)
 }
 
@@ -438,7 +438,7 @@ fn queue_whose_dead_letters_have_no_room_can_be_deleted_after_a_purge() -> Resul
 fn auto_delete_queue_whose_dead_letters_have_no_room_ends_with_a_warning() -> Result<()> {
     let folder = DataFolder::new()?;
     let (broker, mut connection) = with_stalled_dead_letters(&folder, true)?;
-    connection.consume("work", false, 0)?;
+    connection.consume("mail", false, 0)?;
     connection.close()?;
     expect_warning_about_dropped_dead_letters(&broker)
 }
