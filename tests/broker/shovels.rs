@@ -45,6 +45,14 @@ fn consumer(source: &Broker, is_it: impl Fn(&Value) -> bool) -> Result<Value> {
     Ok(consumer)
 }
 
+fn disconnect_consumer(source: &Broker) -> Result<()> {
+    let name = &consumer(source, |_| true)?["channel_details"]["connection_name"];
+    let name = utf8_percent_encode(name.as_str().context("a name")?, NON_ALPHANUMERIC);
+    let path = format!("/api/connections/{name}");
+    request_as("guest:guest", source.management, "DELETE", &path, None)?;
+    Ok(())
+}
+
 #[test]
 fn shovel_that_was_disconnected_for_not_reading_takes_only_what_it_can_read() -> Result<()> {
     let ((_from, source), (_to, destination)) = (broker()?, broker()?);
@@ -58,6 +66,9 @@ fn shovel_that_was_disconnected_for_not_reading_takes_only_what_it_can_read() ->
     let limit = "/api/vhost-limits/%2F/max-stored-bytes";
     destination.put(limit, &json!({"value": 0}))?;
     put_shovel(&source, &destination, json!({}))?;
+    // RabbitMQ disconnects a consumer 30 seconds after it has stopped reading. Warren would wait for 30 minutes.
+    source.wait_for_metric("warren_paged_bytes", |bytes| bytes > 0.0)?;
+    disconnect_consumer(&source)?;
     let second = consumer(&source, |consumer| consumer["prefetch_count"] != 1_000)?;
     ensure!(second["prefetch_count"] == 31, "{second}");
     // The shovel has read all deliveries, so the source has no reason to disconnect it again.
@@ -87,10 +98,7 @@ fn shovel_continues_a_stream_behind_its_last_message() -> Result<()> {
         let shovel = &destination.api("/api/shovels")?[0];
         Ok(shovel["forwarded"] == 10 && shovel["pending"] == 0)
     })?;
-    let name = &consumer(&source, |_| true)?["channel_details"]["connection_name"];
-    let name = utf8_percent_encode(name.as_str().context("a name")?, NON_ALPHANUMERIC);
-    let path = format!("/api/connections/{name}");
-    request_as("guest:guest", source.management, "DELETE", &path, None)?;
+    disconnect_consumer(&source)?;
     consumer(&source, |consumer| {
         consumer["arguments"]["x-stream-offset"] == 10
     })?;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use warren_amqp::{ToServer, basic};
 use warren_testkit::{Broker, Connection, DataFolder, HANG, to_queue, wait_until};
 
 use crate::MIB;
@@ -48,8 +49,7 @@ fn blocked_connection(broker: &Broker) -> Result<Option<String>> {
 
 /// Reads 32 KiB a second until the socket ends.
 ///
-/// The broker closes connections of clients that read nothing for 15 seconds. This client reads
-/// enough to stay connected, and leaves most of its messages in the broker for many minutes.
+/// This client leaves most of its messages in the broker for many minutes.
 fn read_slowly(mut socket: TcpStream) {
     let mut bytes = [0; 32 << 10];
     while socket.read_exact(&mut bytes).is_ok() {
@@ -128,6 +128,66 @@ fn busy_consumer_loses_no_message_within_its_prefetch_limit() -> Result<()> {
                 "{argument} dropped message {number}"
             );
         }
+    }
+    Ok(())
+}
+
+/// Returns a consumer of the queue `jobs` with automatic acknowledgement, which has not read its messages.
+fn busy_consumer(broker: &Broker, publisher: &mut Connection) -> Result<Connection> {
+    publisher.declare_queue("jobs", true, false)?;
+    publisher.confirm_select()?;
+    for number in 0..2 {
+        publisher.publish(to_queue("jobs"), true, &vec![number; 12 << 20])?;
+    }
+    publisher.wait_for_confirms(2)?;
+    let mut busy = Connection::with_small_window(broker.address)?;
+    busy.consume("jobs", true, 0)?;
+    wait_until(HANG, || Ok(blocked_connection(broker)?.is_some()))?;
+    Ok(busy)
+}
+
+#[test]
+fn busy_consumer_outlasts_the_send_timeout_of_other_clients() -> Result<()> {
+    let (_folder, broker) = crate::broker()?;
+    let mut publisher = Connection::with_channel(broker.address)?;
+    let mut busy = busy_consumer(&broker, &mut publisher)?;
+    let mut other = Connection::with_small_window(broker.address)?;
+    let get = basic::Get {
+        queue: "jobs",
+        no_ack: false,
+    };
+    other.send(1, ToServer::BasicGet(get))?;
+    wait_until(HANG, || Ok(broker.has_logged("the client does not read")))?;
+    for number in 0..2 {
+        ensure!(busy.receive_message()?.body == vec![number; 12 << 20]);
+    }
+    Ok(())
+}
+
+#[test]
+fn busy_consumer_can_publish_and_gets_later_output_in_order() -> Result<()> {
+    let (_folder, broker) = crate::broker()?;
+    let mut publisher = Connection::with_channel(broker.address)?;
+    let mut busy = busy_consumer(&broker, &mut publisher)?;
+    publisher.purge_queue("jobs")?;
+    publisher.declare_queue("results", true, false)?;
+    // Each large answer stops the next request until it is on disk. The last one stays in memory.
+    let results = [vec![1; 3 << 20], vec![2; 2 << 20], vec![3; 10]];
+    busy.set_send_timeout(HANG)?;
+    for result in &results {
+        busy.publish(to_queue("results"), false, result)?;
+        let get = basic::Get {
+            queue: "results",
+            no_ack: false,
+        };
+        busy.send(1, ToServer::BasicGet(get))?;
+    }
+    wait_until(HANG, || {
+        Ok(json(&broker, "queues/%2F/results")?["messages_unacknowledged"] == 3)
+    })?;
+    ensure!(busy.receive_message()?.body == vec![0; 12 << 20]);
+    for result in results {
+        ensure!(busy.receive_message()?.body == result);
     }
     Ok(())
 }

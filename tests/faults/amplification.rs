@@ -87,9 +87,11 @@ fn connections_that_wait_for_a_shard_keep_no_uncounted_buffers() -> Result<()> {
     for client in &mut clients {
         consume_stream(client, 1)?;
     }
-    wait_until("the broker disconnects clients", || {
-        Ok(broker.has_logged("disconnecting clients that do not read"))
+    wait_until("the output of all clients is on disk", || {
+        let in_memory = broker.metric("warren_unread_output_memory_bytes")?;
+        Ok(broker.metric("warren_paged_bytes")? > 0.0 && in_memory < MIB as f64)
     })?;
+    ensure!(!broker.has_logged("others need the memory"));
     ensure!(group.kills()? == 0 && !broker.has_logged("memory use is near the limit"));
     Ok(())
 }

@@ -153,9 +153,17 @@ fn slow_clients_do_not_stop_the_large_messages_of_another_virtual_host() -> Resu
     let mut slow = Vec::new();
     for queue in ["a", "b"] {
         let mut consumer = Connection::with_small_window(broker.address)?;
-        consumer.consume(queue, true, 0)?;
+        // The unread answer of `basic.get` stays in memory, like the output of a consumer that keeps reading.
+        consumer.send(
+            1,
+            ToServer::BasicGet(basic::Get {
+                queue,
+                no_ack: true,
+            }),
+        )?;
         slow.push(consumer);
     }
+    broker.wait_for_metric("rabbitmq_queue_messages_ready", |ready| ready == 1.0)?;
 
     ensure!(neighbour.get("files")?.is_some());
     for mut consumer in slow {

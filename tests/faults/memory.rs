@@ -55,7 +55,12 @@ fn backlog_that_cannot_go_to_disk_raises_the_memory_alarm_until_it_is_consumed()
     ensure!(!has_memory_alarm(&broker)?);
     let flood = Flood::start(&shared, &broker, false)?;
     flood.wait_until_blocked(LIMIT)?;
-    ensure!(count_log_lines(&broker, "cannot write transient messages to disk") == 1);
+    ensure!(
+        count_log_lines(
+            &broker,
+            "cannot write transient and unread messages to disk"
+        ) == 1
+    );
     let sent = flood.sent.load(Ordering::Relaxed);
     println!(
         "blocked after {} MiB; resident: {} MiB",

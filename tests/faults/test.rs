@@ -2,6 +2,7 @@
 //! message may appear.
 
 mod amplification;
+mod busy_consumers;
 mod cluster;
 mod cluster_volumes;
 mod copies;

@@ -78,8 +78,25 @@ pub(crate) const UNREAD_INTERVAL: Duration = Duration::from_millis(250);
 /// [`UNREAD_INTERVAL`], so that each check tries it.
 pub(crate) const FULL_SOCKET_RETRY: Duration = Duration::from_millis(100);
 
-/// Checks without a read after which a client may be disconnected if others need the memory. Near
-/// the memory limit, one is enough.
+/// Time for which a consumer may leave its output unread, if the output is on disk. It is the default of the consumer timeout.
+pub(crate) const BUSY_CONSUMER_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+
+/// Share of the volume's spare space that unread output may use. Beyond it, output stays in memory.
+pub(crate) const PAGED_OUTPUT_DISK_SHARE: u64 = 4;
+
+/// Multiple of the memory limit that unread output may use on a large volume. It bounds the memory of the lists of pages.
+pub(crate) const PAGED_OUTPUT_MEMORY_FACTOR: u64 = 8;
+
+/// Bytes of output that a connection reads from the disk at a time.
+pub(crate) const PAGED_OUTPUT_PART_BYTES: usize = 16 << 10;
+
+/// Unread bytes of a consumer that stay in memory, both before and behind its output on disk.
+pub(crate) const KEPT_OUTPUT_BYTES: usize = 512;
+
+/// Connections that read their output from the disk at the same time.
+pub(crate) const PAGED_OUTPUT_READERS: usize = 8;
+
+/// Checks without a read after which the node frees the memory of a client's output. Near the memory limit, one is enough.
 pub(crate) const UNREAD_CHECKS: u32 = 8;
 
 /// Bytes of direct replies that wait for a connection. Further replies are dropped.
@@ -355,8 +372,11 @@ pub(crate) const HTTP_SLOT_TIME: Duration = Duration::from_secs(5);
 
 /// Time in which an HTTP client has to read a response that is longer than [`HTTP_SHORT_RESPONSE_BYTES`] or
 /// has an unknown length. After that, the connection is closed. For shorter responses, only
-/// [`SEND_TIMEOUT`](warren_platform::limits::SEND_TIMEOUT) applies.
+/// [`HTTP_SEND_TIMEOUT`] applies.
 pub(crate) const HTTP_READ_TIME: Duration = Duration::from_secs(120);
+
+/// Time in which an HTTP client has to read some of its response.
+pub(crate) const HTTP_SEND_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Length in bytes. See [`HTTP_READ_TIME`].
 pub(crate) const HTTP_SHORT_RESPONSE_BYTES: u64 = 64 << 10;

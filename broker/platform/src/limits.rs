@@ -16,8 +16,8 @@ pub(crate) const KEPT_BUFFER_BYTES: usize = 2 << 20;
 pub(crate) const WRITTEN_BYTES: usize = 1 << 20;
 
 /// Time in which a client has to read some of its output. A slower client is disconnected, as with
-/// RabbitMQ's `send_timeout` of 15 s.
-pub const SEND_TIMEOUT: Duration = Duration::from_secs(15);
+/// RabbitMQ's `send_timeout` of 30 s.
+pub const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Bytes per second that a client has to read on average while output is waiting. A client that is
 /// slower for [`SEND_TIMEOUT`] is disconnected.

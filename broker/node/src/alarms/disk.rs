@@ -208,7 +208,8 @@ impl DiskLevel {
         self.free < self.reserve.saturating_add(margin)
     }
 
-    fn spare_bytes(self) -> u64 {
+    /// Returns the free bytes that are more than one reserve away from the alarm.
+    pub(crate) fn spare_bytes(self) -> u64 {
         self.free.saturating_sub(self.reserve.saturating_mul(2))
     }
 }

@@ -33,6 +33,7 @@ use crate::overload::input_memory::InputMemory;
 use crate::overload::publish_volume::PublishVolumes;
 use crate::overload::routing_budget::RoutingBudget;
 use crate::overload::vhost_quotas::VhostQuotas;
+use crate::paging::Paging;
 use crate::shard::drains::Drains;
 use crate::statistics::Statistics;
 
@@ -82,6 +83,8 @@ pub struct AmqpServer {
     pub(crate) routing_budget: RoutingBudget,
     /// Partly received messages and open transactions of all connections.
     pub input_memory: InputMemory,
+    /// Keeps the output of busy consumers on disk.
+    pub(crate) paging: Arc<Paging>,
 
     // Reports.
     pub(crate) metrics: Metrics,

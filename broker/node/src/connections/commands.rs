@@ -18,8 +18,8 @@ pub enum ConnectionCommand {
     Close(String),
     /// Close the connection, because it uses too much memory. The client receives this reason.
     CloseForMemory(String),
-    /// Disconnect the client without a reply if it does not read, because memory is low.
-    DisconnectUnread,
+    /// Free the memory of output that the client does not read.
+    FreeUnread(UnreadOutput),
     /// Return the messages that wait for the prefetch limit of a channel to their queues, because memory is low.
     ReturnDeferred,
     /// End the connection without a reply, because the follower that forwards it does not answer.
@@ -28,6 +28,15 @@ pub enum ConnectionCommand {
     ApplyQuota,
     /// Close the connection if its user or virtual host is among these.
     DeletedOwners(Arc<DeletedOwners>),
+}
+
+/// The share of a client that does not read in the memory of all output.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum UnreadOutput {
+    /// The node can spare this memory.
+    Tolerated,
+    /// Others need this memory. The connection ends if its output cannot go to disk.
+    Excess,
 }
 
 /// Users and virtual hosts that were deleted. Their connections are closed.

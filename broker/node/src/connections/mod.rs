@@ -25,7 +25,7 @@ use crate::network::client_id::ClientId;
 use crate::throttling::rate_limiter::ByteRateLimiter;
 
 pub use commands::ConnectionCommand;
-pub(crate) use commands::{CommandQueue, DeletedOwners};
+pub(crate) use commands::{CommandQueue, DeletedOwners, UnreadOutput};
 
 /// A message to a connection. The connection receives it when its client has read enough of the
 /// earlier output.

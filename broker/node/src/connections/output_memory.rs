@@ -5,14 +5,11 @@
 //!
 //! A connection may use a part of the remaining memory. The total therefore stays
 //! below the limit for any number of clients that do not read, and other clients continue with
-//! smaller buffers. Large messages wait in their queues until there is memory for them. The node then
-//! disconnects clients that do not read.
+//! smaller buffers. Large messages wait in their queues until there is memory for them. The output of
+//! consumers that do not read goes to disk. If that is not possible, the node disconnects them.
 
-use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-
-use tracing::warn;
 
 #[cfg(doc)]
 use crate::limits::UNREAD_INTERVAL;
@@ -20,7 +17,7 @@ use warren_platform::sync::Mutex;
 
 use crate::alarms::AlarmSet;
 use crate::connections::info::Meter;
-use crate::connections::{ConnectionCommand, Connections};
+use crate::connections::{ConnectionCommand, Connections, UnreadOutput};
 use crate::limits::{FULL_READ_BYTES, UNREAD_CHECKS, UNSENT_BYTES, UNSENT_BYTES_MIN};
 
 /// Share of the memory limit that output may use.
@@ -176,10 +173,11 @@ impl OutputMemory {
         *self.largest_vhost.lock() = largest.map(|(vhost, _)| vhost.to_owned());
     }
 
-    /// Disconnects clients that do not read, if output uses most of its limit, or more than half during a
-    /// memory alarm. Large messages to other clients wait for that memory. Clients with the most output
-    /// come first. The caller calls this once in [`UNREAD_INTERVAL`].
-    pub(crate) fn disconnect_unread(&self, connections: &Connections, alarms: AlarmSet) {
+    /// Asks the connections of clients that do not read to free their memory. The caller calls this once in [`UNREAD_INTERVAL`].
+    ///
+    /// If output uses most of its limit or the memory alarm is on, these clients may keep half of the limit. Large messages to
+    /// other clients wait for the rest. The clients with the most output have the excess.
+    pub(crate) fn free_unread(&self, connections: &Connections, alarms: AlarmSet) {
         let required = allowed_unread_checks(alarms);
         let mut unread: Vec<_> = connections
             .all()
@@ -193,28 +191,18 @@ impl OutputMemory {
             })
             .collect();
         let limit = self.limit();
-        let excess = self.used().saturating_sub(limit / 2);
         let is_needed = alarms.memory().is_some() || self.room() < limit / 8;
-        if !is_needed || excess == 0 || unread.is_empty() {
-            return;
-        }
-        unread.sort_unstable_by_key(|(bytes, _)| Reverse(*bytes));
-        let mut count = 0;
-        let mut freed = 0;
+        unread.sort_unstable_by_key(|(bytes, _)| *bytes);
+        let mut total = 0;
         for (bytes, connection) in unread {
-            if freed >= excess {
-                break;
-            }
-            count += 1;
-            freed += bytes;
-            connections.command(connection.id, ConnectionCommand::DisconnectUnread);
+            total += bytes;
+            let output = if is_needed && total > limit / 2 {
+                UnreadOutput::Excess
+            } else {
+                UnreadOutput::Tolerated
+            };
+            connections.command(connection.id, ConnectionCommand::FreeUnread(output));
         }
-        warn!(
-            connections = count,
-            bytes = freed,
-            limit,
-            "disconnecting clients that do not read their messages: others need the memory"
-        );
     }
 }
 
@@ -295,38 +283,40 @@ mod tests {
         assert_eq!(limit_at(90), 16);
     }
 
+    /// Returns whether the last command of a connection reports an excess. `None`: it has no command.
+    fn has_excess(inbox: &ConnectionInbox) -> Option<bool> {
+        let context = Context::from_waker(Waker::noop());
+        let Poll::Ready(commands) = inbox.commands.poll_take(&context) else {
+            return None;
+        };
+        match commands.last()? {
+            ConnectionCommand::FreeUnread(unread) => Some(*unread == UnreadOutput::Excess),
+            other => panic!("{other:?}"),
+        }
+    }
+
     #[test]
-    fn only_clients_that_do_not_read_are_disconnected() {
+    fn only_the_largest_unread_output_is_an_excess() {
         let connections = Connections::default();
         let memory = &connections.output_memory;
-        memory.update_limit(2 * SHARE * MIB, 0);
+        memory.update_limit(3 * SHARE * MIB, 0);
         let clients = [1, 2, 3, 4].map(|number| connection(&connections, number));
-        for ((info, _), bytes) in clients.iter().zip([700_000, 100_000, 600_000, 0]) {
+        for ((info, _), bytes) in clients.iter().zip([1_000_000, 100_000, 1_500_000, 0]) {
             memory.add(&info.meter, bytes);
         }
-        let disconnected = || -> Vec<u64> {
-            let context = Context::from_waker(Waker::noop());
-            let told = clients
-                .iter()
-                .filter(|(_, inbox)| matches!(inbox.commands.poll_take(&context), Poll::Ready(_)));
-            told.map(|(info, _)| info.id.0).collect()
-        };
         let check = |memory_is_low, times| {
             let alarms = Alarms::new(Metrics::new().expect("names differ"));
             alarms.set_memory(memory_is_low, false);
             for _ in 0..times {
                 clients[0].0.meter.sent(1);
-                memory.disconnect_unread(&connections, alarms.current());
+                memory.free_unread(&connections, alarms.current());
             }
+            clients.each_ref().map(|(_, inbox)| has_excess(inbox))
         };
-        check(true, UNREAD_CHECKS);
-        assert!(disconnected().is_empty(), "clients have time to read");
-        check(false, 1);
-        assert!(disconnected().is_empty(), "there is enough memory");
-        check(true, 1);
-        assert_eq!(disconnected(), [3], "client 1 reads");
+        assert_eq!(check(true, UNREAD_CHECKS), [None; 4], "clients have time");
+        assert_eq!(check(false, 1), [None, Some(false), Some(false), None]);
+        assert_eq!(check(true, 1), [None, Some(false), Some(true), None]);
         memory.update_limit(SHARE * MIB, 0);
-        check(false, 1);
-        assert_eq!(disconnected(), [2, 3], "large messages wait for them");
+        assert_eq!(check(false, 1), [None, Some(false), Some(true), None]);
     }
 }

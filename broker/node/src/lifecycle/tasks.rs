@@ -112,11 +112,17 @@ pub(super) fn start_tasks(
     metrics
         .topology_memory
         .set(state.topology.memory_bytes() as i64);
-    let handles = create_handles(config, topology, senders, &log, resources);
+    let paging = Arc::new(Paging::start(
+        config.data_dir.clone(),
+        resources.alarms.clone(),
+        log.space.clone(),
+        metrics.paged_bytes.clone(),
+    )?);
+    let handles = create_handles(config, topology, senders, &log, &paging, resources);
     let shard_handles = shard_handles(&handles, config);
     shard_handles.damage.add_parts(state.damaged_parts);
     spawn_vital("statistics", statistics::sample(handles.statistics.clone()));
-    let paging = start_memory_monitor(memory, config, &log, &handles)?;
+    start_memory_monitor(memory, Arc::clone(&paging), &log, &handles);
     spawn_vital("clock", handles.clock.clone().follow_wall_clock());
     let dead_letters =
         DeadLetterTask::new(dead_letter_handles(&handles), log.space.dead_letter_bytes());
@@ -152,28 +158,20 @@ pub(super) fn start_tasks(
     Ok((handles, writer))
 }
 
-/// Starts the task that measures memory. Returns the paging that it drives.
+/// Starts the task that measures memory, and that drives `paging`.
 fn start_memory_monitor(
     monitor: MemoryMonitor,
-    config: &Config,
+    paging: Arc<Paging>,
     log: &NodeLog,
     handles: &Handles,
-) -> anyhow::Result<Arc<Paging>> {
-    let paging = Arc::new(Paging::start(
-        config.data_dir.clone(),
-        handles.alarms.clone(),
-        log.space.clone(),
-        handles.metrics.paged_bytes.clone(),
-    )?);
+) {
     // The first channel belongs to the metadata.
     let shards = log.signals[1..].to_vec();
-    let driven = Arc::clone(&paging);
-    let measured = move || driven.after_measurement(&shards);
+    let measured = move || paging.after_measurement(&shards);
     spawn_vital("memory", monitor.run(output_limiter(handles), measured));
-    Ok(paging)
 }
 
-/// Returns a function that adapts the limit of output to a memory limit, and disconnects clients that do not read if necessary.
+/// Returns a function that adapts the limit of output to a memory limit, and frees the output of clients that do not read.
 fn output_limiter(handles: &Handles) -> impl FnMut(u64) + use<> {
     let connections = Arc::clone(&handles.connections);
     let alarms = Arc::clone(&handles.alarms);
@@ -186,7 +184,7 @@ fn output_limiter(handles: &Handles) -> impl FnMut(u64) + use<> {
         if last_check.elapsed() >= UNREAD_INTERVAL {
             last_check = Instant::now();
             output_memory.make_room(&connections);
-            output_memory.disconnect_unread(&connections, alarms.current());
+            output_memory.free_unread(&connections, alarms.current());
         }
     }
 }
@@ -203,6 +201,7 @@ fn create_handles(
     topology: Arc<ArcSwap<Topology>>,
     senders: TaskSenders,
     log: &NodeLog,
+    paging: &Arc<Paging>,
     resources: Resources,
 ) -> Handles {
     let Resources {
@@ -260,6 +259,7 @@ fn create_handles(
         quotas: Arc::clone(&quotas),
         routing_budget: RoutingBudget::new(),
         input_memory: InputMemory::default(),
+        paging: Arc::clone(paging),
         metrics: metrics.clone(),
         statistics: Arc::clone(&statistics),
         traces: traces.map(|traces| Traces::start(traces, metrics.traces.clone())),

@@ -1,7 +1,7 @@
 //! The files of pages.
 //!
 //! A file is deleted right after its creation, so the kernel frees its space when the last page is dropped or the
-//! process ends. Pages are appended, and no byte of a file is written twice. A page is a series of messages:
+//! process ends. Pages are appended, and no byte of a file is written twice. A page of a queue is a series of messages:
 //!
 //! ```text
 //! message  checksum u32 | layout, 8 bytes | bytes of the message
@@ -61,23 +61,12 @@ impl PageFiles {
 
     /// Writes `messages` as one page, and returns their places. Does not sync.
     pub(super) fn write(&mut self, messages: &[Message]) -> io::Result<Vec<PagedMessage>> {
-        let file = self.file()?;
-        let len: usize = messages
-            .iter()
-            .map(|message| HEAD_LEN + message.size())
-            .sum();
-        let range = self.end..self.end + len as u64;
-        self.end = range.end;
-        let written = write_messages(&file.file, range.start, messages);
-        // If the write has failed, dropping the page frees what was written.
-        self.upkeep.written(&file, len as u64);
-        let page: Arc<dyn Page> = Arc::new(FilePage {
-            file,
-            range,
-            size: (len - HEAD_LEN * messages.len()) as u64,
-            upkeep: self.upkeep.clone(),
-        });
-        written?;
+        let size: usize = messages.iter().map(Message::size).sum();
+        let len = HEAD_LEN * messages.len() + size;
+        let page = self.append(len, size, |file, start| {
+            write_messages(file, start, messages)
+        })?;
+        let page: Arc<dyn Page> = Arc::new(page);
         let mut offset = 0;
         let place = |message: &Message| {
             let paged = PagedMessage {
@@ -89,6 +78,35 @@ impl PageFiles {
             paged
         };
         Ok(messages.iter().map(place).collect())
+    }
+
+    /// Writes `bytes` as one page without a format. Does not sync.
+    pub(super) fn write_bytes(&mut self, bytes: &[u8]) -> io::Result<FilePage> {
+        let len = bytes.len();
+        self.append(len, len, |file, start| file.write_all_at(bytes, start))
+    }
+
+    /// Adds a page of `len` bytes, which `write` fills from the given offset on. `size`: see [`Page::size`].
+    fn append(
+        &mut self,
+        len: usize,
+        size: usize,
+        write: impl FnOnce(&File, u64) -> io::Result<()>,
+    ) -> io::Result<FilePage> {
+        let file = self.file()?;
+        let range = self.end..self.end + len as u64;
+        self.end = range.end;
+        let written = write(&file.file, range.start);
+        // If the write has failed, dropping the page frees what was written.
+        self.upkeep.written(&file, len as u64);
+        let page = FilePage {
+            file,
+            range,
+            size: size as u64,
+            upkeep: self.upkeep.clone(),
+        };
+        written?;
+        Ok(page)
     }
 
     /// Returns the file for the next page.
@@ -136,12 +154,19 @@ fn checksum(offset: u64, layout: [u8; 8], bytes: &[u8]) -> u32 {
 
 /// A range of a file.
 #[derive(Debug)]
-struct FilePage {
+pub(super) struct FilePage {
     file: Arc<PageFile>,
     range: Range<u64>,
     /// See [`Page::size`].
     size: u64,
     upkeep: Upkeep,
+}
+
+impl FilePage {
+    /// Reads `len` bytes at `offset` in this page.
+    pub(super) fn read_bytes(&self, offset: u64, len: usize) -> io::Result<Bytes> {
+        read_at(&self.file.file, self.range.start + offset, len)
+    }
 }
 
 impl Page for FilePage {

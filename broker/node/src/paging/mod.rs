@@ -4,9 +4,10 @@
 //! small allowance in memory, and [pages the rest out](Shard::page_out). No publisher waits for a sync. A shard stops
 //! accepting inputs only while the disk is so far behind that the kernel's buffers would use the memory instead.
 //!
-//! [`mod@file`] has the format and the life of the files.
+//! [`mod@file`] has the format and the life of the files. They also hold the [`output`] of busy consumers.
 
 mod file;
+mod output;
 mod upkeep;
 
 use std::collections::HashMap;
@@ -30,6 +31,8 @@ use crate::limits::{
 };
 use crate::mailbox::signal::ShardSignal;
 use file::PageFiles;
+use output::OutputPages;
+pub(crate) use output::{OutputPage, PageOutError};
 use upkeep::{SYNC_BYTES, Upkeep};
 
 /// Time after a failed write until the next one.
@@ -56,6 +59,7 @@ pub(crate) struct Paging {
     upkeep: Upkeep,
     /// One shard writes at a time. Two would each write a message that they share.
     writer: Mutex<PageWriter>,
+    output: Arc<OutputPages>,
 }
 
 impl Paging {
@@ -76,6 +80,7 @@ impl Paging {
             space,
             upkeep,
             writer: Mutex::new(PageWriter::new(files)),
+            output: Arc::default(),
         })
     }
 
@@ -91,12 +96,17 @@ impl Paging {
         if shard.pageable_bytes() <= allowance || self.alarms.current().disk().is_some() {
             return PagingState::Idle;
         }
-        let unsynced_max = self.alarms.memory().watermark / UNSYNCED_PAGES_SHARE;
-        if self.upkeep.unsynced_bytes() > unsynced_max.max(2 * SYNC_BYTES) {
+        if self.is_disk_behind() {
             return PagingState::WaitsForDisk;
         }
         // Half of the allowance stays, so that the next pages are not tiny.
         block_in_place(|| self.write(shard, allowance / 2))
+    }
+
+    /// Returns whether further pages would only move into the kernel's buffers.
+    fn is_disk_behind(&self) -> bool {
+        let unsynced_max = self.alarms.memory().watermark / UNSYNCED_PAGES_SHARE;
+        self.upkeep.unsynced_bytes() > unsynced_max.max(2 * SYNC_BYTES)
     }
 
     fn write(&self, shard: &mut Shard, keep: u64) -> PagingState {
@@ -158,30 +168,7 @@ struct SharedCopy {
 
 impl Pager for PageWriter {
     fn write(&mut self, messages: &[Message]) -> Option<Vec<PagedMessage>> {
-        if self
-            .failed_at
-            .is_some_and(|at| at.elapsed() < RETRY_INTERVAL)
-        {
-            return None;
-        }
-        match self.write_pages(messages) {
-            Ok(paged) => {
-                if self.failed_at.take().is_some() {
-                    info!("transient messages are written to disk again");
-                }
-                Some(paged)
-            }
-            Err(error) => {
-                if self.failed_at.replace(Instant::now()).is_none() {
-                    warn!(
-                        %error,
-                        directory = %self.files.directory().display(),
-                        "cannot write transient messages to disk; they stay in memory, and the memory alarm may block publishers"
-                    );
-                }
-                None
-            }
-        }
+        self.attempt(|writer| writer.write_pages(messages))
     }
 }
 
@@ -192,6 +179,34 @@ impl PageWriter {
             shared: HashMap::new(),
             forgotten_at: Instant::now(),
             failed_at: None,
+        }
+    }
+
+    /// Calls `write`, unless another write has just failed. Logs the beginning and the end of failures.
+    fn attempt<T>(&mut self, write: impl FnOnce(&mut Self) -> io::Result<T>) -> Option<T> {
+        if self
+            .failed_at
+            .is_some_and(|at| at.elapsed() < RETRY_INTERVAL)
+        {
+            return None;
+        }
+        match write(self) {
+            Ok(paged) => {
+                if self.failed_at.take().is_some() {
+                    info!("transient and unread messages are written to disk again");
+                }
+                Some(paged)
+            }
+            Err(error) => {
+                if self.failed_at.replace(Instant::now()).is_none() {
+                    warn!(
+                        %error,
+                        directory = %self.files.directory().display(),
+                        "cannot write transient and unread messages to disk; they stay in memory, and the memory alarm may block publishers"
+                    );
+                }
+                None
+            }
         }
     }
 

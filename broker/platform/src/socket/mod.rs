@@ -112,8 +112,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<S> {
         self.unflushed = true;
     }
 
-    /// Removes `len` written bytes from the output. Returns true if no output is left.
-    pub fn remove_written(&mut self, len: usize, bytes: &mut Vec<u8>) -> bool {
+    /// Removes `len` written bytes from the output.
+    pub fn remove_written(&mut self, len: usize, bytes: &mut Vec<u8>) {
         self.written += len;
         self.unflushed = true;
         let all = self.written == bytes.len();
@@ -130,7 +130,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<S> {
                 self.written = 0;
             }
         }
-        all
     }
 
     /// Removes all output that has not been written. Returns false if the client waits for the rest of a frame, so that it would
@@ -151,6 +150,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<S> {
             buffers::return_write_buffer(std::mem::replace(bytes, unsent));
             self.written = 0;
         }
+    }
+
+    /// Continues at the start of another buffer, to which the caller has moved the unsent output.
+    pub fn forget_written(&mut self) {
+        self.written = 0;
+    }
+
+    /// Gives a client with unsent output the whole [`SEND_TIMEOUT`] again. [`Self::finish_within`] still applies.
+    pub fn restart_deadline(&mut self) {
+        self.read_deadline.end();
+        self.read_deadline.begin(Instant::now());
     }
 
     /// Sets the deadline for reading all remaining output.

@@ -9,6 +9,7 @@ mod publisher_pause;
 mod rates;
 mod space;
 mod unacked_memory;
+mod unread;
 
 use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
@@ -41,20 +42,23 @@ use crate::amqp_server::listener::HandshakeGuard;
 use crate::authentication::{Authenticated, LoginError};
 use crate::clock::lease::Lease;
 use crate::connections::info::ConnectionInfo;
-use crate::connections::output_memory::allowed_unread_checks;
-use crate::connections::{ConnectionCommand, ConnectionInbox, ConnectionMessage, reply_size};
+use crate::connections::{
+    ConnectionCommand, ConnectionInbox, ConnectionMessage, UnreadOutput, reply_size,
+};
 use crate::limits::{
-    ALARM_READ_BYTES, INPUT_MEMORY_PAUSE, PARTIAL_FRAME_PAUSE, PARTIAL_SLACK_BYTES,
-    UNSENT_BYTES_MIN,
+    ALARM_READ_BYTES, INPUT_MEMORY_PAUSE, KEPT_OUTPUT_BYTES, PARTIAL_FRAME_PAUSE,
+    PARTIAL_SLACK_BYTES, UNSENT_BYTES_MIN,
 };
 use crate::mailbox::inbox::ShardMessage;
 use crate::mailbox::metadata::MetadataResult;
 use crate::network::client_stream::ClientStream;
 use crate::observability::traces::Tracer;
 use crate::overload::vhost_quotas::VhostQuota;
+use crate::paging::PageOutError;
 use accounting::ConnectionAccounting;
 use publisher_pause::{OutrunMessages, OutrunQueue};
 use unacked_memory::UnackedMemory;
+use unread::{PagedOutput, next_output};
 
 /// Serves a connection until it ends, and releases its resources even after a panic.
 pub(crate) async fn serve<S>(facts: ConnectionInfo, stream: S, handshake: HandshakeGuard)
@@ -120,7 +124,14 @@ struct Connection<S> {
     /// True if the client has published. At the memory hard stop, the node does not read from
     /// publishers.
     publishes: bool,
+    /// True if the client has had a consumer. Its unread output then goes to disk.
+    consumes: bool,
     output: SessionOutput,
+    paged: Option<Box<PagedOutput>>,
+    /// The last [`ConnectionCommand::FreeUnread`], until it has run.
+    unread: Option<UnreadOutput>,
+    /// The error of the last attempt to write output to disk.
+    page_error: Option<PageOutError>,
     /// Received bytes. The session has consumed those before `taken`.
     partial: Vec<u8>,
     taken: usize,
@@ -214,7 +225,11 @@ impl<S: ClientStream> Connection<S> {
             login: None,
             watch: None,
             user: None,
+            consumes: false,
             output: SessionOutput::default(),
+            paged: None,
+            unread: None,
+            page_error: None,
             partial: Vec::new(),
             taken: 0,
             held: false,
@@ -235,10 +250,16 @@ impl<S: ClientStream> Connection<S> {
     async fn run(mut self) {
         while !(self.session.is_closed() && self.unsent() == 0) {
             let wake = self.wait().await;
-            if self.output.frames.capacity() == 0 {
+            // Behind paged output, a heartbeat would keep a large buffer.
+            if self.output.frames.capacity() == 0 && self.paged.is_none() {
                 self.output.frames = buffers::write_buffer();
             }
             if !self.wake(wake) {
+                break;
+            }
+            // The box keeps the tasks of all other connections small.
+            let is_paging = self.unread.is_some() || self.paged.is_some();
+            if is_paging && !Box::pin(self.page_output()).await {
                 break;
             }
             self.perform_output().await;
@@ -294,7 +315,7 @@ impl<S: ClientStream> Connection<S> {
     /// Closes the connection without the output that the client has not received. Returns false if the connection has to end
     /// without a frame.
     fn end_service(&mut self) -> bool {
-        if !self.socket.discard_unsent(&mut self.output.frames) {
+        if self.paged.is_some() || !self.socket.discard_unsent(&mut self.output.frames) {
             return false;
         }
         self.shut_down();
@@ -351,9 +372,9 @@ impl<S: ClientStream> Connection<S> {
             }
             SocketEvent::Wrote(len) => {
                 self.facts.meter.sent(len);
-                if self.socket.remove_written(len, &mut self.output.frames) {
-                    self.session.handle_flush(&mut self.output);
-                }
+                let bytes = next_output(&mut self.paged, &mut self.output.frames);
+                self.socket.remove_written(len, bytes);
+                self.return_delivery_credit();
                 self.record_unsent();
             }
             SocketEvent::Lost(error) => {
@@ -394,15 +415,21 @@ impl<S: ClientStream> Connection<S> {
             self.session.extend_deadline(now);
             self.apply_alarms();
         }
+        if !self.accepts_requests() {
+            // The same is true here, and the deadline of the socket applies instead.
+            self.session.extend_deadline(now);
+        }
         let Self {
             socket,
             output,
+            paged,
             partial,
             taken,
             ..
         } = self;
         let reading = max_bytes.map(|max_bytes| (&partial[*taken..], max_bytes));
-        let event = poll_fn(|context| socket.poll(&output.frames, reading, context)).now_or_never();
+        let bytes = next_output(paged, &mut output.frames);
+        let event = poll_fn(|context| socket.poll(bytes, reading, context)).now_or_never();
         let had_event = event.is_some();
         if event.is_some_and(|event| !self.handle_socket_event(event)) {
             return false;
@@ -412,7 +439,7 @@ impl<S: ClientStream> Connection<S> {
             .deadline()
             .is_some_and(|deadline| deadline <= Instant::now())
         {
-            info!("closing the connection: the client does not read, or reads too slowly");
+            self.log_unread("the client does not read, or reads too slowly");
             return false;
         }
         if !had_event {
@@ -421,8 +448,21 @@ impl<S: ClientStream> Connection<S> {
         true
     }
 
+    /// Returns the bytes that the socket has not accepted, in memory and on disk.
     fn unsent(&self) -> usize {
-        self.socket.unsent(&self.output.frames)
+        let paged = self
+            .paged
+            .as_ref()
+            .map_or(0, |paged| self.socket.unsent(&paged.part) + paged.on_disk);
+        paged + self.unsent_frames()
+    }
+
+    /// Returns the unsent bytes in the buffer of the session.
+    fn unsent_frames(&self) -> usize {
+        match self.paged {
+            Some(_) => self.output.frames.len(),
+            None => self.socket.unsent(&self.output.frames),
+        }
     }
 
     async fn wait(&mut self) -> WakeReason {
@@ -447,6 +487,7 @@ impl<S: ClientStream> Connection<S> {
             stopping,
             alarms,
             output,
+            paged,
             partial,
             taken,
             timer,
@@ -455,9 +496,10 @@ impl<S: ClientStream> Connection<S> {
             is_farewell,
             ..
         } = self;
+        let bytes = next_output(paged, &mut output.frames);
         let poll_socket = |context: &mut Context<'_>| {
             // The client may not have read for a long time.
-            if socket.unsent(&output.frames) > 0 && !*is_farewell && !lease.is_valid() {
+            if socket.unsent(bytes) > 0 && !*is_farewell && !lease.is_valid() {
                 return Poll::Ready(WakeReason::LeaseEnded);
             }
             // The task may have slept while others have used the memory for input.
@@ -466,9 +508,7 @@ impl<S: ClientStream> Connection<S> {
             }
             let reading = max_bytes
                 .map(|max_bytes| (&partial[*taken..], max_bytes.min(accounting.read_bytes())));
-            socket
-                .poll(&output.frames, reading, context)
-                .map(WakeReason::Socket)
+            socket.poll(bytes, reading, context).map(WakeReason::Socket)
         };
         tokio::select! {
             wake = poll_fn(poll_socket) => wake,
@@ -490,10 +530,11 @@ impl<S: ClientStream> Connection<S> {
         if self.unsent() == 0 {
             return None;
         }
-        let event = self.socket.write_now(&self.output.frames);
+        let bytes = next_output(&mut self.paged, &mut self.output.frames);
+        let event = self.socket.write_now(bytes);
         if event.is_none() {
             if self.server.connections.output_memory.is_half_full() {
-                self.socket.shrink(&mut self.output.frames);
+                self.socket.shrink(bytes);
             }
             self.record_unsent();
         }
@@ -503,7 +544,7 @@ impl<S: ClientStream> Connection<S> {
     /// Counts returned messages as output. Returns false if they are large and others have used up that memory. Unlike a
     /// delivery, they have no queue in which they could wait.
     fn has_memory_for_returns(&mut self) -> bool {
-        let bytes = self.unsent();
+        let bytes = self.unsent_frames();
         if bytes <= UNSENT_BYTES_MIN {
             return true;
         }
@@ -520,14 +561,14 @@ impl<S: ClientStream> Connection<S> {
     }
 
     fn record_unsent(&mut self) {
-        let unsent = self.unsent();
-        self.facts.meter.leaves(unsent);
-        let buffer = if unsent == 0 {
+        self.facts.meter.leaves(self.unsent());
+        let frames = if self.unsent_frames() == 0 {
             0
         } else {
             self.output.frames.capacity()
         };
-        self.accounting.record_unsent(buffer as u64);
+        let part = self.paged.as_ref().map_or(0, |paged| paged.part.capacity());
+        self.accounting.record_unsent((frames + part) as u64);
     }
 
     /// Returns the earliest deadline of session, socket and byte rate, or the time of the next check for a
@@ -561,7 +602,15 @@ impl<S: ClientStream> Connection<S> {
     /// Returns whether the unsent output is short enough for more.
     fn has_room(&self) -> bool {
         let output_memory = &self.server.connections.output_memory;
-        output_memory.accepts(self.unsent())
+        output_memory.accepts(self.unsent_frames())
+    }
+
+    /// Returns whether the unsent output is short enough for the answers to more requests.
+    fn accepts_requests(&self) -> bool {
+        let output_memory = &self.server.connections.output_memory;
+        let unsent = self.unsent_frames();
+        // The heartbeats of a busy consumer are the only sign that it is alive.
+        (self.consumes && unsent <= KEPT_OUTPUT_BYTES) || output_memory.accepts_requests(unsent)
     }
 
     /// Returns the maximum number of bytes to read now, or `None` if the task must not read. During
@@ -571,8 +620,7 @@ impl<S: ClientStream> Connection<S> {
         if self.has_alarm() {
             max_bytes = max_bytes.min(ALARM_READ_BYTES);
         }
-        let output_memory = &self.server.connections.output_memory;
-        let may_read = output_memory.accepts_requests(self.unsent())
+        let may_read = self.accepts_requests()
             && self.session.is_reading()
             && !self.is_paused()
             && !self.accounting.waits_for_publishes();
@@ -698,7 +746,7 @@ impl<S: ClientStream> Connection<S> {
     /// Runs a command. Returns false if the connection has to end.
     fn run_command(&mut self, command: ConnectionCommand) -> bool {
         match command {
-            ConnectionCommand::DisconnectUnread => return self.client_reads(),
+            ConnectionCommand::FreeUnread(unread) => self.unread = Some(unread),
             ConnectionCommand::ReturnDeferred => self.session.return_deferred(&mut self.output),
             ConnectionCommand::Abandon => {
                 info!("closing the connection: the follower that forwards it does not answer");
@@ -729,25 +777,6 @@ impl<S: ClientStream> Connection<S> {
             }
         }
         true
-    }
-
-    /// Returns false if the socket accepts no output, because the client does not read.
-    fn client_reads(&mut self) -> bool {
-        // The command can be old, because this task has waited for a shard. The client may have read since.
-        if self.facts.meter.unread_checks() <= allowed_unread_checks(*self.alarms.borrow()) {
-            return true;
-        }
-        if self.has_stale_output() {
-            return self.end_service();
-        }
-        if let Some(event) = self.socket.write_now(&self.output.frames) {
-            return self.handle_socket_event(event);
-        }
-        let reads = self.unsent() == 0;
-        if !reads {
-            info!("closing the connection: memory is low, and the client does not read");
-        }
-        reads
     }
 
     fn pause(&mut self, time: Duration) {
@@ -782,7 +811,7 @@ impl<S: ClientStream> Connection<S> {
             .connections
             .output_memory
             .release(&self.facts.meter);
-        drop((self.output, self.mailbox));
+        drop((self.output, self.paged, self.mailbox));
         self.socket.close(client_closes).await;
     }
 }

@@ -146,6 +146,7 @@ impl<S: ClientStream> Connection<S> {
     pub(super) fn count(&mut self) {
         let counts = std::mem::take(&mut self.output.counts);
         self.publishes |= counts.received > 0;
+        self.consumes |= self.session.consumer_count() > 0;
         self.has_returns |= counts.unroutable_returned > 0;
         self.unacked.update(&counts, &self.session);
         self.accounting.record_publishes(&counts, &self.session);

@@ -258,7 +258,7 @@ impl Metrics {
             paged_bytes: gauge(
                 &registry,
                 "warren_paged_bytes",
-                "Disk space of transient messages that did not fit into memory, in bytes",
+                "Disk space of transient messages that did not fit into memory, and of output that consumers have not read, in bytes",
             )?,
             disk_alarm: IntGauge::new("disk_alarm", "see node.rs")?,
             issuer_keys: issuer_keys(&registry)?,

@@ -24,14 +24,14 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 use tracing::{Instrument, debug, error_span};
-use warren_platform::limits::{CLOSE_TIMEOUT, SEND_TIMEOUT};
+use warren_platform::limits::CLOSE_TIMEOUT;
 
 pub use super::slots::RequestSlot;
 use super::slots::{ConnectionSlot, ConnectionSlots, TrackedBody};
 use super::timeouts::TimeLimited;
 use crate::clock::lease::Lease;
 use crate::limits::{
-    HTTP_BODY_TIMEOUT, HTTP_CONNECTIONS, HTTP_HEADER_BYTES, HTTP_HEADER_TIMEOUT,
+    HTTP_BODY_TIMEOUT, HTTP_CONNECTIONS, HTTP_HEADER_BYTES, HTTP_HEADER_TIMEOUT, HTTP_SEND_TIMEOUT,
     MEMORY_PER_HTTP_CONNECTION,
 };
 use crate::network::acceptor::Acceptor;
@@ -184,7 +184,7 @@ impl Port {
             .header_read_timeout(HTTP_HEADER_TIMEOUT)
             .max_buf_size(HTTP_HEADER_BYTES)
             .max_header_size(HTTP_HEADER_BYTES);
-        let stream = TimeLimited::new(stream, SEND_TIMEOUT).with_lease(self.lease.clone());
+        let stream = TimeLimited::new(stream, HTTP_SEND_TIMEOUT).with_lease(self.lease.clone());
         let stream = TokioIo::new(stream);
         let mut connection = std::pin::pin!(http.serve_connection(stream, service));
         let served = tokio::select! {

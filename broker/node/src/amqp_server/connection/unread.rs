@@ -1,0 +1,164 @@
+//! Output that the client does not read.
+//!
+//! Many clients, such as pika, do not read during a job. A disconnect would lose their automatically acknowledged messages,
+//! so their output waits on disk instead. The socket gets it from left to right:
+//!
+//! ```text
+//! socket ◀── one part, in memory ◀── pages, on disk ◀── new frames of the session
+//! ```
+//!
+//! Queues get their delivery credit back when all output is sent, so the rest of a backlog stays in its queue.
+
+use std::collections::VecDeque;
+use std::io;
+
+use tracing::{error, warn};
+
+use super::Connection;
+use crate::connections::UnreadOutput;
+use crate::connections::output_memory::allowed_unread_checks;
+use crate::limits::{BUSY_CONSUMER_TIMEOUT, KEPT_OUTPUT_BYTES, UNREAD_INTERVAL};
+use crate::network::client_stream::ClientStream;
+use crate::paging::{OutputPage, PageOutError};
+
+/// The output that comes before the frames of the session.
+#[derive(Debug, Default)]
+pub(super) struct PagedOutput {
+    /// The bytes that the socket writes.
+    pub(super) part: Vec<u8>,
+    pages: VecDeque<OutputPage>,
+    /// Number of bytes in `pages` that have not been read.
+    pub(super) on_disk: usize,
+}
+
+impl PagedOutput {
+    /// Reads the next part, if the last one has been sent. Returns false if no output is left.
+    async fn refill(&mut self) -> io::Result<bool> {
+        while self.part.is_empty() {
+            let Some(page) = self.pages.front_mut() else {
+                return Ok(false);
+            };
+            match page.next_part().await? {
+                Some(part) => {
+                    self.on_disk -= part.len();
+                    self.part = part;
+                }
+                None => drop(self.pages.pop_front()),
+            }
+        }
+        Ok(true)
+    }
+
+    /// Keeps only the first of the `unsent` bytes at the end of the part. A write of these shows when the client reads again.
+    fn shrink_part(&mut self, unsent: usize) {
+        let unsent = &self.part[self.part.len() - unsent..];
+        let (kept, rest) = unsent.split_at(unsent.len().min(KEPT_OUTPUT_BYTES));
+        let page = self
+            .pages
+            .front_mut()
+            .expect("a page stays until its last part is sent");
+        page.rewind(rest.len());
+        self.on_disk += rest.len();
+        self.part = kept.to_vec();
+    }
+}
+
+/// Returns the buffer that the socket writes.
+pub(super) fn next_output<'a>(
+    paged: &'a mut Option<Box<PagedOutput>>,
+    frames: &'a mut Vec<u8>,
+) -> &'a mut Vec<u8> {
+    match paged {
+        Some(paged) => &mut paged.part,
+        None => frames,
+    }
+}
+
+impl<S: ClientStream> Connection<S> {
+    /// Moves output to or from the disk, as far as that is due. Returns false if the connection has to end.
+    pub(super) async fn page_output(&mut self) -> bool {
+        if let Some(unread) = self.unread.take()
+            && !self.free_unread(unread).await
+        {
+            return false;
+        }
+        let Some(paged) = &mut self.paged else {
+            return true;
+        };
+        match paged.refill().await {
+            Ok(true) => {}
+            Ok(false) => self.paged = None,
+            Err(error) => {
+                error!(%error, "closing the connection: cannot read its unsent messages from the disk");
+                return false;
+            }
+        }
+        self.record_unsent();
+        true
+    }
+
+    /// Frees the memory of unread output. Returns false if only the end of the connection can do that.
+    async fn free_unread(&mut self, unread: UnreadOutput) -> bool {
+        // The command can be old, because this task has waited for a shard or the disk. The client may have read since.
+        let alarms = *self.alarms.borrow();
+        let checks = self.facts.meter.unread_checks();
+        if checks <= allowed_unread_checks(alarms) || self.unsent() == 0 || self.has_stale_output()
+        {
+            return true;
+        }
+        if let Some(event) = self.write_now() {
+            return self.handle_socket_event(event);
+        }
+        if self.consumes {
+            self.page_error = self.page_out().await.err();
+            match self.page_error {
+                None => {
+                    if UNREAD_INTERVAL * checks < BUSY_CONSUMER_TIMEOUT {
+                        self.socket.restart_deadline();
+                    }
+                    return true;
+                }
+                Some(PageOutError::DiskIsBehind) if !alarms.is_hard_stop() => return true,
+                Some(_) => {}
+            }
+        }
+        if unread == UnreadOutput::Excess {
+            self.log_unread("the client does not read, and others need the memory");
+            return false;
+        }
+        true
+    }
+
+    /// Logs the end of a connection with unsent output.
+    pub(super) fn log_unread(&self, reason: &str) {
+        warn!(
+            unsent_bytes = self.unsent(),
+            error = self.page_error.map(tracing::field::display),
+            "closing the connection: {reason}"
+        );
+    }
+
+    /// Leaves only a few bytes of the unsent output in memory.
+    async fn page_out(&mut self) -> Result<(), PageOutError> {
+        if let Some(paged) = &mut self.paged {
+            paged.shrink_part(self.socket.unsent(&paged.part));
+            self.socket.forget_written();
+        }
+        let len = self.unsent_frames();
+        let frames = &mut self.output.frames;
+        let unsent = &frames[frames.len() - len..];
+        if len > KEPT_OUTPUT_BYTES {
+            let paging = &self.server.paging;
+            let page = paging.page_out_output(self.facts.vhost(), unsent).await?;
+            let paged = self.paged.get_or_insert_default();
+            paged.pages.push_back(page);
+            paged.on_disk += len;
+            *frames = Vec::new();
+        } else {
+            *frames = unsent.to_vec();
+        }
+        self.socket.forget_written();
+        self.record_unsent();
+        Ok(())
+    }
+}
