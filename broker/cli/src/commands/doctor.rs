@@ -61,7 +61,7 @@ impl Doctor {
         match problems.count() {
             0 => Ok(()),
             count => {
-                let hint = "an alarm ends when consumers have acknowledged enough messages; each queue has its own remedy";
+                let hint = "see the report above; a memory or disk alarm ends when consumers have acknowledged enough messages";
                 Err(CommandError::unhealthy(format!("number of problems: {count}"), hint).into())
             }
         }

@@ -98,13 +98,15 @@ pub enum TlsError {
         /// The configuration key.
         setting: &'static str,
     },
-    /// The server certificate has expired or is not yet valid.
+    /// The server certificate or one of its intermediate CAs has expired or is not yet valid.
     #[error(
-        "the first certificate in {path}, which is tls.certificate, has expired or is not yet valid; it is valid {period}; issue a new one"
+        "the certificate of '{subject}' in {path}, which is tls.certificate, has expired or is not yet valid; it is valid {period}; issue a new one"
     )]
     OutOfTime {
         /// The file.
         path: PathBuf,
+        /// The distinguished name in the certificate.
+        subject: String,
         /// The period of validity.
         period: String,
     },

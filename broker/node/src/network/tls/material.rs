@@ -38,7 +38,7 @@ pub(super) struct ServerConfigs {
     pub(super) amqps: Arc<ServerConfig>,
     /// For HTTP.
     pub(super) https: Arc<ServerConfig>,
-    /// End of the server certificate's validity, in seconds since 1970.
+    /// Earliest end of the server certificate and its intermediate CAs, in seconds since 1970.
     pub(super) not_after: i64,
     /// Time at which the first CA of `tls.ca` expires, in seconds since 1970.
     pub(super) ca_not_after: Option<i64>,
@@ -185,7 +185,10 @@ impl Material {
             path: &config.certificate,
             setting: "tls.certificate",
         };
-        let not_after = validity::check_server(certificate, &parsed.chain, now)?;
+        validity::check_server(certificate, &parsed.chain, now)?;
+        // An expired intermediate CA from `tls.ca` is only reported, so that this file can still withdraw other CAs.
+        let sent = validity::complete_chain(&parsed.chain, &parsed.authorities);
+        let not_after = validity::check_server(certificate, &sent, None)?;
         if let (Some(path), Some(now)) = (&config.ca, now) {
             let setting = "tls.ca";
             let file = ConfiguredFile { path, setting };

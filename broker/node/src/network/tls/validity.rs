@@ -15,11 +15,11 @@ use super::material::{ConfiguredFile, unreadable_certificate};
 use super::trust::is_self_signed;
 use super::version_1;
 
-/// Returns the end of the first certificate's validity, in seconds since 1970. `now`: the time at
-/// which the certificate and its chain have to be valid; `None` skips that check.
+/// Returns the time at which the first certificate or one of its intermediate CAs expires, in seconds since 1970. `now`: the time at
+/// which all of them have to be valid; `None` skips that check.
 ///
 /// # Errors
-/// The certificate is not valid at `now`, or none of those behind it has signed it.
+/// One of them is not valid at `now`, or none of the certificates behind the first one has signed it.
 pub(super) fn check_server(
     file: ConfiguredFile<'_>,
     chain: &[CertificateDer<'static>],
@@ -28,20 +28,24 @@ pub(super) fn check_server(
     let Some((leaf, issuers)) = chain.split_first() else {
         return Ok(i64::MAX);
     };
-    let validity = parse(file, leaf)?.validity().clone();
-    if let Some(now) = now {
-        if !(validity.not_before.timestamp()..=validity.not_after.timestamp())
-            .contains(&seconds(now))
-        {
-            let period = format!("from {} to {}", validity.not_before, validity.not_after);
+    let mut not_after = i64::MAX;
+    for certificate in certification_path(leaf, issuers) {
+        let certificate = parse(file, &certificate)?;
+        let validity = certificate.validity();
+        let period = validity.not_before.timestamp()..=validity.not_after.timestamp();
+        if now.is_some_and(|now| !period.contains(&seconds(now))) {
             return Err(TlsError::OutOfTime {
                 path: file.path.to_path_buf(),
-                period,
+                subject: certificate.subject().to_string(),
+                period: format!("from {} to {}", validity.not_before, validity.not_after),
             });
         }
+        not_after = not_after.min(*period.end());
+    }
+    if let Some(now) = now {
         check_chain(file, leaf, issuers, now)?;
     }
-    Ok(validity.not_after.timestamp())
+    Ok(not_after)
 }
 
 /// Returns an error if the certificates behind the first one do not sign it. Their order does not
@@ -115,18 +119,26 @@ pub(super) fn complete_chain(
     chain: &[CertificateDer<'static>],
     authorities: &[CertificateDer<'static>],
 ) -> Vec<CertificateDer<'static>> {
-    let mut complete = chain.to_vec();
-    if chain.len() > 1 {
-        return complete;
+    match chain {
+        [leaf] => certification_path(leaf, authorities),
+        _ => chain.to_vec(),
     }
-    while let Some(issuer) = complete
+}
+
+/// Returns `leaf` and its intermediate CAs among `authorities`. The root is missing, because clients use their own copy.
+fn certification_path(
+    leaf: &CertificateDer<'static>,
+    authorities: &[CertificateDer<'static>],
+) -> Vec<CertificateDer<'static>> {
+    let mut path = vec![leaf.clone()];
+    while let Some(issuer) = path
         .last()
         .and_then(|last| intermediate_of(last, authorities))
-        && !complete.contains(issuer)
+        && !path.contains(issuer)
     {
-        complete.push(issuer.clone());
+        path.push(issuer.clone());
     }
-    complete
+    path
 }
 
 /// Returns the intermediate CA with the name of the issuer of `certificate`. Of several, it is the last one to expire.
@@ -206,4 +218,49 @@ fn cannot_be_read(
 fn seconds(now: SystemTime) -> i64 {
     let since = now.duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair, date_time_ymd};
+
+    use super::*;
+
+    type Certificate = rcgen::CertifiedIssuer<'static, KeyPair>;
+
+    fn until(year: i32, name: &str) -> CertificateParams {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.not_after = date_time_ymd(year, 1, 1);
+        if name != "server" {
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        }
+        params
+    }
+
+    fn sign(params: CertificateParams, issuer: &Certificate) -> Certificate {
+        Certificate::signed_by(params, KeyPair::generate().unwrap(), issuer).unwrap()
+    }
+
+    #[test]
+    fn server_certificate_ends_with_the_first_of_its_intermediate_authorities() {
+        let key = KeyPair::generate().unwrap();
+        let root = Certificate::self_signed(until(2050, "root"), key).unwrap();
+        let upper = sign(until(2030, "upper"), &root);
+        let lower = sign(until(2040, "lower"), &upper);
+        let unrelated = sign(until(2020, "unrelated"), &root);
+        let server = sign(until(2035, "server"), &lower);
+        let chain = [server, unrelated, upper, lower].map(|it| it.der().clone());
+        let file = ConfiguredFile {
+            path: Path::new("tls.crt"),
+            setting: "tls.certificate",
+        };
+        let check_in = |year| check_server(file, &chain, Some(date_time_ymd(year, 1, 1).into()));
+
+        let end = date_time_ymd(2030, 1, 1).unix_timestamp();
+        assert_eq!(check_in(2029).unwrap(), end);
+        assert_eq!(check_server(file, &chain, None).unwrap(), end);
+        let error = check_in(2031).unwrap_err().to_string();
+        assert!(error.contains("CN=upper"), "{error}");
+    }
 }

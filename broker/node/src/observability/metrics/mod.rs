@@ -454,7 +454,7 @@ impl TlsMetrics {
             certificate_not_after: gauge(
                 registry,
                 "warren_tls_certificate_not_after_seconds",
-                "Expiry of the server certificate in use, in seconds since 1970",
+                "Earliest expiry of the server certificate in use and its intermediate CAs, in seconds since 1970",
             )?,
             ca_not_after: gauge(
                 registry,
