@@ -451,6 +451,9 @@ async fn declare(request: ApiRequest) -> ApiResult {
     request
         .change(vhost.name(), Action::DeclareQueue(declaration))
         .await?;
+    if let Some(queue) = known {
+        request.handles.amqp.record_queue_use(queue).await;
+    }
     Ok(ApiResponse::put(is_new))
 }
 

@@ -255,12 +255,10 @@ impl Queue {
         if let (None, Some(features)) = (settings.deduplication, &mut self.features) {
             features.deduplication_cache = None;
         }
-        let expires = settings.expires != self.settings.expires;
         let changes_ordering_key = settings.ordering_key != self.settings.ordering_key;
         self.settings = settings.into();
-        if expires {
-            self.record_use(now_ms);
-        }
+        // As in RabbitMQ, a change of any policy key restarts the expiry time.
+        self.record_use(now_ms);
         if changes_ordering_key {
             self.change_ordering_key();
         }

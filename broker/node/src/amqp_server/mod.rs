@@ -15,15 +15,16 @@ use arc_swap::ArcSwap;
 use tokio_util::task::TaskTracker;
 use warren_core::ConnectionId;
 use warren_core::limits::{FRAME_MAX, MessageLimits};
+use warren_core::queue::ShardInput;
 use warren_core::session::PasswordMechanisms;
-use warren_core::topology::Topology;
+use warren_core::topology::{QueueRecord, Topology};
 use warren_platform::limits::INCOMPLETE_FRAME_BYTES;
 
 use crate::alarms::Alarms;
 use crate::authentication::Authenticator;
 use crate::clock::lease::Lease;
 use crate::connections::Connections;
-use crate::mailbox::inbox::InboxSender;
+use crate::mailbox::inbox::{InboxSender, ShardMessage};
 use crate::mailbox::metadata::MetadataHandle;
 use crate::mailbox::stopping::Stopping;
 use crate::network::handshakes::Handshakes;
@@ -94,6 +95,18 @@ pub struct AmqpServer {
 }
 
 impl AmqpServer {
+    /// Restarts the `x-expires` time of a queue, as a `queue.declare` does.
+    pub async fn record_queue_use(&self, queue: &QueueRecord) {
+        // The node ignores the answer.
+        let count = ShardInput::Count {
+            queue: queue.id,
+            connection: ConnectionId::NODE,
+        };
+        let shard = &self.shards[usize::from(queue.shard.0)];
+        // Shards stop only when the node stops.
+        let _ = shard.send(ShardMessage::Inputs(vec![count])).await;
+    }
+
     fn next_connection_id(&self) -> ConnectionId {
         ConnectionId(self.last_connection.fetch_add(1, Ordering::Relaxed) + 1)
     }

@@ -1,5 +1,7 @@
 //! Creating, listing and deleting objects.
 
+use std::time::{Duration, Instant};
+
 use super::*;
 use crate::limits::BODY_BYTES;
 
@@ -710,5 +712,28 @@ async fn object_that_is_written_back_stays_the_same() {
         );
         assert_eq!(world.get("/definitions").await, before, "{path}");
     }
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repeated_declaration_restarts_the_expiry_time_of_a_queue() {
+    const EXPIRES: Duration = Duration::from_secs(2);
+    let world = World::start().await;
+    let queue = |expires: Duration| json!({"durable": true, "arguments": {"x-expires": expires.as_millis()}});
+    let wait_for_expiry = async |path| {
+        while world.ask(Method::Get, path, Json::Null).await.status != StatusCode::NOT_FOUND {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let began = Instant::now();
+    world.put("/queues/%2F/kept", queue(EXPIRES)).await;
+    world.put("/queues/%2F/timer", queue(EXPIRES / 2)).await;
+    wait_for_expiry("/queues/%2F/timer").await;
+    world.put("/queues/%2F/kept", queue(EXPIRES)).await;
+    // The answer shows that the shard has handled the declaration. On a stalled machine, the queue has expired before.
+    world.ask(Method::Get, "/queues/%2F/kept", Json::Null).await;
+    let was_in_time = began.elapsed() < EXPIRES * 9 / 10;
+    wait_for_expiry("/queues/%2F/kept").await;
+    assert!(!was_in_time || began.elapsed() > EXPIRES * 5 / 4);
     world.stop().await;
 }

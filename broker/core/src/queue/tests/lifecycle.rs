@@ -117,6 +117,21 @@ fn unused_queue_is_reported_once_when_it_expires() {
 }
 
 #[test]
+fn change_of_another_setting_restarts_the_expiry_time() {
+    let with_limit = |max_length| QueueSettings {
+        logged: true,
+        expires: Some(1_000),
+        max_length,
+        ..QueueSettings::default()
+    };
+    let mut world = logged_queue_with(with_limit(None));
+    world.tick(NOW + 900);
+    world.handle(create_queue(with_limit(Some(10))));
+    world.commit();
+    assert_eq!(world.shard.next_deadline(), Some(NOW + 1_900));
+}
+
+#[test]
 fn get_declare_and_last_unsubscribe_restart_the_expiry_time() {
     let mut world = logged_queue_with(QueueSettings {
         expires: Some(1_000),

@@ -248,7 +248,7 @@ pub(super) static QUEUE_ARGUMENTS: &[QueueArgument] = &[
         ),
         precedence: Precedence::Smaller,
         effect: Effect::Setting(|settings, value| settings.expires = number(value)),
-        description: "Deletes the queue after this time without consumers, `basic.get` and declarations. A quorum queue stays while a message is unacknowledged.",
+        description: "Deletes the queue after this time without consumers, `basic.get`, declarations and changes of its settings. A quorum queue stays while a message is unacknowledged.",
     },
     QueueArgument {
         name: "x-message-ttl",
@@ -334,7 +334,7 @@ pub(super) static QUEUE_ARGUMENTS: &[QueueArgument] = &[
         ),
         precedence: Precedence::Smaller,
         effect: Effect::Setting(|settings, value| settings.max_length_bytes = number(value)),
-        description: "Maximum size of the bodies of ready messages, in bytes. For streams, of all messages.",
+        description: "Maximum size of the bodies of ready messages, in bytes. For streams, of all messages with their properties and about 40 bytes each.",
     },
     QueueArgument {
         name: "x-max-in-memory-length",
