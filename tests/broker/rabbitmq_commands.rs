@@ -5,7 +5,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use warren_testkit::{
     Broker, Connection, DataFolder, HANG, Settings, request_as, to_queue, wait_until,
@@ -293,5 +293,37 @@ fn closed_management_port_serves_commands_and_accepts_no_password() -> Result<()
     host.output("rabbitmqctl authenticate_user app secret")?;
     ensure!(host.run("rabbitmqctl authenticate_user app wrong")?.code != Some(0));
     host.output("rabbitmq-diagnostics check_port_connectivity")?;
+    Ok(())
+}
+
+#[test]
+fn only_a_local_command_changes_a_protected_user() -> Result<()> {
+    let host = Host::start()?;
+    host.output("rabbitmqctl add_user vault first")?;
+    host.output("rabbitmqctl set_user_tags vault management protected")?;
+    let api = host.broker.management;
+    for (method, path, body) in [
+        (
+            "PUT",
+            "/api/users/vault",
+            json!({"password": "other", "tags": ""}),
+        ),
+        ("DELETE", "/api/users/vault", json!({})),
+        (
+            "POST",
+            "/api/users/bulk-delete",
+            json!({"users": ["guest", "vault"]}),
+        ),
+    ] {
+        let (status, answer) = request_as("guest:guest", api, method, path, Some(&body))?;
+        ensure!(status == 400, "{method} {path}: {answer}");
+    }
+    let logs_in = |login| anyhow::Ok(request_as(login, api, "GET", "/api/whoami", None)?.0 == 200);
+    ensure!(logs_in("vault:first")? && logs_in("guest:guest")?);
+
+    host.output("rabbitmqctl change_password vault second")?;
+    ensure!(logs_in("vault:second")?);
+    host.output("rabbitmqctl delete_user vault")?;
+    ensure!(!logs_in("vault:second")?);
     Ok(())
 }

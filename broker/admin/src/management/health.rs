@@ -74,7 +74,7 @@ pub(super) const ROUTES: &[Route] = &[
     ),
     check(
         "/api/health/checks/certificate-expiration/{within}/{unit}",
-        "Checks that the TLS certificate and all CAs are valid for a number of days, weeks, months or years.",
+        "Checks that the TLS certificate, its intermediate CAs and all client CAs are valid for a number of days, weeks, months or years.",
         certificate_expiration,
     ),
     check(

@@ -9,6 +9,7 @@ use warren_core::Secret;
 use warren_core::topology::{
     Administration, HashingAlgorithm, PasswordHash, UserLimits, UserRecord,
 };
+use warren_node::authentication::is_local_command;
 use warren_platform::wall_clock::wall_clock_ms;
 
 use super::json::texts;
@@ -232,9 +233,24 @@ fn until_ms(seconds: u64) -> Result<u64, ApiError> {
     Ok(wall_clock_ms().saturating_add(seconds * 1_000))
 }
 
+/// Refuses to change a user with the tag `protected`. As in RabbitMQ, only commands on the broker's machine can do that.
+fn check_unprotected(request: &ApiRequest, name: &str) -> Result<(), ApiError> {
+    let Some(user) = request.topology.user(name) else {
+        return Ok(());
+    };
+    let is_protected = user.tags.iter().any(|tag| &**tag == "protected");
+    if is_protected && !is_local_command(&request.caller.identity) {
+        return Err(ApiError::bad_request(format!(
+            "the user '{name}' has the tag 'protected'; change or delete it with rabbitmqctl on the broker's machine"
+        )));
+    }
+    Ok(())
+}
+
 async fn make(mut request: ApiRequest) -> ApiResult {
     let name = &request.parameter("user").to_owned();
     let body: Body = request.json()?;
+    check_unprotected(&request, name)?;
     if request.is_node_user(name) && request.handles.authentication.configures_node_user() {
         if body.repeats_node_user(&node_user_hash(&request, name)) {
             return Ok(ApiResponse::Done);
@@ -322,6 +338,7 @@ async fn hash(request: &ApiRequest, password: String) -> Result<PasswordHash, Ap
 
 async fn remove(mut request: ApiRequest) -> ApiResult {
     let name = request.parameter("user").to_owned();
+    check_unprotected(&request, &name)?;
     delete_one(&mut request, name)
         .await?
         .then_some(ApiResponse::Done)
@@ -353,6 +370,9 @@ async fn bulk_delete(mut request: ApiRequest) -> ApiResult {
         && request.handles.authentication.configures_node_user()
     {
         return Err(ApiError::bad_request(CONFIGURED));
+    }
+    for name in &users {
+        check_unprotected(&request, name)?;
     }
     for name in users {
         delete_one(&mut request, name).await?;

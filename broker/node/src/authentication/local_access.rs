@@ -14,6 +14,7 @@ use axum::middleware::{Next, from_fn};
 use axum::response::IntoResponse;
 use warren_contract::local_access::{LOCAL_TOKEN_HEADER, LocalAccess, local_host};
 use warren_core::Secret;
+use warren_core::topology::Identity;
 use warren_platform::random::random;
 
 use super::Authenticator;
@@ -21,6 +22,11 @@ use super::hashing::constant_time_eq;
 
 /// The name of local commands in the audit log.
 pub(super) const LOCAL_COMMAND: &str = "local command";
+
+/// Returns whether `identity` has logged in with the token of the data directory.
+pub fn is_local_command(identity: &Identity) -> bool {
+    matches!(identity, Identity::Node(name) if &**name == LOCAL_COMMAND)
+}
 
 /// The token of a running broker.
 pub(super) struct LocalToken {

@@ -40,6 +40,7 @@ use crate::observability::audit_log;
 use crate::observability::metrics::{LoginProtocol, Metrics};
 use issuer::TokenError;
 use jwt::{UnverifiedToken, is_jwt};
+pub use local_access::is_local_command;
 use local_access::{LOCAL_COMMAND, LocalToken};
 use login_audit::LoginAudit;
 use passwords::{PasswordLogin, Passwords, RehashedPassword};
