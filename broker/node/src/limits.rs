@@ -81,6 +81,10 @@ pub(crate) const FULL_SOCKET_RETRY: Duration = Duration::from_millis(100);
 /// Time for which a consumer may leave its output unread, if the output is on disk. It is the default of the consumer timeout.
 pub(crate) const BUSY_CONSUMER_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
+/// Bytes of the memory limit for each consumer that gets [`BUSY_CONSUMER_TIMEOUT`]. The buffers of its full socket cannot go
+/// to disk. Those of TLS alone have about 100 kB.
+pub(crate) const MEMORY_PER_BUSY_CONSUMER: u64 = 1 << 20;
+
 /// Share of the volume's spare space that unread output may use. Beyond it, output stays in memory.
 pub(crate) const PAGED_OUTPUT_DISK_SHARE: u64 = 4;
 

@@ -30,13 +30,13 @@ pub enum ConnectionCommand {
     DeletedOwners(Arc<DeletedOwners>),
 }
 
-/// The share of a client that does not read in the memory of all output.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum UnreadOutput {
-    /// The node can spare this memory.
-    Tolerated,
-    /// Others need this memory. The connection ends if its output cannot go to disk.
-    Excess,
+/// The limits of the node that a client exceeds with its unread output.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct UnreadOutput {
+    /// Others need its memory. The connection ends if the output cannot go to disk.
+    pub(crate) exceeds_bytes: bool,
+    /// Too many older connections have full sockets. This one ends after the send timeout, or during a memory alarm.
+    pub(crate) exceeds_sockets: bool,
 }
 
 /// Users and virtual hosts that were deleted. Their connections are closed.

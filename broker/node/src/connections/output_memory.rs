@@ -18,7 +18,9 @@ use warren_platform::sync::Mutex;
 use crate::alarms::AlarmSet;
 use crate::connections::info::Meter;
 use crate::connections::{ConnectionCommand, Connections, UnreadOutput};
-use crate::limits::{FULL_READ_BYTES, UNREAD_CHECKS, UNSENT_BYTES, UNSENT_BYTES_MIN};
+use crate::limits::{
+    FULL_READ_BYTES, MEMORY_PER_BUSY_CONSUMER, UNREAD_CHECKS, UNSENT_BYTES, UNSENT_BYTES_MIN,
+};
 
 /// Share of the memory limit that output may use.
 const SHARE: u64 = 8;
@@ -177,31 +179,40 @@ impl OutputMemory {
     ///
     /// If output uses most of its limit or the memory alarm is on, these clients may keep half of the limit. Large messages to
     /// other clients wait for the rest. The clients with the most output have the excess.
-    pub(crate) fn free_unread(&self, connections: &Connections, alarms: AlarmSet) {
-        let required = allowed_unread_checks(alarms);
-        let mut unread: Vec<_> = connections
-            .all()
-            .into_iter()
-            .filter(|connection| connection.meter.check_unread() >= required)
-            .map(|connection| {
-                (
-                    connection.meter.output().load(Ordering::Relaxed),
-                    connection,
-                )
-            })
-            .collect();
+    pub(crate) fn free_unread(
+        &self,
+        connections: &Connections,
+        alarms: AlarmSet,
+        memory_limit: u64,
+    ) {
+        let mut unread = Vec::new();
+        for connection in connections.all() {
+            let checks = connection.meter.check_unread();
+            if checks >= allowed_unread_checks(alarms) {
+                let bytes = connection.meter.output().load(Ordering::Relaxed);
+                unread.push((connection.id, bytes));
+            } else if checks > 0 && self.is_half_full() {
+                // Large messages may be waiting, and the disk costs this client nothing.
+                let command = ConnectionCommand::FreeUnread(UnreadOutput::default());
+                connections.command(connection.id, command);
+            }
+        }
+        unread.sort_unstable();
+        let sockets =
+            usize::try_from(memory_limit / MEMORY_PER_BUSY_CONSUMER).unwrap_or(usize::MAX);
+        let first_too_many = unread.get(sockets).map(|(id, _)| *id);
+
         let limit = self.limit();
         let is_needed = alarms.memory().is_some() || self.room() < limit / 8;
-        unread.sort_unstable_by_key(|(bytes, _)| *bytes);
+        unread.sort_unstable_by_key(|(_, bytes)| *bytes);
         let mut total = 0;
-        for (bytes, connection) in unread {
+        for (id, bytes) in unread {
             total += bytes;
-            let output = if is_needed && total > limit / 2 {
-                UnreadOutput::Excess
-            } else {
-                UnreadOutput::Tolerated
+            let output = UnreadOutput {
+                exceeds_bytes: is_needed && total > limit / 2,
+                exceeds_sockets: first_too_many.is_some_and(|first| id >= first),
             };
-            connections.command(connection.id, ConnectionCommand::FreeUnread(output));
+            connections.command(id, ConnectionCommand::FreeUnread(output));
         }
     }
 }
@@ -283,14 +294,14 @@ mod tests {
         assert_eq!(limit_at(90), 16);
     }
 
-    /// Returns whether the last command of a connection reports an excess. `None`: it has no command.
-    fn has_excess(inbox: &ConnectionInbox) -> Option<bool> {
+    /// Returns the last command of a connection.
+    fn last_command(inbox: &ConnectionInbox) -> Option<UnreadOutput> {
         let context = Context::from_waker(Waker::noop());
         let Poll::Ready(commands) = inbox.commands.poll_take(&context) else {
             return None;
         };
         match commands.last()? {
-            ConnectionCommand::FreeUnread(unread) => Some(*unread == UnreadOutput::Excess),
+            ConnectionCommand::FreeUnread(unread) => Some(*unread),
             other => panic!("{other:?}"),
         }
     }
@@ -309,14 +320,40 @@ mod tests {
             alarms.set_memory(memory_is_low, false);
             for _ in 0..times {
                 clients[0].0.meter.sent(1);
-                memory.free_unread(&connections, alarms.current());
+                memory.free_unread(&connections, alarms.current(), 24 * MIB);
             }
-            clients.each_ref().map(|(_, inbox)| has_excess(inbox))
+            clients
+                .each_ref()
+                .map(|(_, inbox)| Some(last_command(inbox)?.exceeds_bytes))
         };
-        assert_eq!(check(true, UNREAD_CHECKS), [None; 4], "clients have time");
+        assert_eq!(check(true, 1), [None; 4]);
+        assert_eq!(
+            check(true, UNREAD_CHECKS - 1),
+            [None, Some(false), Some(false), None],
+            "clients have time"
+        );
         assert_eq!(check(false, 1), [None, Some(false), Some(false), None]);
         assert_eq!(check(true, 1), [None, Some(false), Some(true), None]);
         memory.update_limit(SHARE * MIB, 0);
         assert_eq!(check(false, 1), [None, Some(false), Some(true), None]);
+    }
+
+    #[test]
+    fn newest_connections_exceed_the_number_of_full_sockets() {
+        let connections = Connections::default();
+        let memory = &connections.output_memory;
+        let clients = [1, 2, 3].map(|number| connection(&connections, number));
+        for ((info, _), bytes) in clients.iter().zip([300, 200, 100]) {
+            memory.add(&info.meter, bytes);
+        }
+        for _ in 0..=UNREAD_CHECKS {
+            memory.free_unread(
+                &connections,
+                AlarmSet::default(),
+                2 * MEMORY_PER_BUSY_CONSUMER,
+            );
+        }
+        let exceeds = clients.map(|(_, inbox)| Some(last_command(&inbox)?.exceeds_sockets));
+        assert_eq!(exceeds, [Some(false), Some(false), Some(true)]);
     }
 }

@@ -184,7 +184,7 @@ fn output_limiter(handles: &Handles) -> impl FnMut(u64) + use<> {
         if last_check.elapsed() >= UNREAD_INTERVAL {
             last_check = Instant::now();
             output_memory.make_room(&connections);
-            output_memory.free_unread(&connections, alarms.current());
+            output_memory.free_unread(&connections, alarms.current(), memory_limit);
         }
     }
 }

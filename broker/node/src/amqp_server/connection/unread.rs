@@ -102,18 +102,22 @@ impl<S: ClientStream> Connection<S> {
         // The command can be old, because this task has waited for a shard or the disk. The client may have read since.
         let alarms = *self.alarms.borrow();
         let checks = self.facts.meter.unread_checks();
-        if checks <= allowed_unread_checks(alarms) || self.unsent() == 0 || self.has_stale_output()
-        {
+        if checks <= 1 || self.unsent() == 0 || self.has_stale_output() {
             return true;
         }
         if let Some(event) = self.write_now() {
             return self.handle_socket_event(event);
         }
+        let is_overdue = checks > allowed_unread_checks(alarms);
+        if is_overdue && unread.exceeds_sockets && alarms.memory().is_some() {
+            self.log_unread("too many clients do not read, and the memory alarm is on");
+            return false;
+        }
         if self.consumes {
             self.page_error = self.page_out().await.err();
             match self.page_error {
                 None => {
-                    if UNREAD_INTERVAL * checks < BUSY_CONSUMER_TIMEOUT {
+                    if !unread.exceeds_sockets && UNREAD_INTERVAL * checks < BUSY_CONSUMER_TIMEOUT {
                         self.socket.restart_deadline();
                     }
                     return true;
@@ -122,7 +126,7 @@ impl<S: ClientStream> Connection<S> {
                 Some(_) => {}
             }
         }
-        if unread == UnreadOutput::Excess {
+        if is_overdue && unread.exceeds_bytes {
             self.log_unread("the client does not read, and others need the memory");
             return false;
         }
