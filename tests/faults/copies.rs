@@ -151,25 +151,30 @@ fn publish_with(
     Ok(connection.send_bytes(&frames)?)
 }
 
+/// Returns a client that has published to the queue `requests`, and waits for direct replies.
+fn request_direct_reply(broker: &Broker) -> Result<Connection> {
+    const REPLY_TO: &str = "amq.rabbitmq.reply-to";
+    let mut client = Connection::with_channel(broker.address)?;
+    client.consume(REPLY_TO, true, 0)?;
+    let properties = BasicProperties {
+        reply_to: Some(REPLY_TO),
+        ..BasicProperties::default()
+    };
+    client.confirm_select()?;
+    publish_with(&mut client, "requests", &properties, b"")?;
+    client.wait_for_confirms(1)?;
+    Ok(client)
+}
+
 #[test]
 fn large_reply_to_many_connections_is_not_copied_for_all() -> Result<()> {
-    const REPLY_TO: &str = "amq.rabbitmq.reply-to";
     let (group, folder) = (MemoryGroup::new(LIMIT)?, DataFolder::new()?);
     let broker = start(&folder, &group)?;
     let mut server = Connection::with_channel(broker.address)?;
     server.declare_queue("requests", true, false)?;
     let mut clients = Vec::new();
     for _ in 0..40 {
-        let mut client = Connection::with_channel(broker.address)?;
-        client.consume(REPLY_TO, true, 0)?;
-        let properties = BasicProperties {
-            reply_to: Some(REPLY_TO),
-            ..BasicProperties::default()
-        };
-        client.confirm_select()?;
-        publish_with(&mut client, "requests", &properties, b"")?;
-        client.wait_for_confirms(1)?;
-        clients.push(client);
+        clients.push(request_direct_reply(&broker)?);
     }
     let (_, requests) = request(
         &broker,
@@ -205,5 +210,29 @@ fn large_reply_to_many_connections_is_not_copied_for_all() -> Result<()> {
     ensure!(clients[0].receive_message()?.body.len() == LARGE_BYTES);
     ensure!(broker.resident_bytes()? < LIMIT * 3 / 4);
     ensure!(group.kills()? == 0);
+    Ok(())
+}
+
+#[test]
+fn burst_of_direct_replies_waits_for_a_busy_client() -> Result<()> {
+    const REPLIES: u8 = 24;
+    let (group, folder) = (MemoryGroup::new(2 * LIMIT)?, DataFolder::new()?);
+    let broker = start(&folder, &group)?;
+    let mut server = Connection::with_channel(broker.address)?;
+    server.declare_queue("requests", true, false)?;
+    let mut client = request_direct_reply(&broker)?;
+    let requests = broker.api("/api/warren/queues/%2F/requests/messages")?;
+    let address = requests[0]["properties"]["reply_to"]
+        .as_str()
+        .context("an address")?;
+    server.confirm_select()?;
+    for number in 0..REPLIES {
+        server.publish(to_queue(address), false, &vec![number; 1 << 20])?;
+    }
+    server.wait_for_confirms(REPLIES.into())?;
+    broker.wait_for_metric("warren_paged_bytes", |bytes| bytes > 0.0)?;
+    for number in 0..REPLIES {
+        ensure!(client.receive_message()?.body == vec![number; 1 << 20]);
+    }
     Ok(())
 }

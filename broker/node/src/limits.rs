@@ -103,9 +103,6 @@ pub(crate) const PAGED_OUTPUT_READERS: usize = 8;
 /// Checks without a read after which the node frees the memory of a client's output. Near the memory limit, one is enough.
 pub(crate) const UNREAD_CHECKS: u32 = 8;
 
-/// Bytes of direct replies that wait for a connection. Further replies are dropped.
-pub(crate) const REPLY_BYTES: usize = 8 << 20;
-
 /// Time that settlements wait for other commands to share a log entry. After a crash, messages
 /// acknowledged in that time may be redelivered.
 pub(crate) const SETTLE_DELAY: Duration = Duration::from_millis(50);

@@ -5,12 +5,12 @@ pub mod info;
 pub(crate) mod output_memory;
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, MutexGuard, Weak};
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::Instant;
-use tracing::debug;
+use tracing::warn;
 use warren_core::queue::Event;
 use warren_core::session::{DirectReply, ReplyAddress};
 use warren_core::topology::OpenConnections;
@@ -20,7 +20,7 @@ use warren_replication::NodeId;
 
 use crate::connections::info::ConnectionInfo;
 use crate::connections::output_memory::OutputMemory;
-use crate::limits::{REPLY_BYTES, UNSENT_BYTES_MIN};
+use crate::limits::UNSENT_BYTES_MIN;
 use crate::network::client_id::ClientId;
 use crate::throttling::rate_limiter::ByteRateLimiter;
 
@@ -46,7 +46,7 @@ pub(crate) enum ConnectionMessage {
 ///
 /// Their channels are unbounded, because other limits apply to their contents: prefetch windows to
 /// deliveries, the limit of unconfirmed publishes to confirms, one request at a time to answers
-/// (see `warren_core::limits`), and `REPLY_BYTES` to replies.
+/// (see `warren_core::limits`), and the memory for output to replies.
 #[derive(Debug, Default)]
 pub struct Connections {
     live: RwLock<HashMap<ConnectionId, ConnectionEntry>>,
@@ -86,6 +86,8 @@ struct ConnectionEntry {
     messages: UnboundedSender<ConnectionMessage>,
     commands: Arc<CommandQueue>,
     waiting: ReplyBudget,
+    /// True after the first dropped reply, which is the only one in the log.
+    has_lost_reply: AtomicBool,
     /// `None` for a task of the node itself.
     facts: Option<Arc<ConnectionInfo>>,
 }
@@ -163,6 +165,7 @@ impl Connections {
             messages: sender,
             commands: Arc::clone(&commands),
             waiting: waiting.clone(),
+            has_lost_reply: AtomicBool::new(false),
             facts,
         };
         self.live.write().insert(connection, entry);
@@ -280,7 +283,7 @@ impl Connections {
         };
         let bytes = reply_size(&reply);
         let room = self.output_memory.room();
-        let limit = room.clamp(UNSENT_BYTES_MIN as u64, REPLY_BYTES as u64);
+        let limit = room.max(UNSENT_BYTES_MIN as u64);
         if fits_output(bytes, room) && entry.waiting.add(bytes, limit as usize) {
             if let Some(facts) = &entry.facts {
                 self.output_memory.add(&facts.meter, bytes as u64);
@@ -288,10 +291,10 @@ impl Connections {
             let _ = entry
                 .messages
                 .send(ConnectionMessage::Reply(Box::new(reply)));
-        } else {
-            debug!(
-                connection_id = reply.address.connection.0,
-                "dropping a direct reply: clients read too slowly"
+        } else if !entry.has_lost_reply.swap(true, Ordering::Relaxed) {
+            warn!(
+                connection = entry.facts.as_ref().map(|facts| facts.name()),
+                "dropping direct replies for this connection: unread output has used up its memory; use a reply queue, or raise the memory limit"
             );
         }
     }
@@ -438,6 +441,7 @@ mod tests {
 
     #[test]
     fn unhandled_replies_are_bounded() {
+        const REPLY_BYTES: usize = 1 << 20;
         let waiting = ReplyBudget::default();
         assert!(waiting.add(REPLY_BYTES - 1, REPLY_BYTES));
         assert!(waiting.add(1_000, REPLY_BYTES), "one byte was free");

@@ -124,7 +124,7 @@ struct Connection<S> {
     /// True if the client has published. At the memory hard stop, the node does not read from
     /// publishers.
     publishes: bool,
-    /// True if the client has had a consumer. Its unread output then goes to disk.
+    /// True if the client has had a consumer or a direct reply. Its unread output then goes to disk.
     consumes: bool,
     output: SessionOutput,
     paged: Option<Box<PagedOutput>>,
@@ -730,6 +730,7 @@ impl<S: ClientStream> Connection<S> {
                     self.accounting.remove_output(bytes);
                 }
                 ConnectionMessage::Reply(reply) => {
+                    self.consumes = true;
                     self.mailbox.waiting.remove(&reply);
                     self.session.deliver_direct_reply(&reply, &mut self.output);
                     self.accounting.remove_output(reply_size(&reply) as u64);
