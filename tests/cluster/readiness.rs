@@ -1,7 +1,10 @@
 //! A node is ready when it has the log and a vote.
 
-use anyhow::{Result, ensure};
-use warren_testkit::{Cluster, HANG, HTTP_OK, to_queue, wait_until};
+use std::ffi::OsStr;
+use std::fs;
+
+use anyhow::{Context, Result, bail, ensure};
+use warren_testkit::{Broker, Cluster, HANG, HTTP_OK, to_queue, wait_until};
 
 use super::{connect_publisher, publish_in_any_case};
 
@@ -34,4 +37,22 @@ fn node_with_a_new_volume_is_ready_when_another_volume_can_be_replaced() -> Resu
     publish_in_any_case(cluster.node(leader)?.address)?;
     ensure!(cluster.leader()? == leader, "{}", cluster.last_lines());
     Ok(())
+}
+
+/// The leader answers the requests of the command on each node.
+#[test]
+fn health_command_checks_the_follower_on_which_it_runs() -> Result<()> {
+    let cluster = Cluster::start(3)?;
+    let [damaged, intact] = cluster.followers()?[..] else {
+        bail!("two nodes follow");
+    };
+    let is_healthy = |node| {
+        let directory = cluster.folder(node).path().as_os_str();
+        let arguments = [OsStr::new("health"), OsStr::new("--data-dir"), directory];
+        Ok(Broker::output(&arguments)?.status.success())
+    };
+    wait_until(HANG, || is_healthy(damaged))?;
+    fs::remove_dir_all(cluster.folder(damaged).path().join("log"))?;
+    wait_until(HANG, || Ok(!is_healthy(damaged)?)).context("a node without a log is healthy")?;
+    wait_until(HANG, || is_healthy(intact))
 }

@@ -1,6 +1,5 @@
 //! The way of a request from the router to its handler.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::body::{Body, HttpBody};
@@ -11,6 +10,7 @@ use axum::http::{HeaderMap, Request, StatusCode};
 use axum::response::{IntoResponse, Response};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
+use warren_node::network::http::server::ClientAddress;
 use warren_node::observability::audit_log;
 use warren_node::throttling::permits::KeyedPermits;
 use warren_node::throttling::rate_limiter::{KeyedRateLimiter, Rate};
@@ -63,7 +63,7 @@ struct ReceivedRequest {
     path: PathParameters,
     body: Body,
     caller: Caller,
-    peer: SocketAddr,
+    client: ClientAddress,
 }
 
 impl Dispatcher {
@@ -92,13 +92,14 @@ impl Dispatcher {
     async fn authenticate(&self, request: Request<Body>) -> Result<ReceivedRequest, ApiError> {
         let (mut parts, body) = request.into_parts();
         refuse_cross_site(&parts.headers)?;
-        let peer = parts
+        let client = parts
             .extensions
-            .get::<ConnectInfo<warren_node::network::http::server::ClientAddress>>()
-            .map(|ConnectInfo(peer)| peer.address)
+            .get::<ConnectInfo<ClientAddress>>()
+            .map(|ConnectInfo(client)| client.clone())
             .ok_or_else(ApiError::not_authenticated)?;
         let slot = parts.extensions.get();
-        let caller = Caller::authenticate(&parts.headers, peer.ip(), slot, &self.handles).await?;
+        let caller =
+            Caller::authenticate(&parts.headers, client.address.ip(), slot, &self.handles).await?;
         if let Some(rates) = &self.request_rates {
             rates.count(caller.identity.name(), Instant::now())?;
         }
@@ -108,7 +109,7 @@ impl Dispatcher {
             headers: parts.headers,
             body,
             caller,
-            peer,
+            client,
         })
     }
 
@@ -158,7 +159,8 @@ impl Dispatcher {
             caller: request.caller,
             path: request.path,
             query: request.query,
-            peer: request.peer,
+            peer: request.client.address,
+            via: request.client.via,
             amqp_clients: Arc::clone(&self.amqp_clients),
             figure_readers: Arc::clone(&self.figure_readers),
             permit: None,

@@ -22,14 +22,10 @@ pub(super) const ROUTES: &[Route] = &[
         "Checks that no resource alarm is in effect on this node.",
         alarms,
     ),
-    check(
-        "/api/health/checks/is-in-service",
-        "Checks that the node is not stopping.",
-        in_service,
-    ),
+    check("/api/health/checks/is-in-service", IN_SERVICE, in_service),
     check(
         "/api/health/checks/ready-to-serve-clients",
-        "Checks that the node is not stopping.",
+        IN_SERVICE,
         in_service,
     ),
     check(
@@ -100,9 +96,13 @@ pub(super) const ROUTES: &[Route] = &[
     check(
         "/api/healthchecks/node",
         "Checks that the node is not stopping. Probes of older Helm charts use this path.",
-        in_service,
+        // These are also liveness probes, which would restart a follower during its copy of the log.
+        not_stopping,
     ),
 ];
+
+const IN_SERVICE: &str =
+    "Checks that the node is not stopping, and that a follower stores new messages.";
 
 const LEADERS: &str = "Always passes: a running node leads all its queues.";
 
@@ -182,7 +182,26 @@ fn alarms(request: &ApiRequest) -> ApiResult {
     ))
 }
 
+/// The leader answers all requests, but the client asks about the node to which it has connected.
 fn in_service(request: &ApiRequest) -> ApiResult {
+    let Some(follower) = request.via else {
+        return not_stopping(request);
+    };
+    let members = request.handles.cluster.other_members();
+    let reason = match members.iter().find(|member| member.node == follower) {
+        Some(member) if member.stores_messages() => return not_stopping(request),
+        Some(member) => match member.problems.iter().find(|it| it.lacks_messages) {
+            Some(problem) => &problem.message,
+            None => "this follower does not store new messages yet; its /readyz names the reason",
+        },
+        None => "this node is not a member of the cluster",
+    };
+    Ok(ApiResponse::Unhealthy(
+        json!({"status": "failed", "reason": reason}),
+    ))
+}
+
+fn not_stopping(request: &ApiRequest) -> ApiResult {
     if request.handles.stopping.is_set() {
         return Ok(ApiResponse::Unhealthy(
             json!({"status": "failed", "reason": "the node is stopping"}),

@@ -12,6 +12,7 @@ use warren_core::session::{MetadataAnswer, MetadataRequest};
 use warren_core::topology::{Action, Administration, Outcome, Request, Topology, Vhost};
 use warren_node::network::http::query_pairs;
 use warren_node::throttling::permits::{KeyedPermit, KeyedPermits};
+use warren_replication::NodeId;
 
 use super::caller::Caller;
 use super::listing::{Columns, Listing};
@@ -38,6 +39,8 @@ pub(super) struct ApiRequest {
     pub(super) columns: Option<Arc<Columns>>,
     /// The client's address.
     pub(super) peer: SocketAddr,
+    /// The follower that has forwarded the request.
+    pub(super) via: Option<NodeId>,
     /// Limits AMQP clients inside the broker.
     pub(super) amqp_clients: Arc<KeyedPermits<Arc<str>>>,
     /// Limits readers of queue figures.

@@ -93,7 +93,7 @@ impl Status {
             Format::Text if is_healthy => stdout::print(b"the node is healthy\n")?,
             Format::Text => {}
         }
-        let hint = "an alarm ends when consumers have acknowledged enough messages; see `warren-broker status`";
+        let hint = "see `warren-broker status`; an alarm ends when consumers have acknowledged enough messages";
         if is_healthy {
             Ok(())
         } else {

@@ -143,12 +143,12 @@ pub struct Problem {
     /// Name of the [`ProblemKind`]. Other releases may have other kinds.
     pub(crate) kind: String,
     /// A sentence with the affected object, the reason and the remedy.
-    pub(crate) message: String,
+    pub message: String,
     /// Time at which the problem began, in seconds since 1970.
     pub(crate) since: i64,
     /// True if the node does not store new messages meanwhile. No other node should stop then.
     #[serde(default)]
-    pub(crate) lacks_messages: bool,
+    pub lacks_messages: bool,
 }
 
 /// The current problems of this node. Clones share them.

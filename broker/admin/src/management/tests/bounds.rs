@@ -281,6 +281,7 @@ async fn abandoned_request_holds_its_permit_until_the_work_ends() {
         reason: None,
         columns: None,
         peer: (Ipv4Addr::LOCALHOST, 50_000).into(),
+        via: None,
         amqp_clients: Arc::new(KeyedPermits::new(1, 1)),
         figure_readers: Arc::new(Semaphore::new(1)),
         permit: None,

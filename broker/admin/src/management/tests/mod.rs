@@ -220,6 +220,7 @@ impl World {
 fn from_here(mut request: Request<Body>) -> Request<Body> {
     let peer = ClientAddress {
         address: (Ipv4Addr::LOCALHOST, 50_000).into(),
+        via: None,
     };
     request.extensions_mut().insert(ConnectInfo(peer));
     request

@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 use tracing::{Instrument, debug, error_span};
 use warren_platform::limits::CLOSE_TIMEOUT;
+use warren_replication::NodeId;
 
 pub use super::slots::RequestSlot;
 use super::slots::{ConnectionSlot, ConnectionSlots, TrackedBody};
@@ -43,6 +44,8 @@ use crate::network::tls::ReloadableTls;
 pub struct ClientAddress {
     /// The client's address and port.
     pub address: SocketAddr,
+    /// The follower to which the client has connected. `None`: it has connected to this node.
+    pub via: Option<NodeId>,
 }
 
 /// The server of one port. It runs until [`Self::stop`].
@@ -141,7 +144,10 @@ impl Port {
             debug!(peer = %address, "too many HTTP requests at once; closing a new connection");
             return;
         };
-        let peer = ClientAddress { address };
+        let peer = ClientAddress {
+            address,
+            via: client.via,
+        };
         let span = error_span!("http", peer = %peer.address);
         connections.spawn(
             self.clone()
