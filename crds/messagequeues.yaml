@@ -1502,6 +1502,15 @@ spec:
                           Default: false.
                         nullable: true
                         type: boolean
+                      electionTimeoutSeconds:
+                        description: |-
+                          Seconds for which the brokers wait for a silent leader before they elect another one. Clients keep their connections
+                          during a shorter stall. At least 1, because a silent leader can serve clients for that long. Default: 5.
+                        format: int32
+                        maximum: 30.0
+                        minimum: 1.0
+                        nullable: true
+                        type: integer
                     type: object
                   heartbeatSeconds:
                     description: |-

@@ -9,7 +9,7 @@ use super::{connect_publisher, publish};
 /// Number of messages that the lost client does not acknowledge.
 const MESSAGES: u32 = 10;
 
-fn declare_exclusive(client: &mut Connection, queue: &str) -> Result<()> {
+pub(super) fn declare_exclusive(client: &mut Connection, queue: &str) -> Result<()> {
     let declare = queue::Declare {
         queue,
         passive: false,

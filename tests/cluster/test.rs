@@ -10,6 +10,7 @@ mod ordering;
 mod readiness;
 mod recovery;
 mod shop;
+mod stalls;
 
 use std::ffi::OsStr;
 use std::io::{Read, Write};
@@ -27,7 +28,7 @@ use warren_testkit::{
 };
 
 /// Time after which a follower without a leader closes a new connection.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Connects, declares a durable queue, and requests confirms.
 fn connect_publisher(address: SocketAddr, queue: &str) -> Result<Connection> {

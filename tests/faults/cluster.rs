@@ -15,6 +15,12 @@ use crate::shared_state::start_seed;
 /// Confirmed copies before each fault, and during a fault that leaves a majority of the nodes connected.
 pub(crate) const PROGRESS: u64 = 500;
 
+/// With this setting, about half of the interruptions below [`INTERRUPTION_MILLIS`] end a leadership.
+const ELECTION_TIMEOUT: &str = "election_timeout_seconds = 2";
+
+/// Maximum length of a pause, or of a partition that does not wait for the next leader.
+const INTERRUPTION_MILLIS: usize = 4_000;
+
 /// A cluster with clients that use all of its nodes.
 pub(crate) struct Trial {
     pub(crate) cluster: Cluster,
@@ -106,13 +112,15 @@ fn cluster_loses_no_confirmed_message_when_nodes_are_killed() -> Result<()> {
 fn cluster_loses_no_confirmed_message_when_nodes_are_paused() -> Result<()> {
     let seed = start_seed();
     println!("seed {seed}");
-    let mut trial = Trial::start(Cluster::start_with(3, CONFIG, "")?, seed)?;
+    let mut trial = Trial::start(Cluster::start_with(3, CONFIG, ELECTION_TIMEOUT)?, seed)?;
     let pauses = sample_size(4, 100);
     for pause in 0..pauses {
         trial.wait_for_next_fault()?;
         let node = trial.choose_node(pause % 2 == 0)?;
         trial.cluster.node(node)?.freeze()?;
-        thread::sleep(Duration::from_millis(trial.random.below(3_000) as u64));
+        thread::sleep(Duration::from_millis(
+            trial.random.below(INTERRUPTION_MILLIS) as u64,
+        ));
         trial.cluster.node(node)?.resume()?;
         trial.check_majority()?;
     }
@@ -172,7 +180,10 @@ impl Partition {
 
 /// Interrupts connections in each [`Partition`], around a leader as often as around followers.
 fn partition(nodes: usize, times: u64, seed: u64) -> Result<String> {
-    let mut trial = Trial::start(Cluster::start_with_network(nodes, CONFIG, "")?, seed)?;
+    let mut trial = Trial::start(
+        Cluster::start_with_network(nodes, CONFIG, ELECTION_TIMEOUT)?,
+        seed,
+    )?;
     for time in 0..times {
         for partition in PARTITIONS {
             trial.wait_for_next_fault()?;
@@ -185,8 +196,10 @@ fn partition(nodes: usize, times: u64, seed: u64) -> Result<String> {
             network.set_delay(Duration::from_millis(trial.random.below(5) as u64));
             network.interrupt(partition.interrupted_pairs(&places));
             if trial.random.once_in(3) {
-                // The interruption ends during an election.
-                thread::sleep(Duration::from_millis(trial.random.below(2_500) as u64));
+                // The interruption ends before or during an election.
+                thread::sleep(Duration::from_millis(
+                    trial.random.below(INTERRUPTION_MILLIS) as u64,
+                ));
             } else {
                 trial.check_majority()?;
             }

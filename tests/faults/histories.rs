@@ -27,12 +27,15 @@ const NODES: usize = 3;
 const QUEUES: usize = 25;
 /// Operations on each queue before its remaining messages are read. The checker needs short histories.
 const OPERATIONS: usize = 16;
+const STALL: Duration = Duration::from_secs(2);
 const VOLUME_MIB: u32 = 256;
 
 #[derive(Debug, Clone, Copy)]
 enum FaultKind {
     Kill,
     Pause,
+    /// The node and the next one pause beyond the lease, and continue within the election timeout.
+    Stall,
     /// The network loses all data that the node sends.
     SendsNothing,
     /// The network loses all data that is sent to the node.
@@ -43,9 +46,10 @@ enum FaultKind {
     PowerCut,
 }
 
-const FAULTS: [FaultKind; 6] = [
+const FAULTS: [FaultKind; 7] = [
     FaultKind::Kill,
     FaultKind::Pause,
+    FaultKind::Stall,
     FaultKind::SendsNothing,
     FaultKind::ReceivesNothing,
     FaultKind::FlippedBits,
@@ -80,6 +84,10 @@ impl Fault {
                 cluster.replace_folder(node, folder);
             }
             FaultKind::Pause => cluster.node(node)?.freeze()?,
+            FaultKind::Stall => {
+                cluster.node(node)?.freeze()?;
+                cluster.node((node + 1) % NODES)?.freeze()?;
+            }
             FaultKind::SendsNothing => {
                 let pairs = others.map(|other| (node, other));
                 cluster.network()?.interrupt(pairs);
@@ -102,6 +110,10 @@ impl Fault {
                 cluster.start_node(self.node)?;
             }
             FaultKind::Pause => cluster.node(self.node)?.resume()?,
+            FaultKind::Stall => {
+                cluster.node(self.node)?.resume()?;
+                cluster.node((self.node + 1) % NODES)?.resume()?;
+            }
             FaultKind::SendsNothing | FaultKind::ReceivesNothing => cluster.network()?.repair(),
         }
         Ok(())
@@ -265,8 +277,12 @@ fn record_history(cluster: &mut Cluster, fault: Fault, random: &mut Random) -> R
     round.wait_for(random.below(ALL / 2))?;
     fault.begin(cluster)?;
     round.fault_has_begun.store(true, Ordering::SeqCst);
-    // Each queue has a client that waits for the faulty node, and two others.
-    round.wait_for(ALL / 2 + random.below(ALL / 4))?;
+    if matches!(fault.kind, FaultKind::Stall) {
+        thread::sleep(STALL);
+    } else {
+        // Each queue has a client that waits for the faulty node, and two others.
+        round.wait_for(ALL / 2 + random.below(ALL / 4))?;
+    }
     fault.end(cluster, random)?;
     round.wait_for(ALL)?;
     join(clients)?;

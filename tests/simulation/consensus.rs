@@ -10,7 +10,6 @@ use warren_replication::{LogTerms, Member, MemberFile, Node, SharedMember, Start
 const TIMEOUTS: Timeouts = Timeouts {
     replace_voter: Duration::from_millis(1_500),
     replace_learner: Duration::from_secs(6),
-    records: Duration::from_secs(4),
     full: Duration::from_secs(2),
 };
 

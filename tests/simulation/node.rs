@@ -43,7 +43,7 @@ impl Node {
         file.term = log.last().term;
         let start = Start {
             now: Duration::ZERO,
-            election_timeout: Duration::from_secs(1),
+            election_delay: Duration::from_secs(1),
             listed: Vec::new(),
             process: ProcessId(openings),
             time_of_day: Duration::ZERO,

@@ -332,7 +332,7 @@ impl Archiver {
         let destination = &self.backup.config.destination;
         if is_behind || digests.is_some_and(|(own, stored)| own != stored) {
             // A leader that was replaced also lacks records, and ends soon.
-            if self.backup.consensus.lease().is_valid()
+            if self.backup.consensus.lease().wait().await
                 && let Err(error) = self.parameters.set_diverged_from(Some(destination)).await
             {
                 warn!(

@@ -713,3 +713,11 @@ fn issuer_can_have_several_audiences_and_any_name_beside_the_url_of_its_keys() {
     parse(&format!("{issuer}audience = 'a'\nclient_id = 'ui'"))
         .expect_err("browsers open the name");
 }
+
+#[test]
+fn election_timeout_is_not_shorter_than_a_lease() {
+    for (seconds, is_valid) in [(0, false), (1, true), (30, true), (31, false)] {
+        let parsed = parse(&format!("cluster.election_timeout_seconds = {seconds}"));
+        assert_eq!(parsed.is_ok(), is_valid, "{seconds}");
+    }
+}

@@ -51,7 +51,7 @@ pub use member_file::{
 pub use message::{Ballot, Batch, Body, Message, ProcessId, Standing, Support};
 pub use node::{
     Accepted, ChangeError, ConnectError, History, Listed, Node, NotLeader, Output, Proof, Replica,
-    Start,
+    Stalls, Start,
 };
 pub use node_id::NodeId;
-pub use timing::{HEARTBEAT, LEASE, SILENCE, WAIT};
+pub use timing::{ELECTION_TIMEOUT, HEARTBEAT, LEASE, SILENCE, WAIT};

@@ -66,6 +66,8 @@ pub enum Body {
     TakeOver,
     /// Answers a request with a lower term.
     Outdated,
+    /// The leader has resigned without a successor, so the receiver need not wait for the election timeout.
+    Resigned,
 }
 
 impl Body {

@@ -1,4 +1,4 @@
-//! The durations on which all nodes of a cluster have to agree.
+//! The durations of the consensus.
 
 use std::time::Duration;
 
@@ -14,3 +14,7 @@ pub const SILENCE: Duration = Duration::from_secs(1);
 
 /// Time for which a majority that is not proven waits for the other nodes.
 pub const WAIT: Duration = Duration::from_secs(15);
+
+/// Default time for which followers wait for a silent leader, and a leader for a silent majority. Nodes may differ in it,
+/// because only [`LEASE`] and [`SILENCE`] keep two leaders from serving at once.
+pub const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);

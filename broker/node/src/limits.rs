@@ -37,6 +37,9 @@ pub(crate) const PROBE_TIMEOUT_MILLIS: u32 = 15_000;
 /// Interval in which a blocked connection checks whether its client has closed it, and asks for space again.
 pub(crate) const CLOSED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Delay of a connection's timer from which the node counts as stalled. The client then gets more time for its heartbeat.
+pub(crate) const STALL: Duration = Duration::from_secs(1);
+
 /// Bytes of one read while incomplete frames and messages use most of their memory.
 pub(crate) const READ_BYTES_MIN: usize = 4 << 10;
 

@@ -10,8 +10,6 @@ pub struct LostLeader {
     node: NodeId,
     process: ProcessId,
     term: u64,
-    /// True if the member knows that the process cannot be reached.
-    is_reported: bool,
 }
 
 impl LostLeader {
@@ -25,18 +23,17 @@ impl LostLeader {
             node,
             process,
             term: view.term,
-            is_reported: false,
         })
     }
 
-    /// Reports the next attempt to connect. `found`: the node and its process, or `None` if the attempt failed. Returns `None`
-    /// when the lost process has ended.
+    /// Reports the answer to an attempt to connect. `found`: the node and its process, or `None` for a refusal. Returns `None`
+    /// when the lost process has ended. Do not report an attempt without an answer, because the machine may only stall.
     ///
     /// Only a newer process on the same node proves the end. A refused connection does not, because a firewall can refuse
     /// those to a leader that still serves clients.
     #[must_use]
     pub fn check(
-        mut self,
+        self,
         found: Option<(NodeId, ProcessId)>,
         member: &impl SharedMember,
     ) -> Option<Self> {
@@ -45,11 +42,8 @@ impl LostLeader {
                 member.step(|member| member.leader_ended(self.term));
                 return None;
             }
-            None if !self.is_reported => {
-                member.step(|member| member.leader_disconnected(self.term));
-                self.is_reported = true;
-            }
-            _ => {}
+            None => member.step(|member| member.leader_disconnected(self.term)),
+            Some(_) => {}
         }
         Some(self)
     }

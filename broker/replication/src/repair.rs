@@ -403,7 +403,7 @@ mod tests {
         file.membership.current.learners = vec![NodeId(4), NodeId(5)];
         let start = Start {
             now: Duration::ZERO,
-            election_timeout: Duration::from_secs(1),
+            election_delay: Duration::from_secs(1),
             listed: ["a", "b", "c"].map(str::to_owned).to_vec(),
             process: ProcessId(1),
             time_of_day: Duration::ZERO,

@@ -207,7 +207,10 @@ impl Relay {
                 self.turn = Some(turn);
                 self.connection.begin_turn(now);
             }
-            WakeReason::Deadline => self.connection.tick(now, &mut self.output),
+            WakeReason::Deadline => {
+                self.connection.discount_stall(now);
+                self.connection.tick(now, &mut self.output);
+            }
             WakeReason::Stopping => {
                 self.is_stopping.mark_unchanged();
                 self.connection.stop();

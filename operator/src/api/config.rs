@@ -112,6 +112,12 @@ pub struct ClusterConfig {
     /// Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compression: Option<bool>,
+
+    /// Seconds for which the brokers wait for a silent leader before they elect another one. Clients keep their connections
+    /// during a shorter stall. At least 1, because a silent leader can serve clients for that long. Default: 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 30))]
+    pub election_timeout_seconds: Option<i32>,
 }
 
 /// Limits for users and virtual hosts without a limit of their own, and numbers of objects.

@@ -581,7 +581,7 @@ spec:
           name: nodes
           protocol: TCP
         readinessProbe:
-          failureThreshold: 2
+          failureThreshold: 6
           httpGet:
             path: /readyz
             port: metrics

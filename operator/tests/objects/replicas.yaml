@@ -456,7 +456,7 @@ spec:
           name: nodes
           protocol: TCP
         readinessProbe:
-          failureThreshold: 2
+          failureThreshold: 3
           httpGet:
             path: /readyz
             port: metrics

@@ -306,7 +306,7 @@ spec:
           name: nodes
           protocol: TCP
         readinessProbe:
-          failureThreshold: 2
+          failureThreshold: 3
           httpGet:
             path: /readyz
             port: metrics

@@ -10,7 +10,7 @@ const SEEDS: u64 = 160;
 const LASTING_FAULT_SEEDS: u64 = 8;
 
 /// Events that the first [`SEEDS`] clusters must reach, with their minimum numbers. They must also reach each fault.
-const EVENTS_MIN: [(&str, usize); 21] = [
+const EVENTS_MIN: [(&str, usize); 22] = [
     ("confirmed", 5_000),
     ("redelivered", 2_000),
     ("installed", 500),
@@ -18,6 +18,7 @@ const EVENTS_MIN: [(&str, usize); 21] = [
     ("recovered volumes", 100),
     ("damage on all nodes", 1),
     ("removed nodes", 5),
+    ("renewed leases", 50),
     ("hand-overs", 10),
     ("repaired logs", 10),
     ("repaired checkpoints", 2),
@@ -79,6 +80,11 @@ fn check_lasting_fault(name: &str, check: fn(&mut World)) {
 #[test]
 fn clusters_with_slow_disks_keep_their_leader() {
     check_lasting_fault("clusters_with_slow_disks", World::check_slow_disks);
+}
+
+#[test]
+fn clusters_keep_their_leader_through_short_stalls() {
+    check_lasting_fault("through_short_stalls", World::check_stalls);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +22,9 @@ pub struct ClusterConfig {
     /// True to receive the leader's records compressed with LZ4. This saves traffic between zones, and needs CPU
     /// time on both nodes. Default: false.
     pub compression: bool,
+    /// Seconds for which nodes wait for a silent leader, and a leader for a silent majority, 1 to 30. Clients keep their
+    /// connections during a shorter stall. Default: 5.
+    pub election_timeout_seconds: u64,
     /// Certificate of this node for connections between nodes, followed by its intermediate certificates. Required
     /// unless all nodes run on this host.
     pub certificate: Option<PathBuf>,
@@ -40,6 +44,7 @@ impl Default for ClusterConfig {
             nodes: Vec::new(),
             bootstrap: false,
             compression: false,
+            election_timeout_seconds: 5,
             certificate: None,
             key: None,
             ca: None,
@@ -49,7 +54,13 @@ impl Default for ClusterConfig {
 }
 
 impl ClusterConfig {
+    /// Returns [`Self::election_timeout_seconds`] as a duration.
+    pub fn election_timeout(&self) -> Duration {
+        Duration::from_secs(self.election_timeout_seconds)
+    }
+
     pub(super) fn check(&self, invalid: &mut InvalidSettings) {
+        self.check_election_timeout(invalid);
         let Self {
             listen,
             nodes,
@@ -83,6 +94,17 @@ impl ClusterConfig {
             let text = "must be a loopback address, because cluster.certificate is not set";
             invalid.add("cluster.listen", text);
         }
+    }
+
+    fn check_election_timeout(&self, invalid: &mut InvalidSettings) {
+        let seconds = self.election_timeout_seconds;
+        let reason = match seconds {
+            0 => "a silent leader can still serve clients for one second",
+            1..=30 => return,
+            _ => "clients and probes do not wait longer for a leader",
+        };
+        let text = format!("is {seconds}; must be from 1 to 30, because {reason}");
+        invalid.add("cluster.election_timeout_seconds", text);
     }
 }
 

@@ -1,5 +1,7 @@
 //! Events of the consensus for the log of the node.
 
+use std::time::Duration;
+
 use crate::log_terms::RecordId;
 use crate::message::Ballot;
 use crate::node_id::NodeId;
@@ -63,6 +65,16 @@ pub enum Event {
         term: u64,
         /// The reason.
         reason: Resignation,
+    },
+    /// This process has not run for a while.
+    Stalled {
+        /// The delay of its timer. The stall can be up to one [`HEARTBEAT`](crate::HEARTBEAT) longer.
+        duration: Duration,
+    },
+    /// The lease of this leader had lapsed because no majority answered, and is valid again.
+    LeaseRenewed {
+        /// The time without a lease.
+        after: Duration,
     },
     /// Another node has a term that no elections explain. The node ignores its message.
     IgnoredTerm {
@@ -153,8 +165,8 @@ pub enum Rejection {
 /// The reason for the end of a leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Resignation {
-    /// The lease has ended.
-    #[error("no majority has answered the heartbeats of the last 900 ms")]
+    /// The lease has lapsed, and was not renewed.
+    #[error("no majority has answered heartbeats within the election timeout")]
     NoMajority,
     /// Another node has a higher term.
     #[error("node {} has the higher term {term}", .node.0)]

@@ -15,16 +15,29 @@ use crate::timing::{HEARTBEAT, SILENCE, WAIT};
 const PATIENCE_MAX: u32 = 8;
 
 impl Node {
+    /// Sets the time for which this node waits for a silent leader, or as the leader for a silent majority. `timeout`: at
+    /// least [`SILENCE`]. Default: [`ELECTION_TIMEOUT`](crate::ELECTION_TIMEOUT).
+    pub fn set_election_timeout(&mut self, timeout: Duration) {
+        self.election_timeout = timeout;
+    }
+
+    /// Returns the value of [`set_election_timeout`](Self::set_election_timeout).
+    pub fn election_timeout(&self) -> Duration {
+        self.election_timeout
+    }
+
     /// Sends heartbeats and starts elections that are due. Call it at the time of
     /// [`next_tick`](Self::next_tick).
     ///
-    /// `election_timeout`: a new random duration between 1 and 2 seconds, for the next election.
-    pub fn tick(&mut self, now: Duration, election_timeout: Duration) {
+    /// `election_delay`: a new random duration between 1 and 2 seconds. A node without a leader waits that long between
+    /// two elections.
+    pub fn tick(&mut self, now: Duration, election_delay: Duration) {
         self.now = self.now.max(now);
+        self.tick_clock();
         if self.is_leader() {
             self.tick_leader();
         } else if self.next_election().is_some_and(|at| at <= self.now) {
-            self.election_timeout = election_timeout;
+            self.election_delay = election_delay;
             self.postpone_election();
             if let Some(wait) = self.waits_for() {
                 self.report(Event::Waits(wait));
@@ -33,7 +46,7 @@ impl Node {
             self.report(Event::AsksForPreVotes { term });
             // A pre-vote does not raise the term, so a node that cannot win does not unseat a working leader.
             self.request_votes(Candidacy::new(Ballot::PreVote));
-        } else if !self.can_lead() && self.now >= self.election_at {
+        } else if !self.can_lead() && self.now >= self.timeout_at() {
             // A learner must not forward clients to a leader that does not respond any more.
             self.role = Role::Follower { leader: None };
         } else if self.now >= self.repeat_at && self.is_saved() {
@@ -41,21 +54,15 @@ impl Node {
         }
     }
 
-    /// Returns the time of the next [`tick`](Self::tick). `None`: the node needs none. It has no other
-    /// members, cannot lead and has no leader, or waits for its member file.
+    /// Returns the time of the next [`tick`](Self::tick). `None`: the node needs none, because it leads without other members.
     pub fn next_tick(&self) -> Option<Duration> {
-        match &self.role {
-            Role::Leader(leadership) => {
-                if self.members().all().all(|node| node == self.id()) {
-                    return None;
-                }
-                Some(self.resigns_at()?.min(leadership.heartbeat_at))
-            }
-            // Such a node needs a tick only to forget a silent leader.
-            _ if !self.can_lead() => self.leader().is_some().then_some(self.election_at),
-            Role::Candidate(_) => Some(self.next_election()?.min(self.repeat_at)),
+        let timer = match &self.role {
+            Role::Leader(leadership) if leadership.replicas.is_empty() => return None,
+            Role::Leader(leadership) => Some(leadership.heartbeat_at),
+            Role::Candidate(_) => self.next_election().map(|at| at.min(self.repeat_at)),
             Role::Follower { .. } => self.next_election(),
-        }
+        };
+        Some(timer.unwrap_or(Duration::MAX).min(self.clock.next_tick()))
     }
 
     /// Returns the time of the next election. A node whose member file waits for the disk requests no votes, because it
@@ -64,16 +71,26 @@ impl Node {
         if !self.is_saved() || !self.can_lead() {
             return None;
         }
-        Some(self.election_at)
+        Some(self.timeout_at())
     }
 
-    /// Reports that the connection to the process that led `term` is closed, and cannot be opened again. The process has
-    /// probably ended, so the next election begins as soon as the other nodes may vote.
+    /// Returns the time at which this node gives up its leader or its election.
+    fn timeout_at(&self) -> Duration {
+        match self.awaits_leader_until {
+            Some(until) if self.leader().is_some() => self.clock.real(until),
+            _ => self.election_at,
+        }
+    }
+
+    /// Reports that the connection to the process that led `term` is closed, and that its machine refuses a new one. The
+    /// process has probably ended, so the next election begins as soon as the other nodes may vote. A heartbeat undoes this, so
+    /// report each refusal.
     ///
     /// This is no proof: a firewall can refuse the connections of a leader that still serves clients.
     pub fn leader_disconnected(&mut self, now: Duration, term: u64) {
         self.now = self.now.max(now);
-        if self.heard == Some(term) {
+        // Further reports must not disturb the election.
+        if self.file.term == term && self.leader().is_some() {
             self.hasten_election();
         }
     }
@@ -249,6 +266,10 @@ impl Node {
                 ballot,
                 reason,
             });
+            // The candidate may be waiting for absent nodes. Only requests of this node show it the newer log in time.
+            if matches!(reason, Rejection::LogBehind { .. }) && self.leader().is_some() {
+                self.hasten_election();
+            }
             return;
         }
         if is_binding && self.file.vote.is_none() {
@@ -347,6 +368,7 @@ impl Node {
         self.supporters.clear();
         self.newest_log = None;
         self.postpone_election();
+        self.await_leader();
         if proves == Some(self.process) {
             self.become_proven();
         }
@@ -373,27 +395,42 @@ impl Node {
             let term = self.file.term;
             self.report(Event::SteppedDown { term, reason });
             self.outputs.push_back(Output::Resign);
+            if !matches!(
+                reason,
+                Resignation::HandedOver(_) | Resignation::HigherTerm { .. }
+            ) {
+                for replica in self.replicas().to_vec() {
+                    self.send(replica.node, Body::Resigned);
+                }
+            }
             self.postpone_election();
         }
         self.role = Role::Follower { leader: None };
     }
 
-    /// Moves the next election to the end of the election timeout. After failed elections it is longer.
-    fn postpone_election(&mut self) {
-        let timeout = self.election_timeout * self.patience();
-        self.election_at = self.now + timeout;
+    /// Starts the election timeout. Up to 500 ms are added, so that two followers rarely become candidates at once.
+    fn await_leader(&mut self) {
+        let jitter = self.election_delay.saturating_sub(SILENCE) / 2;
+        let now = self.running_time(self.now);
+        self.awaits_leader_until = Some(now + self.election_timeout + jitter);
     }
 
-    /// Moves the next election to the next 100 ms in which the other nodes may vote. The random part of the election timeout
+    /// Moves the next election to the end of the election delay. After failed elections it is longer.
+    fn postpone_election(&mut self) {
+        self.election_at = self.now + self.election_delay * self.patience();
+    }
+
+    /// Moves the next election to the next 100 ms in which the other nodes may vote. The random part of the election delay
     /// determines the moment, so that two nodes rarely choose the same.
     fn hasten_election(&mut self) {
-        // The timeout is between 1 and 2 s, so a tenth of its random part is between 0 and 100 ms.
-        let delay = self.election_timeout.saturating_sub(SILENCE) / 10 * self.patience();
+        self.awaits_leader_until = None;
+        // The delay is between 1 and 2 s, so a tenth of its random part is between 0 and 100 ms.
+        let delay = self.election_delay.saturating_sub(SILENCE) / 10 * self.patience();
         let earliest = self.now.max(self.silent_until);
         self.election_at = self.election_at.min(earliest + delay);
     }
 
-    /// Returns the factor for election timeouts. It doubles with each failed election.
+    /// Returns the factor for election delays. It doubles with each failed election.
     fn patience(&self) -> u32 {
         // The count includes the current term, whose election has not failed yet.
         let failed = self.failed_elections.saturating_sub(1);

@@ -1,7 +1,8 @@
-//! The methods of a leader: records, commits, lease, hand-over and changes of the members.
+//! The methods of a leader: records, commits, heartbeats, hand-over and changes of the members.
 
 use std::time::Duration;
 
+use super::lease::LastLease;
 use super::quorum::Candidacy;
 use super::{Node, Output, Replica, Role};
 use crate::event::{Event, Resignation};
@@ -16,13 +17,13 @@ use crate::timing::{HEARTBEAT, LEASE};
 pub(super) struct Leadership {
     /// Index of the first record of the term.
     first: u64,
-    pub(super) since: Duration,
+    pub(super) last_lease: LastLease,
     committed: u64,
     pub(super) heartbeat_at: Duration,
     pub(super) replicas: Vec<Replica>,
     /// The next leader, from the request until it has all records.
     successor: Option<NodeId>,
-    /// Time since which commits wait only because a follower is not proven.
+    /// Running time since which commits wait only because a follower is not proven.
     lacks_proof_since: Option<Duration>,
 }
 
@@ -141,6 +142,7 @@ impl Node {
     fn resign_if_proof_is_missing(&mut self, timeout: Duration) {
         let stored = self.reached(self.synced, |replica| replica.synced);
         let counted = self.reached(self.synced, |replica| replica.counted);
+        let now = self.running_time(self.now);
         let Role::Leader(leadership) = &mut self.role else {
             return;
         };
@@ -148,8 +150,8 @@ impl Node {
             leadership.lacks_proof_since = None;
             return;
         }
-        let since = *leadership.lacks_proof_since.get_or_insert(self.now);
-        if since + timeout <= self.now {
+        let since = *leadership.lacks_proof_since.get_or_insert(now);
+        if since + timeout <= now {
             // With this proof, the same nodes would elect a leader without the restarted one again.
             self.is_proven = false;
             self.resign(Resignation::ProofIsMissing);
@@ -164,7 +166,7 @@ impl Node {
         for replica in self.replicas() {
             let has_waited = replica
                 .starves_since
-                .is_some_and(|it| it + timeout <= self.now);
+                .is_some_and(|it| it + timeout <= self.running_time(self.now));
             if has_waited && voters.contains(&replica.node) && self.answers(self.now, replica.node)
             {
                 starving += 1;
@@ -191,23 +193,6 @@ impl Node {
         }
     }
 
-    /// Returns whether this node may serve clients at the time `now`.
-    pub fn serves(&self, now: Duration) -> bool {
-        self.committed() > 0 && now < self.lease_end()
-    }
-
-    /// Returns the end of this leader's lease. Do not send data to clients afterwards, unless a later call returns a higher value.
-    /// [`Duration::MAX`]: the node needs no other one. Zero: the node has no lease.
-    pub fn lease_end(&self) -> Duration {
-        if !self.is_leader() {
-            return Duration::ZERO;
-        }
-        match self.lease_start() {
-            Some(start) => start.saturating_add(LEASE),
-            None => Duration::ZERO,
-        }
-    }
-
     /// Returns the state of the other members, if this node leads.
     pub fn replicas(&self) -> &[Replica] {
         match &self.role {
@@ -228,12 +213,11 @@ impl Node {
     }
 
     /// Returns the members that have answered no heartbeat of the last `duration`, if this node has sent them
-    /// heartbeats for that long.
+    /// heartbeats for that long. The stalls of this node do not count.
     pub fn silent_members(&self, now: Duration, duration: Duration) -> Vec<NodeId> {
         let mut silent = Vec::new();
         for replica in self.replicas() {
-            let answered = replica.answered.unwrap_or(replica.since);
-            if answered + duration < now {
+            if replica.silent_since + duration < self.running_time(now) {
                 silent.push(replica.node);
             }
         }
@@ -278,6 +262,10 @@ impl Node {
     pub fn change_members(&mut self, members: Members) -> Result<RecordId, ChangeError> {
         self.check_change(self.now, &members)?;
         let record = self.append(1)?;
+        if self.replicas().is_empty() {
+            // This node has needed no ticks so far, so their gap is no stall.
+            self.clock.tick(self.now);
+        }
         self.change_membership(members, record);
         self.update_replicas();
         Ok(record)
@@ -329,7 +317,7 @@ impl Node {
         let needs_unproven_votes = !self.has_proven_majority(election);
         self.role = Role::Leader(Leadership {
             first: self.log.end().index + 1,
-            since: self.now,
+            last_lease: LastLease::none(self.running_time(self.now)),
             committed: 0,
             heartbeat_at: self.now,
             replicas: Vec::new(),
@@ -349,12 +337,10 @@ impl Node {
         self.tick_leader();
     }
 
-    /// Sends heartbeats. Resigns if no majority has answered within [`LEASE`].
+    /// Sends heartbeats. Resigns if no majority has answered within the election timeout.
     pub(super) fn tick_leader(&mut self) {
-        let Some(resigns_at) = self.resigns_at() else {
-            return;
-        };
-        if self.now >= resigns_at {
+        self.note_lease();
+        if self.has_lost_majority() {
             self.resign(Resignation::NoMajority);
             return;
         }
@@ -397,16 +383,19 @@ impl Node {
         } else {
             0
         };
-        let now = self.now;
+        let now = self.running_time(self.now);
+        let asked_at = self.running_time(sent);
         let Ok(Some(replica)) = self.replica(from) else {
             return;
         };
         replica.answer(sent, process, standing);
+        replica.silent_since = replica.silent_since.max(asked_at);
         if is_idle && replica.synced < offered {
             replica.starves_since.get_or_insert(now);
         } else {
             replica.starves_since = None;
         }
+        self.note_lease();
         self.update_commit();
     }
 
@@ -469,27 +458,8 @@ impl Node {
         }
     }
 
-    /// Returns the latest time at which this leader sent a heartbeat that a majority answered. [`Duration::MAX`]: this node
-    /// is the majority.
-    fn lease_start(&self) -> Option<Duration> {
-        self.reached(Some(Duration::MAX), |replica| replica.leased)
-    }
-
-    /// Returns the time at which this leader resigns, unless a majority answers a later heartbeat.
-    pub(super) fn resigns_at(&self) -> Option<Duration> {
-        let Role::Leader(leadership) = &self.role else {
-            return None;
-        };
-        // A new leader has no answers yet, and waits for them for the duration of one lease.
-        let start = match self.lease_start() {
-            Some(answered) => answered.max(leadership.since),
-            None => leadership.since,
-        };
-        Some(start.saturating_add(LEASE))
-    }
-
     /// Returns the highest value that a majority of voters, including this leader, has reached.
-    fn reached<T: Copy + Default + Ord>(&self, own: T, of: impl Fn(&Replica) -> T) -> T {
+    pub(super) fn reached<T: Copy + Default + Ord>(&self, own: T, of: impl Fn(&Replica) -> T) -> T {
         let voters = &self.members().voters;
         // The leader and half of the voters, rounded down, are a majority.
         let needed = voters.len() / 2;
@@ -527,6 +497,7 @@ impl Node {
     fn update_replicas(&mut self) {
         let own_id = self.id();
         let now = self.now;
+        let running_time = self.running_time(now);
         let members: Vec<NodeId> = self.members().all().collect();
         let Role::Leader(leadership) = &mut self.role else {
             return;
@@ -536,7 +507,7 @@ impl Node {
         for node in members {
             let is_known = replicas.iter().any(|replica| replica.node == node);
             if node != own_id && !is_known {
-                replicas.push(Replica::new(node, now));
+                replicas.push(Replica::new(node, now, running_time));
             }
         }
     }

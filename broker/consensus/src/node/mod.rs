@@ -7,19 +7,23 @@
 //! - A node grants no vote within [`SILENCE`] after it heard from a leader or started. The leader
 //!   stops serving clients [`LEASE`](crate::LEASE) after it sent the last heartbeat that a majority answered. So
 //!   two nodes never serve at once.
+//! - A change of the leader disconnects all clients. So nodes wait for a silent one until the
+//!   [election timeout](Node::set_election_timeout), which is longer than the lease.
 //! - A volume may be damaged, or an old copy. So Raft's majorities consist only of *proven* processes, and other
 //!   elections need all nodes or a wait. The directory `spec` specifies these rules.
 //!
 //! The machine has no thread, clock, randomness or IO. Its caller passes the time and random election
-//! timeouts, handles each [`Output`], and writes and sends the records. Any thread may call it under
+//! delays, handles each [`Output`], and writes and sends the records. Any thread may call it under
 //! a lock. The payloads of records do not pass through it.
 //!
 //! Modules, in reading order:
 //! - `election`: timeouts, candidates and voters.
+//! - `stalls`: the time in which the silence of other nodes counts.
 //! - `standing`: proven, damaged and stopped nodes.
 //! - `quorum`: the votes that elect a leader.
 //! - `wait`: the reasons for which no leader is elected.
 //! - `leadership`: the methods of a leader.
+//! - `lease`: the time in which a leader serves clients, or waits for a majority.
 //! - `replica`: the followers, as their leader knows them.
 //! - `records`: the log of a follower.
 
@@ -31,13 +35,15 @@ use crate::log_terms::{LogTerms, RecordId};
 use crate::member_file::{Damage, MemberFile, Members, Membership};
 use crate::message::{Ballot, Body, Message, ProcessId};
 use crate::node_id::NodeId;
-use crate::timing::SILENCE;
+use crate::timing::{ELECTION_TIMEOUT, SILENCE};
 
 mod election;
 mod leadership;
+mod lease;
 mod quorum;
 mod records;
 mod replica;
+mod stalls;
 mod standing;
 mod wait;
 
@@ -45,10 +51,12 @@ pub use leadership::{ChangeError, ConnectError, NotLeader};
 pub use quorum::Listed;
 pub use records::{Accepted, History};
 pub use replica::Replica;
+pub use stalls::Stalls;
 pub use standing::Proof;
 
 use leadership::Leadership;
 use quorum::{Candidacy, Supporter};
+use stalls::RunningClock;
 
 /// Maximum number of terms by which another node can be ahead. No number of elections explains more, and after the highest
 /// term the cluster could not elect a leader.
@@ -83,7 +91,7 @@ pub struct Start {
     /// The current time.
     pub now: Duration,
     /// See [`Node::tick`].
-    pub election_timeout: Duration,
+    pub election_delay: Duration,
     /// The addresses of all nodes in the configuration, with this one. Empty for a broker without others.
     pub listed: Vec<String>,
     /// The id of this process.
@@ -134,13 +142,19 @@ pub struct Node {
     random: u64,
     role: Role,
     now: Duration,
+    clock: RunningClock,
+    stalls: Stalls,
     /// The node grants no votes before this time.
     silent_until: Duration,
     /// Term of the last heartbeat. `None`: no heartbeat since the start.
     heard: Option<u64>,
     /// Time of the next election, unless the node hears from a leader.
     election_at: Duration,
+    /// See [`Node::tick`].
+    election_delay: Duration,
     election_timeout: Duration,
+    /// Running time before which this node starts no election against its leader. `None`: the leader seems to have ended.
+    awaits_leader_until: Option<Duration>,
     /// Number of terms without a heartbeat. The more elections fail, the longer the node waits for the next one, because the
     /// disks may be slow.
     failed_elections: u32,
@@ -200,11 +214,15 @@ impl Node {
             random: start.random,
             role: Role::Follower { leader: None },
             now,
+            clock: RunningClock::new(now),
+            stalls: Stalls::default(),
             // The last process may have answered a heartbeat just before its end, so a leader can still have a lease.
             silent_until: now + SILENCE,
             heard: None,
-            election_at: now + start.election_timeout,
-            election_timeout: start.election_timeout,
+            election_at: now + start.election_delay,
+            election_delay: start.election_delay,
+            election_timeout: ELECTION_TIMEOUT,
+            awaits_leader_until: None,
             failed_elections: 0,
             repeat_at: now,
             outputs: VecDeque::new(),
@@ -307,6 +325,7 @@ impl Node {
             } => self.count_answer(from, sent, process, standing, is_idle),
             Body::Acknowledge { link, index } => self.count_synced(from, link, index),
             Body::TakeOver if self.can_lead() => self.campaign(Candidacy::new(Ballot::HandOver)),
+            Body::Resigned => self.leader_disconnected(now, message.term),
             Body::TakeOver | Body::Outdated => {}
         }
     }
@@ -395,6 +414,7 @@ impl Node {
         self.file.may_lead_alone = false;
         // The next leader can have other records than the last one.
         self.agreed = 0;
+        self.awaits_leader_until = None;
         self.failed_elections = self.failed_elections.saturating_add(1);
         self.save();
     }

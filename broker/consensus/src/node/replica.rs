@@ -29,13 +29,13 @@ pub struct Replica {
     pub(super) elector: Option<ProcessId>,
     /// The process that has answered the newest heartbeat.
     pub answering: Option<ProcessId>,
-    /// Time since which the leader sends heartbeats to the node.
-    pub(super) since: Duration,
+    /// Running time of the last heartbeat that the node answered, or else of the first one.
+    pub(super) silent_since: Duration,
     /// Time at which the leader sent the last heartbeat that the node answered.
     pub(super) answered: Option<Duration>,
     /// The same time for answers that count for the lease.
     pub(super) leased: Option<Duration>,
-    /// Time since which the node lacks records and waits for them, without receiving any.
+    /// Running time since which the node lacks records and waits for them, without receiving any.
     pub(super) starves_since: Option<Duration>,
 }
 
@@ -47,18 +47,18 @@ struct LinkedProcess {
 }
 
 impl Replica {
-    pub(super) fn new(node: NodeId, since: Duration) -> Self {
+    pub(super) fn new(node: NodeId, now: Duration, running_time: Duration) -> Self {
         Self {
             node,
             synced: 0,
-            synced_at: since,
+            synced_at: now,
             counted: 0,
             link: 0,
             linked: None,
             proven: None,
             elector: None,
             answering: None,
-            since,
+            silent_since: running_time,
             answered: None,
             leased: None,
             starves_since: None,

@@ -40,6 +40,14 @@ pub(super) fn log_event(event: &Event) {
         }
         Event::Follows { term, leader } => info!(term, node = leader.0, "following a leader"),
         Event::SteppedDown { term, reason } => log_end(*term, *reason),
+        Event::Stalled { duration } => warn!(
+            millis = duration.as_millis() as u64,
+            "this process has stalled; check the CPU limit of the broker and the load of its machine"
+        ),
+        Event::LeaseRenewed { after } => warn!(
+            millis = after.as_millis() as u64,
+            "clients were paused, because no majority of the nodes answered this leader in time; they continue now"
+        ),
         Event::IgnoredTerm { node, term } => warn!(
             node = node.0,
             term,

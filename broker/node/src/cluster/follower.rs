@@ -22,6 +22,7 @@ use warren_storage::{FileDisk, Log, LogError, Retention};
 
 use super::LocalNode;
 use super::peers::NeedsFiles;
+use super::problems::sleep_running;
 use super::wire::{self, Purpose};
 use crate::consensus::Consensus;
 use crate::network::node_stream::NodeStream;
@@ -198,7 +199,7 @@ impl Link {
         loop {
             let before = progress.borrow().written;
             let received = self.received.load(Ordering::Relaxed);
-            sleep(DISK_TIMEOUT).await;
+            sleep_running(DISK_TIMEOUT).await;
             let is_stalled = received > before.index && progress.borrow().written == before;
             let problems = &self.node.dialer.problems;
             if is_stalled && !progress.borrow().is_full {

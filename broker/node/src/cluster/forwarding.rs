@@ -12,6 +12,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
+use warren_config::ClusterConfig;
 use warren_replication::SharedMember;
 
 use super::LocalNode;
@@ -25,15 +26,11 @@ use crate::network::port::Service;
 use crate::network::relay::relay;
 use crate::observability::metrics::Metrics;
 
-/// Maximum time for which a client waits for a leader.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// Time for a client to receive the last bytes of a leader that has resigned, mainly `connection.close`.
 const RESIGNED_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Time without an answer after which the leader ends the connections of a follower. A follower that hears no leader ends
-/// them itself after at most 2.5 s, so no client is connected any more when another one gets its messages.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time after the election timeout in which a follower has a new leader, or has closed its connections to the silent one.
+const FAILOVER_MARGIN: Duration = Duration::from_secs(2);
 
 /// Time between two checks of the followers.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -42,8 +39,11 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn end_abandoned(consensus: Consensus, connections: Arc<Connections>) {
     loop {
         sleep(CHECK_INTERVAL).await;
-        connections
-            .retain_forwarded(&consensus.read(|member| member.answering_members(ANSWER_TIMEOUT)));
+        // With the margin, no client is connected any more when another one gets its messages.
+        let answering = consensus.read(|member| {
+            member.answering_members(member.node().election_timeout() + FAILOVER_MARGIN)
+        });
+        connections.retain_forwarded(&answering);
     }
 }
 
@@ -54,6 +54,7 @@ pub(crate) struct Forwarder {
     /// The servers of this node's ports.
     pub(super) clients: ClientSenders,
     pub(super) metrics: Metrics,
+    pub(super) settings: watch::Receiver<ClusterConfig>,
 }
 
 impl Forwarder {
@@ -77,13 +78,14 @@ impl Forwarder {
             peer: client.peer,
             local: client.local,
         });
+        let patience = self.settings.borrow().election_timeout() + FAILOVER_MARGIN;
         let connect = async {
             let node = self.node.wait_for(Option::is_some).await?.clone();
             let node = node.expect("the condition of `wait_for`");
             let connection = node.open_to_leader(&purpose).await;
             anyhow::Ok((node, connection))
         };
-        let (node, connection) = timeout(LEADER_TIMEOUT, connect).await??;
+        let (node, connection) = timeout(patience, connect).await??;
         let Some(LeaderConnection { mut stream, view }) = connection else {
             // This node has become the leader.
             self.clients.send(service, client).await;

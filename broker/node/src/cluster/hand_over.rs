@@ -56,8 +56,11 @@ pub(super) async fn leave_slow_disk(consensus: Consensus, log: LogHandle) {
 /// Hands over the leadership if the disk of this node does not answer a read. Never returns.
 pub(super) async fn leave_stalled_read(consensus: Consensus, log: LogReader<FileDisk>) {
     loop {
+        // If the whole process has stalled, the read returns before the second check.
+        let was_stalled = log.has_stalled_read();
         sleep(CHECK_INTERVAL).await;
-        if log.has_stalled_read()
+        if was_stalled
+            && log.has_stalled_read()
             && let Some(successor) = consensus.step(Member::hand_over)
         {
             warn!(

@@ -8,7 +8,9 @@
 //! # Failover
 //!
 //! A new leader replays its log like a node after a restart, and accepts clients. Its lease ends 900 ms after the last heartbeat
-//! that a majority has answered. A node that loses its leadership closes its connections and re-executes its binary to start as a
+//! that a majority has answered. Its connections then pause, until a majority answers again or the election timeout ends.
+//!
+//! A node that loses its leadership closes its connections and re-executes its binary to start as a
 //! follower. A leader also resigns if its disk stays slow, or its records do not arrive.
 //!
 //! # Followers

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -183,6 +184,17 @@ impl Dialer {
     }
 }
 
+/// Returns whether the other machine, or a proxy before it, has refused a connection. After other errors, such as a timeout,
+/// its process may only stall.
+fn is_refusal(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<io::Error>().is_some_and(|error| {
+        matches!(
+            error.kind(),
+            ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof
+        )
+    })
+}
+
 /// Sets the options of a connection between nodes.
 ///
 /// The user timeout ends only the side that sends, and does not notify the other one. A node that only receives
@@ -329,13 +341,18 @@ impl LocalNode {
         Ok(self.dialer.open(&address, purpose).await?.0)
     }
 
-    /// Keeps a connection for messages to each node in `cluster.nodes`. Never returns.
+    /// Keeps a connection for messages to each node in `cluster.nodes`, and passes changed settings to the consensus.
+    /// Never returns.
     pub(super) async fn keep_all_connected(self: Arc<Self>) {
         let mut settings = self.dialer.settings.clone();
         let mut connections = BTreeMap::new();
         loop {
-            let nodes = settings.borrow_and_update().nodes.clone();
-            self.consensus.step(|member| member.configure(&nodes));
+            let current = settings.borrow_and_update().clone();
+            self.consensus.step(|member| {
+                member.configure(&current.nodes);
+                member.set_election_timeout(current.election_timeout());
+            });
+            let nodes = current.nodes;
             connections.retain(|address, _| nodes.contains(address));
             for address in nodes {
                 connections.entry(address).or_insert_with_key(|address| {
@@ -361,7 +378,9 @@ impl LocalNode {
                 .as_ref()
                 .ok()
                 .map(|(_, welcome)| (welcome.node, welcome.process));
-            lost_leader = lost_leader.and_then(|leader| leader.check(found, consensus));
+            if found.is_some() || opened.as_ref().is_err_and(is_refusal) {
+                lost_leader = lost_leader.and_then(|leader| leader.check(found, consensus));
+            }
             let is_other = opened
                 .as_ref()
                 .is_err_and(|error| error.is::<OtherCluster>());
@@ -379,11 +398,16 @@ impl LocalNode {
                     info!(node = node.0, %address, "connected to a node");
                     consensus.step(|member| member.found_rank(node, welcome.rank));
                     report(Listed::Node(node));
-                    self.send_messages(stream, &welcome, &address).await;
+                    let ended = self.send_messages(stream, &welcome, &address).await;
                     self.peers.disconnected(node);
                     report(Listed::Silent);
                     info!(node = node.0, %address, "disconnected from a node");
                     lost_leader = LostLeader::new(node, welcome.process, consensus);
+                    // The address of a container can vanish with its process, so that nobody refuses the next attempt.
+                    // A reset means less, because it also follows a stall of the machine.
+                    if ended.is_err_and(|error| error.kind() == ErrorKind::UnexpectedEof) {
+                        lost_leader = lost_leader.and_then(|leader| leader.check(None, consensus));
+                    }
                     // The next attempt shows at once whether the process has ended.
                     continue;
                 }
@@ -430,7 +454,12 @@ impl LocalNode {
     }
 
     /// Sends messages until the connection ends, and the problems of this node when they have changed.
-    async fn send_messages(&self, mut stream: NodeStream, welcome: &Welcome, address: &Arc<str>) {
+    async fn send_messages(
+        &self,
+        mut stream: NodeStream,
+        welcome: &Welcome,
+        address: &Arc<str>,
+    ) -> io::Result<()> {
         let problems = &self.dialer.problems;
         let (messages, mut waiting) = mpsc::channel(WAITING_MESSAGES);
         self.peers.add(welcome, address, Some(messages));
@@ -443,7 +472,7 @@ impl LocalNode {
             tokio::select! {
                 message = waiting.recv() => {
                     let Some(message) = message else {
-                        return;
+                        return Ok(());
                     };
                     let has_changed = changes.has_changed().is_ok_and(|changed| changed);
                     if has_changed {
@@ -457,12 +486,10 @@ impl LocalNode {
                     };
                     let time = self.clock.reading();
                     let frame = MessageFrame { message, problems, resources, time };
-                    if wire::send(&mut stream, &frame).await.is_err() {
-                        return;
-                    }
+                    wire::send(&mut stream, &frame).await?;
                 }
                 // The other node never sends a message here, so a result means that the connection has ended.
-                _ = wire::receive::<Message>(&mut stream) => return,
+                received = wire::receive::<Message>(&mut stream) => return received.map(drop),
             }
         }
     }

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{Notify, watch};
+use warren_config::ClusterConfig;
 use warren_contract::survey::Survey;
 use warren_platform::sync::Mutex;
 
@@ -93,8 +94,13 @@ impl ClusterPorts {
     }
 
     /// Returns the forwarder for this node's clients.
-    pub(crate) fn forwarder(&self, metrics: &Metrics) -> Forwarder {
+    pub(crate) fn forwarder(
+        &self,
+        metrics: &Metrics,
+        settings: watch::Receiver<ClusterConfig>,
+    ) -> Forwarder {
         Forwarder {
+            settings,
             node: self.node.subscribe(),
             clients: self.clients.clone(),
             metrics: metrics.clone(),

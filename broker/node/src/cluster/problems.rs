@@ -66,7 +66,7 @@ pub(super) async fn report_missing_commits(node: Arc<LocalNode>) {
     let indexes = |member: &Member| (member.node().committed(), member.node().last_synced());
     loop {
         let (committed, synced) = node.consensus.read(indexes);
-        sleep(COMMIT_TIMEOUT).await;
+        sleep_running(COMMIT_TIMEOUT).await;
         let has_stalled = || node.consensus.read(indexes).0 == committed;
         if synced > committed && has_stalled() {
             problems.set(ProblemKind::CommitsStalled, COMMITS_STALLED);
@@ -75,5 +75,13 @@ pub(super) async fn report_missing_commits(node: Arc<LocalNode>) {
             }
             problems.clear(ProblemKind::CommitsStalled);
         }
+    }
+}
+
+/// Sleeps in short steps, so that a stall of this process uses up only one of them.
+pub(super) async fn sleep_running(duration: Duration) {
+    const STEPS: u32 = 10;
+    for _ in 0..STEPS {
+        sleep(duration / STEPS).await;
     }
 }

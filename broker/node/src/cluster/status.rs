@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use tracing::debug;
-use warren_replication::{Member, Members, NodeId, SharedMember, View};
+use warren_replication::{Member, Members, NodeId, SharedMember, Stalls, View};
 
 use super::leader_link::LeaderConnection;
 use super::wire::{self, LeaderStatus, Purpose};
@@ -31,6 +31,7 @@ pub(crate) struct ClusterReport {
     pub(crate) last_record: u64,
     /// Number of the leader's records that this node lacks. `None`: the leader is not connected.
     pub(crate) lag: Option<u64>,
+    pub(crate) stalls: Stalls,
     /// All members. Only the leader knows their state.
     pub(crate) members: Vec<MemberReport>,
 }
@@ -114,6 +115,7 @@ impl ClusterReport {
             leads: view.leads,
             last_record: consensus.last().index,
             lag: view.leads.then_some(0),
+            stalls: consensus.read(|member| member.node().stalls()),
             members: Vec::new(),
         }
     }
@@ -138,10 +140,14 @@ impl ClusterHandle {
     /// Returns the smallest volume of a follower that commits need. A smaller one may fill up without stopping the cluster.
     /// `None`: this node is the majority, or too few followers have reported their volumes.
     pub(crate) fn needed_volume(&self) -> Option<FollowerVolume> {
+        // A short stall of a follower must not end its disk alarm.
+        let answering = self
+            .consensus
+            .read(|member| member.answering_members(member.node().election_timeout()));
         let mut volumes = Vec::new();
         for member in self.node.as_ref()?.members() {
             if member.role == MemberRole::Follower
-                && member.answers
+                && answering.contains(&member.node)
                 && let Some(resources) = member.resources
             {
                 volumes.push(FollowerVolume {

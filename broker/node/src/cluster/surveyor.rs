@@ -20,9 +20,6 @@ use crate::observability::problems::ProblemKind;
 /// Time between two surveys.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time without a heartbeat after which a node does not count as having a leader.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// Time in which nodes without a leader usually repair each other.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -200,12 +197,13 @@ impl LocalNode {
         let has_commit = self
             .consensus
             .read(|member| member.node().known_commit().term >= view.term);
+        let election_timeout = self.dialer.settings.borrow().election_timeout();
         let identity = self.dialer.identity;
         let voters = self.consensus.members().voters;
         NodeState {
             node: identity.node.0,
             generation: Some(identity.generation),
-            has_leader: view.leader.is_some() && silence < LEADER_TIMEOUT && has_commit,
+            has_leader: view.leader.is_some() && silence < election_timeout && has_commit,
             can_vouch: view.stopped.is_none() && !has_lost_end,
             stays_damaged: damage.is_some()
                 && silence >= REPAIR_TIMEOUT

@@ -56,7 +56,7 @@ impl Consensus {
     ) -> Self {
         let start = Start {
             now: now(),
-            election_timeout: election_timeout(),
+            election_delay: election_delay(),
             listed,
             process: proof::process(),
             time_of_day: Duration::from_millis(wall_clock_ms()),
@@ -118,11 +118,13 @@ impl Consensus {
         let Some(next) = self.read(Member::next_tick) else {
             return changed.await;
         };
-        let is_due = tokio::time::timeout(next.saturating_sub(now()), changed)
-            .await
-            .is_err();
+        // A timeout prefers the notification, so a busy node would never send its heartbeats.
+        let is_due = match next.checked_sub(now()) {
+            Some(time) => tokio::time::timeout(time, changed).await.is_err(),
+            None => true,
+        };
         if is_due {
-            self.step(|member| member.tick(election_timeout()));
+            self.step(|member| member.tick(election_delay()));
         }
     }
 
@@ -146,8 +148,12 @@ impl Consensus {
                 let _ = shard.send(ShardSignal::Committed(record));
             }
         }
-        self.0.lease.set_end(member.lease_end());
         let view = member.view();
+        if view.leads {
+            self.0.lease.set_end(member.lease_end());
+        } else {
+            self.0.lease.revoke();
+        }
         let progress = member.progress();
         drop(member);
         replace(&self.0.view, view);
@@ -181,6 +187,6 @@ fn replace<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
 }
 
 /// Returns a random time between 1 and 2 seconds.
-fn election_timeout() -> Duration {
+fn election_delay() -> Duration {
     Duration::from_micros(1_000_000 + (random() % 1_000_000) as u64)
 }

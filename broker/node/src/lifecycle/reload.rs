@@ -154,17 +154,19 @@ impl ConfigWatcher {
         changes
     }
 
-    /// Applies the nodes and the compression. A node whose file gets or loses the section starts again, and then
+    /// Applies the nodes, the compression and the election timeout. A node whose file gets or loses the section starts again, and then
     /// applies all settings.
     fn apply_cluster(&mut self, next: Option<&ClusterConfig>) -> Option<String> {
         let change = match (&mut self.current.cluster, next) {
             (None, None) => return None,
             (Some(current), Some(next)) => {
-                if (&current.nodes, current.compression) == (&next.nodes, next.compression) {
-                    return None;
-                }
+                let before = current.clone();
                 current.nodes.clone_from(&next.nodes);
                 current.compression = next.compression;
+                current.election_timeout_seconds = next.election_timeout_seconds;
+                if *current == before {
+                    return None;
+                }
                 "cluster changed"
             }
             (current, next) => {

@@ -22,6 +22,14 @@ const LAG: Family = Family::gauge(
     "lag_records",
     "Records of the leader that this node lacks; missing while the leader is not connected",
 );
+const STALLED: Family = Family::counter(
+    "stalled_seconds_total",
+    "Time in which the process of this member of a cluster did not run, in stalls of 300 ms or more",
+);
+const PAUSED: Family = Family::counter(
+    "paused_seconds_total",
+    "Time in which this leader paused its clients until a majority answered again",
+);
 const MEMBER_CONNECTED: Family = Family::gauge(
     "member_connected",
     "1 while a member answers the leader, by member; only the leader reports it",
@@ -42,6 +50,8 @@ pub(super) fn write(text: &mut TextWriter, report: &ClusterReport) {
     if let Some(lag) = report.lag {
         own.one(&LAG, &[], lag as f64);
     }
+    own.one(&STALLED, &[], report.stalls.own.as_secs_f64());
+    own.one(&PAUSED, &[], report.stalls.without_lease.as_secs_f64());
     if !report.members.is_empty() {
         write_members(&mut own, &report.members);
     }

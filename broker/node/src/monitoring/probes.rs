@@ -3,7 +3,7 @@
 //! | path | status 200 | otherwise |
 //! |---|---|---|
 //! | `/startupz` | the log has been read and the definitions are declared | no response |
-//! | `/readyz` | the ports are open, the node is not stopping, and all shards respond within [`READY_TIMEOUT`] | 503 with the reason |
+//! | `/readyz` | the ports are open, the node is not stopping, a majority answers it, and all shards respond within [`READY_TIMEOUT`] | 503 with the reason |
 //! | `/livez` | the runtime responds, and memory was measured within [`HEARTBEAT_TIMEOUT`] | 503 or no response |
 //!
 //! An alarm does not make a node unready, because the consumers that end it have to connect. A
@@ -35,6 +35,11 @@ pub(super) async fn startupz() -> Answer {
 pub(super) async fn readyz(State(handles): State<Arc<MonitoringHandles>>) -> Answer {
     if handles.stopping.is_set() {
         return unhealthy("stopping\n");
+    }
+    if !handles.cluster.consensus.lease().is_valid() {
+        return unhealthy(
+            "clients are paused, because no majority of the nodes answers this leader\n",
+        );
     }
     match timeout(READY_TIMEOUT, handles.statistics.summary()).await {
         Ok(_) => OK,

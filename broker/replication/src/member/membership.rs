@@ -25,8 +25,6 @@ pub struct Timeouts {
     pub replace_voter: Duration,
     /// Time without an answer after which a new node may replace a learner. A learner with a long log needs minutes to start.
     pub replace_learner: Duration,
-    /// Time for which followers may wait for a short record before the leader resigns.
-    pub records: Duration,
     /// Time for which a volume has to be full before the node copies the leader's log again. Checkpoints usually free space
     /// earlier.
     pub full: Duration,
@@ -37,7 +35,6 @@ impl Default for Timeouts {
         Self {
             replace_voter: Duration::from_secs(10),
             replace_learner: Duration::from_mins(5),
-            records: Duration::from_secs(10),
             full: Duration::from_secs(10),
         }
     }
@@ -50,7 +47,7 @@ pub(crate) struct Newcomers {
     waiting: BTreeMap<NodeId, WaitingNode>,
 }
 
-/// Times of a node's requests for membership.
+/// Running times of a node's requests for membership.
 #[derive(Debug)]
 struct WaitingNode {
     first: Duration,
@@ -238,7 +235,9 @@ impl Member {
     /// That member ended before the first request of `node`. So it is none of those that have answered since then. While a
     /// learner copies the log, no voter is replaced: otherwise, fewer than half of the nodes could have a confirmed message.
     fn replaced_member(&mut self, node: NodeId, nodes_max: usize) -> Result<NodeId, String> {
-        let waited = self.newcomers.waited(node, self.now);
+        let waited = self
+            .newcomers
+            .waited(node, self.node.running_time(self.now));
         let Timeouts {
             replace_voter,
             replace_learner,

@@ -281,8 +281,8 @@ impl Member {
     }
 
     /// Handles the timers that are due. See [`Node::tick`].
-    pub fn tick(&mut self, election_timeout: Duration) {
-        self.node.tick(self.now, election_timeout);
+    pub fn tick(&mut self, election_delay: Duration) {
+        self.node.tick(self.now, election_delay);
         self.resign_if_commits_stall();
     }
 
@@ -307,6 +307,11 @@ impl Member {
         self.node.configure(addresses);
     }
 
+    /// See [`Node::set_election_timeout`].
+    pub fn set_election_timeout(&mut self, timeout: Duration) {
+        self.node.set_election_timeout(timeout);
+    }
+
     /// Reports the answer from a listed address. See [`Node::found`].
     pub fn found(&mut self, address: &str, answer: Listed) {
         self.node.found(self.now, address, answer);
@@ -322,7 +327,7 @@ impl Member {
         self.node.waits_for()
     }
 
-    /// Reports that the connection to the process that led `term` is closed and cannot be opened again.
+    /// Reports that the connection to the process that led `term` is closed, and that its machine refuses a new one.
     pub fn leader_disconnected(&mut self, term: u64) {
         self.node.leader_disconnected(self.now, term);
     }
@@ -612,7 +617,7 @@ pub(crate) mod tests {
             .extend(learners.iter().copied().map(NodeId));
         let start = Start {
             now: Duration::ZERO,
-            election_timeout: Duration::from_secs(1),
+            election_delay: Duration::from_secs(1),
             listed: members.all().map(|node| node.0.to_string()).collect(),
             process: ProcessId(1),
             time_of_day: Duration::ZERO,

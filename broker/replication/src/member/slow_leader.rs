@@ -12,12 +12,12 @@ use super::Member;
 /// Time for which a sync may wait without counting as slow.
 const SLOW_SYNC: Duration = Duration::from_millis(50);
 
-/// Value of [`SlowLeader::delay`] at which another node takes over.
-const DELAY_MAX: Duration = Duration::from_secs(5);
-
 /// Time for the leader's log to get disk space. A checkpoint usually frees some earlier, and the volumes of the other nodes can
 /// be full, too.
 const SPACE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time for a follower to replace a link that has broken during a stall.
+const RECONNECT_TIME: Duration = Duration::from_secs(5);
 
 /// Bytes per second that a link to a follower transfers at least. A follower reports no progress during a long record.
 const LINK_SPEED_MIN: u32 = 1 << 20;
@@ -25,9 +25,10 @@ const LINK_SPEED_MIN: u32 = 1 << 20;
 /// Measures how much the leader's disk delays commits.
 #[derive(Debug, Default)]
 pub(super) struct SlowLeader {
-    /// The time in which only the leader's disk delayed commits, minus the time in which it did not. Never negative.
+    /// The time in which only the leader's disk delayed commits, minus the time in which it did not. Never negative. Another
+    /// node takes over when it reaches the election timeout.
     delay: Duration,
-    /// Time of the last sample.
+    /// Running time of the last sample.
     sampled_at: Option<Duration>,
 }
 
@@ -37,12 +38,9 @@ impl Member {
     ///
     /// `unsynced_for`: the waiting time of the oldest record that is not synced, or zero. `is_full`: whether it waits for space.
     pub fn leave_slow_disk(&mut self, unsynced_for: Duration, is_full: bool) -> Option<NodeId> {
-        let last_sample = self.slow_leader.sampled_at.replace(self.now);
-        // After a pause of the process, one sample must not stand for the whole pause.
-        let elapsed = match last_sample {
-            Some(last) => self.now.saturating_sub(last).min(DELAY_MAX / 5),
-            None => Duration::ZERO,
-        };
+        let now = self.node.running_time(self.now);
+        let last_sample = self.slow_leader.sampled_at.replace(now);
+        let elapsed = now.saturating_sub(last_sample.unwrap_or(now));
 
         // If all disks are slow, the leadership would move in circles.
         let synced_before = self.now.saturating_sub(unsynced_for / 2);
@@ -55,7 +53,7 @@ impl Member {
         } else {
             *delay = delay.saturating_sub(elapsed);
         }
-        let stays_slow = *delay >= DELAY_MAX;
+        let stays_slow = *delay >= self.node.election_timeout();
         let stays_full = is_full && unsynced_for > SPACE_TIMEOUT;
         if !stays_slow && !stays_full {
             return None;
@@ -77,7 +75,7 @@ impl Member {
             .max()
             .unwrap_or(0);
         let transfer = Duration::from_secs(u64::from(longest / LINK_SPEED_MIN));
-        let timeout = self.newcomers.timeouts.records + transfer;
+        let timeout = self.node.election_timeout() + RECONNECT_TIME + transfer;
         self.node.resign_if_commits_stall(timeout);
     }
 }
@@ -87,7 +85,6 @@ mod tests {
     use warren_consensus::{HEARTBEAT, RecordId};
 
     use super::*;
-    use crate::Timeouts;
     use crate::member::tests::{acknowledge, answer, leader, save, sync};
 
     /// Runs a busy leader for a minute, and returns the time in milliseconds at which it hands over. The functions return the
@@ -99,6 +96,8 @@ mod tests {
         let mut is_committed = true;
         for now in 0..60_000 {
             member.set_time(Duration::from_millis(now));
+            member.tick(Duration::from_secs(1));
+            answer(&mut member, 3);
             if is_committed {
                 index += 1;
                 written_at = now;
@@ -147,7 +146,7 @@ mod tests {
         for node in receivers {
             acknowledge(&mut member, *node, 1);
         }
-        while member.now < 2 * Timeouts::default().records {
+        while member.now < Duration::from_secs(20) {
             member.set_time(member.now + HEARTBEAT);
             member.tick(Duration::from_secs(1));
             save(&mut member);

@@ -64,6 +64,12 @@ const DEFAULT_REQUESTS: [(&str, &str); 2] = [("cpu", "50m"), ("memory", "64Mi")]
 /// least.
 const STARTUP_PROBES: i32 = 600;
 
+/// Time between two readiness probes, in seconds.
+const READINESS_PERIOD_SECS: i32 = 2;
+
+/// The broker's default of `cluster.election_timeout_seconds`.
+const ELECTION_TIMEOUT_SECS: i32 = 5;
+
 const CONFIG_VOLUME: &str = "config";
 const TLS_VOLUME: &str = "tls";
 const NODES_VOLUME: &str = "nodes";
@@ -279,7 +285,7 @@ fn broker(plan: &Plan) -> Container {
         security_context: Some(container_security_context()),
         startup_probe: Some(probe("/startupz", 1, STARTUP_PROBES)),
         liveness_probe: Some(probe("/livez", 10, 3)),
-        readiness_probe: Some(probe("/readyz", 2, 2)),
+        readiness_probe: Some(readiness_probe(plan)),
         ..Container::default()
     }
 }
@@ -555,6 +561,16 @@ fn container_security_context() -> SecurityContext {
         }),
         ..SecurityContext::default()
     }
+}
+
+/// The probes of all brokers fail while their leader stalls. The Service keeps its endpoints for about the election timeout.
+fn readiness_probe(plan: &Plan) -> Probe {
+    let cluster = plan.spec.config.cluster.as_ref();
+    let timeout = cluster
+        .and_then(|cluster| cluster.election_timeout_seconds)
+        .unwrap_or(ELECTION_TIMEOUT_SECS);
+    let tolerated_failures = (timeout / READINESS_PERIOD_SECS).max(1);
+    probe("/readyz", READINESS_PERIOD_SECS, tolerated_failures + 1)
 }
 
 fn probe(path: &str, period_secs: i32, failures: i32) -> Probe {

@@ -138,7 +138,7 @@ pub(super) fn open_log(
 }
 
 /// Returns a random time between 1 and 2 seconds. Equal times are frequent, so that votes split.
-pub(super) fn election_timeout(random: &mut Random) -> Duration {
+pub(super) fn election_delay(random: &mut Random) -> Duration {
     Duration::from_millis(1_000 + 100 * random.below(11) as u64)
 }
 
@@ -293,7 +293,7 @@ impl Process {
         let now = self.now;
         let is_due = |member: &Member| member.next_tick().is_some_and(|at| at <= now);
         if self.consensus.read(is_due) {
-            let timeout = election_timeout(env.random);
+            let timeout = election_delay(env.random);
             self.consensus.step(|member| member.tick(timeout));
             assert!(!self.consensus.read(is_due), "a timer has no effect");
         }

@@ -50,6 +50,24 @@ impl World {
         assert!(!has_changed, "the leadership ends: {}", self.describe());
     }
 
+    /// Checks that the leader keeps its clients if any nodes stall for 3 s, or all for 10 s.
+    pub(in crate::cluster) fn check_stalls(&mut self) {
+        self.start_healthy();
+        let term = self.leader().map(|leader| leader.view().term);
+        for round in 0..8 {
+            let stalls_all = round % 4 == 0;
+            let millis = if stalls_all { 10_000 } else { 3_000 };
+            for number in 0..self.machines.len() {
+                if stalls_all || self.random.once_in(2) {
+                    self.pause(number, millis);
+                }
+            }
+            self.pass(millis + 1_000);
+            let current = self.leader().map(|leader| leader.view().term);
+            assert_eq!(current, term, "{}", self.describe());
+        }
+    }
+
     /// Checks that a follower with a fast disk replaces a leader with a slow one.
     pub(in crate::cluster) fn check_slow_leader(&mut self) {
         let (leader, _) = self.start_healthy();
@@ -110,9 +128,9 @@ impl World {
     pub(in crate::cluster) fn check_absent_minority(&mut self) {
         let (leader, minority) = self.start_healthy();
         self.send_away(&minority);
-        // The leader loses its lease, and its program replaces itself.
+        // The leader resigns after the election timeout, and its program replaces itself.
         self.isolate(leader);
-        self.pass(1_500);
+        self.pass(6_000);
         self.network.reconnect(leader);
         for absent in &minority {
             self.network.cut(leader, *absent);

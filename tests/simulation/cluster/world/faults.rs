@@ -15,6 +15,8 @@ pub(super) enum Fault {
     NoPowerAnywhere,
     KilledProcess,
     PausedProcess,
+    /// All machines stand still, and continue at slightly different times.
+    PausedEverywhere,
     IsolatedNode,
     CutLink,
     /// Data passes only in the other direction.
@@ -39,11 +41,12 @@ pub(super) enum Fault {
 }
 
 /// The faults that do not change a volume, with their frequencies.
-const FAULTS: [(Fault, usize); 20] = [
+const FAULTS: [(Fault, usize); 21] = [
     (Fault::NoPower, 12),
     (Fault::NoPowerAnywhere, 1),
     (Fault::KilledProcess, 6),
     (Fault::PausedProcess, 6),
+    (Fault::PausedEverywhere, 1),
     (Fault::IsolatedNode, 6),
     (Fault::CutLink, 5),
     (Fault::CutDirection, 5),
@@ -112,8 +115,15 @@ impl World {
             Fault::NoPowerAnywhere => (0..count).for_each(|it| self.end_process(it, true)),
             Fault::KilledProcess => self.end_process(number, false),
             Fault::PausedProcess => {
-                let pause = Duration::from_millis(self.random.below(3_000) as u64);
-                machine.paused_until = machine.paused_until.max(now + pause);
+                let millis = self.random.below(3_000);
+                self.pause(number, millis);
+            }
+            Fault::PausedEverywhere => {
+                let shortest = self.random.below(3_000);
+                for number in 0..count {
+                    let millis = shortest + self.random.below(500);
+                    self.pause(number, millis);
+                }
             }
             Fault::IsolatedNode => self.isolate(number),
             Fault::CutLink => self.network.cut(number, other),
@@ -143,6 +153,13 @@ impl World {
         }
         self.trace(number, &fault);
         self.coverage.add(&format!("{fault:?}"), 1);
+    }
+
+    /// Lets a machine stand still for at least `millis` milliseconds.
+    pub(super) fn pause(&mut self, number: usize, millis: usize) {
+        let end = self.network.now + Duration::from_millis(millis as u64);
+        let machine = &mut self.machines[number];
+        machine.paused_until = machine.paused_until.max(end);
     }
 
     fn slow_disk_down(&mut self, number: usize) {

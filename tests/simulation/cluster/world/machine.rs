@@ -4,14 +4,14 @@ use std::mem;
 use std::time::Duration;
 
 use warren_replication::{
-    Change, Event, Member, MemberFile, Node, NodeId, ProcessId, Proof, RecordId, SharedMember,
-    Start, Stop,
+    Change, ELECTION_TIMEOUT, Event, Member, MemberFile, Node, NodeId, ProcessId, Proof, RecordId,
+    SharedMember, Start, Stop,
 };
 use warren_storage::{Disk, FaultyDisk, Random};
 
 use super::{CLUSTER, World};
 use crate::cluster::process::{
-    Presence, Process, Report, addresses, election_timeout, read_member_file, write_member_file,
+    Presence, Process, Report, addresses, election_delay, read_member_file, write_member_file,
 };
 
 /// Maximum duration of a disk operation without faults, in milliseconds.
@@ -56,6 +56,8 @@ pub(super) struct Machine {
     first_time_of_day: Duration,
     /// Speed of the clock in thousandths. The slowest clock is 10 % slower than the fastest.
     clock_speed: u32,
+    /// The setting of this node.
+    pub(super) election_timeout: Duration,
     /// Maximum duration of an operation of the log, in milliseconds.
     pub(super) log_delay: usize,
     /// The same for the member file.
@@ -85,6 +87,7 @@ impl Machine {
             clock_offset: Duration::from_secs(2 + random.below(100) as u64),
             first_time_of_day: Duration::from_secs(random.pick(&[0, 0, 1_800_000_000])),
             clock_speed: random.pick(&[900, 950, 1_000]),
+            election_timeout: ELECTION_TIMEOUT,
             log_delay: USUAL_DISK_DELAY,
             member_file_delay: USUAL_DISK_DELAY,
         }
@@ -180,7 +183,7 @@ impl World {
         let machine = &mut self.machines[number];
         let start = Start {
             now: machine.local_time(self.network.now),
-            election_timeout: election_timeout(&mut self.random),
+            election_delay: election_delay(&mut self.random),
             listed: addresses(self.listed),
             process: ProcessId(self.counter),
             time_of_day: machine.first_time_of_day + self.network.now,
@@ -190,6 +193,12 @@ impl World {
         };
         let has_proof = start.proof.is_some();
         machine.process = Process::start(&machine.disk, number, options, start);
+        if let Some(process) = &machine.process {
+            let timeout = machine.election_timeout;
+            process
+                .consensus
+                .step(|it| it.set_election_timeout(timeout));
+        }
         machine.reset_space();
         machine.known_commit = RecordId::default();
         self.check_start(number, has_proof);

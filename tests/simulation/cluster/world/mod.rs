@@ -31,7 +31,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 use std::{env, mem};
 
-use warren_replication::{Member, MemberFile, Node, NodeId, RecordId, SharedMember};
+use warren_replication::{Event, Member, MemberFile, Node, NodeId, RecordId, SharedMember};
 use warren_storage::{Disk, Options, Random};
 
 pub(super) use self::faults::fault_names;
@@ -41,7 +41,7 @@ use self::machine::Machine;
 use self::members::MemberHistory;
 use self::person::SavedRecords;
 use super::network::Network;
-use super::process::{Environment, Presence, Process, write_member_file};
+use super::process::{Environment, Presence, Process, Report, write_member_file};
 use crate::clients::Clients;
 use crate::leader::Leader;
 use crate::seeds::Coverage;
@@ -57,6 +57,9 @@ const VOLUMES: [u64; 2] = [900_000, 1 << 40];
 
 /// Free space below which publishers are blocked, in bytes.
 const SPACE_MIN: u64 = 200_000;
+
+/// Election timeouts in seconds. With short ones, more faults meet an election.
+const ELECTION_TIMEOUTS: [u64; 4] = [1, 1, 2, 5];
 
 /// Number of scenarios in a run.
 const SCENARIOS: usize = 4;
@@ -159,6 +162,10 @@ impl World {
     /// Simulates a cluster with faults. Then ends all faults, and checks that the cluster recovers.
     pub(super) fn run(&mut self) {
         self.clients.fixed_len = self.random.once_in(4).then_some(200);
+        // Safety must not depend on equal settings.
+        for machine in &mut self.machines {
+            machine.election_timeout = Duration::from_secs(self.random.pick(&ELECTION_TIMEOUTS));
+        }
         if !self.members.has_grown {
             self.begin_with_one_node();
         }
@@ -263,6 +270,11 @@ impl World {
         let reports = mem::take(&mut process.reports);
         if replaces_log {
             self.check_replaced_log(number);
+        }
+        for report in &reports {
+            if matches!(report, Report::Event(Event::LeaseRenewed { .. }, _)) {
+                self.coverage.add("renewed leases", 1);
+            }
         }
         self.check_step(number, &reports);
         if has_new_checkpoint && self.random.once_in(4) {

@@ -21,9 +21,11 @@ const WAIT_AND_ELECTION: usize = 25_000;
 type Scenario = fn(&mut World, &[usize]);
 
 /// All scenarios with their frequencies.
-const SCENARIOS: [(Scenario, usize); 11] = [
+const SCENARIOS: [(Scenario, usize); 13] = [
     (World::bad_volume_beside_late_nodes, 8),
     (World::restart_beside_absent_nodes, 2),
+    (World::stalled_leader_meets_old_volumes, 2),
+    (World::stall_followers, 2),
     (World::split_votes, 2),
     (World::silence_follower, 1),
     (World::remove_member, 2),
@@ -159,6 +161,37 @@ impl World {
         });
         self.let_return(absent, leader.as_slice());
         self.wait_for_next_leader(4_000);
+    }
+
+    /// The followers stall several times beyond the lease of their leader.
+    fn stall_followers(&mut self, machines: &[usize]) {
+        for _ in 0..4 {
+            for &number in &machines[1..] {
+                let millis = 800 + self.random.below(1_000);
+                self.pause(number, millis);
+            }
+            self.pass(2_000);
+        }
+    }
+
+    /// The leader stalls, and the others elect a new one. It then continues beside nodes that have forgotten this election.
+    fn stalled_leader_meets_old_volumes(&mut self, machines: &[usize]) {
+        let (stalled, others) = machines.split_at(1);
+        let (reverted, current) = others.split_at(machines.len() / 2);
+        reverted.iter().for_each(|number| self.copy_volume(*number));
+        self.isolate(stalled[0]);
+        self.machines[stalled[0]].paused_until = Duration::MAX;
+        self.wait_for_next_leader(8_000);
+        self.pass_below(500);
+        for &number in reverted {
+            self.fail_volume(VolumeFault::OldVolume, number);
+        }
+        // These nodes would spread the new term.
+        self.send_away(current);
+        self.let_return(reverted, current);
+        self.let_return(stalled, current);
+        self.pass(3_000);
+        self.let_return(current, &[]);
     }
 
     /// Two groups of followers reach the restarted leader and not each other, so that both want to lead with its vote.

@@ -6,6 +6,8 @@ use std::time::Duration;
 use super::*;
 use crate::message::{Standing, Support};
 
+mod cluster;
+mod stalls;
 mod volumes;
 
 const TIMEOUT: Duration = Duration::from_millis(1500);
@@ -30,7 +32,7 @@ fn members(voters: &[u64]) -> Members {
 fn proven_start() -> Start {
     Start {
         now: Duration::ZERO,
-        election_timeout: TIMEOUT,
+        election_delay: TIMEOUT,
         listed: Vec::new(),
         process: ProcessId(1),
         time_of_day: Duration::ZERO,
@@ -92,6 +94,16 @@ fn sent(node: &mut Node) -> Vec<(u64, Body)> {
 
 fn receive(node: &mut Node, now: u64, from: u64, term: u64, body: Body) -> Vec<(u64, Body)> {
     node.receive(ms(now), NodeId(from), Message { term, body });
+    sent(node)
+}
+
+/// Handles all timers up to the time `end`, and returns the messages.
+fn run_until(node: &mut Node, end: u64) -> Vec<(u64, Body)> {
+    while let Some(at) = node.next_tick()
+        && at <= ms(end)
+    {
+        node.tick(at, TIMEOUT);
+    }
     sent(node)
 }
 
@@ -211,9 +223,14 @@ fn leader_serves_until_its_lease_ends() {
     assert!(!node.serves(ms(1600)));
     receive(&mut node, 1700, 2, 1, answer(2, ms(1500)));
     assert!(node.serves(ms(2399)) && !node.serves(ms(2400)));
-    node.tick(ms(2399), TIMEOUT);
+    // Answers that come after the end of their lease do not prolong the wait.
+    for now in (1700..6500).step_by(100) {
+        node.tick(ms(now), TIMEOUT);
+        receive(&mut node, now, 2, 1, answer(2, ms(now - 900)));
+        assert_eq!(node.serves(ms(now)), now < 2400);
+    }
     assert_eq!(node.leader(), Some(NodeId(1)));
-    node.tick(ms(2400), TIMEOUT);
+    node.tick(ms(6500), TIMEOUT);
     assert_eq!(node.leader(), None);
 }
 
@@ -272,27 +289,28 @@ fn new_member_has_time_for_its_first_answer() {
     let mut node = leader(&[1, 2]);
     connect(&mut node, 1, &LogTerms::default()).expect("it is a member");
     node.synced(1);
-    acknowledge(&mut node, 9_000, 1, 1);
+    run_until(&mut node, 4_000);
+    acknowledge(&mut node, 4_000, 1, 1);
     let mut with_learner = members(&[1, 2]);
     with_learner.learners = vec![NodeId(3)];
     node.change_members(with_learner)
         .expect("the first record is committed");
-    assert_eq!(node.silent_members(ms(9_500), ms(1_000)), [NodeId(2)]);
-    let silent = node.silent_members(ms(10_001), ms(1_000));
+    run_until(&mut node, 5_000);
+    assert_eq!(node.silent_members(ms(5_000), ms(1_000)), [NodeId(2)]);
+    let silent = node.silent_members(ms(5_001), ms(1_000));
     assert_eq!(silent, [NodeId(2), NodeId(3)]);
 }
 
 #[test]
 fn learner_forgets_a_leader_that_does_not_respond() {
     let mut node = start(&[2, 3]);
-    assert_eq!(node.next_tick(), None, "it has no leader");
     let heartbeat = heartbeat(ms(7));
     receive(&mut node, 100, 2, 1, heartbeat.clone());
     receive(&mut node, 300, 2, 1, heartbeat);
-    assert_eq!(node.next_tick(), Some(ms(300) + TIMEOUT));
-    node.tick(ms(300) + TIMEOUT, TIMEOUT);
-    assert_eq!((node.leader(), node.next_tick()), (None, None));
-    assert_eq!(sent(&mut node), [], "it cannot be elected");
+    assert_eq!(run_until(&mut node, 5_300), []);
+    assert_eq!(node.leader(), Some(NodeId(2)));
+    assert_eq!(run_until(&mut node, 6_000), [], "it cannot be elected");
+    assert_eq!(node.leader(), None);
 }
 
 #[test]
@@ -357,13 +375,16 @@ fn candidate_needs_the_records_that_a_leader_has_committed() {
         proves: None,
     };
     receive(&mut node, 100, 2, 1, heartbeat);
-    node.tick(ms(2000), TIMEOUT);
-    assert_eq!(node.next_tick(), None, "it cannot lead without the record");
+    assert_eq!(
+        run_until(&mut node, 9000),
+        [],
+        "it cannot lead without the record"
+    );
     let ballot = Ballot::Election;
     let behind = request(ballot, id(1, 4));
-    assert_eq!(receive(&mut node, 2000, 3, 2, behind), []);
+    assert_eq!(receive(&mut node, 9000, 3, 2, behind), []);
     let complete = request(ballot, committed);
-    assert_eq!(receive(&mut node, 2000, 3, 2, complete).len(), 1);
+    assert_eq!(receive(&mut node, 9000, 3, 2, complete).len(), 1);
 }
 
 #[test]

@@ -47,7 +47,7 @@ use crate::connections::{
 };
 use crate::limits::{
     ALARM_READ_BYTES, INPUT_MEMORY_PAUSE, KEPT_OUTPUT_BYTES, PARTIAL_FRAME_PAUSE,
-    PARTIAL_SLACK_BYTES, UNSENT_BYTES_MIN,
+    PARTIAL_SLACK_BYTES, STALL, UNSENT_BYTES_MIN,
 };
 use crate::mailbox::inbox::ShardMessage;
 use crate::mailbox::metadata::MetadataResult;
@@ -171,8 +171,10 @@ enum WakeReason {
     Deadline,
     Alarm,
     Stopping,
+    /// The lease has lapsed or is renewed, so the task has to wait for other events.
+    LeaseChanged,
     /// Another node may serve clients now.
-    LeaseEnded,
+    LeadershipEnded,
     /// Other connections use the memory for publishes. The connection has to pause.
     Busy,
     /// Another connection has taken the slot before the login.
@@ -290,8 +292,8 @@ impl<S: ClientStream> Connection<S> {
             WakeReason::Deadline => return self.deadline_passed(),
             WakeReason::Alarm => self.apply_alarms(),
             WakeReason::Stopping if self.lease.is_valid() => self.shut_down(),
-            WakeReason::Stopping | WakeReason::LeaseEnded => return self.end_service(),
-            WakeReason::Busy => {}
+            WakeReason::Stopping | WakeReason::LeadershipEnded => return self.end_service(),
+            WakeReason::Busy | WakeReason::LeaseChanged => {}
             WakeReason::Shed => {
                 debug!("closing a connection before login: a new connection needs its slot");
                 return false;
@@ -388,10 +390,14 @@ impl<S: ClientStream> Connection<S> {
     /// Handles the end of a deadline. Returns false if the connection has to end.
     fn deadline_passed(&mut self) -> bool {
         if self.has_stale_output() {
-            return self.end_service();
+            return true;
+        }
+        let now = self.server.now();
+        if self.deadline().is_some_and(|at| at.elapsed() > STALL) {
+            // The client, or the follower that forwards it, may have stalled together with this node.
+            self.session.extend_deadline(now);
         }
         self.check_at = None;
-        let now = self.server.now();
         self.session.close_if_expired(now, &mut self.output);
         if self.is_paused() {
             self.session.extend_deadline(now);
@@ -467,7 +473,8 @@ impl<S: ClientStream> Connection<S> {
 
     async fn wait(&mut self) -> WakeReason {
         if self.has_stale_output() {
-            return WakeReason::LeaseEnded;
+            // The box keeps the tasks of all connections small.
+            return Box::pin(self.wait_for_lease()).await;
         }
         if let Some(event) = self.write_now() {
             return WakeReason::Socket(event);
@@ -500,7 +507,7 @@ impl<S: ClientStream> Connection<S> {
         let poll_socket = |context: &mut Context<'_>| {
             // The client may not have read for a long time.
             if socket.unsent(bytes) > 0 && !*is_farewell && !lease.is_valid() {
-                return Poll::Ready(WakeReason::LeaseEnded);
+                return Poll::Ready(WakeReason::LeaseChanged);
             }
             // The task may have slept while others have used the memory for input.
             if max_bytes.is_some() && accounting.waits_for_publishes() {
@@ -522,6 +529,23 @@ impl<S: ClientStream> Connection<S> {
             _ = alarms.changed() => WakeReason::Alarm,
             _ = stopping.wait_for(|stopping| *stopping), if handles_stop => WakeReason::Stopping,
             () = poll_fn(|context| accounting.poll_shed(context)) => WakeReason::Shed,
+        }
+    }
+
+    /// Pauses the connection while the leader waits for a majority. The task reads no requests and takes no messages from the
+    /// queues meanwhile, so its memory does not grow.
+    async fn wait_for_lease(&mut self) -> WakeReason {
+        self.record_unsent();
+        tokio::select! {
+            is_renewed = self.lease.clone().wait() => {
+                if is_renewed {
+                    WakeReason::LeaseChanged
+                } else {
+                    WakeReason::LeadershipEnded
+                }
+            }
+            _ = self.stopping.wait_for(|stopping| *stopping) => WakeReason::LeadershipEnded,
+            () = poll_fn(|context| self.accounting.poll_shed(context)) => WakeReason::Shed,
         }
     }
 

@@ -2,9 +2,10 @@
 
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use hyper::body::{Body, Frame, SizeHint};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
@@ -13,7 +14,6 @@ use crate::clock::lease::Lease;
 
 /// A stream or request body with a time limit. A stream fails if its client reads no bytes for that
 /// time. A body fails if it is incomplete after that time.
-#[derive(Debug)]
 pub(super) struct TimeLimited<T> {
     inner: T,
     limit: Duration,
@@ -21,6 +21,8 @@ pub(super) struct TimeLimited<T> {
     timer: Option<Pin<Box<Sleep>>>,
     /// The lease that permits writes. `None`: they need no lease.
     lease: Option<Lease>,
+    /// Present while a write waits for the lease.
+    renewal: Option<BoxFuture<'static, bool>>,
 }
 
 impl<T> TimeLimited<T> {
@@ -30,19 +32,30 @@ impl<T> TimeLimited<T> {
             limit,
             timer: None,
             lease: None,
+            renewal: None,
         }
     }
 
-    /// Fails all writes after the end of a lease. Another node may have other data then.
+    /// Permits writes only during a lease, because another node may have other data otherwise. They wait for its renewal, and
+    /// fail at the end of the leadership.
     pub(super) fn with_lease(self, lease: Option<Lease>) -> Self {
         Self { lease, ..self }
     }
 
-    fn check_lease(&self) -> io::Result<()> {
-        match &self.lease {
-            Some(lease) if !lease.is_valid() => Err(io::ErrorKind::ConnectionAborted.into()),
-            _ => Ok(()),
+    fn poll_lease(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while let Some(lease) = &self.lease
+            && !lease.is_valid()
+        {
+            let renewal = self
+                .renewal
+                .get_or_insert_with(|| Box::pin(lease.clone().wait()));
+            let is_renewed = ready!(renewal.as_mut().poll(context));
+            self.renewal = None;
+            if !is_renewed {
+                return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+            }
         }
+        Poll::Ready(Ok(()))
     }
 
     /// Ready when the time limit has passed.
@@ -84,7 +97,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TimeLimited<S> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.check_lease()?;
+        ready!(self.poll_lease(context))?;
         let result = Pin::new(&mut self.inner).poll_write(context, bytes);
         self.written(result, context)
     }
@@ -94,7 +107,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TimeLimited<S> {
         context: &mut Context<'_>,
         bytes: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.check_lease()?;
+        ready!(self.poll_lease(context))?;
         let result = Pin::new(&mut self.inner).poll_write_vectored(context, bytes);
         self.written(result, context)
     }

@@ -29,6 +29,14 @@ impl Connection {
         heartbeats.into_iter().flatten().min()
     }
 
+    /// Reports that the timer for [`Self::next_deadline`] has ended at `now`. If that is late, the sidecar has stalled and could
+    /// not read heartbeats. The delay therefore does not count as silence of the program or the broker.
+    pub fn discount_stall(&mut self, now: u64) {
+        let delay = now.saturating_sub(self.next_deadline().unwrap_or(now));
+        self.program_read = now.min(self.program_read + delay);
+        self.broker_read = now.min(self.broker_read + delay);
+    }
+
     /// Sends heartbeats that are due and ends connections whose time has passed.
     pub fn tick(&mut self, now: u64, out: &mut Output) {
         self.now = now;

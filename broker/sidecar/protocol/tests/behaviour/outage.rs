@@ -263,6 +263,19 @@ fn silent_broker_is_left_after_two_heartbeats() {
 }
 
 #[test]
+fn stall_of_the_sidecar_is_not_the_silence_of_the_broker() {
+    let mut script = Script::with_channel(Settings::default());
+    script.connection.discount_stall(script.now + 600_000);
+    script.wait(600_000);
+    assert_eq!(script.sent_to_program(), ["heartbeat"]);
+    assert_eq!(script.sent_to_broker(), ["heartbeat"]);
+    script.wait(4_500);
+    assert_eq!(script.output.close_broker, None);
+    script.wait(1);
+    assert!(script.output.close_broker.is_some());
+}
+
+#[test]
 fn alarm_of_the_broker_ends_with_its_connection() {
     let mut script = Script::with_channel(Settings::default());
     let blocked = connection::Blocked {

@@ -265,6 +265,19 @@ fn records_between_brokers_can_be_compressed() {
 }
 
 #[test]
+fn brokers_and_their_readiness_probes_get_the_election_timeout() {
+    let mut plan = plan_of(REPLICAS);
+    let config = json!({"cluster": {"electionTimeoutSeconds": 20}});
+    plan.spec.config = serde_json::from_value(config).unwrap();
+    let file = toml::from_str::<toml::Table>(config_file(&Objects::build(&plan))).unwrap();
+    assert_eq!(file["cluster"]["election_timeout_seconds"], 20.into());
+    let pod = stateful_set_spec(&plan).template.spec.unwrap();
+    let probe = pod.containers[0].readiness_probe.clone().unwrap();
+    let tolerated = (probe.failure_threshold.unwrap() - 1) * probe.period_seconds.unwrap();
+    assert_eq!(tolerated, 20);
+}
+
+#[test]
 fn the_cluster_is_configured_while_it_is_stopped() {
     let mut plan = plan_of(REPLICAS);
     let running = config_files(&plan);

@@ -1,0 +1,173 @@
+//! Nodes that stand still for some seconds, as on a busy host.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use warren_amqp::{ToServer, basic};
+use warren_testkit::{Cluster, Connection, HANG, HTTP_OK, to_queue, wait_until};
+
+use super::lost_followers::declare_exclusive;
+use super::publish;
+
+/// An election timeout that a busy machine does not reach during a short stall.
+const LONG_TIMEOUT: Duration = Duration::from_secs(30);
+
+fn long_timeout() -> String {
+    format!("election_timeout_seconds = {}", LONG_TIMEOUT.as_secs())
+}
+
+/// A client with a running job, and with a reply in its exclusive queue.
+struct Worker {
+    connection: Connection,
+    replies: String,
+    job: u64,
+}
+
+impl Worker {
+    fn start(cluster: &Cluster, node: usize) -> Result<Self> {
+        let mut connection = publish(cluster.node(node)?, "jobs", 1)?;
+        let replies = format!("replies-{node}");
+        declare_exclusive(&mut connection, &replies)?;
+        connection.publish(to_queue(&replies), false, b"reply")?;
+        connection.wait_for_confirms_after(1, 2)?;
+        let job = connection.get_to_acknowledge("jobs")?;
+        let job = job.context("the queue has a job")?.delivery_tag;
+        Ok(Self {
+            connection,
+            replies,
+            job,
+        })
+    }
+
+    /// Requests the reply without waiting for it.
+    fn request_reply(&mut self) -> Result<()> {
+        let request = basic::Get {
+            queue: &self.replies,
+            no_ack: true,
+        };
+        Ok(self.connection.send(1, ToServer::BasicGet(request))?)
+    }
+
+    fn finish(mut self) -> Result<()> {
+        ensure!(self.connection.receive_message()?.body == b"reply");
+        ensure!(self.connection.get("jobs")?.is_none(), "a job runs twice");
+        self.connection.ack(self.job, false)?;
+        self.connection.close()
+    }
+}
+
+/// Checks that the clients of all nodes notice only a pause between `begin` and `end`.
+fn check_pause(
+    cluster: &Cluster,
+    duration: Duration,
+    begin: impl FnOnce() -> Result<()>,
+    end: impl FnOnce() -> Result<()>,
+) -> Result<()> {
+    let workers = (0..3).map(|node| Worker::start(cluster, node));
+    let mut workers = workers.collect::<Result<Vec<_>>>()?;
+    begin()?;
+    // The requests arrive after the end of the lease.
+    thread::sleep(duration / 2);
+    workers.iter_mut().try_for_each(Worker::request_reply)?;
+    thread::sleep(duration / 2);
+    end()?;
+    let finished = workers.into_iter().try_for_each(Worker::finish);
+    finished.with_context(|| cluster.last_lines())
+}
+
+fn freeze(cluster: &Cluster, nodes: &[usize]) -> Result<()> {
+    nodes
+        .iter()
+        .try_for_each(|node| cluster.node(*node)?.freeze())
+}
+
+fn resume(cluster: &Cluster, nodes: &[usize]) -> Result<()> {
+    nodes
+        .iter()
+        .try_for_each(|node| cluster.node(*node)?.resume())
+}
+
+fn check_stall(cluster: &Cluster, nodes: &[usize], seconds: u64) -> Result<()> {
+    check_pause(
+        cluster,
+        Duration::from_secs(seconds),
+        || freeze(cluster, nodes),
+        || resume(cluster, nodes),
+    )
+}
+
+#[test]
+fn clients_continue_after_a_stall_of_the_leader_or_its_followers() -> Result<()> {
+    let cluster = Cluster::start_with(3, "", &long_timeout())?;
+    let leader = cluster.leader()?;
+    check_stall(&cluster, &cluster.followers()?, 3)?;
+    let broker = cluster.node(leader)?;
+    broker.wait_for_metric("warren_cluster_paused_seconds_total", |it| it > 1.0)?;
+    check_stall(&cluster, &[leader], 3)?;
+    broker.wait_for_metric("warren_cluster_stalled_seconds_total", |it| it > 2.0)
+}
+
+#[test]
+fn clients_continue_after_all_nodes_have_stalled_beyond_the_election_timeout() -> Result<()> {
+    check_stall(&Cluster::start(3)?, &[0, 1, 2], 10)
+}
+
+/// The interruption is longer than the default timeouts for leaders and for forwarded connections.
+#[test]
+fn longer_election_timeout_covers_a_longer_interruption() -> Result<()> {
+    let cluster = Cluster::start_with_network(3, "", &long_timeout())?;
+    let network = cluster.network()?;
+    let pairs = (0..3).flat_map(|from| (0..3).map(move |to| (from, to)));
+    let begin = || {
+        network.interrupt(pairs);
+        Ok(())
+    };
+    let end = || {
+        network.repair();
+        Ok(())
+    };
+    check_pause(&cluster, Duration::from_secs(9), begin, end)
+}
+
+#[test]
+fn leader_without_a_majority_is_not_ready_and_holds_its_answers() -> Result<()> {
+    let cluster = Cluster::start_with(3, "", &long_timeout())?;
+    let leader = cluster.node(cluster.leader()?)?;
+    let followers = cluster.followers()?;
+    let mut client = publish(leader, "orders", 1)?;
+    freeze(&cluster, &followers)?;
+    wait_until(HANG, || {
+        let (status, reason) = leader.http("/readyz")?;
+        Ok(status != HTTP_OK && reason.contains("no majority"))
+    })?;
+    thread::scope(|scope| {
+        let requests = [
+            scope.spawn(|| leader.api("/api/whoami").map(drop)),
+            scope.spawn(|| client.get("orders").map(drop)),
+        ];
+        thread::sleep(Duration::from_secs(1));
+        let has_answered = requests.iter().any(thread::ScopedJoinHandle::is_finished);
+        resume(&cluster, &followers)?;
+        ensure!(!has_answered, "the leader answers without a lease");
+        for request in requests {
+            request.join().expect("the request does not panic")?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn killed_leader_is_replaced_before_the_election_timeout() -> Result<()> {
+    let mut cluster = Cluster::start_with(3, "", &long_timeout())?;
+    let begin = Instant::now();
+    let leader = cluster.leader()?;
+    cluster.kill(leader)?;
+    cluster.leader_after(leader)?;
+    ensure!(
+        begin.elapsed() < LONG_TIMEOUT * 9 / 10,
+        "{}",
+        cluster.last_lines()
+    );
+    Ok(())
+}
