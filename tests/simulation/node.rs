@@ -46,6 +46,7 @@ impl Node {
             election_delay: Duration::from_secs(1),
             listed: Vec::new(),
             process: ProcessId(openings),
+            location: None,
             time_of_day: Duration::ZERO,
             random: openings,
             damage: None,

@@ -406,6 +406,7 @@ mod tests {
             election_delay: Duration::from_secs(1),
             listed: ["a", "b", "c"].map(str::to_owned).to_vec(),
             process: ProcessId(1),
+            location: None,
             time_of_day: Duration::ZERO,
             random: 0,
             damage: Some(Damage { last: None }),

@@ -23,9 +23,11 @@
 //!         changed by   2 × u64  term and index of the record with the previous members
 //!         committed             index of the last committed record u64, number of terms u64, then term
 //!                               and index of the first record of each term
+//!         location     u64      see `MemberFile::location`; 0: none
 //!   4092  crc          u32      crc32c of the 4092 bytes before
 //! ```
 
+use std::num::NonZeroU64;
 use std::{iter, mem};
 
 use serde::{Deserialize, Serialize};
@@ -208,6 +210,9 @@ pub struct MemberFile {
     pub node: NodeId,
     /// True if another node has the same id. The next start replaces this file by that of a new node.
     pub needs_new_id: bool,
+    /// The [location](crate::Start::location) of the node's last proven process, or of its first one. It tells a volume from
+    /// its copy on another machine.
+    pub location: Option<NonZeroU64>,
     /// The current term.
     pub term: u64,
     /// The node that this node voted for in the current term.
@@ -269,6 +274,7 @@ impl MemberFile {
             later_generation: None,
             node,
             needs_new_id: false,
+            location: None,
             term: 0,
             vote: None,
             committed: LogTerms::default(),
@@ -386,6 +392,7 @@ impl MemberFile {
         put(&mut bytes, previous.limit);
         put_record(&mut bytes, *previous_changed_by);
         put_terms(&mut bytes, &self.committed);
+        put(&mut bytes, self.location.map_or(0, NonZeroU64::get));
         assert!(
             bytes.len() <= SLOT_LEN - 4,
             "a cluster has at most {MEMBERS_MAX} members"
@@ -450,6 +457,7 @@ impl MemberFile {
         membership.previous.limit = take(body)?;
         membership.previous_changed_by = take_record(body)?;
         let committed = take_terms(body)?;
+        let location = NonZeroU64::new(take(body)?);
         let has = |bit: u32| flags & bit != 0;
         let damage = Damage {
             last: has(flag::KNOWS_LAST_RECORD).then_some(last_before_damage),
@@ -466,6 +474,7 @@ impl MemberFile {
             later_generation: (later_generation != 0).then_some(later_generation),
             node: NodeId(node),
             needs_new_id: has(flag::NEEDS_NEW_ID),
+            location,
             term,
             vote: (vote != 0).then_some(NodeId(vote)),
             committed,

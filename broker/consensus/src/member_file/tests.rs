@@ -21,6 +21,7 @@ fn file() -> MemberFile {
         vote: Some(node(78)),
         later_generation: Some(3),
         needs_new_id: true,
+        location: NonZeroU64::new(11),
         committed: committed(),
         damage: Some(Damage {
             last: Some(RecordId {

@@ -28,6 +28,7 @@
 //! - `records`: the log of a follower.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use crate::event::{Event, Resignation, Stop};
@@ -96,6 +97,8 @@ pub struct Start {
     pub listed: Vec<String>,
     /// The id of this process.
     pub process: ProcessId,
+    /// A number for the host and the port of this node, which a restart keeps. `None` for a broker without others.
+    pub location: Option<NonZeroU64>,
     /// The time since 1970. It only orders [eras](crate::is_later_era), and may be wrong.
     pub time_of_day: Duration,
     /// A random number, from which the node chooses the term that begins an era.
@@ -124,6 +127,8 @@ pub struct Node {
     /// The last committed record that a heartbeat has named. The log may lack it.
     reported_commit: RecordId,
     process: ProcessId,
+    /// See [`Start::location`].
+    location: Option<NonZeroU64>,
     is_proven: bool,
     /// Damage that has prevented the log from opening. It is not saved, so that a complete repair leaves no trace.
     damage_at_start: Option<Damage>,
@@ -203,6 +208,7 @@ impl Node {
             is_cutting: false,
             reported_commit: RecordId::default(),
             process: start.process,
+            location: start.location,
             is_proven: false,
             damage_at_start: start.damage,
             stop: None,
@@ -232,6 +238,7 @@ impl Node {
             unsaved: 0,
             is_saving: false,
         };
+        node.file.location = node.file.location.or(start.location);
         node.configure(&start.listed);
         node.raise_term_to_log();
         let is_alone = node.is_only_voter() && (node.listed.len() <= 1 || node.file.may_lead_alone);

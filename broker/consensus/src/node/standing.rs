@@ -26,6 +26,11 @@ impl Node {
         self.is_proven
     }
 
+    /// Returns whether the volume comes from another [location](super::Start::location), and this process is not proven yet.
+    pub fn has_moved(&self) -> bool {
+        self.location.is_some() && self.location != self.file.location
+    }
+
     pub(super) fn standing(&self) -> Standing {
         if self.stopped().is_some() {
             Standing::Stopped
@@ -120,6 +125,10 @@ impl Node {
             return;
         }
         self.is_proven = true;
+        if self.has_moved() {
+            self.file.location = self.location;
+            self.save();
+        }
         if self.file.damage.take().is_some() {
             self.report(Event::Recovered);
             self.save();

@@ -102,7 +102,7 @@ impl StoredMember {
     /// The cluster has other voters, or the volume does not accept changes.
     pub(crate) fn lead_alone(mut self, log: &mut Log<FileDisk>) -> anyhow::Result<Consensus> {
         self.content.membership.current.limit = 0;
-        let consensus = Consensus::new(self.content, log.terms().clone(), Vec::new(), None);
+        let consensus = Consensus::new(self.content, log.terms().clone(), None, None);
         consensus.step(|member| member.save_with(|content| self.stored.save(content)))?;
         self.stored.write_second_copy()?;
         let view = *consensus.view().borrow();

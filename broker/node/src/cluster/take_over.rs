@@ -105,7 +105,7 @@ impl LocalNode {
         let listener = ports
             .listen()
             .map_err(|error| cannot_listen(settings.listen, error))?;
-        let consensus = Consensus::new(member.content, log, settings.nodes, damage);
+        let consensus = Consensus::new(member.content, log, Some(&settings), damage);
         proof::offer(&consensus);
         let node = Arc::new(Self::new(consensus, dialer, ports.clock.clone()));
         ports.node.send_replace(Some(Arc::clone(&node)));

@@ -2,11 +2,14 @@
 
 pub mod proof;
 
+use std::num::NonZeroU64;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Notify, watch};
+use warren_config::ClusterConfig;
+use warren_contract::node;
 use warren_platform::random::random;
 use warren_platform::sync::Mutex;
 use warren_platform::wall_clock::wall_clock_ms;
@@ -46,18 +49,19 @@ struct Shared {
 }
 
 impl Consensus {
-    /// Starts the consensus with the content of the member file and the terms of the log. `listed`: the value of
-    /// `cluster.nodes`. `damage`: present if the log does not open.
+    /// Starts the consensus with the content of the member file and the terms of the log. `settings`: the section
+    /// `[cluster]`. `damage`: present if the log does not open.
     pub(crate) fn new(
         content: MemberFile,
         log: LogTerms,
-        listed: Vec<String>,
+        settings: Option<&ClusterConfig>,
         damage: Option<Damage>,
     ) -> Self {
         let start = Start {
             now: now(),
             election_delay: election_delay(),
-            listed,
+            listed: settings.map(|it| it.nodes.clone()).unwrap_or_default(),
+            location: settings.and_then(location),
             process: proof::process(),
             time_of_day: Duration::from_millis(wall_clock_ms()),
             random: random() as u64,
@@ -189,4 +193,10 @@ fn replace<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
 /// Returns a random time between 1 and 2 seconds.
 fn election_delay() -> Duration {
     Duration::from_micros(1_000_000 + (random() % 1_000_000) as u64)
+}
+
+/// Returns the value for [`Start::location`]. Pods differ in their host names, and nodes on one host in their ports.
+fn location(settings: &ClusterConfig) -> Option<NonZeroU64> {
+    let text = format!("{} {}", node::name(), settings.listen);
+    NonZeroU64::new(crc32c::crc32c(text.as_bytes()).into())
 }

@@ -620,6 +620,7 @@ pub(crate) mod tests {
             election_delay: Duration::from_secs(1),
             listed: members.all().map(|node| node.0.to_string()).collect(),
             process: ProcessId(1),
+            location: None,
             time_of_day: Duration::ZERO,
             random: 0,
             damage: None,

@@ -1,7 +1,7 @@
 //! Twins: two running nodes with the same id, because the volume of one is a copy of the other's.
 //!
 //! Each of them could vote in the same term. So a damaged one, or else the one with fewer records, gives up the id and joins
-//! as a new node.
+//! as a new node. With equal logs, the copy does.
 
 use std::cmp::Reverse;
 
@@ -22,6 +22,9 @@ pub struct Rank {
     /// The last record that the node has, or had before its log was damaged.
     last: RecordId,
     is_proven: bool,
+    /// If the original gave up, a further fault of the copy would cost the cluster two volumes.
+    #[serde(default)]
+    has_moved: Reverse<bool>,
     process: ProcessId,
 }
 
@@ -34,6 +37,7 @@ impl Member {
             is_damaged: Reverse(self.node.damage().is_some()),
             last: self.node.log().end().max(before_damage.unwrap_or_default()),
             is_proven: self.node.is_proven(),
+            has_moved: Reverse(self.node.has_moved()),
             process: self.node.process(),
         }
     }
@@ -52,7 +56,10 @@ impl Member {
         }
         // The twin may be an old copy that has helped to elect a leader while this node was away. A damaged node can also
         // have records that the twin lacks.
-        let old_records = if is_later_era(twin.last.term, own.last.term) || own.last > twin.last {
+        let may_lack_records = is_later_era(twin.last.term, own.last.term) || own.last > twin.last;
+        // Until a copy is proven, it can fail again before a majority has the records of the original.
+        let is_unproven_copy = !twin.is_proven && !self.node.has_moved();
+        let old_records = if may_lack_records || is_unproven_copy {
             OldRecords::SetAside
         } else {
             OldRecords::Delete
@@ -95,14 +102,30 @@ mod tests {
     }
 
     #[test]
-    fn twin_sets_its_log_aside_if_the_other_one_is_in_a_later_era() {
-        for (term, fate) in [(7, OldRecords::Delete), (1 << 40, OldRecords::SetAside)] {
+    fn original_keeps_the_id_against_an_equal_copy() {
+        let mut member = member(&[2, 3], &[]);
+        let copy = Rank {
+            has_moved: Reverse(true),
+            process: ProcessId(9),
+            ..member.rank()
+        };
+        assert!(!member.found_twin(copy));
+    }
+
+    #[test]
+    fn twin_sets_its_log_aside_if_the_other_one_is_unproven_or_in_a_later_era() {
+        for (term, is_proven, fate) in [
+            (7, true, OldRecords::Delete),
+            (7, false, OldRecords::SetAside),
+            (1 << 40, true, OldRecords::SetAside),
+        ] {
             let mut member = member(&[2, 3], &[]);
             assert!(member.found_twin(Rank {
                 has_given_up: Reverse(false),
                 is_damaged: Reverse(false),
                 last: RecordId { term, index: 1 },
-                is_proven: true,
+                is_proven,
+                has_moved: Reverse(!is_proven),
                 process: ProcessId(9),
             }));
             let mut files = Vec::new();

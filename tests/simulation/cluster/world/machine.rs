@@ -1,6 +1,7 @@
 //! A machine with its volume and its clock. See `stored_member.rs` and `joining.rs` in `broker/node/src/cluster/`.
 
 use std::mem;
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use warren_replication::{
@@ -186,6 +187,7 @@ impl World {
             election_delay: election_delay(&mut self.random),
             listed: addresses(self.listed),
             process: ProcessId(self.counter),
+            location: NonZeroU64::new(number as u64 + 1),
             time_of_day: machine.first_time_of_day + self.network.now,
             random: self.random.next_u64(),
             damage: None,

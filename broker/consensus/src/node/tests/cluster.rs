@@ -1,6 +1,7 @@
 //! A cluster of three nodes for tests. Messages arrive at once, and disks need no time.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use super::{members, ms};
@@ -83,6 +84,7 @@ impl Cluster {
             election_delay: election_delay(node),
             listed: [A, B, C].map(|node| node.to_string()).to_vec(),
             process: ProcessId(self.counter),
+            location: NonZeroU64::new(node),
             time_of_day: self.time_of_day + self.now,
             random: self.counter,
             damage,

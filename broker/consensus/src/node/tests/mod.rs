@@ -35,6 +35,7 @@ fn proven_start() -> Start {
         election_delay: TIMEOUT,
         listed: Vec::new(),
         process: ProcessId(1),
+        location: None,
         time_of_day: Duration::ZERO,
         random: 0,
         damage: None,

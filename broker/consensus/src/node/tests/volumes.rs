@@ -411,3 +411,20 @@ fn follower_in_term(term: u64) -> Node {
     log.extend(id(1, 7));
     Node::start(file, log, proven_start())
 }
+
+#[test]
+fn volume_counts_as_moved_until_it_is_proven_at_its_new_location() {
+    let mut cluster = Cluster::new(&[A, B, C]);
+    let elsewhere = cluster.volumes[&B].file.location;
+    cluster
+        .volumes
+        .get_mut(&C)
+        .expect("it exists")
+        .file
+        .location = elsewhere;
+    cluster.start(C);
+    assert!(cluster.node(C).has_moved());
+    cluster.leader_after(SOON);
+    cluster.start(C);
+    assert!(!cluster.node(C).has_moved());
+}
