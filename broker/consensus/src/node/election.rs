@@ -298,15 +298,16 @@ impl Node {
 
     /// Remembers the newest log of another node. That node is not absent, so no election may omit it.
     fn note_log(&mut self, end: RecordId) {
+        let now = self.running_time(self.now);
         if let Some(known) = self.newest_log
             && end < known.end
-            && self.now < known.until
+            && now < known.until
         {
             return;
         }
         self.newest_log = Some(NewestLog {
             end,
-            until: self.now + WAIT,
+            until: now + WAIT,
         });
     }
 

@@ -182,7 +182,7 @@ pub struct Node {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct NewestLog {
     end: RecordId,
-    /// Time from which the other node counts as absent.
+    /// Running time from which the other node counts as absent.
     until: Duration,
 }
 

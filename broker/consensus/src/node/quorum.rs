@@ -37,7 +37,7 @@ pub(super) struct Candidacy {
     empty: BTreeSet<String>,
 }
 
-/// The pre-votes of a process without interruption.
+/// The pre-votes of a process without interruption, in running time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Supporter {
     process: ProcessId,
@@ -198,7 +198,8 @@ impl Node {
         let voters = &self.members().voters;
         let waited = candidacy.count(voters, |node, vote| {
             let supporter = self.supporters.get(&node);
-            let has_waited = supporter.is_some_and(|it| it.since + WAIT <= self.now);
+            let has_waited =
+                supporter.is_some_and(|it| it.since + WAIT <= self.running_time(self.now));
             vote.may_omit_others && (node == self.id() || has_waited)
         });
         voters.len() > 1 && waited > voters.len() / 2
@@ -207,7 +208,7 @@ impl Node {
     /// Notes the pre-vote of another node. The wait begins with the first one, so that the other nodes have the whole time
     /// after a power failure or a partition of all nodes.
     pub(super) fn note_supporter(&mut self, node: NodeId, process: ProcessId) {
-        let now = self.now;
+        let now = self.running_time(self.now);
         let since = match self.supporters.get(&node) {
             Some(known) if known.process == process && now <= known.last + SUPPORT_GAP_MAX => {
                 known.since

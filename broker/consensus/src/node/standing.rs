@@ -158,7 +158,7 @@ impl Node {
         let damage = self.damage();
         let knows_newer_log = self
             .newest_log
-            .is_some_and(|newest| newest.end > end && self.now < newest.until);
+            .is_some_and(|newest| newest.end > end && self.running_time(self.now) < newest.until);
         Support {
             process: self.process,
             is_proven: self.is_proven,

@@ -67,6 +67,18 @@ fn followers_that_stall_often_still_replace_a_silent_leader() {
 }
 
 #[test]
+fn stalls_neither_shorten_nor_restart_the_wait_for_an_absent_node() {
+    let mut cluster = Cluster::new(&[A, B, C]);
+    cluster.kill(C);
+    cluster.start(A);
+    cluster.start(B);
+    for expected in [None, None, None, Some(A)] {
+        stall(&mut cluster, &[A, B], LONG);
+        assert_eq!(cluster.leader_after(ms(4_200)), expected);
+    }
+}
+
+#[test]
 fn node_that_has_forgotten_an_election_does_not_renew_the_old_lease() {
     let mut cluster = Cluster::new(&[A, B, C]);
     let old = cluster.volumes[&C].clone();
