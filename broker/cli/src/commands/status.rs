@@ -93,7 +93,7 @@ impl Status {
             Format::Text if is_healthy => stdout::print(b"the node is healthy\n")?,
             Format::Text => {}
         }
-        let hint = "see `warren-broker status`; an alarm ends when consumers have acknowledged enough messages";
+        let hint = "`warren-broker doctor` lists alarms and problems with their remedies";
         if is_healthy {
             Ok(())
         } else {
