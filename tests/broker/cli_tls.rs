@@ -69,13 +69,7 @@ fn tls_errors_have_a_reason_and_a_hint() -> Result<()> {
             "the host in --url",
         ),
         (&to_plain, &ca, 6, "corrupt message", "use http:// if"),
-        (
-            &plain,
-            &ca,
-            6,
-            "the response is not HTTP",
-            "use https:// if",
-        ),
+        (&plain, &ca, 6, "no HTTP response", "use https:// if"),
     ] {
         let result = run(&["health", "--url", url, "--ca", ca], &[])?;
         ensure!(

@@ -299,6 +299,9 @@ impl ManagementClient {
             HttpsError::Handshake(_) => {
                 "check --ca and the host in --url, and use http:// if the port has no TLS"
             }
+            HttpsError::Http(ref error) if !error.is_parse() => {
+                "the node may have stopped or lost its leader, so check its log; use https:// if the port has TLS"
+            }
             _ => {
                 "check that the node runs and that --url is its management API; use https:// if the port has TLS"
             }

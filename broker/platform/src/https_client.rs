@@ -110,7 +110,7 @@ pub enum HttpsError {
     #[error("cannot connect: {0}")]
     Handshake(io::Error),
     /// The server does not speak HTTP, or closed the connection.
-    #[error("the response is not HTTP: {0}")]
+    #[error("no HTTP response: {0}")]
     Http(#[from] hyper::Error),
     /// The status is not 2xx.
     #[error("the server responded with status {0}")]
