@@ -1,14 +1,15 @@
 //! Nodes that stand still for some seconds, as on a busy host.
 
+use std::net::{Ipv4Addr, SocketAddr};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use warren_amqp::{ToServer, basic};
-use warren_testkit::{Cluster, Connection, HANG, HTTP_OK, to_queue, wait_until};
+use warren_testkit::{Cluster, Connection, HANG, HTTP_OK, PodFiles, Service, to_queue, wait_until};
 
 use super::lost_followers::declare_exclusive;
-use super::publish;
+use super::{connect_publisher, publish};
 
 /// An election timeout that a busy machine does not reach during a short stall.
 const LONG_TIMEOUT: Duration = Duration::from_secs(30);
@@ -25,9 +26,11 @@ struct Worker {
 }
 
 impl Worker {
-    fn start(cluster: &Cluster, node: usize) -> Result<Self> {
-        let mut connection = publish(cluster.node(node)?, "jobs", 1)?;
-        let replies = format!("replies-{node}");
+    fn start(address: SocketAddr) -> Result<Self> {
+        let mut connection = connect_publisher(address, "jobs")?;
+        connection.publish(to_queue("jobs"), true, b"job")?;
+        connection.wait_for_confirms(1)?;
+        let replies = format!("replies-{address}");
         declare_exclusive(&mut connection, &replies)?;
         connection.publish(to_queue(&replies), false, b"reply")?;
         connection.wait_for_confirms_after(1, 2)?;
@@ -64,7 +67,7 @@ fn check_pause(
     begin: impl FnOnce() -> Result<()>,
     end: impl FnOnce() -> Result<()>,
 ) -> Result<()> {
-    let workers = (0..3).map(|node| Worker::start(cluster, node));
+    let workers = (0..3).map(|node| Worker::start(cluster.node(node)?.address));
     let mut workers = workers.collect::<Result<Vec<_>>>()?;
     begin()?;
     // The requests arrive after the end of the lease.
@@ -169,5 +172,65 @@ fn killed_leader_is_replaced_before_the_election_timeout() -> Result<()> {
         "{}",
         cluster.last_lines()
     );
+    Ok(())
+}
+
+/// Starts a cluster that accepts sidecars, and waits for their claims until the test hangs.
+fn cluster_for_sidecars(files: &PodFiles, cluster_settings: &str) -> Result<Cluster> {
+    let claim_timeout = (HANG / 3).as_millis();
+    let tls = files.broker_config((Ipv4Addr::LOCALHOST, 0).into());
+    let config = format!("claim_timeout_ms = {claim_timeout}\n{tls}");
+    Cluster::start_with(3, &config, cluster_settings)
+}
+
+/// The leader still completes TLS handshakes, and the follower still accepts TCP connections.
+#[test]
+fn sidecars_keep_exclusive_queues_while_no_broker_answers() -> Result<()> {
+    let files = PodFiles::new()?;
+    let cluster = cluster_for_sidecars(&files, &long_timeout())?;
+    let followers = cluster.followers()?;
+    let mut pods = Vec::new();
+    for node in [cluster.leader()?, followers[0]] {
+        let sidecar = files.start_sidecar(cluster.tls_addresses()[node].port())?;
+        pods.push((Worker::start(sidecar.address)?, sidecar));
+    }
+    freeze(&cluster, &followers)?;
+    thread::sleep(Duration::from_secs(12));
+    resume(&cluster, &followers)?;
+    for (mut worker, _sidecar) in pods {
+        let reply = worker.connection.get(&worker.replies)?;
+        ensure!(
+            reply.is_some(),
+            "the reply is lost\n{}",
+            cluster.last_lines()
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn sidecar_leaves_a_silent_leader_and_keeps_its_job() -> Result<()> {
+    let files = PodFiles::new()?;
+    let cluster = cluster_for_sidecars(&files, "")?;
+    let leader = cluster.leader()?;
+    let addresses = cluster.tls_addresses();
+    let service = Service::start()?;
+    service.set_endpoints(vec![addresses[leader]]);
+    let sidecar = files.start_sidecar(service.address.port())?;
+    let mut worker = Worker::start(sidecar.address)?;
+    // This confirm follows the record of the job's delivery.
+    worker.connection.publish(to_queue("jobs"), true, b"next")?;
+    worker.connection.wait_for_confirms_after(2, 3)?;
+    // The Service passes the next connection to its second endpoint.
+    service.set_endpoints(vec![addresses[(leader + 1) % 3], addresses[leader]]);
+    let begin = Instant::now();
+    freeze(&cluster, &[leader])?;
+    let next = worker
+        .connection
+        .get("jobs")?
+        .context("the next job is ready")?;
+    ensure!(next.body == b"next", "a job runs twice");
+    // Without a replacement, the sidecar waits for a minute.
+    ensure!(begin.elapsed() < Duration::from_secs(55));
     Ok(())
 }

@@ -14,7 +14,7 @@ use warren_platform::random::random;
 use warren_platform::socket::SocketEvent;
 use warren_platform::socket::peer::{Peer, poll_peer};
 use warren_platform::timer::Timer;
-use warren_sidecar_protocol::{Connection, Output, Settings, UsedMemory};
+use warren_sidecar_protocol::{Connection, Output, PROTOCOL_HEADER, Settings, UsedMemory};
 
 use crate::buffer::{Buffer, Full};
 use crate::upstream::{Connected, Upstream};
@@ -49,6 +49,7 @@ pub(crate) struct Relay {
     output: Output,
     program: Option<Peer<TcpStream>>,
     broker: Broker,
+    replacement: Option<Replacement>,
     attempts: u32,
     is_stopping: watch::Receiver<bool>,
     timer: Timer,
@@ -65,11 +66,19 @@ enum Broker {
     Connected(Peer<Box<TlsStream<TcpStream>>>),
 }
 
+/// The second connection, while the broker is silent on the first one.
+enum Replacement {
+    Connecting(BoxFuture<'static, Connected>),
+    /// A broker has answered the protocol header.
+    Answered(Connected),
+}
+
 /// The event that woke a relay.
 enum WakeReason {
     Program(SocketEvent),
     Broker(SocketEvent),
     Connected(Result<Connected, String>),
+    ReplacementAnswered(Connected),
     Token,
     /// The buffer of all relays became full, or has room again.
     Buffer,
@@ -92,6 +101,7 @@ impl Relay {
             output: Output::default(),
             program: Some(Peer::new(program)),
             broker: Broker::Disconnected,
+            replacement: None,
             attempts: 0,
             is_stopping,
             timer: Timer::new(),
@@ -149,6 +159,7 @@ impl Relay {
         let Self {
             program,
             broker,
+            replacement,
             output,
             is_stopping,
             token,
@@ -161,6 +172,7 @@ impl Relay {
             tokio::select! {
                 event = poll_peer(program.as_mut(), output.program.first(), program_reads) => WakeReason::Program(event),
                 wake = wait_for_broker(broker, output.broker.first(), broker_reads) => wake,
+                wake = wait_for_replacement(replacement.as_mut()) => wake,
                 Ok(()) = token.changed() => WakeReason::Token,
                 turn = shared.buffer.turn(), if needs_turn => WakeReason::Turn(turn),
                 () = timer.wait_until(deadline) => WakeReason::Deadline,
@@ -180,11 +192,7 @@ impl Relay {
         match wake {
             WakeReason::Program(event) => self.program_event(event, now),
             WakeReason::Broker(event) => self.broker_event(event, now),
-            WakeReason::Connected(Ok(connected)) => {
-                self.connection
-                    .broker_connected(&connected.token, now, &mut self.output);
-                self.broker = Broker::Connected(Peer::new(connected.stream));
-            }
+            WakeReason::Connected(Ok(connected)) => self.use_connection(connected),
             WakeReason::Connected(Err(reason)) => {
                 // One line for each outage.
                 if self.attempts == 1 {
@@ -192,6 +200,10 @@ impl Relay {
                 }
                 self.connection.connect_failed(&reason, now);
                 self.broker = Broker::Disconnected;
+            }
+            WakeReason::ReplacementAnswered(connected) => {
+                self.connection.replacement_answered(now);
+                self.replacement = Some(Replacement::Answered(connected));
             }
             WakeReason::Token => {
                 let token = self.token.borrow_and_update();
@@ -299,8 +311,29 @@ impl Relay {
             self.attempts = 0;
         }
         if matches!(self.broker, Broker::Disconnected) && self.connection.needs_broker() {
-            self.broker = Broker::Connecting(self.connect());
+            if let Some(Replacement::Answered(connected)) = self.replacement.take() {
+                self.use_connection(connected);
+                // The replacement has sent the protocol header already.
+                self.output.broker.remove(PROTOCOL_HEADER.len());
+            } else {
+                self.broker = Broker::Connecting(self.connect());
+            }
         }
+        if !self.connection.needs_replacement() {
+            self.replacement = None;
+        } else if self.replacement.is_none() {
+            warn!("the broker is silent; waiting until it continues or another one answers");
+            let shared = Arc::clone(&self.shared);
+            let connecting = async move { shared.upstream.connect_replacement().await };
+            self.replacement = Some(Replacement::Connecting(Box::pin(connecting)));
+        }
+    }
+
+    fn use_connection(&mut self, connected: Connected) {
+        let now = millis_since(self.shared.started);
+        self.connection
+            .broker_connected(&connected.token, now, &mut self.output);
+        self.broker = Broker::Connected(Peer::new(connected.stream));
     }
 
     fn close_broker(&mut self, reason: &str) {
@@ -317,6 +350,9 @@ impl Relay {
                 reason,
                 "the connection to the broker has ended; connecting again"
             );
+            if self.attempts == 0 && self.connection.has_temporary_queues() {
+                warn!("the temporary queues of the application may have lost their messages");
+            }
         }
     }
 
@@ -341,6 +377,15 @@ async fn wait_for_broker(broker: &mut Broker, output: &[u8], reads: Option<usize
         Broker::Disconnected => pending().await,
         Broker::Connecting(connecting) => WakeReason::Connected(connecting.await),
         Broker::Connected(peer) => WakeReason::Broker(poll_peer(Some(peer), output, reads).await),
+    }
+}
+
+async fn wait_for_replacement(replacement: Option<&mut Replacement>) -> WakeReason {
+    match replacement {
+        Some(Replacement::Connecting(connecting)) => {
+            WakeReason::ReplacementAnswered(connecting.await)
+        }
+        Some(Replacement::Answered(_)) | None => pending().await,
     }
 }
 

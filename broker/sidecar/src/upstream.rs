@@ -6,18 +6,23 @@ use std::time::Duration;
 
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use warren_platform::blocking;
 use warren_platform::https_client::{Authorities, HttpsError, tls_config};
+use warren_sidecar_protocol::PROTOCOL_HEADER;
 
 use crate::token::Token;
 
 /// The time for TCP and TLS to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The time for the first attempt to replace a silent connection. Each further one gets this much more.
+const PROBE_STEP: Duration = Duration::from_secs(1);
 
 /// Limits threads that read the CA file.
 static CA_READS: Semaphore = Semaphore::const_new(4);
@@ -70,6 +75,32 @@ impl Upstream {
                 CONNECT_TIMEOUT.as_secs()
             ))
         })
+    }
+
+    /// Opens connections until a broker answers the protocol header on one. The answer stays unread.
+    pub(crate) async fn connect_replacement(&self) -> Connected {
+        // A Service still leads to the silent broker for a while. The first attempts are short, so that several fit into the
+        // time for claims.
+        let mut limit = PROBE_STEP;
+        loop {
+            let start = Instant::now();
+            if let Ok(Some(connected)) = timeout_at(start + limit, self.probe()).await {
+                return connected;
+            }
+            sleep_until(start + PROBE_STEP).await;
+            limit = CONNECT_TIMEOUT.min(limit + PROBE_STEP);
+        }
+    }
+
+    async fn probe(&self) -> Option<Connected> {
+        let mut connected = self.connect_without_limit().await.ok()?;
+        // A leader that has paused its clients still completes TLS handshakes.
+        connected.stream.write_all(&PROTOCOL_HEADER).await.ok()?;
+        connected.stream.flush().await.ok()?;
+        if connected.stream.fill_buf().await.ok()?.is_empty() {
+            return None;
+        }
+        Some(connected)
     }
 
     async fn connect_without_limit(&self) -> Result<Connected, String> {

@@ -76,6 +76,10 @@ impl Declarations {
         Err(too_many_declarations())
     }
 
+    pub(crate) fn has_queues(&self) -> bool {
+        !self.queues.is_empty()
+    }
+
     /// Bytes of all frames.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes

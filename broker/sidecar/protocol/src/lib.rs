@@ -42,3 +42,4 @@ mod send_queue;
 
 pub use connection::{Connection, Output, Settings, UsedMemory};
 pub use send_queue::SendQueue;
+pub use warren_amqp::frame::PROTOCOL_HEADER;

@@ -11,9 +11,13 @@ pub const FRAME_MAX: u32 = FRAME_MAX_DEFAULT;
 /// Heartbeat interval that the sidecar proposes to programs, in seconds, as in RabbitMQ.
 pub const PROGRAM_HEARTBEAT_SECS: u16 = 60;
 
-/// Heartbeat interval to the broker, in seconds. A lost connection is noticed after twice this time.
+/// Heartbeat interval to the broker, in seconds. The sidecar replaces a silent connection after three intervals at the earliest.
 /// That must be less than the 10 seconds for which a new leader waits for claims.
 pub const BROKER_HEARTBEAT_SECS: u16 = 3;
+
+/// Time for which the sidecar keeps a silent connection while no broker answers a new one. It is twice the longest
+/// election timeout.
+pub const BROKER_SILENCE_MILLIS: u64 = 60_000;
 
 /// Time for a program from its connect to `connection.open`.
 pub const HANDSHAKE_MILLIS: u64 = 10_000;

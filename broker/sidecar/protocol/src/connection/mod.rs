@@ -146,6 +146,8 @@ pub struct Connection {
     program_read: u64,
     broker_heartbeat: u64,
     broker_read: u64,
+    /// Time after [`Self::broker_read`] at which a silent connection ends. `None`: the broker is not silent.
+    silence_limit: Option<u64>,
 }
 
 impl Connection {
@@ -194,6 +196,7 @@ impl Connection {
             program_read: now,
             broker_heartbeat: now,
             broker_read: now,
+            silence_limit: None,
         }
     }
 
@@ -224,7 +227,8 @@ impl Connection {
 
     /// Handles bytes from the broker, see [`Self::read_program`].
     pub fn read_broker(&mut self, bytes: &[u8], now: u64, out: &mut Output) -> usize {
-        (self.now, self.broker_read) = (now, now);
+        self.now = now;
+        self.end_silence(now);
         let claimable: usize = self.channels.values().map(|it| it.claims.len()).sum();
         self.claim_room = CLAIMABLE_DELIVERIES.saturating_sub(claimable);
         let mut consumed = 0;
@@ -316,6 +320,7 @@ impl Connection {
     pub fn broker_lost(&mut self, now: u64, out: &mut Output) {
         out.broker.clear();
         out.close_broker = None;
+        self.end_silence(now);
         self.broker = BrokerState::Disconnected;
         self.broker_partial = 0;
         self.sync = Sync::Idle;
@@ -378,6 +383,11 @@ impl Connection {
     /// Returns true if the broker has accepted the connection and answered the restoration.
     pub fn is_restored(&self) -> bool {
         self.broker.is_open() && self.waiting_since.is_none()
+    }
+
+    /// Returns true if the program has declared queues that can end with the connection to the broker.
+    pub fn has_temporary_queues(&self) -> bool {
+        self.declarations.has_queues()
     }
 
     /// Stops deliveries, because the process ends. Acknowledgements and publishes still pass.

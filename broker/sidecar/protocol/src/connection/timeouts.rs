@@ -1,4 +1,7 @@
 //! Heartbeats, and the time in which program and broker have to answer.
+//!
+//! A silent broker may only have paused, and the end of its connection deletes the program's exclusive queues. So the
+//! sidecar keeps a silent connection until a broker has answered a second one, its *replacement*.
 
 use warren_amqp::ReplyCode;
 use warren_amqp::frame::HEARTBEAT;
@@ -7,10 +10,13 @@ use super::broker::BrokerState;
 use super::program::ProgramState;
 use super::{Connection, Output};
 use crate::error::Refusal;
-use crate::limits::{BROKER_HEARTBEAT_SECS, OPEN_MILLIS};
+use crate::limits::{BROKER_HEARTBEAT_SECS, BROKER_SILENCE_MILLIS, OPEN_MILLIS};
 
 /// Milliseconds between heartbeats of the broker.
 const BROKER_HEARTBEAT: u64 = BROKER_HEARTBEAT_SECS as u64 * 1_000;
+
+/// Milliseconds without data after which the broker counts as silent (AMQP 0-9-1 §4.2.7).
+const SILENT_AFTER: u64 = 2 * BROKER_HEARTBEAT;
 
 impl Connection {
     /// Returns the time of the next [`Self::tick`].
@@ -20,6 +26,7 @@ impl Connection {
                 .then(|| self.program_heartbeat + self.program_interval() / 2),
             (self.broker != BrokerState::Disconnected)
                 .then(|| self.broker_heartbeat + BROKER_HEARTBEAT / 2),
+            self.silence_deadline(),
             self.open_deadline(),
             self.accept_deadline().filter(|_| self.gives_up()),
             self.deadline,
@@ -51,6 +58,10 @@ impl Connection {
         }
         if self.is_time_over() && self.gives_up() {
             self.refuse_after_waiting(out);
+        }
+        if !self.reads_program(out) {
+            // The program waits for the broker, and cannot send more.
+            self.turn_progress = now;
         }
         if self.turn_deadline().is_some_and(|deadline| deadline <= now) {
             out.notices.push(
@@ -134,11 +145,45 @@ impl Connection {
             }
         }
         if !self.reads_broker(out) {
-            self.broker_read = self.now;
+            self.end_silence(self.now);
         }
-        if self.now.saturating_sub(self.broker_read) > 2 * BROKER_HEARTBEAT {
+        let silence = self.now.saturating_sub(self.broker_read);
+        if silence <= SILENT_AFTER {
+            return;
+        }
+        let limit = *self.silence_limit.get_or_insert(BROKER_SILENCE_MILLIS);
+        let is_in_use = self.program == ProgramState::Running && self.broker.is_open();
+        if !is_in_use || silence > limit {
             out.close_broker = Some("the broker has sent no heartbeat in time".into());
         }
+    }
+
+    /// Returns true while the broker is silent. The caller then opens a second connection, and calls
+    /// [`Self::replacement_answered`] when a broker answers it.
+    pub fn needs_replacement(&self) -> bool {
+        self.silence_limit.is_some()
+    }
+
+    /// Limits the wait for the silent connection to one more heartbeat interval. A broker that continues after a pause
+    /// answers both connections in any order, and TCP repeats lost packets later than it sends new ones.
+    pub fn replacement_answered(&mut self, now: u64) {
+        if let Some(limit) = &mut self.silence_limit {
+            *limit = now.saturating_sub(self.broker_read) + BROKER_HEARTBEAT;
+        }
+    }
+
+    /// Counts the silence of the broker from `now` on.
+    pub(super) fn end_silence(&mut self, now: u64) {
+        self.broker_read = now;
+        self.silence_limit = None;
+    }
+
+    /// Returns the time at which the broker becomes silent, or has been silent for too long.
+    fn silence_deadline(&self) -> Option<u64> {
+        if self.broker == BrokerState::Disconnected {
+            return None;
+        }
+        Some(self.broker_read + self.silence_limit.unwrap_or(SILENT_AFTER) + 1)
     }
 
     /// Starts the time in which the broker has to accept the program.

@@ -59,6 +59,20 @@ fn program_that_does_not_finish_its_message_gives_memory_to_others() {
 }
 
 #[test]
+fn wait_for_the_broker_does_not_count_for_the_turn_of_a_program() {
+    let mut script = Script::with_channel(Settings::default());
+    script.select_confirms();
+    script.publish(b"first");
+    script.connection.read_program(&[1], 0, &mut script.output);
+    script.connection.set_buffer_full(true, &mut script.output);
+    script.connection.begin_turn(0);
+    script.wait(20_000);
+    script.confirm(1);
+    script.wait(1);
+    assert!(!script.connection.has_program_left());
+}
+
+#[test]
 fn one_connection_gets_its_delivery_while_others_wait() {
     let mut script = Script::with_channel(Settings::default());
     let deliver = basic::Deliver {

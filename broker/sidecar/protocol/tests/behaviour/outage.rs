@@ -251,14 +251,62 @@ fn errors_of_the_program_reach_it_and_shutdowns_do_not() {
     assert_eq!(script.sent_to_program(), expected);
 }
 
-#[test]
-fn silent_broker_is_left_after_two_heartbeats() {
+/// Returns a connection whose broker has just been silent for two heartbeat intervals.
+fn with_silent_broker() -> Script {
     let mut script = Script::with_channel(Settings::default());
     script.wait(1_500);
     assert_eq!(script.sent_to_broker(), ["heartbeat"]);
     script.wait(4_500);
+    assert!(!script.connection.needs_replacement());
+    script.wait(1);
+    assert!(script.connection.needs_replacement());
+    script
+}
+
+#[test]
+fn silent_connection_ends_one_heartbeat_after_the_answer_to_its_replacement() {
+    let mut script = with_silent_broker();
+    script.wait(20_000);
+    script.connection.replacement_answered(script.now);
+    script.wait(3_000);
+    assert_eq!(script.output.close_broker, None);
+    assert_eq!(script.connection.next_deadline(), Some(script.now + 1));
+    script.wait(1);
+    assert!(script.output.close_broker.is_some());
+    script.disconnect();
+    assert!(!script.connection.needs_replacement());
+}
+
+#[test]
+fn silent_connection_that_continues_is_not_replaced() {
+    let mut script = with_silent_broker();
+    script.connection.replacement_answered(script.now);
+    script.wait(2_000);
+    script.connection.read_broker(
+        &warren_amqp::frame::HEARTBEAT,
+        script.now,
+        &mut script.output,
+    );
+    assert!(!script.connection.needs_replacement());
+    // The answer does not count for the next pause.
+    script.wait(20_000);
+    assert_eq!(script.output.close_broker, None);
+}
+
+#[test]
+fn silent_connection_without_a_replacement_ends_after_a_minute() {
+    let mut script = with_silent_broker();
+    script.wait(53_999);
     assert_eq!(script.output.close_broker, None);
     script.wait(1);
+    assert!(script.output.close_broker.is_some());
+}
+
+#[test]
+fn silent_connection_ends_with_its_program() {
+    let mut script = with_silent_broker();
+    script.connection.program_left(&mut script.output);
+    script.wait(1_500);
     assert!(script.output.close_broker.is_some());
 }
 
@@ -270,9 +318,9 @@ fn stall_of_the_sidecar_is_not_the_silence_of_the_broker() {
     assert_eq!(script.sent_to_program(), ["heartbeat"]);
     assert_eq!(script.sent_to_broker(), ["heartbeat"]);
     script.wait(4_500);
-    assert_eq!(script.output.close_broker, None);
+    assert!(!script.connection.needs_replacement());
     script.wait(1);
-    assert!(script.output.close_broker.is_some());
+    assert!(script.connection.needs_replacement());
 }
 
 #[test]
