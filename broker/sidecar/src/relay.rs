@@ -1,6 +1,7 @@
 //! Moves bytes between a program, its state machine and the broker.
 
 use std::future::pending;
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -267,9 +268,11 @@ impl Relay {
                 broker.consume(len, |bytes| connection.read_broker(bytes, now, output));
             }
             SocketEvent::Lost(error) => {
-                self.output
-                    .close_broker
-                    .get_or_insert_with(|| error.to_string());
+                let reason = match error.kind() {
+                    ErrorKind::UnexpectedEof => "the broker has closed its socket".into(),
+                    _ => error.to_string(),
+                };
+                self.output.close_broker.get_or_insert(reason);
             }
         }
     }
@@ -293,7 +296,7 @@ impl Relay {
     /// log.
     fn follow_up(&mut self) {
         for notice in self.output.notices.drain(..) {
-            info!("{notice}");
+            warn!("{notice}");
         }
         if self.connection.has_program_left() {
             self.program = None;
@@ -313,8 +316,6 @@ impl Relay {
         if matches!(self.broker, Broker::Disconnected) && self.connection.needs_broker() {
             if let Some(Replacement::Answered(connected)) = self.replacement.take() {
                 self.use_connection(connected);
-                // The replacement has sent the protocol header already.
-                self.output.broker.remove(PROTOCOL_HEADER.len());
             } else {
                 self.broker = Broker::Connecting(self.connect());
             }
@@ -323,8 +324,7 @@ impl Relay {
             self.replacement = None;
         } else if self.replacement.is_none() {
             warn!("the broker is silent; waiting until it continues or another one answers");
-            let shared = Arc::clone(&self.shared);
-            let connecting = async move { shared.upstream.connect_replacement().await };
+            let connecting = connect_replacement(Arc::clone(&self.shared));
             self.replacement = Some(Replacement::Connecting(Box::pin(connecting)));
         }
     }
@@ -333,6 +333,8 @@ impl Relay {
         let now = millis_since(self.shared.started);
         self.connection
             .broker_connected(&connected.token, now, &mut self.output);
+        // `Upstream::connect` has sent the protocol header.
+        self.output.broker.remove(PROTOCOL_HEADER.len());
         self.broker = Broker::Connected(Peer::new(connected.stream));
     }
 
@@ -386,6 +388,18 @@ async fn wait_for_replacement(replacement: Option<&mut Replacement>) -> WakeReas
             WakeReason::ReplacementAnswered(connecting.await)
         }
         Some(Replacement::Answered(_)) | None => pending().await,
+    }
+}
+
+/// Opens connections until a broker answers one.
+async fn connect_replacement(shared: Arc<Shared>) -> Connected {
+    let mut attempts = 0;
+    loop {
+        if let Ok(connected) = shared.upstream.connect().await {
+            return connected;
+        }
+        attempts += 1;
+        sleep(pause_before(attempts, random())).await;
     }
 }
 

@@ -1,5 +1,6 @@
 //! Connections to the broker.
 
+use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -18,11 +19,11 @@ use warren_sidecar_protocol::PROTOCOL_HEADER;
 
 use crate::token::Token;
 
-/// The time for TCP and TLS to connect.
+/// The time for TCP, TLS and the first answer of the broker.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The time for the first attempt to replace a silent connection. Each further one gets this much more.
-const PROBE_STEP: Duration = Duration::from_secs(1);
+/// The time for each further attempt beside a slow one.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Limits threads that read the CA file.
 static CA_READS: Semaphore = Semaphore::const_new(4);
@@ -44,7 +45,7 @@ struct TlsSettings {
     config: Arc<ClientConfig>,
 }
 
-/// A new connection with the token for its login.
+/// A new connection with the token for its login. The protocol header is sent, and the answer of the broker is unread.
 pub(crate) struct Connected {
     pub(crate) stream: Box<TlsStream<TcpStream>>,
     pub(crate) token: Arc<[u8]>,
@@ -66,9 +67,15 @@ impl Upstream {
     }
 
     /// Connects to the broker. The error is a sentence for the program and the log.
+    ///
+    /// A Service leads to the pod of a failed machine for a while, and the broker waits only 10 seconds for claims. So if the first
+    /// attempt is slow, short ones run beside it. The first one continues, because the network or the broker may just be slow.
     pub(crate) async fn connect(&self) -> Result<Connected, String> {
-        let connecting = timeout(CONNECT_TIMEOUT, self.connect_without_limit());
-        connecting.await.unwrap_or_else(|_| {
+        let result = tokio::select! {
+            result = timeout(CONNECT_TIMEOUT, self.connect_without_limit()) => result,
+            connected = self.connect_each_second() => return Ok(connected),
+        };
+        result.unwrap_or_else(|_| {
             let address = &self.address;
             Err(format!(
                 "{address} does not answer within {} s",
@@ -77,30 +84,15 @@ impl Upstream {
         })
     }
 
-    /// Opens connections until a broker answers the protocol header on one. The answer stays unread.
-    pub(crate) async fn connect_replacement(&self) -> Connected {
-        // A Service still leads to the silent broker for a while. The first attempts are short, so that several fit into the
-        // time for claims.
-        let mut limit = PROBE_STEP;
+    async fn connect_each_second(&self) -> Connected {
+        let mut next = Instant::now() + SHORT_TIMEOUT;
         loop {
-            let start = Instant::now();
-            if let Ok(Some(connected)) = timeout_at(start + limit, self.probe()).await {
+            sleep_until(next).await;
+            next = Instant::now() + SHORT_TIMEOUT;
+            if let Ok(Ok(connected)) = timeout_at(next, self.connect_without_limit()).await {
                 return connected;
             }
-            sleep_until(start + PROBE_STEP).await;
-            limit = CONNECT_TIMEOUT.min(limit + PROBE_STEP);
         }
-    }
-
-    async fn probe(&self) -> Option<Connected> {
-        let mut connected = self.connect_without_limit().await.ok()?;
-        // A leader that has paused its clients still completes TLS handshakes.
-        connected.stream.write_all(&PROTOCOL_HEADER).await.ok()?;
-        connected.stream.flush().await.ok()?;
-        if connected.stream.fill_buf().await.ok()?.is_empty() {
-            return None;
-        }
-        Some(connected)
     }
 
     async fn connect_without_limit(&self) -> Result<Connected, String> {
@@ -121,10 +113,14 @@ impl Upstream {
             .map_err(|error| format!("cannot connect to {address}: {error}"))?;
         // Small frames must not wait for the acknowledgement of earlier ones.
         let _ = stream.set_nodelay(true);
-        let stream = TlsConnector::from(config)
+        let mut stream = TlsConnector::from(config)
             .connect(name, stream)
             .await
             .map_err(|error| format!("the TLS handshake with {address} failed: {error}"))?;
+        // A leader that has paused its clients still completes TLS handshakes.
+        wait_for_greeting(&mut stream)
+            .await
+            .map_err(|error| format!("{address} has not begun the AMQP handshake: {error}"))?;
         Ok(Connected {
             stream: Box::new(stream),
             token,
@@ -139,6 +135,16 @@ impl Upstream {
             .map_err(|error| error.to_string())?
             .map_err(|error| format!("{error}; does the MessageQueue exist?"))
     }
+}
+
+/// Sends the protocol header, and waits until the answer can be read.
+async fn wait_for_greeting(stream: &mut TlsStream<TcpStream>) -> io::Result<()> {
+    stream.write_all(&PROTOCOL_HEADER).await?;
+    stream.flush().await?;
+    if stream.fill_buf().await?.is_empty() {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    Ok(())
 }
 
 /// Returns the last settings, or new ones if the CA file has changed.
