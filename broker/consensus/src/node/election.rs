@@ -105,14 +105,13 @@ impl Node {
         }
     }
 
-    /// Returns the time since this node started or heard from a leader, and zero if it leads. After a long silence, the
+    /// Returns the running time since this node started, led or heard from a leader. After a long silence, the
     /// cluster may have removed this node.
     pub fn silence(&self, now: Duration) -> Duration {
         if self.is_leader() {
             return Duration::ZERO;
         }
-        // The start and each heartbeat set `silent_until` to their time plus `SILENCE`.
-        (now + SILENCE).saturating_sub(self.silent_until)
+        self.running_time(now).saturating_sub(self.had_leader_at)
     }
 
     /// Returns whether this node may become leader.
@@ -364,6 +363,7 @@ impl Node {
             return;
         }
         self.heard = Some(self.file.term);
+        self.had_leader_at = self.running_time(self.now);
         self.silent_until = self.now + SILENCE;
         self.failed_elections = 0;
         self.supporters.clear();

@@ -153,6 +153,8 @@ pub struct Node {
     silent_until: Duration,
     /// Term of the last heartbeat. `None`: no heartbeat since the start.
     heard: Option<u64>,
+    /// Running time at which this node last started, led or received a heartbeat.
+    had_leader_at: Duration,
     /// Time of the next election, unless the node hears from a leader.
     election_at: Duration,
     /// See [`Node::tick`].
@@ -225,6 +227,7 @@ impl Node {
             // The last process may have answered a heartbeat just before its end, so a leader can still have a lease.
             silent_until: now + SILENCE,
             heard: None,
+            had_leader_at: now,
             election_at: now + start.election_delay,
             election_delay: start.election_delay,
             election_timeout: ELECTION_TIMEOUT,

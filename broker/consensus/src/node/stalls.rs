@@ -79,5 +79,8 @@ impl Node {
             self.stalls.own += duration;
             self.events.push_back(Event::Stalled { duration });
         }
+        if self.is_leader() {
+            self.had_leader_at = self.running_time(self.now);
+        }
     }
 }

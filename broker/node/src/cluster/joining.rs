@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::block_in_place;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 use warren_contract::survey::NodeState;
 use warren_platform::sync::Mutex;
@@ -159,6 +159,8 @@ pub(super) async fn join_again(node: Arc<LocalNode>) {
             info!("this node is a member of the cluster");
             refusals = "the leader accepts this node, but its heartbeats do not arrive".to_owned();
         }
+        // A leader may have appeared during the requests.
+        let silence = node.consensus.read(Member::silence);
         match node.consensus.read(Member::waits_for) {
             Some(wait) if silence >= REPORT_AFTER => {
                 let message = format!("this node has no leader. {wait}");
@@ -166,6 +168,12 @@ pub(super) async fn join_again(node: Arc<LocalNode>) {
             }
             _ => report_silence(&dialer.problems, silence, &refusals),
         }
-        sleep(LEADER_WAIT).await;
+        let _ = timeout(LEADER_WAIT, wait_for_leader(&node)).await;
+    }
+}
+
+async fn wait_for_leader(node: &LocalNode) {
+    while node.consensus.read(Member::silence) >= LEADER_WAIT {
+        sleep(RETRY_INTERVAL).await;
     }
 }

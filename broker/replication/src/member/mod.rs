@@ -567,7 +567,7 @@ impl Member {
         self.node.members().voters.contains(&self.node.id())
     }
 
-    /// Returns the time since this node started or heard from a leader.
+    /// Returns the running time since this node started, led or heard from a leader.
     pub fn silence(&self) -> Duration {
         self.node.silence(self.now)
     }

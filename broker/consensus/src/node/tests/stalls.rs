@@ -34,10 +34,21 @@ fn own_stall_is_not_the_silence_of_others() {
         stall(&mut cluster, &[A, B, C], LONG);
         let now = cluster.now;
         assert_eq!(cluster.node(A).silent_members(now, LEASE), []);
+        assert!(cluster.node(B).silence(now) < LEASE);
         stall(&mut cluster, late, ms(3_000));
         assert_eq!(cluster.leader_after(HEARTBEAT), Some(A));
         assert_eq!(cluster.node(A).term(), 1);
     }
+}
+
+#[test]
+fn own_leadership_is_not_a_time_without_a_leader() {
+    let mut cluster = Cluster::new(&[A, B, C]);
+    cluster.leader_after(LONG);
+    stall(&mut cluster, &[B, C], ELECTION_TIMEOUT * 2);
+    let now = cluster.now;
+    assert!(!cluster.node(A).is_leader());
+    assert!(cluster.node(A).silence(now) < ELECTION_TIMEOUT * 2);
 }
 
 #[test]
