@@ -206,6 +206,11 @@ fn nodes_that_return_after_a_recovery_serve_no_clients() -> Result<()> {
         let (status, reason) = cluster.node(node)?.http("/readyz")?;
         ensure!(status != HTTP_OK && reason.contains("empty"), "{reason}");
     }
+    let recovery = run_command(&cluster, 0, &["cluster", "recover", "--accept-loss"]);
+    let refusal = recovery
+        .err()
+        .context("an old node replaces the recovered one")?;
+    ensure!(refusal.to_string().contains("may still elect"), "{refusal}");
     cluster.start_node(2)?;
     ensure!(cluster.leader()? == 2);
     Ok(())

@@ -36,6 +36,9 @@ pub struct NodeState {
     /// those of all voters.
     #[serde(default)]
     pub stays_damaged: bool,
+    /// True if the node knows that a recovery has continued the cluster without it.
+    #[serde(default)]
+    pub is_superseded: bool,
     /// The voters that the node knows.
     pub voters: Vec<u64>,
     /// The log on its volume.
@@ -87,6 +90,10 @@ impl Survey {
             return Diagnosis::HasLeader;
         }
         let silent = self.nodes.len() - self.states().count();
+        if silent > 0 && self.current_members().any(|member| member.is_superseded) {
+            // No node of the recovered cluster answers, and a silent one may be its only voter.
+            return Diagnosis::MayElect;
+        }
         let mut members = self.current_members().peekable();
         if members.peek().is_some() {
             // A node can know outdated voters, so the majority has to be lost according to each one.
@@ -211,6 +218,9 @@ impl ListedNode {
             LogState::WithoutMemberFile(last) => {
                 format!("has lost its member file, and has a log {}", up_to(last))
             }
+            LogState::Open(last) if state.is_superseded => {
+                format!("has a log from before a recovery, {}", up_to(Some(last)))
+            }
             LogState::Open(last) if state.stays_damaged => {
                 format!(
                     "has a log {}, and may have lost later records",
@@ -245,6 +255,7 @@ mod tests {
             has_leader: false,
             can_vouch: true,
             stays_damaged: false,
+            is_superseded: false,
             voters: Vec::new(),
             log: LogState::Empty,
         })
@@ -364,6 +375,25 @@ mod tests {
         damaged.as_mut().unwrap().stays_damaged = true;
         let survey = survey(&[damaged, empty(4), empty(5)]);
         assert_eq!(survey.diagnosis(), Diagnosis::QuorumLost);
+    }
+
+    #[test]
+    fn nodes_from_before_a_recovery_wait_for_the_recovered_one() {
+        let old = |node| {
+            Some(NodeState {
+                can_vouch: false,
+                is_superseded: true,
+                ..member(node, &[1, 2, 3], 9)?
+            })
+        };
+        for (states, expected) in [
+            ([old(1), old(2), SILENT], Diagnosis::MayElect),
+            ([old(1), empty(4), SILENT], Diagnosis::MayElect),
+            ([old(1), old(2), empty(4)], Diagnosis::QuorumLost),
+        ] {
+            let survey = survey(&states);
+            assert_eq!(survey.diagnosis(), expected, "{survey}");
+        }
     }
 
     #[test]

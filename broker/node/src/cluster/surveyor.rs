@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use warren_config::ClusterConfig;
 use warren_contract::survey::{Diagnosis, LastRecord, ListedNode, LogState, NodeState, Survey};
 use warren_platform::sync::Mutex;
-use warren_replication::{Member, MemberFile, RecordId, SharedMember};
+use warren_replication::{Member, MemberFile, RecordId, SharedMember, Stop};
 use warren_storage::{FileDisk, last_readable_record, owner_of_log};
 
 use super::peers::Dialer;
@@ -51,6 +51,7 @@ impl Surveyor {
                 has_leader: false,
                 can_vouch: false,
                 stays_damaged: false,
+                is_superseded: false,
                 voters: Vec::new(),
                 log: log_of_new_node(&data_dir.join("log"))?,
             });
@@ -208,6 +209,7 @@ impl LocalNode {
             stays_damaged: damage.is_some()
                 && silence >= REPAIR_TIMEOUT
                 && !self.peers.has_new_connection(REPAIR_TIMEOUT),
+            is_superseded: matches!(view.stopped, Some(Stop::Superseded { .. })),
             voters: voters.iter().map(|voter| voter.0).collect(),
             log: self.log_state(),
         }
