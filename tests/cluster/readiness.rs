@@ -56,3 +56,38 @@ fn health_command_checks_the_follower_on_which_it_runs() -> Result<()> {
     wait_until(HANG, || Ok(!is_healthy(damaged)?)).context("a node without a log is healthy")?;
     wait_until(HANG, || is_healthy(intact))
 }
+
+/// A restart of the other follower would stop all confirms until this one has caught up.
+#[test]
+fn follower_that_stays_behind_is_not_ready() -> Result<()> {
+    let cluster = Cluster::start_with_network(3, "", "")?;
+    let leader = cluster.node(cluster.leader()?)?;
+    let slow = cluster.followers()?[0];
+    let is_ready = || Ok(cluster.node(slow)?.http("/readyz")?.0 == HTTP_OK);
+    wait_until(HANG, is_ready)?;
+    cluster.network()?.set_slow_receiver(Some(slow));
+    let mut client = connect_publisher(leader.address, "orders")?;
+    client.publish_all((0..200).map(|_| (to_queue("orders"), true, vec![0; 100_000])))?;
+    client.wait_for_confirms(200)?;
+    wait_until(HANG, || {
+        let problems = leader.api("/api/warren/problems")?;
+        Ok(problems.to_string().contains("follower_lags"))
+    })?;
+    ensure!(!is_ready()?);
+    cluster.network()?.set_slow_receiver(None);
+    wait_until(HANG, is_ready)
+}
+
+#[test]
+fn doctor_names_a_node_that_does_not_answer() -> Result<()> {
+    let mut cluster = Cluster::start(3)?;
+    let leader = cluster.leader()?;
+    let lost = cluster.followers()?[0];
+    cluster.kill(lost)?;
+    let directory = cluster.folder(leader).path().as_os_str();
+    let expected = format!("{}: this node does not answer", cluster.node_address(lost));
+    wait_until(HANG, || {
+        let output = Broker::output(&[OsStr::new("doctor"), OsStr::new("--data-dir"), directory])?;
+        Ok(!output.status.success() && String::from_utf8(output.stdout)?.contains(&expected))
+    })
+}

@@ -3,7 +3,7 @@
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::status;
+use super::status::{self, MONITORING};
 use crate::error::CommandError;
 use crate::management_client::{Call, MANAGEMENT, ManagementClient, json as response_json};
 use crate::output::{Format, OutputFlags, escape_control_characters};
@@ -18,6 +18,9 @@ Examples:
 const QUEUES: &str = "/api/warren/queues?page=1&page_size=20";
 
 const VHOSTS: &str = "/api/vhosts?disable_stats=true&columns=name,publishers_blocked";
+
+const SILENT_NODE: &str = "this node does not answer, so it protects no messages. Start it. If its volume is lost, start it \
+                           with an empty one, and read its /readyz";
 
 #[derive(Debug, Args)]
 pub struct Doctor {
@@ -70,7 +73,8 @@ impl Doctor {
     fn find(&self) -> Result<Problems, CommandError> {
         let mut alarms = status::read_alarms(&self.client)?;
         alarms.extend(self.full_vhosts()?);
-        let nodes = status::read_problems(&self.client)?;
+        let mut nodes = status::read_problems(&self.client)?;
+        nodes.extend(self.silent_nodes()?);
         let call = Call::get("the queues cannot be diagnosed", QUEUES, MANAGEMENT);
         let mut page = response_json(&self.client.call(&call)?);
         let urgent = ["warning", "critical"];
@@ -91,6 +95,19 @@ impl Doctor {
             nodes,
             queues,
         })
+    }
+
+    /// Returns a problem for each node that cannot report its own. Empty if the user may not list the nodes.
+    fn silent_nodes(&self) -> Result<Vec<Value>, CommandError> {
+        let call = Call::get("the nodes cannot be read", "/api/nodes", MONITORING);
+        let nodes = response_json(&self.client.send(&call)?);
+        let all = nodes.as_array().into_iter().flatten();
+        Ok(all
+            .filter(|node| node["running"] == false)
+            .map(
+                |node| json!({"node": node["name"], "kind": "node_silent", "message": SILENT_NODE}),
+            )
+            .collect())
     }
 
     /// Describes the virtual hosts that have reached their limit of stored bytes.

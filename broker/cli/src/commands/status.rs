@@ -18,7 +18,7 @@ Examples:
 pub(super) const HEALTH_EXAMPLES: &str = "Example:\n  warren-broker health || echo \"unhealthy\"";
 
 /// The user tags that permit reading the state of the node.
-const MONITORING: &str = "monitoring or administrator";
+pub(super) const MONITORING: &str = "monitoring or administrator";
 
 #[derive(Debug, Args)]
 pub struct Status {

@@ -1,5 +1,6 @@
 //! Reports the [problems](crate::observability::problems) of a node that no other task notices.
 
+use std::mem;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +22,12 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 const COMMITS_STALLED: &str = "the leader confirms no messages, because no majority of the nodes stores its records. \
                                Start all stopped nodes. /readyz of each follower names its problem, such as a full volume";
+
+/// Seconds after a commit in which a follower has to store the record.
+const LAG_SECONDS: usize = 10;
+
+const FOLLOWER_LAGS: &str = "this node lacks messages that the cluster confirmed more than 10 s ago, so it does not protect \
+                             them. Check its disk and its network, and stop no other node until it has caught up";
 
 /// Reports that this node has stopped taking part in its cluster, which lasts as long as the process.
 pub(super) async fn report_stop(node: Arc<LocalNode>) {
@@ -74,6 +81,27 @@ pub(super) async fn report_missing_commits(node: Arc<LocalNode>) {
                 sleep(COMMIT_TIMEOUT / 10).await;
             }
             problems.clear(ProblemKind::CommitsStalled);
+        }
+    }
+}
+
+/// Reports that this follower stays behind the commits of the cluster. Never returns.
+pub(super) async fn report_lag(node: Arc<LocalNode>) {
+    let problems = &node.dialer.problems;
+    // The committed index in each of the last seconds. A stall of this process counts as one second.
+    let mut commits = [0; LAG_SECONDS];
+    for second in (0..LAG_SECONDS).cycle() {
+        sleep(Duration::from_secs(1)).await;
+        let lags = node.consensus.read(|member| {
+            let node = member.node();
+            let due = mem::replace(&mut commits[second], node.known_commit().index);
+            // After its start, a node is expected to be behind. It is not ready until it is proven.
+            node.is_proven() && node.last_synced() < due
+        });
+        if lags {
+            problems.set(ProblemKind::FollowerLags, FOLLOWER_LAGS);
+        } else {
+            problems.clear(ProblemKind::FollowerLags);
         }
     }
 }

@@ -113,6 +113,7 @@ impl LocalNode {
         tokio::spawn(listener::listen(listener, Arc::clone(&node), clients));
         tokio::spawn(Arc::clone(&node).keep_all_connected());
         tokio::spawn(join_again(Arc::clone(&node)));
+        tokio::spawn(problems::report_lag(Arc::clone(&node)));
         tokio::spawn(problems::report_stop(Arc::clone(&node)));
         tokio::spawn(driver::drive(Arc::clone(&node), member.stored));
         info!(

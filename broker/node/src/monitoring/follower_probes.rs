@@ -160,6 +160,7 @@ impl FollowerPages {
                     ProblemKind::DiskStalled,
                     ProblemKind::VolumeFull,
                     ProblemKind::CopyFailed,
+                    ProblemKind::FollowerLags,
                 ])
                 .or_else(|| self.missing(state)),
             Ok(None) => {

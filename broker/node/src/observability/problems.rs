@@ -32,6 +32,8 @@ pub enum ProblemKind {
     VolumeFull,
     /// The disk of a follower does not store the leader's records.
     DiskStalled,
+    /// A follower stores records much later than the cluster commits them.
+    FollowerLags,
     /// Another program has deleted or replaced open files of the log.
     FilesMissing,
     /// A node takes no part in its cluster: the leader lacks confirmed records, or the cluster has continued without it.
@@ -67,7 +69,7 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    const ALL: [Self; 23] = [
+    const ALL: [Self; 24] = [
         Self::RepairFailed,
         Self::FilesMissing,
         Self::SecondCluster,
@@ -80,6 +82,7 @@ impl ProblemKind {
         Self::CopyFailed,
         Self::VolumeFull,
         Self::DiskStalled,
+        Self::FollowerLags,
         Self::MessagesDamaged,
         Self::MessageUnavailable,
         Self::CheckpointDamaged,
@@ -94,7 +97,7 @@ impl ProblemKind {
     ];
 
     /// Problems of a follower that does not store new messages. They end when it leads.
-    const OF_FOLLOWERS: [Self; 7] = [
+    const OF_FOLLOWERS: [Self; 8] = [
         Self::NodeStopped,
         Self::NoLeader,
         Self::QuorumLost,
@@ -102,6 +105,7 @@ impl ProblemKind {
         Self::CopyFailed,
         Self::VolumeFull,
         Self::DiskStalled,
+        Self::FollowerLags,
     ];
 
     /// Problems of a cluster that gets no leader without an administrator.
@@ -117,6 +121,7 @@ impl ProblemKind {
             Self::CopyFailed => "copy_failed",
             Self::VolumeFull => "volume_full",
             Self::DiskStalled => "disk_stalled",
+            Self::FollowerLags => "follower_lags",
             Self::FilesMissing => "files_missing",
             Self::NodeStopped => "node_stopped",
             Self::RecordsSetAside => "records_set_aside",

@@ -42,6 +42,8 @@ struct Faults {
     interrupted: BTreeSet<(usize, usize)>,
     /// The node whose large packets are lost.
     loses_large_packets: Option<usize>,
+    /// The node that receives only 50 kB/s on each connection.
+    slow_receiver: Option<usize>,
     /// Time that data spends on its way.
     delay: Duration,
     /// Bytes in one direction after which a connection ends.
@@ -87,6 +89,11 @@ impl Network {
     /// Loses the large packets of a node from now on, like a network with a wrong MTU. A connection stalls at the first one.
     pub fn lose_large_packets_of(&self, node: usize) {
         self.state.faults().loses_large_packets = Some(node);
+    }
+
+    /// Limits each connection to this node to 50 kB/s. `None` ends the limit.
+    pub fn set_slow_receiver(&self, node: Option<usize>) {
+        self.state.faults().slow_receiver = node;
     }
 
     /// Continues all connections.
@@ -226,6 +233,9 @@ fn write_parts(
             // The receiver gets no later data either.
             parts.iter().for_each(drop);
             return;
+        }
+        if state.faults().slow_receiver == Some(pair.1) {
+            thread::sleep(Duration::from_micros(20 * part.len() as u64));
         }
         thread::sleep(arrives.saturating_duration_since(Instant::now()));
         if !state.wait_until_open(pair)
