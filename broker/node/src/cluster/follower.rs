@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use tokio::io::AsyncRead;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, error, info, warn};
@@ -28,8 +28,11 @@ use crate::consensus::Consensus;
 use crate::network::node_stream::NodeStream;
 use crate::observability::problems::ProblemKind;
 
-/// Pieces that may wait for the log.
-const WAITING_PIECES: usize = 8;
+/// Bytes of pieces that may wait for the log. A longer piece waits alone.
+const WAITING_BYTES: usize = 8 << 20;
+
+/// Estimated memory of a piece besides its records, in bytes.
+const PIECE_OVERHEAD: usize = 512;
 
 /// Interval at which the log tries to write when the volume is full.
 pub(super) const SPACE_RETRY: Duration = Duration::from_millis(100);
@@ -64,8 +67,8 @@ const REQUESTED_TERMS: usize = 1_000;
 enum Work {
     /// Send the terms of the log.
     Terms(oneshot::Sender<LogTerms>),
-    /// Copy records from a leader.
-    Copy(NodeId, Box<ReceivedPiece>),
+    /// Copy records from a leader. The permit is their part of [`WAITING_BYTES`].
+    Copy(NodeId, Box<ReceivedPiece>, OwnedSemaphorePermit),
     /// End the thread, and send the log.
     End(oneshot::Sender<Log<FileDisk>>),
 }
@@ -109,6 +112,9 @@ impl Follower {
 #[derive(Clone)]
 struct Link {
     work: mpsc::Sender<Work>,
+    /// Limits the waiting pieces by their bytes. They share one sync, so a limit of their number would keep a slow disk behind a
+    /// leader with many small pieces.
+    room: Arc<Semaphore>,
     node: Arc<LocalNode>,
     retention: Retention<FileDisk>,
     /// Reason why the log does not accept the records of this link.
@@ -120,9 +126,10 @@ struct Link {
 impl Link {
     /// Returns the link, and the work for the log.
     fn new(node: Arc<LocalNode>, retention: Retention<FileDisk>) -> (Self, mpsc::Receiver<Work>) {
-        let (work, receiver) = mpsc::channel(WAITING_PIECES);
+        let (work, receiver) = mpsc::channel(WAITING_BYTES / PIECE_OVERHEAD);
         let link = Self {
             work,
+            room: Arc::new(Semaphore::new(WAITING_BYTES)),
             node,
             retention,
             refused: watch::Sender::default(),
@@ -312,7 +319,11 @@ impl Link {
                 FromLeader::Piece(piece) => {
                     self.received
                         .store(piece.piece.last.index, Ordering::Relaxed);
-                    self.work.send(Work::Copy(leader, piece)).await?;
+                    let bytes = WAITING_BYTES.min(piece.piece.records.len() + PIECE_OVERHEAD);
+                    let room = Arc::clone(&self.room)
+                        .acquire_many_owned(bytes as u32)
+                        .await?;
+                    self.work.send(Work::Copy(leader, piece, room)).await?;
                 }
                 FromLeader::Checkpoint(last) => {
                     // The next checkpoint contains one that arrives during an installation.
@@ -359,7 +370,7 @@ impl Copier {
         while let Some(work) = received.blocking_recv() {
             match work {
                 Work::Terms(reply) => drop(reply.send(self.log.log().terms().clone())),
-                Work::Copy(leader, piece) => self.copy(leader, *piece),
+                Work::Copy(leader, piece, _room) => self.copy(leader, *piece),
                 Work::End(reply) => {
                     self.sync();
                     return drop(reply.send(self.log.into_log()));
@@ -457,16 +468,14 @@ mod tests {
         assert!(!is_reported().await);
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn installation_of_a_checkpoint_does_not_interrupt_a_piece() {
-        let folder = tempfile::tempdir().expect("created");
-        let (link, mut work) = link(folder.path());
+    /// Returns a piece with `length` bytes of records, and its bytes on a link.
+    async fn encoded_piece(length: usize) -> (Piece, Vec<u8>) {
         let piece = Piece {
             start: LogPoint::default(),
             previous: RecordId::default(),
             last: RecordId { term: 1, index: 1 },
             header: None,
-            records: vec![1; 1_000].into(),
+            records: vec![1; length].into(),
             members: None,
         };
         let mut bytes = Vec::new();
@@ -477,6 +486,26 @@ mod tests {
         }));
         let sent = wire::send_from_leader(&mut bytes, &sent, false).await;
         sent.expect("encoded");
+        (piece, bytes)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn bytes_limit_the_pieces_that_wait_for_one_sync() {
+        for (length, sent, waiting) in [(100, 1_000, 1_000), (3 << 20, 4, 2), (9 << 20, 2, 1)] {
+            let folder = tempfile::tempdir().expect("created");
+            let (link, work) = link(folder.path());
+            let bytes = encoded_piece(length).await.1.repeat(sent);
+            let _ =
+                tokio::time::timeout(DISK_TIMEOUT, link.receive(&mut &bytes[..], NodeId(2))).await;
+            assert_eq!(work.len(), waiting, "pieces of {length} bytes");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn installation_of_a_checkpoint_does_not_interrupt_a_piece() {
+        let folder = tempfile::tempdir().expect("created");
+        let (link, mut work) = link(folder.path());
+        let (piece, bytes) = encoded_piece(1_000).await;
         let (begin, rest) = bytes.split_at(bytes.len() / 2);
 
         let (mut leader, mut follower) = duplex(10_000);
@@ -494,7 +523,7 @@ mod tests {
             ended = link.receive(&mut follower, NodeId(2)) => panic!("the link ended: {ended:?}"),
             copied = transfer => copied.expect("sent"),
         };
-        let Some(Work::Copy(NodeId(2), copied)) = copied else {
+        let Some(Work::Copy(NodeId(2), copied, _)) = copied else {
             panic!("no piece arrived");
         };
         assert_eq!(copied.piece, piece);
