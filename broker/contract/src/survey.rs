@@ -156,6 +156,11 @@ impl Survey {
         }
     }
 
+    /// Returns a node that does not answer. Its log may be newer than that of the [best survivor](Self::best_survivor).
+    pub fn silent_node(&self) -> Option<&ListedNode> {
+        self.nodes.iter().find(|listed| listed.state.is_none())
+    }
+
     /// Returns the states of the nodes that answer.
     pub fn states(&self) -> impl Iterator<Item = &NodeState> {
         self.nodes.iter().filter_map(|listed| listed.state.as_ref())

@@ -187,6 +187,10 @@ fn choose<'a>(
             "it may still elect a leader and keep all messages",
             "start the pods that do not answer. If their volumes are lost for good, add --force",
         )),
+        _ if !force && survey.silent_node().is_some() => Err(refusal(
+            "a pod that does not answer may have the newest log",
+            "start that pod. If its volume is lost for good, add --force",
+        )),
         _ => match from {
             Some(pod) => named_node(survey, pod),
             None => best_node(survey),
@@ -281,6 +285,17 @@ mod tests {
         let steps = next_steps(&survey, "orders-1");
         assert!(steps.contains("data-orders-0") && steps.contains("data-orders-2"));
         assert!(!steps.contains("data-orders-1"), "{steps}");
+    }
+
+    #[test]
+    fn silent_pod_may_have_the_newest_log_after_a_lost_quorum() {
+        let mut states = [Value::Null, voter(1, 7, false), voter(2, 7, false)];
+        states[1]["can_vouch"] = json!(false);
+        states[2]["can_vouch"] = json!(false);
+        let survey = survey(states);
+        assert_eq!(survey.diagnosis(), Diagnosis::QuorumLost);
+        assert!(choose(&survey, false, None).is_err());
+        assert!(choose(&survey, true, None).is_ok());
     }
 
     #[test]

@@ -50,6 +50,12 @@ pub(super) fn objection(survey: &Survey, own: Option<&NodeState>, force: bool) -
                       lost for good, add --force";
         return Some(reason.to_owned());
     }
+    if let Some(silent) = survey.silent_node() {
+        return Some(format!(
+            "{} does not answer, and may have a newer log. Start it. If it is lost for good, add --force",
+            silent.address
+        ));
+    }
     if let Some(intact) = survey.intact_alternative()
         && intact.state.as_ref().is_some_and(|it| it.node == own.node)
     {

@@ -146,6 +146,13 @@ fn problem(survey: &Survey) -> Option<(ProblemKind, String)> {
     };
     match (survey.diagnosis(), survey.best_survivor()) {
         (Diagnosis::HasLeader | Diagnosis::MayElect, _) => None,
+        (Diagnosis::QuorumLost, Some(_)) if survey.silent_node().is_some() => Some((
+            ProblemKind::QuorumLost,
+            format!(
+                "{LOST}. Start the nodes that do not answer, because they may have the newest log. If their volumes are lost, \
+                 start them with empty ones. Nodes: {survey}"
+            ),
+        )),
         (Diagnosis::QuorumLost, Some(best)) => Some((
             ProblemKind::QuorumLost,
             format!(
