@@ -79,15 +79,30 @@ fn follower_that_stays_behind_is_not_ready() -> Result<()> {
 }
 
 #[test]
-fn doctor_names_a_node_that_does_not_answer() -> Result<()> {
+fn doctor_reports_missing_voters() -> Result<()> {
     let mut cluster = Cluster::start(3)?;
-    let leader = cluster.leader()?;
+    let directory = cluster.folder(cluster.leader()?).path().to_owned();
+    let wait_for_report = |expected: &str| {
+        let arguments = [
+            OsStr::new("doctor"),
+            OsStr::new("--data-dir"),
+            directory.as_os_str(),
+        ];
+        let mut report = String::new();
+        wait_until(HANG, || {
+            report = String::from_utf8(Broker::output(&arguments)?.stdout)?;
+            Ok(report.contains(expected))
+        })?;
+        anyhow::Ok(report)
+    };
+    wait_for_report("no problem found")?;
     let lost = cluster.followers()?[0];
     cluster.kill(lost)?;
-    let directory = cluster.folder(leader).path().as_os_str();
-    let expected = format!("{}: this node does not answer", cluster.node_address(lost));
-    wait_until(HANG, || {
-        let output = Broker::output(&[OsStr::new("doctor"), OsStr::new("--data-dir"), directory])?;
-        Ok(!output.status.success() && String::from_utf8(output.stdout)?.contains(&expected))
-    })
+    let silent = format!("{}: this node does not answer", cluster.node_address(lost));
+    let report = wait_for_report(&silent)?;
+    let line = report.lines().find(|line| line.contains(&silent));
+    let remedy = line.and_then(|line| line.split('`').nth(1));
+    let words: Vec<_> = remedy.context("a command")?.split(' ').skip(1).collect();
+    cluster.command(&words)?;
+    wait_for_report("only 2 of the 3 nodes").map(drop)
 }

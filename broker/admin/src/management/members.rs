@@ -46,15 +46,12 @@ fn list(request: &ApiRequest) -> ApiResult {
     let members = request.handles.cluster.members();
     let own_problems = request.handles.metrics.problems.list();
     let described = members.iter().map(|member| {
-        let is_leader = member.role == MemberRole::Leader;
-        describe(
-            member,
-            if is_leader {
-                &own_problems
-            } else {
-                &member.problems
-            },
-        )
+        if member.role != MemberRole::Leader {
+            return describe(member, &member.problems);
+        }
+        let mut leader = describe(member, &own_problems);
+        leader["listed_nodes"] = request.handles.cluster.listed_nodes().into();
+        leader
     });
     Ok(ApiResponse::Json(described.collect()))
 }

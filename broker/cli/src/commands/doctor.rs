@@ -19,8 +19,7 @@ const QUEUES: &str = "/api/warren/queues?page=1&page_size=20";
 
 const VHOSTS: &str = "/api/vhosts?disable_stats=true&columns=name,publishers_blocked";
 
-const SILENT_NODE: &str = "this node does not answer, so it protects no messages. Start it. If its volume is lost, start it \
-                           with an empty one, and read its /readyz";
+const MEMBERS: &str = "/api/warren/members";
 
 #[derive(Debug, Args)]
 pub struct Doctor {
@@ -74,7 +73,7 @@ impl Doctor {
         let mut alarms = status::read_alarms(&self.client)?;
         alarms.extend(self.full_vhosts()?);
         let mut nodes = status::read_problems(&self.client)?;
-        nodes.extend(self.silent_nodes()?);
+        nodes.extend(self.missing_voters()?);
         let call = Call::get("the queues cannot be diagnosed", QUEUES, MANAGEMENT);
         let mut page = response_json(&self.client.call(&call)?);
         let urgent = ["warning", "critical"];
@@ -97,17 +96,34 @@ impl Doctor {
         })
     }
 
-    /// Returns a problem for each node that cannot report its own. Empty if the user may not list the nodes.
-    fn silent_nodes(&self) -> Result<Vec<Value>, CommandError> {
-        let call = Call::get("the nodes cannot be read", "/api/nodes", MONITORING);
-        let nodes = response_json(&self.client.send(&call)?);
-        let all = nodes.as_array().into_iter().flatten();
-        Ok(all
-            .filter(|node| node["running"] == false)
-            .map(
-                |node| json!({"node": node["name"], "kind": "node_silent", "message": SILENT_NODE}),
-            )
-            .collect())
+    /// Returns the problems of a cluster that its nodes do not report themselves. Empty if the user may not list the members.
+    fn missing_voters(&self) -> Result<Vec<Value>, CommandError> {
+        let call = Call::get("the members cannot be read", MEMBERS, MONITORING);
+        let Value::Array(members) = response_json(&self.client.send(&call)?) else {
+            return Ok(Vec::new());
+        };
+        let voters = members.iter().filter(|it| it["role"] != "learner").count() as u64;
+        let mut problems = Vec::new();
+        for member in &members {
+            let id = member["node"].as_str().unwrap_or_default();
+            let node = member["address"].as_str().unwrap_or(id);
+            let listed = member["listed_nodes"].as_u64().unwrap_or_default();
+            let message = if member["answers"] == false {
+                format!(
+                    "this node does not answer, so it protects no messages. Start it, with an empty volume if its own is lost. If \
+                     the new node does not replace it, run `warren-broker cluster remove {id}`"
+                )
+            } else if voters < listed {
+                format!(
+                    "the cluster has voters on only {voters} of the {listed} nodes in cluster.nodes. Start the others; their \
+                     /readyz says what they wait for"
+                )
+            } else {
+                continue;
+            };
+            problems.push(json!({"node": node, "kind": "voter_missing", "message": message}));
+        }
+        Ok(problems)
     }
 
     /// Describes the virtual hosts that have reached their limit of stored bytes.

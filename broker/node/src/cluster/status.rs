@@ -163,6 +163,14 @@ impl ClusterHandle {
         volumes.into_iter().nth(needed.checked_sub(1)?)
     }
 
+    /// Returns the number of entries in `cluster.nodes`.
+    pub fn listed_nodes(&self) -> usize {
+        match &self.node {
+            Some(node) => node.dialer.settings.borrow().nodes.len(),
+            None => 0,
+        }
+    }
+
     /// Describes all members except this node.
     pub fn other_members(&self) -> Vec<MemberReport> {
         let mut members = self.members();
