@@ -19,7 +19,7 @@ pub(super) const ROUTES: &[Route] = &[
         "/api/warren/members",
         Access::Monitoring,
         ResponseSize::Fixed,
-        "The nodes of the cluster with their `role`, their `address`, their `release`, the number of records that they lack (`lag`), whether they answer the leader (`answers`), and their `problems`. Empty without other nodes.",
+        "The nodes of the cluster with their `role`, their `address`, their `release`, the number of records that they lack (`lag`), whether they answer the leader (`answers`), and their `problems`. The leader also has the length of its `cluster.nodes` (`listed_nodes`). Empty without other nodes.",
         Sync(list),
     ),
     delete(
