@@ -41,6 +41,11 @@ pub struct Policy {
 }
 
 impl Policy {
+    /// Returns the memory of the pattern and the definition in bytes.
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.pattern.memory_bytes() + self.definition.len()
+    }
+
     /// Returns the value of a key in the definition.
     pub fn get(&self, key: &str) -> Option<Value<'_>> {
         Table::new(&self.definition).get(key).ok().flatten()

@@ -569,9 +569,7 @@ impl Topology {
             .map_err(precondition)?;
         let pattern = Pattern::of_policy(&declared.pattern)
             .map_err(|error| invalid_pattern(&declared.pattern, &error))?;
-        let freed = replaced.map_or(0, |policy| policy.pattern.memory_bytes());
-        self.check_pattern_memory(&declared.name, &pattern, freed)?;
-        Ok(AdministrationChange::PutPolicy(Arc::new(Policy {
+        let policy = Policy {
             vhost: Arc::clone(vhost.name()),
             name: Arc::from(declared.name.as_str()),
             operator: declared.operator,
@@ -579,29 +577,28 @@ impl Topology {
             apply_to: declared.apply_to,
             priority: declared.priority,
             definition: declared.definition.clone(),
-        })))
+        };
+        let freed = replaced.map_or(0, |replaced| replaced.memory_bytes());
+        self.check_policy_memory(&policy, freed)?;
+        Ok(AdministrationChange::PutPolicy(Arc::new(policy)))
     }
 
-    /// Checks the memory for the pattern of a policy. `freed`: bytes of the pattern that it replaces.
+    /// Checks the memory for a policy. `freed`: bytes of the policy that it replaces.
     ///
     /// # Errors
-    /// 406 if all patterns would exceed half of [`crate::limits::TopologyLimits::memory_bytes`].
-    fn check_pattern_memory(
-        &self,
-        policy: &str,
-        pattern: &Pattern,
-        freed: usize,
-    ) -> Result<(), Exception> {
+    /// 406 if all policies would exceed half of [`crate::limits::TopologyLimits::memory_bytes`].
+    fn check_policy_memory(&self, policy: &Policy, freed: usize) -> Result<(), Exception> {
         let policies = self.vhosts().flat_map(Vhost::policies);
-        let all: usize = policies.map(|policy| policy.pattern.memory_bytes()).sum();
+        let all: usize = policies.map(|policy| policy.memory_bytes()).sum();
         let used = all - freed;
         let limit = self.limits.memory_bytes / 2;
-        if (used + pattern.memory_bytes()) as u64 <= limit {
+        if (used + policy.memory_bytes()) as u64 <= limit {
             return Ok(());
         }
+        let name = &policy.name;
         Err(precondition(format!(
-            "cannot declare policy '{policy}': the patterns of all policies use {used} of {limit} bytes of memory; \
-             use fewer repetitions, delete unused policies, or give the broker more memory"
+            "cannot declare policy '{name}': all policies use {used} of {limit} bytes of memory; \
+             use fewer repetitions in patterns, delete unused policies, or give the broker more memory"
         )))
     }
 

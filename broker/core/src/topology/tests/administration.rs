@@ -437,6 +437,29 @@ fn patterns_of_policies_cannot_use_all_memory() {
 }
 
 #[test]
+fn definitions_of_policies_cannot_use_all_memory() {
+    let limits = TopologyLimits {
+        memory_bytes: 1 << 20,
+        ..TopologyLimits::default()
+    };
+    let mut fixture = Fixture::with_limits(limits);
+    let nodes = "n".repeat(16_000);
+    let mut accepted = 0;
+    loop {
+        let policy = policy(&format!("large-{accepted}"), |policy| {
+            policy.definition = table(|table| _ = table.put("ha-params", nodes.as_str()));
+        });
+        let action = Action::Administer(Administration::PutPolicy(policy));
+        if fixture.prepare_in(&node(), "/", action.clone()).is_err() {
+            break;
+        }
+        fixture.execute_in("/", action);
+        accepted += 1;
+    }
+    assert!((10..=32).contains(&accepted), "{accepted} policies");
+}
+
+#[test]
 fn administration_objects_are_limited() {
     let limits = TopologyLimits {
         vhosts: 2,
