@@ -214,6 +214,9 @@ pub const DEAD_LETTER_STALL_MILLIS: u64 = 3 * DEAD_LETTER_RETRY_MILLIS;
 /// limit, the oldest is forgotten, and its retry may duplicate the message.
 pub const PARTIAL_DELIVERIES: usize = 4_096;
 
+/// Queues that have accepted these dead letters, in total. The same applies beyond this limit.
+pub const PARTIAL_DELIVERY_QUEUES: usize = 1 << 18;
+
 /// Milliseconds by which a shard's clock moves forward at once only if it was corrected. Queue expiry and
 /// consumer timeouts then start again.
 pub const CLOCK_JUMP_MILLIS: u64 = 300_000;

@@ -5,35 +5,48 @@ use alloc::vec::Vec;
 
 use super::router::Source;
 use crate::identity::QueueId;
-use crate::limits::PARTIAL_DELIVERIES;
+use crate::limits::{PARTIAL_DELIVERIES, PARTIAL_DELIVERY_QUEUES};
 
 /// Queues that accepted a dead letter, by source.
 ///
-/// The number of entries is limited, because a purged or deleted source queue does not report its
+/// The entries and their queues are limited in number, because a purged or deleted source queue does not report its
 /// messages. A message whose entry was removed is sent to all queues again.
 #[derive(Debug, Default)]
 pub(super) struct PartialDeliveries {
     accepted: BTreeMap<Source, Vec<QueueId>>,
     /// Sources in insertion order. They may be missing in `accepted`.
     order: VecDeque<Source>,
+    /// Number of queues in all entries.
+    queues: usize,
 }
 
 impl PartialDeliveries {
-    pub(super) fn insert(&mut self, source: Source, accepted: Vec<QueueId>) {
-        self.accepted.insert(source, accepted);
-        self.order.push_back(source);
-        while self.order.len() > PARTIAL_DELIVERIES
+    pub(super) fn insert(&mut self, source: Source, mut accepted: Vec<QueueId>) {
+        accepted.sort_unstable();
+        accepted.shrink_to_fit();
+        // The new entry stays in any case. Without it, its queues would get the message at each retry.
+        while (self.order.len() >= PARTIAL_DELIVERIES
+            || self.queues + accepted.len() > PARTIAL_DELIVERY_QUEUES)
             && let Some(oldest) = self.order.pop_front()
         {
-            self.accepted.remove(&oldest);
+            self.remove(oldest);
         }
+        self.queues += accepted.len();
+        self.accepted.insert(source, accepted);
+        self.order.push_back(source);
     }
 
-    /// Removes and returns the queues that accepted the message. Returns `None` at the first
+    /// Removes and returns the queues that accepted the message, ascending. Returns `None` at the first
     /// attempt.
     pub(super) fn take(&mut self, source: Source) -> Option<Vec<QueueId>> {
-        let accepted = self.accepted.remove(&source)?;
+        let accepted = self.remove(source)?;
         self.order.retain(|other| *other != source);
+        Some(accepted)
+    }
+
+    fn remove(&mut self, source: Source) -> Option<Vec<QueueId>> {
+        let accepted = self.accepted.remove(&source)?;
+        self.queues -= accepted.len();
         Some(accepted)
     }
 }
@@ -49,6 +62,18 @@ mod tests {
             queue: QueueId(1),
             position,
         }
+    }
+
+    #[test]
+    fn entries_with_many_queues_replace_older_ones() {
+        let mut partial_deliveries = PartialDeliveries::default();
+        let queues = alloc::vec![QueueId(7); PARTIAL_DELIVERY_QUEUES / 2];
+        for position in 0..3 {
+            partial_deliveries.insert(source(position), queues.clone());
+        }
+        let kept = [0, 1, 2].map(|position| partial_deliveries.take(source(position)).is_some());
+        assert_eq!(kept, [false, true, true]);
+        assert_eq!(partial_deliveries.queues, 0);
     }
 
     #[test]

@@ -184,12 +184,9 @@ impl DeadLetterRouter {
         self.counts.dropped += u64::from(targets.is_empty());
         // Queues that accepted the message at an earlier try must not get it twice.
         let accepted = self.partial_deliveries.take(source);
-        targets.retain(|target| {
-            !accepted
-                .iter()
-                .flatten()
-                .any(|queue| *queue == target.queue)
-        });
+        if let Some(accepted) = &accepted {
+            targets.retain(|target| accepted.binary_search(&target.queue).is_err());
+        }
         if targets.is_empty() {
             return self.acknowledge(source);
         }
