@@ -4,7 +4,10 @@ mod session;
 
 use allocation_counter::measure;
 use session::{BATCH, batch, open, sent};
-use warren_amqp::basic;
+use warren_amqp::content::encode_header;
+use warren_amqp::{BasicProperties, Table, ToServer, basic, queue};
+use warren_core::session::Session;
+use warren_core::{ConnectionId, Instant};
 
 const BODY: [u8; 16] = [7; 16];
 
@@ -56,4 +59,49 @@ fn single_acknowledgements_allocate_no_more() {
     }
     let each = (broker.cost - before) as f64 / ((ROUNDS - 1) * BATCH) as f64;
     assert!(each <= 0.1, "{each} allocations per message");
+}
+
+#[test]
+fn session_keeps_no_long_route() {
+    let mut broker = open(allocations);
+    for number in 0..2_000 {
+        let name = format!("subscriber-{number}");
+        let declare = queue::Declare {
+            queue: &name,
+            passive: false,
+            durable: false,
+            exclusive: false,
+            auto_delete: false,
+            no_wait: true,
+            arguments: Table::EMPTY,
+        };
+        broker.send(1, &ToServer::QueueDeclare(declare));
+        let bind = queue::Bind {
+            queue: &name,
+            exchange: "amq.fanout",
+            routing_key: "",
+            no_wait: true,
+            arguments: Table::EMPTY,
+        };
+        broker.send(1, &ToServer::QueueBind(bind));
+    }
+    let mut bytes = Vec::new();
+    // The short route goes into the cache, with the buffer of the long one.
+    for (exchange, routing_key) in [("amq.fanout", b"a"), ("", b"q"), ("amq.fanout", b"b")] {
+        let publish = basic::Publish {
+            exchange,
+            routing_key,
+            mandatory: false,
+            immediate: false,
+        };
+        publish.encode(1, &mut bytes);
+        encode_header(1, 0, &BasicProperties::default(), &mut bytes);
+    }
+    broker.receive(&bytes);
+    // The session interrupts its input after a long route.
+    broker.output.routing_cost = 0;
+    broker.receive(&[]);
+    assert_eq!(sent(&mut broker), (1, 3));
+    let freed = measure(|| broker.session = Session::new(ConnectionId(1), Instant(0)));
+    assert!(-freed.bytes_current < 8_192, "{freed:?}");
 }

@@ -49,6 +49,7 @@ impl Session {
                 bytes => taken += bytes,
             }
         }
+        self.routes.release_buffer();
         taken
     }
 

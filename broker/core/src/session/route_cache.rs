@@ -14,6 +14,7 @@ use super::{ExchangeCounts, SessionContext};
 use crate::command::routing_text;
 use crate::error::Exception;
 use crate::limits::{CACHED_ROUTES, CHEAP_ROUTE, QUEUES_PER_CACHED_ROUTE};
+use crate::spare_capacity::SpareCapacity;
 use crate::topology::{Envelope, Identity, Routes};
 
 /// Routes and checked permissions by exchange and routing key, for one version of the topology.
@@ -226,6 +227,12 @@ impl RouteCache {
         }
     }
 
+    /// Frees the last route that is not cached. Thousands of connections may each have sent a message to thousands of queues.
+    pub(super) fn release_buffer(&mut self) {
+        self.other.clear();
+        self.other.release_spare();
+    }
+
     /// Takes the work of routing, see [`super::SessionOutput::routing_cost`].
     #[inline]
     pub(super) fn take_routing_cost(&mut self) -> usize {
@@ -312,6 +319,8 @@ impl RouteCache {
             return Ok(&self.other);
         }
         core::mem::swap(&mut known.routes, &mut self.other);
+        // The buffer may have had a long route before.
+        known.routes.release_spare();
         Ok(&known.routes)
     }
 

@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use warren_amqp::{Properties, ReplyCode, Table};
 
 use crate::limits::{ROUTING_COST, SUBSCRIBER_ROUTING_COST};
+use crate::spare_capacity::SpareCapacity;
 use crate::{Exception, QueueId, ShardId};
 
 /// Properties of a message that affect routing.
@@ -98,6 +99,16 @@ pub struct SubscriberCopies<'a> {
 impl Default for Routes {
     fn default() -> Self {
         Self::new()
+    }
+}
+
+impl SpareCapacity for Routes {
+    fn release_spare(&mut self) {
+        self.list.release_spare();
+        self.subscribers.release_spare();
+        for subscriber in &mut self.subscribers {
+            subscriber.routes.release_spare();
+        }
     }
 }
 
