@@ -120,6 +120,43 @@ fn consumers_of_one_stream_do_not_get_their_whole_credit_at_once() -> Result<()>
 }
 
 #[test]
+fn paged_messages_that_return_to_many_queues_are_not_read_at_once() -> Result<()> {
+    const QUEUES: usize = 1_000;
+    const MESSAGES: u64 = 40_000;
+    let (group, folder) = (MemoryGroup::new(128 * MIB)?, DataFolder::new()?);
+    let broker = small_broker(&folder, &group)?;
+    let mut client = Connection::with_channel(broker.address)?;
+    let names: Vec<_> = (0..QUEUES)
+        .map(|number| format!("queue-{number}"))
+        .collect();
+    client.declare_queues(names.iter().map(String::as_str))?;
+    client.confirm_select()?;
+    for name in names.iter().cycle().take(MESSAGES as usize) {
+        client.publish(to_queue(name), false, &[0; 4_000])?;
+    }
+    client.wait_for_confirms(MESSAGES)?;
+    let mut consumer = Connection::with_channel(broker.address)?;
+    for name in &names {
+        let consume = basic::Consume {
+            queue: name,
+            consumer_tag: "",
+            no_local: false,
+            no_ack: false,
+            exclusive: false,
+            no_wait: true,
+            arguments: Table::default(),
+        };
+        consumer.send(1, ToServer::BasicConsume(consume))?;
+    }
+    (0..MESSAGES).try_for_each(|_| consumer.receive_message().map(drop))?;
+    // All shards get their messages back at the same time, and have free consumers for them.
+    consumer.requeue(MESSAGES, true)?;
+    (0..MESSAGES).try_for_each(|_| consumer.receive_message().map(drop))?;
+    ensure!(group.kills()? == 0);
+    Ok(())
+}
+
+#[test]
 fn consumers_of_a_stream_that_never_acknowledge_are_closed() -> Result<()> {
     let (group, folder) = (MemoryGroup::new(128 * MIB)?, DataFolder::new()?);
     let broker = small_broker(&folder, &group)?;

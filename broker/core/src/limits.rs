@@ -32,6 +32,10 @@ pub const ASSIGNED_DURING_ALARM: u64 = 64;
 /// Positions of one priority that a queue examines to find the next expiry of a message that it could assign.
 pub const EXPIRY_SCAN: usize = 2_000;
 
+/// Share of the free memory for deliveries that one turn of a shard may use for small messages without a reservation. A node
+/// has 32 shards.
+pub const UNRESERVED_DELIVERY_SHARE: u64 = 32;
+
 /// Estimated memory of a delivery on its way to a session, without its message.
 pub const DELIVERY_BYTES: u64 = 128;
 
@@ -57,8 +61,11 @@ pub const CLAIM_SCAN_BYTES: usize = 32 << 20;
 /// line, even if their key is free.
 pub const KEY_ENTRIES_DURING_ALARM: u64 = 16_384;
 
-/// Minimum of the equal share of [`KEY_ENTRIES_DURING_ALARM`] that each queue may have, also if others have used them up.
-pub const KEY_ENTRIES_OF_QUEUE: u64 = 16;
+/// Share of a shard's [memory for busy keys](crate::queue::Shard::set_key_memory) that they may use during a memory alarm.
+pub const KEY_MEMORY_SHARE_DURING_ALARM: u64 = 4;
+
+/// Busy ordering keys that each queue may have, also if others have used up the limits of the shard.
+pub const KEY_ENTRIES_OF_QUEUE: u64 = 8;
 
 /// Arrival times that a queue keeps for each priority, for the age of its oldest message. Each needs 16 bytes. A queue that
 /// needs more merges two of them, and the age becomes less exact.
@@ -307,6 +314,10 @@ pub const PUBLISHER_MILLIS: u64 = 86_400_000;
 
 /// Publishes that a publisher may repeat after a reconnect. A shard forgets earlier rejections.
 pub const REPEATED_PUBLISHES: u64 = 8_192;
+
+/// Numbered duplicates that a shard remembers during a replay, once for each queue. A repetition of an earlier one gets
+/// `basic.nack`.
+pub const REPLAYED_DUPLICATES: usize = 1_024;
 
 /// Routes that a connection caches until the topology changes. A new route replaces the oldest one.
 pub const CACHED_ROUTES: usize = 16;

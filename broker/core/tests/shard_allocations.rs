@@ -28,14 +28,22 @@ impl BodyReader for Nothing {
 
 /// Publishes that share one buffer, as a session hands them over.
 fn run(logged: bool) -> PublishBatch {
+    run_with(logged, |_| None)
+}
+
+/// Like [`run`], with the priority for each index.
+fn run_with(logged: bool, priority: impl Fn(u64) -> Option<u8>) -> PublishBatch {
     let mut commands = Vec::new();
-    for _ in 0..BATCH {
+    for index in 0..BATCH {
         PublishHead {
             exchange_len: 0,
             routing_key_len: 3,
             header_len: 15,
             body_len: 16,
-            attributes: Attributes::default(),
+            attributes: Attributes {
+                priority: priority(index),
+                ..Attributes::default()
+            },
         }
         .encode([QUEUE].into_iter(), &mut commands);
         commands.extend_from_slice(b"keyfifteen octets.sixteen octets..");
@@ -197,4 +205,33 @@ fn queue_frees_the_memory_of_former_consumers() {
         });
         assert!(counted.bytes_current < 4_096, "{kind:?}: {counted:?}");
     }
+}
+
+#[test]
+fn shard_frees_the_settlements_of_a_large_purge() {
+    let mut world = World::with_consumer(true);
+    let settings = QueueSettings {
+        logged: true,
+        max_priority: 1,
+        ..QueueSettings::default()
+    };
+    let queue = QUEUE;
+    world.put(ShardInput::Create { queue, settings });
+    let consumer = CONSUMER;
+    world.put(ShardInput::Unsubscribe { queue, consumer });
+    let counted = allocation_counter::measure(|| {
+        // The purge takes one priority after the other, so no two of its settlements form a range.
+        for _ in 0..BATCHES {
+            let batch = run_with(true, |index| Some(index as u8 % 2));
+            world.put(ShardInput::Publish(batch));
+        }
+        let connection = CONSUMER.connection;
+        world.put(ShardInput::Purge { queue, connection });
+        world.commit();
+        world.shard.sample();
+        // The alarm empties the cache of recent messages.
+        world.shard.set_memory_alarm(true);
+        world.output = ShardOutput::default();
+    });
+    assert!(counted.bytes_current < 4_096, "{counted:?}");
 }

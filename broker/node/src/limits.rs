@@ -189,6 +189,9 @@ pub(crate) const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 /// those of all shards use an eighth of the limit.
 pub(crate) const MEMORY_PER_WAITING_DEAD_LETTER: u64 = 16 << 10;
 
+/// Share of the memory limit for the busy ordering keys of all shards. Beyond it, messages with further keys stay in line.
+pub(crate) const KEY_MEMORY_SHARE: u64 = 4;
+
 /// Bytes in its next queues from which a dead letter or delayed message waits until they fit below the memory watermark.
 pub(crate) const LARGE_FANOUT_BYTES: u64 = 16 << 10;
 

@@ -71,24 +71,23 @@ impl Queue {
     }
 
     /// Admits a logged message during a replay. Later commands of the log remove messages that were
-    /// rejected.
-    pub(super) fn replay(&mut self, arrival: Arrival<'_>) {
+    /// rejected. Returns false if the message is a duplicate.
+    pub(super) fn replay(&mut self, arrival: Arrival<'_>) -> bool {
         if arrival.publish.is_plain() && self.is_plain() {
-            return self.push_plain(&arrival.publish, arrival.body);
+            self.push_plain(&arrival.publish, arrival.body);
+            return true;
         }
         let attributes = arrival.publish.attributes();
         if let Some(stream) = &mut self.stream {
-            return stream.push(&arrival.body, &attributes, arrival.time_ms);
+            stream.push(&arrival.body, &attributes, arrival.time_ms);
+            return true;
         }
-        let known = self.check_key(&attributes, &arrival);
-        if let (Some(key), Some(cache)) = (attributes.deduplication, self.deduplication_cache()) {
-            cache.replay(key, attributes.number, known);
-        }
-        if known.by_log {
+        if self.check_key(&attributes, &arrival).by_log {
             self.store.skip_sequence();
-            return;
+            return false;
         }
         self.push(arrival, &attributes);
+        true
     }
 
     fn enqueue(&mut self, arrival: Arrival<'_>, attributes: &Attributes<'_>) {
@@ -251,7 +250,7 @@ impl Queue {
         }
     }
 
-    pub(super) fn deduplication_cache(&mut self) -> Option<&mut DeduplicationCache> {
+    fn deduplication_cache(&mut self) -> Option<&mut DeduplicationCache> {
         self.features.as_mut()?.deduplication_cache.as_deref_mut()
     }
 

@@ -12,7 +12,7 @@ use super::statistics::{ConsumerStatistics, ConsumerStatus};
 use crate::identity::ConsumerKey;
 use crate::limits::{
     ASSIGNED_IN_CLASSIC_QUEUE, ASSIGNED_IN_QUORUM_QUEUE, DELIVERY_BYTES, DELIVERY_CREDIT_BYTES,
-    DELIVERY_CREDIT_MESSAGES, DELIVERY_CREDIT_MIN_BYTES,
+    DELIVERY_CREDIT_MESSAGES, DELIVERY_CREDIT_MIN_BYTES, UNRESERVED_DELIVERY_SHARE,
 };
 
 /// Options of a consumer (`basic.consume`).
@@ -65,17 +65,32 @@ pub enum StreamOffset {
 /// Memory of deliveries to all consumers on their way to the sockets. Initially unlimited.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct DeliveryRoom {
-    /// Bytes that further deliveries may use.
-    pub(super) free: u64,
+    /// Bytes that further deliveries of all shards may use.
+    free: u64,
+    /// The part of them that this shard may use without a reservation.
+    unreserved: u64,
 }
 
 impl Default for DeliveryRoom {
     fn default() -> Self {
-        Self { free: u64::MAX }
+        Self::new(u64::MAX)
     }
 }
 
 impl DeliveryRoom {
+    /// Returns the room of a shard. The other shards run at the same time, and see the same `free` bytes.
+    pub(super) fn new(free: u64) -> Self {
+        Self {
+            free,
+            unreserved: free / UNRESERVED_DELIVERY_SHARE,
+        }
+    }
+
+    /// Returns whether even a small message needs a reservation.
+    pub(super) fn needs_reservation(self) -> bool {
+        self.unreserved == 0
+    }
+
     /// Returns the delivery credit of one consumer.
     ///
     /// Each consumer may use an eighth of the remaining room. The total then stays below the limit
@@ -91,7 +106,9 @@ impl DeliveryRoom {
 
     /// Uses room for a message.
     pub(super) fn record_delivery(&mut self, bytes: usize) {
-        self.free = self.free.saturating_sub(bytes as u64 + DELIVERY_BYTES);
+        let bytes = bytes as u64 + DELIVERY_BYTES;
+        self.free = self.free.saturating_sub(bytes);
+        self.unreserved = self.unreserved.saturating_sub(bytes);
     }
 }
 

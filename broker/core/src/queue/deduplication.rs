@@ -19,7 +19,6 @@ use alloc::collections::btree_map::Entry;
 use alloc::vec::Vec;
 
 use super::Deduplication;
-use crate::command::PublishNumber;
 use crate::limits::DEDUPLICATION_KEYS;
 
 /// Deduplication keys of a queue.
@@ -29,9 +28,6 @@ pub(super) struct DeduplicationCache {
     memory: Keys,
     /// Keys of rejected logged messages, with the number of rejections that are not committed.
     refused: BTreeMap<u128, u32>,
-    /// Numbered publishes that a replay has dropped as duplicates of a key. If the replay then finds
-    /// the rejection of the first message, they are rejected too.
-    replayed: BTreeMap<u128, Vec<PublishNumber>>,
 }
 
 /// Result of a lookup.
@@ -96,25 +92,6 @@ impl DeduplicationCache {
         };
         keys.remember(key, time_ms, rule);
         KeyLookup { state, by_log }
-    }
-
-    /// Records the number of a replayed publish with this key. `known` is the result of its lookup.
-    pub(super) fn replay(&mut self, key: u128, number: Option<PublishNumber>, known: KeyLookup) {
-        if !known.by_log {
-            self.replayed.remove(&key);
-        } else if let Some(number) = number {
-            self.replayed.entry(key).or_default().push(number);
-        }
-    }
-
-    /// Takes the duplicates of a key whose first message was rejected.
-    pub(super) fn take_replayed(&mut self, key: u128) -> Vec<PublishNumber> {
-        self.replayed.remove(&key).unwrap_or_default()
-    }
-
-    /// Releases memory after a replay.
-    pub(super) fn end_replay(&mut self) {
-        self.replayed.clear();
     }
 
     /// Records the rejection of a message. The key of a logged message stays until

@@ -86,7 +86,7 @@ impl<'a> MessageSource<'a> {
     }
 
     /// Like [`Self::reserve`], for a consumer of `queue`. Each consumer has the smallest delivery credit in any case, so
-    /// small messages need a reservation, too, when no `room` is left.
+    /// small messages need a reservation, too, when the shard has used its part of the `room`.
     #[inline]
     pub(super) fn reserve_delivery(
         &mut self,
@@ -95,7 +95,7 @@ impl<'a> MessageSource<'a> {
         room: DeliveryRoom,
     ) -> bool {
         let purpose = MemoryPurpose::Delivery(queue);
-        if room.free == 0 {
+        if room.needs_reservation() {
             return self.reserve_any(bytes, purpose);
         }
         self.reserve(bytes, purpose)
@@ -231,6 +231,10 @@ impl DeliveredCounts {
 
 impl Recipient for RoundRobinRecipient<'_, '_> {
     fn next(&mut self, bytes: u32, logged: Option<(Location, u64)>) -> Option<AckMode> {
+        // Each message from the line may add a key. Those that are due have theirs.
+        if !self.may_scan() && self.next_due().is_none() {
+            return None;
+        }
         let (number, no_ack) = self.consumers.next()?;
         self.number = number;
         self.no_ack = no_ack;

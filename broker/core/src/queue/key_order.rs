@@ -10,7 +10,8 @@
 //!
 //! A message leaves the line once, so a delivery costs the same with any backlog. It needs more memory behind its key than
 //! in line. During a memory alarm, the queues of a shard therefore stop looking for free keys when they have
-//! [`KEY_ENTRIES_DURING_ALARM`] busy keys and messages behind them.
+//! [`KEY_ENTRIES_DURING_ALARM`] busy keys and messages behind them. Busy keys need much more, so they have a
+//! [limit](super::Shard::set_key_memory) at all times.
 //!
 //! The log does not contain this state. After a restart, all messages are in line again, including dead letters that the router
 //! had not settled. A dead letter therefore keeps its key busy, so that the log has the settlements of a key in their order.
@@ -52,6 +53,8 @@ pub(super) struct KeyOrder {
     pub(super) has_more: bool,
     /// Limit of [`Self::entries`]. `None` without a [memory alarm](super::Shard::set_memory_alarm).
     max_entries: Option<u64>,
+    /// Limit of [`Self::key_bytes`].
+    max_bytes: Option<u64>,
     /// Set while messages that were delivered before this ordering key applied are with a client or in a retry delay.
     awaits_earlier_deliveries: bool,
     /// The position of the first message of each key, from the first [claim](Queue::claim_key) until the wait for claims ends.
@@ -76,6 +79,12 @@ pub struct KeyStatistics {
     /// The keys with the most waiting messages, at most three, with these numbers.
     pub busiest: Vec<(Box<str>, u64)>,
 }
+
+/// Memory of a busy key in `busy`, `by_position` and `due`, whose nodes are two thirds full.
+const BUSY_KEY_BYTES: u64 = 128;
+
+/// Further memory of a key with messages behind it: its name, its list, and its entry in `fronts`.
+const AWAITED_KEY_BYTES: u64 = 192;
 
 /// Number of keys in [`KeyStatistics::busiest`].
 const BUSIEST: usize = 3;
@@ -158,9 +167,18 @@ impl KeyOrder {
         !self.awaits_earlier_deliveries && !self.is_full()
     }
 
-    /// Returns whether [`Self::entries`] has reached its limit.
+    /// Returns whether [`Self::entries`] or [`Self::key_bytes`] has reached its limit.
     pub(super) fn is_full(&self) -> bool {
-        self.max_entries.is_some_and(|max| self.entries() >= max)
+        if self.max_entries.is_some_and(|max| self.entries() >= max) {
+            return true;
+        }
+        self.busy.len() as u64 >= KEY_ENTRIES_OF_QUEUE
+            && self.max_bytes.is_some_and(|max| self.key_bytes() >= max)
+    }
+
+    /// Estimated memory of the busy keys.
+    pub(super) fn key_bytes(&self) -> u64 {
+        self.busy.len() as u64 * BUSY_KEY_BYTES + self.fronts.len() as u64 * AWAITED_KEY_BYTES
     }
 
     /// Number of busy keys and of messages behind them.
@@ -170,10 +188,14 @@ impl KeyOrder {
 
     /// Sets the limit of [`Self::entries`]. `others`: the entries of the shard's other queues. `queues`: the number of its queues.
     pub(super) fn limit_entries(&mut self, has_memory_alarm: bool, others: u64, queues: u64) {
-        // Each queue keeps a share, or the backlog of another one could keep its consumers from ending the alarm.
-        let share = (KEY_ENTRIES_DURING_ALARM / queues).max(KEY_ENTRIES_OF_QUEUE);
-        let room = KEY_ENTRIES_DURING_ALARM.saturating_sub(others);
-        self.max_entries = has_memory_alarm.then_some(room.max(share));
+        let max = part_of_queue(KEY_ENTRIES_DURING_ALARM, others, queues);
+        self.max_entries = has_memory_alarm.then_some(max.max(KEY_ENTRIES_OF_QUEUE));
+    }
+
+    /// Sets the limit of [`Self::key_bytes`]. `of_shard`: the limit of the shard's ordered `queues` together. `others`: the
+    /// bytes of the other ones.
+    pub(super) fn limit_bytes(&mut self, of_shard: u64, others: u64, queues: u64) {
+        self.max_bytes = Some(part_of_queue(of_shard, others, queues));
     }
 
     /// Position of the next message to deliver before those in line.
@@ -214,6 +236,13 @@ impl KeyOrder {
                 .collect(),
         }
     }
+}
+
+/// Returns the part of a shard's `limit` that one of its `queues` may use beside the `others`.
+///
+/// Each queue keeps an equal share, or the backlog of another one could stop its consumers.
+fn part_of_queue(limit: u64, others: u64, queues: u64) -> u64 {
+    limit.saturating_sub(others).max(limit / queues)
 }
 
 impl Queue {

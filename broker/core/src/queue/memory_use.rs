@@ -27,6 +27,10 @@ pub(super) struct MemoryUse {
     pub(super) backlog_reserve: u64,
     /// Busy ordering keys, and messages behind them.
     pub(super) key_entries: u64,
+    /// Memory of the busy ordering keys.
+    pub(super) key_bytes: u64,
+    /// Queues with an ordering key.
+    pub(super) ordered_queues: u64,
     /// Claimants of failed connections.
     pub(super) disconnected: usize,
 }
@@ -38,6 +42,8 @@ impl MemoryUse {
         self.pageable_bytes = self.pageable_bytes - before.pageable_bytes + now.pageable_bytes;
         self.backlog_reserve = self.backlog_reserve - before.backlog_reserve + now.backlog_reserve;
         self.key_entries = self.key_entries - before.key_entries + now.key_entries;
+        self.key_bytes = self.key_bytes - before.key_bytes + now.key_bytes;
+        self.ordered_queues = self.ordered_queues - before.ordered_queues + now.ordered_queues;
         self.disconnected = self.disconnected - before.disconnected + now.disconnected;
     }
 }
@@ -57,6 +63,8 @@ impl Queue {
             pageable_bytes: self.store.pageable_bytes(),
             backlog_reserve: self.store.ready() * self.growth_of_message(),
             key_entries: self.key_order().map_or(0, |order| order.entries()),
+            key_bytes: self.key_order().map_or(0, |order| order.key_bytes()),
+            ordered_queues: u64::from(self.settings.ordering_key.is_some()),
             disconnected: self
                 .claimants
                 .as_ref()

@@ -51,6 +51,7 @@ mod priority_store;
 mod publishers;
 mod read_ahead;
 mod replay;
+mod replayed_duplicates;
 mod retry_delays;
 mod round_robin;
 mod settlement;
@@ -594,14 +595,6 @@ impl Queue {
     fn unsubscribe(&mut self, key: ConsumerKey, now_ms: u64) {
         self.consumers.unsubscribe(key);
         self.record_use(now_ms);
-        self.shrink();
-    }
-
-    /// Releases unused memory of a queue without consumers.
-    fn shrink(&mut self) {
-        if self.consumers.consumer_count() == 0 {
-            self.store.shrink();
-        }
     }
 
     /// Returns true if the queue is auto-delete and has lost its last consumer.
@@ -633,9 +626,6 @@ impl Queue {
         // A claimant can hold a message whose last retry delay is in the log, so all messages must still be ready here.
         self.hold_back_for_claims();
         self.restore_delays();
-        if let Some(cache) = self.deduplication_cache() {
-            cache.end_replay();
-        }
         if let Some(features) = &mut self.features {
             features.replayed_below = self.store.next_sequence();
             if self.settings.kind == QueueKind::Delayed {

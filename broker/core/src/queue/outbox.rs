@@ -10,6 +10,7 @@ use super::settlement_log::RefusedKey;
 use crate::command::{Entry, EntryHeader, PublishNumber};
 use crate::identity::QueueId;
 use crate::limits::{ENTRY_BYTES, ENTRY_COMMANDS};
+use crate::spare_capacity::SpareCapacity;
 
 /// A part of the next entry, or an input behind it.
 #[derive(Debug)]
@@ -53,7 +54,7 @@ pub(super) struct PublishOutcome {
 impl PendingStep {
     fn len(&self) -> usize {
         match self {
-            Self::Batch(batch) | Self::Deferred(ShardInput::Publish(batch)) => batch.size(),
+            Self::Batch(batch) => batch.size(),
             Self::Commands { commands, .. } => commands.len(),
             Self::Deferred(_) | Self::PublishOutcome(_) => 0,
         }
@@ -75,6 +76,8 @@ pub(super) struct Outbox {
     filling: VecDeque<PendingStep>,
     /// Total length of the commands in `filling`.
     waiting_bytes: usize,
+    /// Total size of the transient publishes in `filling` and `in_flight`.
+    deferred_bytes: usize,
     /// Number of urgent steps in `filling`.
     urgent: usize,
     /// Entries in flight, with their timestamps.
@@ -134,6 +137,11 @@ impl Outbox {
         self.waiting_bytes
     }
 
+    /// Bytes of transient publishes that wait for the commit of earlier steps.
+    pub(super) fn deferred_bytes(&self) -> usize {
+        self.deferred_bytes
+    }
+
     /// Adds publishes to log.
     pub(super) fn push_batch(&mut self, batch: PublishBatch) {
         self.unapplied += 1;
@@ -143,6 +151,9 @@ impl Outbox {
     /// Defers an input until all earlier steps have taken effect.
     pub(super) fn defer(&mut self, input: ShardInput) {
         self.unapplied += 1;
+        if let ShardInput::Publish(batch) = &input {
+            self.deferred_bytes += batch.size();
+        }
         match self.in_flight.back_mut() {
             Some((_, due)) if self.filling.is_empty() => due.push(CommittedStep::Deferred(input)),
             _ => self.push(PendingStep::Deferred(input)),
@@ -231,6 +242,7 @@ impl Outbox {
                 }
             }
         }
+        self.filling.release_spare();
         self.in_flight.push_back((header.now_ms, due));
         entry
     }
@@ -239,6 +251,11 @@ impl Outbox {
     pub(super) fn committed(&mut self) -> (u64, Vec<CommittedStep>) {
         let (now_ms, due) = self.in_flight.pop_front().unwrap_or_default();
         self.unapplied -= due.len();
+        for step in &due {
+            if let CommittedStep::Deferred(ShardInput::Publish(batch)) = step {
+                self.deferred_bytes -= batch.size();
+            }
+        }
         (now_ms, due)
     }
 }

@@ -189,25 +189,7 @@ impl Shard {
     ) -> Result<(), EntryError> {
         let publishers = &mut self.publishers[BatchKind::Logged as usize];
         match command {
-            Command::Publish(publish) => {
-                publish.check_exchange()?;
-                if let Some(number) = publish.number() {
-                    if publish.queues().len() == 0 {
-                        publishers.forget_vhost(number.publisher);
-                    } else if publishers.record(number, time_ms) != PublishState::New {
-                        return Ok(());
-                    }
-                }
-                for id in publish.queues() {
-                    if let Some(queue) = self.queues.get_mut(&id) {
-                        queue.replay(Arrival {
-                            publish,
-                            body: Body::logged(&publish, location),
-                            time_ms,
-                        });
-                    }
-                }
-            }
+            Command::Publish(publish) => self.replay_publish(publish, location, time_ms)?,
             Command::Settle { .. } | Command::Failed { .. } | Command::Claimant(..)
                 if self.has_lost_entries => {}
             Command::Claimant(queue, change) => {
@@ -238,12 +220,10 @@ impl Shard {
                 key,
                 sequence,
             } => {
+                for number in self.replayed_duplicates.take(queue, key) {
+                    publishers.set_refused(number, true);
+                }
                 if let Some(queue) = self.queues.get_mut(&queue) {
-                    if let Some(cache) = queue.deduplication_cache() {
-                        for number in cache.take_replayed(key) {
-                            publishers.set_refused(number, true);
-                        }
-                    }
                     queue.forget_key(key);
                     // After a lost entry, the sequence number can belong to another message.
                     if !self.has_lost_entries
@@ -268,6 +248,49 @@ impl Shard {
                 if let Some(queue) = self.queues.get_mut(&id) {
                     queue.attached = true;
                 }
+            }
+        }
+        Ok(())
+    }
+
+    fn replay_publish(
+        &mut self,
+        publish: Publish<'_>,
+        location: Location,
+        time_ms: u64,
+    ) -> Result<(), EntryError> {
+        publish.check_exchange()?;
+        let publishers = &mut self.publishers[BatchKind::Logged as usize];
+        if let Some(number) = publish.number() {
+            if publish.queues().len() == 0 {
+                publishers.forget_vhost(number.publisher);
+            } else if publishers.record(number, time_ms) != PublishState::New {
+                return Ok(());
+            }
+        }
+        for id in publish.queues() {
+            let Some(queue) = self.queues.get_mut(&id) else {
+                continue;
+            };
+            let is_new = queue.replay(Arrival {
+                publish,
+                body: Body::logged(&publish, location),
+                time_ms,
+            });
+            if publish.is_plain() {
+                continue;
+            }
+            let Some(key) = publish.attributes().deduplication else {
+                continue;
+            };
+            if is_new {
+                // The queue had forgotten the key. A rejection of this message does not concern earlier duplicates.
+                self.replayed_duplicates.take(id, key);
+            } else if let Some(number) = publish.number()
+                && let Some(replaced) = self.replayed_duplicates.insert(id, key, number)
+            {
+                // Its publisher can publish again after a false rejection, but not after a false confirm.
+                publishers.set_refused(replaced, true);
             }
         }
         Ok(())
@@ -371,7 +394,11 @@ impl Queue {
     fn forget(&mut self, range: SequenceRange) {
         self.forget_delays(range);
         match &mut self.stream {
-            None => self.store.forget(range),
+            None => {
+                self.store.forget(range);
+                // No sample frees the lists of empty queues during a replay.
+                self.store.shrink();
+            }
             Some(stream) => stream.messages.forget(range),
         }
     }

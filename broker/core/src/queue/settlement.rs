@@ -154,7 +154,6 @@ impl Queue {
             consumers.is_held_by_connection(token, connection)
         });
         self.consumers.remove_connection(connection);
-        self.shrink();
     }
 
     /// Requeues the `count` messages for whose holder `is_holder` returns true. The caller updates

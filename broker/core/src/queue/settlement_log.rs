@@ -4,6 +4,7 @@ use alloc::vec::Vec;
 
 use crate::command::{FailedRange, PublishNumber, SequenceRange};
 use crate::queue::BatchKind;
+use crate::spare_capacity::SpareCapacity;
 
 /// Sequence numbers of settled messages and of failed deliveries.
 #[derive(Debug, Default)]
@@ -110,6 +111,11 @@ impl SettlementLog {
         self.awaited = false;
         self.settlements.clear();
         self.failed.clear();
+        // One purge can fill these lists with megabytes.
+        self.refused_keys.release_spare();
+        self.refused_numbers.release_spare();
+        self.settlements.release_spare();
+        self.failed.release_spare();
     }
 
     /// Failed deliveries, ascending and without overlap.

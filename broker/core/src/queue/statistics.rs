@@ -275,12 +275,23 @@ impl Shard {
     }
 
     /// Returns the activity of each queue that was used since the last call, ascending by id.
+    ///
+    /// Also frees the lists that these queues have emptied. They keep them until now, because a queue whose consumers keep
+    /// up becomes empty thousands of times a second.
     pub fn sample(&mut self) -> Vec<QueueSample> {
-        let now_ms = self.now_ms;
-        let used = core::mem::take(&mut self.used);
-        used.iter()
-            .filter_map(|(id, before)| Some(self.queues.get_mut(id)?.sample(before, now_ms)))
-            .collect()
+        let mut samples = Vec::with_capacity(self.used.len());
+        for (id, before) in core::mem::take(&mut self.used) {
+            if let Some(queue) = self.queues.get_mut(&id) {
+                queue.store.shrink();
+                samples.push(queue.sample(&before, self.now_ms));
+            }
+        }
+        samples
+    }
+
+    /// Returns true if a queue was used since the last [`Self::sample`].
+    pub fn needs_sample(&self) -> bool {
+        !self.used.is_empty()
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Shards run at the same time, and each may have the same large message at the head of a queue. So a shard reserves a
 //! message before it reads it. A delivery then counts as [output](crate::connections::output_memory), and a dead letter until its next
-//! queues have it. Small deliveries reserve memory only when output has reached its limit.
+//! queues have it. Small deliveries reserve memory only when their shard has used its part of the memory for output.
 //!
 //! The shares of all kinds of memory add up to more than the limit. So a large message also needs memory that is really free.
 

@@ -27,7 +27,8 @@ use crate::clock::Clock;
 use crate::connections::Connections;
 use crate::consensus::Consensus;
 use crate::limits::{
-    LONGEST_SLEEP, MEMORY_PER_WAITING_DEAD_LETTER, PAGING_WAIT, SETTLE_DELAY, SHARD_BATCHES_AT_ONCE,
+    KEY_MEMORY_SHARE, LONGEST_SLEEP, MEMORY_PER_WAITING_DEAD_LETTER, PAGING_WAIT, SETTLE_DELAY,
+    SHARD_BATCHES_AT_ONCE, SHARDS,
 };
 use crate::mailbox::inbox::{Inbox, ShardMessage};
 use crate::mailbox::metadata::{Deletions, MetadataHandle};
@@ -132,8 +133,10 @@ impl ShardTask {
             deletions,
             paging,
         } = parts;
-        let waiting = handles.alarms.memory().limit / MEMORY_PER_WAITING_DEAD_LETTER;
+        let memory_limit = handles.alarms.memory().limit;
+        let waiting = memory_limit / MEMORY_PER_WAITING_DEAD_LETTER;
         shard.set_waiting_dead_letters(usize::try_from(waiting).unwrap_or(usize::MAX));
+        shard.set_key_memory(memory_limit / KEY_MEMORY_SHARE / u64::from(SHARDS.get()));
         shard.set_claim_timeout(handles.claim_timeout_ms);
         Self {
             id,
@@ -217,8 +220,9 @@ impl ShardTask {
     }
 
     fn accepts_inputs(&self) -> bool {
-        let is_behind = self.shard.waiting_bytes() >= self.waiting_bytes
-            || self.paging_state == PagingState::WaitsForDisk;
+        let waiting_bytes = self.shard.waiting_bytes() + self.shard.deferred_bytes();
+        let is_behind =
+            waiting_bytes >= self.waiting_bytes || self.paging_state == PagingState::WaitsForDisk;
         !is_behind || self.alarms.borrow().disk().is_some()
     }
 
@@ -266,7 +270,6 @@ impl ShardTask {
     }
 
     fn handle_messages(&mut self, messages: &mut Vec<ShardMessage>, output: &mut ShardOutput) {
-        self.statistics.set_busy(self.id);
         self.tick(output);
         for message in messages.drain(..) {
             match message {
@@ -356,7 +359,6 @@ impl ShardTask {
                 self.shard.remove_damaged(segment, &mut self.bodies, output);
             }
             ShardSignal::Loaded(queue) => {
-                self.statistics.set_busy(self.id);
                 self.tick(output);
                 self.shard.loaded(queue, &mut self.bodies, output);
                 self.statistics.notify_watchers(self.id);
@@ -385,7 +387,6 @@ impl ShardTask {
     }
 
     fn apply_entry(&mut self, record: &AppendedRecord, output: &mut ShardOutput) {
-        self.statistics.set_busy(self.id);
         self.entries.commit(record.id);
         self.tick(output);
         if let Some(proposed) = self.proposed.pop_front() {
@@ -454,6 +455,9 @@ impl ShardTask {
     }
 
     fn send_output(&mut self, output: &mut ShardOutput) {
+        if self.shard.needs_sample() {
+            self.statistics.set_busy(self.id);
+        }
         self.log_removed_dead_letters(output);
         self.end_flushes(output);
         // This comes before the events: a client that has left a queue may declare it again at once.

@@ -14,6 +14,9 @@ pub(super) const STAGED_MAX: usize = 4 << 20;
 /// without a copy.
 const COPIED_MAX: usize = 4096;
 
+/// Bytes for copies that stay allocated after small batches.
+const KEPT_MIN: usize = 1 << 20;
+
 const ZEROS: [u8; 4096] = [0; 4096];
 
 /// Records that are not written yet, in as few slices as possible.
@@ -81,7 +84,9 @@ impl Staged {
     pub(super) fn clear(&mut self) {
         self.parts.clear();
         self.len = 0;
+        // The next batch is probably of a similar size.
+        let kept = (2 * self.copied.len()).clamp(KEPT_MIN, 2 * STAGED_MAX);
         self.copied.clear();
-        self.copied.shrink_to(2 * STAGED_MAX);
+        self.copied.shrink_to(kept);
     }
 }

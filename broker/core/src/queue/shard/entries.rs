@@ -30,6 +30,12 @@ impl Shard {
         self.outbox.waiting_bytes()
     }
 
+    /// Bytes of transient publishes that wait for a commit, because they must not overtake earlier inputs. They cannot be
+    /// paged out meanwhile.
+    pub fn deferred_bytes(&self) -> usize {
+        self.outbox.deferred_bytes()
+    }
+
     /// Takes the next entry for the log. Returns `None` if no command waits.
     ///
     /// `now_ms` is in milliseconds since the Unix epoch. Entries must be committed in the order of

@@ -34,12 +34,13 @@ use super::memory_use::MemoryUse;
 use super::message_cache::MessageCache;
 use super::outbox::{Outbox, PublishOutcome};
 use super::publishers::Publishers;
+use super::replayed_duplicates::ReplayedDuplicates;
 use super::settlement_log::SettlementLog;
 use super::snapshot::LiveRecord;
 use super::{Queue, QueueKind};
 use crate::body_reader::BodyReader;
 use crate::identity::{ConnectionId, ConsumerKey, QueueId};
-use crate::limits::DELIVERY_RETRY_MILLIS;
+use crate::limits::{DELIVERY_RETRY_MILLIS, KEY_MEMORY_SHARE_DURING_ALARM};
 use crate::location::Location;
 use crate::queue::BatchKind;
 pub use clients::DrainScope;
@@ -90,6 +91,8 @@ pub struct Shard {
     gets_due_ms: u64,
     /// See [`Self::set_waiting_dead_letters`].
     waiting_dead_letters: Option<usize>,
+    /// See [`Self::set_key_memory`].
+    key_memory: Option<u64>,
     /// See [`Self::set_claim_timeout`].
     claim_timeout: Option<u64>,
     /// See [`Self::set_memory_alarm`] and [`Self::set_disk_alarm`].
@@ -101,6 +104,8 @@ pub struct Shard {
     pub(super) memory_use: MemoryUse,
     /// True during a replay after a lost entry. Later settlements count the messages in it, so they would remove other ones.
     pub(super) has_lost_entries: bool,
+    /// Empty after the replay.
+    pub(super) replayed_duplicates: ReplayedDuplicates,
 }
 
 /// The fields of a [`ShardInput::Get`](super::ShardInput::Get).
@@ -126,6 +131,7 @@ impl Shard {
     /// Ends the replay and starts a new epoch on this node.
     pub fn become_leader(&mut self) {
         self.epoch = self.epoch.saturating_add(1);
+        self.replayed_duplicates = ReplayedDuplicates::default();
         for queue in self.queues.values_mut() {
             queue.end_replay();
             queue.count_memory(&mut self.memory_use);
@@ -156,7 +162,7 @@ impl Shard {
     /// Limits the memory of deliveries to all consumers together, until the next call. With few
     /// `free` bytes, consumers get less delivery credit. Initially there is no limit.
     pub fn set_delivery_room(&mut self, free: u64) {
-        self.delivery_room = DeliveryRoom { free };
+        self.delivery_room = DeliveryRoom::new(free);
     }
 
     /// Returns the bytes of this shard's dead letters that have not reached their next queues.
@@ -168,6 +174,12 @@ impl Shard {
     /// ready ones, and expire without a client whom an alarm could block. Initially only each queue has a limit.
     pub fn set_waiting_dead_letters(&mut self, count: usize) {
         self.waiting_dead_letters = Some(count);
+    }
+
+    /// Limits the bytes for the busy ordering keys of all queues together. A busy key needs many times the memory of its
+    /// waiting message, and consumers cause this growth, whom no alarm blocks. Initially there is no limit.
+    pub fn set_key_memory(&mut self, bytes: u64) {
+        self.key_memory = Some(bytes);
     }
 
     /// Sets the milliseconds for which queues keep messages for their claims. Default:
@@ -238,8 +250,17 @@ impl Shard {
         };
         queue.consumers.set_room(self.delivery_room);
         let other_key_entries = self.memory_use.key_entries - queue.memory_use.key_entries;
+        let other_key_bytes = self.memory_use.key_bytes - queue.memory_use.key_bytes;
         if let Some(order) = queue.key_order() {
             order.limit_entries(self.alarms.memory, other_key_entries, queue_count as u64);
+            if let Some(mut bytes) = self.key_memory {
+                if self.alarms.memory {
+                    bytes /= KEY_MEMORY_SHARE_DURING_ALARM;
+                }
+                // The total does not contain a new queue yet.
+                let queues = self.memory_use.ordered_queues.max(1);
+                order.limit_bytes(bytes, other_key_bytes, queues);
+            }
         }
         let had_clients = queue.has_clients();
         let result = work(queue, &mut context);
@@ -275,8 +296,12 @@ impl Shard {
         // No input tells a flush that its dead letters have stalled.
         let retry =
             context.source.awaits_memory || context.source.awaits_repair || queue.is_flushing();
+        let could_deliver = queue.consumers.has_available() && queue.store.ready() > 0;
         let retry_at = match queue.key_order() {
-            Some(order) if order.is_full() => Some(self.now_ms + DELIVERY_RETRY_MILLIS),
+            // Other queues may free keys, or the alarm may end.
+            Some(order) if order.is_full() && could_deliver => {
+                Some(self.now_ms + DELIVERY_RETRY_MILLIS)
+            }
             Some(order) if order.has_more => Some(self.now_ms + 1),
             _ => retry.then(|| self.now_ms + DELIVERY_RETRY_MILLIS),
         };

@@ -102,6 +102,19 @@ fn messages_beyond_the_delivery_credit_stay_in_the_queue() {
 }
 
 #[test]
+fn small_messages_beyond_the_part_of_their_shard_need_a_reservation() {
+    const ROOM: u64 = 8 << 20;
+    let mut world = World::with_queue(false, false);
+    let message = "x".repeat(1 << 10);
+    (0..1_000).for_each(|_| world.handle(ShardInput::Publish(publish(&[&message], false))));
+    world.shard.set_delivery_room(ROOM);
+    world.log.free_memory = Some(0);
+    world.subscribe(consumer(1), true, 0);
+    let delivered = world.take_deliveries().len();
+    assert!((200..256).contains(&delivered), "{delivered}");
+}
+
+#[test]
 fn clients_that_do_not_read_leave_room_for_others() {
     const ROOM: u64 = 4 << 20;
     let mut world = World::with_queue(false, false);

@@ -189,9 +189,25 @@ fn waiting_bytes_counts_commands_that_wait_for_the_log() {
     world.settle(&[0], Settlement::Ack);
     world.settle(&[1], Settlement::Ack);
     world.handle(ShardInput::Publish(publish(&["d"], false)));
-    assert_eq!(world.shard.waiting_bytes(), 23 + 2 * 5 + 13);
+    assert_eq!(world.shard.waiting_bytes(), 23 + 2 * 5);
+    assert_eq!(world.shard.deferred_bytes(), 13);
     world.commit();
     assert_eq!(world.shard.waiting_bytes(), 0);
+    assert_eq!(world.shard.deferred_bytes(), 0);
+}
+
+#[test]
+fn transient_publishes_behind_an_entry_in_flight_count_until_its_commit() {
+    let mut world = World::with_queue(true, false);
+    world.handle(ShardInput::Publish(publish(&["a"], true)));
+    world.handle(ShardInput::Publish(publish(&["b"], false)));
+    let entry = world.shard.take_entry(0).expect("a message waits");
+    world.handle(ShardInput::Publish(publish(&["c"], false)));
+    assert_eq!(world.shard.deferred_bytes(), 2 * 13);
+    let at = world.log.append(&entry);
+    let mut out = ShardOutput::default();
+    world.shard.committed(at, &mut world.log, &mut out);
+    assert_eq!(world.shard.deferred_bytes(), 0);
 }
 
 #[test]

@@ -11,6 +11,13 @@ fn with_backlog(settings: QueueSettings) -> World {
     world
 }
 
+fn purge() -> ShardInput {
+    ShardInput::Purge {
+        queue: QUEUE,
+        connection: PUBLISHER,
+    }
+}
+
 fn store_bytes(world: &World) -> u64 {
     world.shard.queues[&QUEUE].store.memory_bytes()
 }
@@ -46,4 +53,28 @@ fn replayed_backlog_has_its_reserve() {
     let mut restarted = Shard::restore(&snapshot).expect("the snapshot is valid");
     restarted.become_leader();
     assert_eq!(restarted.backlog_reserve(), world.shard.backlog_reserve());
+}
+
+#[test]
+fn empty_queue_frees_its_lists_at_the_next_sample() {
+    for has_consumer in [false, true] {
+        let mut world = with_backlog(logged());
+        if has_consumer {
+            world.subscribe(consumer(1), true, 0);
+        } else {
+            world.handle(purge());
+        }
+        assert_eq!(world.ready(), 0);
+        assert!(world.shard.needs_sample());
+        world.shard.sample();
+        assert_eq!(store_bytes(&world), 0);
+    }
+}
+
+#[test]
+fn replay_frees_the_lists_of_empty_queues() {
+    let mut world = with_backlog(logged());
+    world.handle(purge());
+    world.commit();
+    assert_eq!(store_bytes(&world.restarted()), 0);
 }

@@ -267,6 +267,21 @@ fn queues_share_the_key_entries_of_a_memory_alarm() {
 }
 
 #[test]
+fn messages_with_further_keys_stay_in_line_while_busy_keys_use_their_memory() {
+    let mut world = World::with(ordered(memory()));
+    world.shard.set_key_memory(10 * 128);
+    let backlog: Vec<String> = ('a'..='z').map(String::from).collect();
+    publish_keyed(&mut world, &backlog);
+    world.subscribe(consumer(1), false, 0);
+    assert_eq!(bodies(&mut world), backlog[..10]);
+    world.settle(&[3, 4], Settlement::Ack);
+    assert_eq!(bodies(&mut world), ["k", "l"]);
+    world.handle(detach(1));
+    world.subscribe(consumer(2), false, 0);
+    assert_eq!(bodies(&mut world).len(), 10, "the returned messages");
+}
+
+#[test]
 fn get_looks_at_a_limited_number_of_messages() {
     let mut world = with_long_backlog();
     for _ in 0..2 {

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::command::PublishNumber;
+use crate::limits::REPLAYED_DUPLICATES;
 
 fn numbered(number: u64) -> Attributes<'static> {
     Attributes {
@@ -80,6 +81,54 @@ fn rejected_publish_is_rejected_again_after_a_restart() {
             assert_eq!(world.ready(), 0);
         }
     }
+}
+
+/// Returns the answers to repeated duplicates after a restart. The log ends before their answers.
+fn answers_to_duplicates(count: usize, is_first_rejected: bool) -> Vec<(bool, u64, u64)> {
+    let mut world = World::with(full_queue(Some(Deduplication {
+        cache_size: 10,
+        cache_millis: None,
+    })));
+    if is_first_rejected {
+        world.publish_bodies(&["fills the queue"]);
+    }
+    let message = |number| {
+        let attributes = Attributes {
+            deduplication: Some(1),
+            ..numbered(number)
+        };
+        ("a", attributes)
+    };
+    let duplicates: Vec<_> = (2..2 + count as u64).map(message).collect();
+    let mut entries = Vec::new();
+    for messages in [&[message(1)][..], &duplicates] {
+        world.handle(ShardInput::Publish(batch(&[QUEUE], messages, true)));
+        let entry = world.shard.take_entry(0).expect("messages wait");
+        entries.push(world.log.append(&entry));
+    }
+    let mut out = ShardOutput::default();
+    world.shard.committed(entries[0], &mut world.log, &mut out);
+    if let Some(rejection) = world.shard.take_entry(0) {
+        world.log.append(&rejection);
+    }
+    let mut world = world.restarted();
+    world.publish_with(&duplicates);
+    world.take_confirms()
+}
+
+#[test]
+fn duplicates_of_a_rejected_publish_are_rejected_after_a_restart() {
+    for count in [1, 3 * REPLAYED_DUPLICATES] {
+        let answers = answers_to_duplicates(count, true);
+        assert_eq!(answers, [(true, 1, count as u64)]);
+    }
+}
+
+#[test]
+fn replay_remembers_a_limited_number_of_duplicates_and_rejects_earlier_ones() {
+    let kept = REPLAYED_DUPLICATES as u64;
+    let answers = answers_to_duplicates(REPLAYED_DUPLICATES + 5, false);
+    assert_eq!(answers, [(true, 1, 5), (false, 6, kept)]);
 }
 
 #[test]

@@ -1,0 +1,52 @@
+//! Numbered publishes that a replay has dropped as duplicates.
+//!
+//! A duplicate of a rejected message is rejected, too. The log can end between the two rejections. The replay then has to
+//! reject the duplicate itself, or its publisher would get `basic.ack` for a repetition although no queue has the message.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
+
+use crate::command::PublishNumber;
+use crate::identity::QueueId;
+use crate::limits::REPLAYED_DUPLICATES;
+
+/// A queue, a deduplication key, and the serial number of a duplicate.
+type Duplicate = (QueueId, u128, u64);
+
+/// The last [`REPLAYED_DUPLICATES`] duplicates of a shard.
+#[derive(Debug, Default)]
+pub(super) struct ReplayedDuplicates {
+    numbers: BTreeMap<Duplicate, PublishNumber>,
+    /// Oldest first. They may be missing in `numbers`.
+    order: VecDeque<Duplicate>,
+    next_serial: u64,
+}
+
+impl ReplayedDuplicates {
+    /// Adds a duplicate. Returns the one that it replaces, which the caller has to treat as rejected.
+    pub(super) fn insert(
+        &mut self,
+        queue: QueueId,
+        key: u128,
+        number: PublishNumber,
+    ) -> Option<PublishNumber> {
+        let mut replaced = None;
+        if self.order.len() == REPLAYED_DUPLICATES
+            && let Some(oldest) = self.order.pop_front()
+        {
+            replaced = self.numbers.remove(&oldest);
+        }
+        let duplicate = (queue, key, self.next_serial);
+        self.next_serial += 1;
+        self.numbers.insert(duplicate, number);
+        self.order.push_back(duplicate);
+        replaced
+    }
+
+    /// Removes and returns the duplicates of a key.
+    pub(super) fn take(&mut self, queue: QueueId, key: u128) -> Vec<PublishNumber> {
+        let of_key = (queue, key, 0)..=(queue, key, u64::MAX);
+        let removed = self.numbers.extract_if(of_key, |_, _| true);
+        removed.map(|(_, number)| number).collect()
+    }
+}
