@@ -228,25 +228,19 @@ fn broker_survives_combinations_of_load() -> Result<()> {
 
 #[test]
 fn tenant_spends_its_allowances_in_any_order() -> Result<()> {
-    spend_in_random_orders(&[Load::Shovels]).map(drop)
-}
-
-#[test]
-#[ignore = "known defect: during a memory alarm, shovels with large messages can block light publishers"]
-fn tenant_with_shovels_spends_its_allowances_in_any_order() -> Result<()> {
-    spend_in_random_orders(&[]).map(drop)
+    spend_in_random_orders().map(drop)
 }
 
 /// A busy machine can delay one sync for longer, so this test runs alone, with the other measurements.
 #[test]
 fn neighbour_waits_at_most_two_seconds_for_a_confirm() -> Result<()> {
-    let wait = spend_in_random_orders(&[])?;
+    let wait = spend_in_random_orders()?;
     ensure!(wait <= NEIGHBOUR_WAIT, "another tenant waited {wait:?}");
     Ok(())
 }
 
-/// Spends all lasting loads but the `omitted` ones. Returns the longest time that another tenant waited for a confirm.
-fn spend_in_random_orders(omitted: &[Load]) -> Result<Duration> {
+/// Spends all lasting loads. Returns the longest time that another tenant waited for a confirm.
+fn spend_in_random_orders() -> Result<Duration> {
     let mut longest_wait = Duration::ZERO;
     let first = first_seed(1);
     for seed in first..first + sample_size(1, 20) {
@@ -255,7 +249,6 @@ fn spend_in_random_orders(omitted: &[Load]) -> Result<Duration> {
         for last in (1..loads.len()).rev() {
             loads.swap(last, random.below(last + 1));
         }
-        loads.retain(|load| !omitted.contains(load));
         let wait = spend_in_order(192 * MIB, &loads, seed)
             .with_context(|| format!("{loads:?}; repeat it with WARREN_SEED={seed}"))?;
         longest_wait = longest_wait.max(wait);

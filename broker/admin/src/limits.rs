@@ -45,6 +45,9 @@ pub(crate) const SHOVEL_OWN_BYTES: u64 = 256 << 10;
 /// exceed the share.
 pub(crate) const SHOVEL_MEMORY_SHARE: u64 = 32;
 
+/// Percentage of the memory limit up to which the messages of shovels may fill the node. The hard stop begins at 85.
+pub(crate) const SHOVEL_MEMORY_CEILING_PERCENT: u64 = 80;
+
 /// Shares that the shovels of all virtual hosts may use together. Further large messages wait at their sources.
 pub(crate) const SHOVEL_SHARES: u64 = 4;
 

@@ -40,7 +40,10 @@ pub(crate) const CLOSED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay of a connection's timer from which the node counts as stalled. The client then gets more time for its heartbeat.
 pub(crate) const STALL: Duration = Duration::from_secs(1);
 
-/// Bytes of one read while incomplete frames and messages use most of their memory.
+/// Share of the memory limit for one read from each client that a follower forwards. More clients get smaller reads.
+pub(crate) const FORWARDING_SHARE: u64 = 16;
+
+/// Bytes of one read while incomplete frames and messages use most of their memory, or a follower forwards thousands of clients.
 pub(crate) const READ_BYTES_MIN: usize = 4 << 10;
 
 /// Bytes of one read while they exceed their memory, or unread output exceeds its own.
@@ -74,6 +77,24 @@ pub(crate) const UNSENT_BYTES: usize = 1 << 20;
 /// Unsent bytes that each connection may have, even if clients that do not read use much memory.
 pub(crate) const UNSENT_BYTES_MIN: usize = 32 << 10;
 
+/// Bytes that the kernel keeps for a client beyond those in flight. The last segment may add as many.
+pub(crate) const SOCKET_UNSENT_BYTES: u32 = 64 << 10;
+
+/// Share of the memory limit up to which the kernel may enlarge the receive buffer of a client's socket.
+pub(crate) const RECEIVE_BUFFER_SHARE: u64 = 2_048;
+
+/// Size of a receive buffer that is allowed with any memory limit. Each socket of Linux begins with half of it.
+pub(crate) const RECEIVE_BUFFER_BYTES_MIN: u64 = 256 << 10;
+
+/// Received bytes between two checks of a receive buffer's size.
+pub(crate) const RECEIVE_BUFFER_CHECK_BYTES: usize = 32 << 10;
+
+/// Share of the memory limit that the buffers of all sockets may use, unless half of the free memory is more. Beyond it, the node resets connections.
+pub(crate) const SOCKET_MEMORY_SHARE: u64 = 4;
+
+/// The same share while the process itself needs nearly all memory.
+pub(crate) const SOCKET_MEMORY_SHARE_MIN: u64 = 32;
+
 /// Interval between two checks for clients that do not read.
 pub(crate) const UNREAD_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -87,6 +108,10 @@ pub(crate) const BUSY_CONSUMER_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// Bytes of the memory limit for each consumer that gets [`BUSY_CONSUMER_TIMEOUT`]. The buffers of its full socket cannot go
 /// to disk. Those of TLS alone have about 100 kB.
 pub(crate) const MEMORY_PER_BUSY_CONSUMER: u64 = 1 << 20;
+
+/// Bytes of a follower's memory limit for each forwarded client that does not read. The follower keeps more of them than the
+/// leader does.
+pub(crate) const MEMORY_PER_STALLED_CLIENT: u64 = MEMORY_PER_BUSY_CONSUMER / 2;
 
 /// Share of the volume's spare space that unread output may use. Beyond it, output stays in memory.
 pub(crate) const PAGED_OUTPUT_DISK_SHARE: u64 = 4;
@@ -220,6 +245,9 @@ pub(crate) const PAGING_WAIT: Duration = Duration::from_millis(2);
 
 /// Maximum interval between two measurements of memory. Near the watermark the interval is shorter.
 pub const MEMORY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Minimum interval between two measurements of memory.
+pub(crate) const MEMORY_INTERVAL_MIN: Duration = Duration::from_millis(20);
 
 /// Assumed rate of new messages in bytes per second. The interval between two measurements of
 /// memory is based on it.

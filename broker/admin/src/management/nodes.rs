@@ -165,7 +165,7 @@ async fn to_json(request: &ApiRequest) -> Json {
     let report = handles.statistics.probe().read().await;
     let (memory, disk) = (handles.alarms.memory(), handles.alarms.volume());
     let mut node = resources_to_json(NodeResources {
-        memory_used: memory.used,
+        memory_used: memory.resident,
         memory_watermark: memory.watermark,
         disk_free: disk.free,
         disk_limit: disk.reserve,
@@ -212,7 +212,7 @@ async fn memory(request: ApiRequest) -> ApiResult {
     let input = request.handles.amqp.input_memory.used();
     let output = request.handles.connections.output_memory.used();
     let level = request.handles.alarms.memory();
-    let used = level.used;
+    let used = level.resident;
     let unused = used.saturating_sub(level.in_use);
     let measured = classic + quorum + stream + topology + input + output;
     let mut parts = Fields::new();

@@ -317,6 +317,7 @@ mod tests {
     fn response_is_limited_by_the_memory_of_the_broker() {
         let mebibytes = |used: u64, limit: u64| {
             let level = MemoryLevel {
+                resident: used << 20,
                 used: used << 20,
                 in_use: used << 20,
                 backlog_reserve: 0,

@@ -10,7 +10,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use warren_node::alarms::MemoryLevel;
 use warren_platform::sync::Mutex;
 
-use crate::limits::{SHOVEL_MEMORY_SHARE, SHOVEL_OWN_BYTES, SHOVEL_SHARES};
+use crate::limits::{
+    SHOVEL_MEMORY_CEILING_PERCENT, SHOVEL_MEMORY_SHARE, SHOVEL_OWN_BYTES, SHOVEL_SHARES,
+};
 
 /// Reservations are multiples of this number of bytes, so that few small messages need the lock.
 const STEP_BYTES: u64 = 32 << 10;
@@ -117,8 +119,9 @@ impl Reservation {
         }
         // The measurement lacks the bodies that have not arrived yet.
         let reserved: u64 = by_vhost.values().sum();
-        // A blocked shovel keeps its message. In the memory of the backlog reserve, it would block light publishers for as long.
-        if reserved + more + self.level.backlog_reserve > self.level.room() {
+        // A blocked shovel keeps its message. At the hard stop, it would block light publishers for as long.
+        let ceiling = self.level.limit / 100 * SHOVEL_MEMORY_CEILING_PERCENT;
+        if self.level.used + self.level.backlog_reserve + reserved + more > ceiling {
             return Err(Shortage::Node);
         }
         Ok(())
@@ -154,6 +157,7 @@ pub(super) mod tests {
     /// Returns a reservation on an empty node with 256 MiB, where a share is 8 MiB.
     pub(in crate::shovel) fn reservation(all: &Arc<SharedMemory>, vhost: &str) -> Reservation {
         let level = MemoryLevel {
+            resident: 0,
             used: 0,
             in_use: 0,
             backlog_reserve: 0,
@@ -203,6 +207,16 @@ pub(super) mod tests {
         shovel.level.backlog_reserve = 100 << 20;
         assert_eq!(shovel.grow_to(128 * MIB), Err(Shortage::Node));
         assert_eq!(shovel.grow_to(100 * MIB), Ok(()));
+    }
+
+    #[test]
+    fn shovels_work_during_an_alarm_and_stay_below_the_hard_stop() {
+        let mut shovel = reservation(&Arc::default(), "a");
+        shovel.level.used = 200 << 20;
+        assert_eq!(shovel.grow_to(15 * MIB), Err(Shortage::Node));
+        assert_eq!(shovel.grow_to(100 << 10), Ok(()));
+        shovel.level.used = shovel.level.watermark;
+        assert_eq!(shovel.grow_to(40 * MIB), Ok(()));
     }
 
     #[test]

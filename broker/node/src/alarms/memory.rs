@@ -2,16 +2,18 @@
 //!
 //! The alarm is based on the resident set, which is the memory for which the kernel ends a process.
 //! A control group also counts the page cache of the log. The kernel reclaims that cache first, and
-//! on a busy disk it would keep the alarm on forever. Kernel buffers of sockets are not part of the
-//! resident set; the distance from the hard stop to the limit is reserved for them. A measurement
-//! reads `/proc/self/statm`, which takes no kernel lock.
+//! on a busy disk it would keep the alarm on forever. A measurement reads `/proc/self/statm`, which
+//! takes no kernel lock.
+//!
+//! The buffers of sockets cause no alarm either. Blocked publishers fill them, so they would keep their own alarm on.
+//! These buffers have a limit of their own.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
 use warren_config::{MemoryWatermark, WATERMARK_MAX};
@@ -20,7 +22,9 @@ use super::memory_limit::{MemoryLimit, find_memory_limit, process_memory_limit};
 use super::{Alarms, MemoryLevel, allocator};
 #[cfg(doc)]
 use crate::limits::DEAD_LETTER_MEMORY_INTERVAL;
-use crate::limits::{MEASUREMENTS_PER_LIMIT_READ, MEMORY_FILL_BYTES, MEMORY_INTERVAL};
+use crate::limits::{
+    MEASUREMENTS_PER_LIMIT_READ, MEMORY_FILL_BYTES, MEMORY_INTERVAL, MEMORY_INTERVAL_MIN,
+};
 
 /// Share of the memory limit, in thousandths, at which the node stops reading from publishers.
 const HARD_STOP: u64 = 850;
@@ -28,6 +32,9 @@ const HARD_STOP: u64 = 850;
 /// Resident share of the memory limit, in thousandths, at which the node stops reading from publishers
 /// although a part of that memory is free. The allocator returns free memory within a second.
 const RESIDENT_STOP: u64 = 900;
+
+/// The minimum time between two warnings about the hard stop, which can begin with each large delivery.
+const HARD_STOP_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The fields of `/proc/self/statm` with the resident pages, and with those among them that belong to files.
 const RESIDENT_FIELD: usize = 1;
@@ -43,6 +50,8 @@ pub(crate) struct MemoryMonitor {
     statm: File,
     page_bytes: u64,
     limit: u64,
+    /// The time of the last warning about the hard stop.
+    hard_stop_logged: Option<Instant>,
 }
 
 /// The state of the memory alarm.
@@ -76,6 +85,7 @@ impl MemoryMonitor {
             statm,
             page_bytes,
             limit,
+            hard_stop_logged: None,
         };
         let resident = monitor.resident_bytes()?;
         monitor.update(resident);
@@ -135,14 +145,16 @@ impl MemoryMonitor {
     }
 
     /// Updates the alarm with the resident bytes. Returns its state before and now.
-    fn update(&self, used: u64) -> (AlarmState, AlarmState) {
-        let in_use = used.saturating_sub(allocator::free_bytes());
+    fn update(&self, resident: u64) -> (AlarmState, AlarmState) {
+        let used = resident + self.alarms.metrics.socket_memory.get().cast_unsigned();
+        let in_use = resident.saturating_sub(allocator::free_bytes());
         // A reduced memory limit also reduces the watermark.
         let watermark = self
             .watermark
             .bytes(self.limit)
             .min(thousandths(self.limit, WATERMARK_MAX));
         let level = MemoryLevel {
+            resident,
             used,
             in_use,
             backlog_reserve: self.alarms.metrics.backlog_reserve.get().cast_unsigned(),
@@ -161,13 +173,14 @@ impl MemoryMonitor {
     }
 
     /// Logs a change of the alarm.
-    fn log_change(&self, now: AlarmState, before: AlarmState) {
+    fn log_change(&mut self, now: AlarmState, before: AlarmState) {
         let MemoryLevel {
             used,
             in_use,
             backlog_reserve,
             watermark,
             limit,
+            ..
         } = self.alarms.memory();
         let metrics = &self.alarms.metrics;
         if now.low && !before.low {
@@ -183,7 +196,11 @@ impl MemoryMonitor {
                 "memory alarm: memory use is above the watermark; publishers are blocked until messages have been consumed"
             );
         }
-        if now.hard_stop && !before.hard_stop {
+        let is_due = self
+            .hard_stop_logged
+            .is_none_or(|at| at.elapsed() >= HARD_STOP_WARNING_INTERVAL);
+        if now.hard_stop && !before.hard_stop && is_due {
+            self.hard_stop_logged = Some(Instant::now());
             warn!(
                 used,
                 in_use,
@@ -202,6 +219,11 @@ impl MemoryMonitor {
     fn resident_bytes(&self) -> io::Result<u64> {
         read_resident_bytes(&self.statm, self.page_bytes)
     }
+}
+
+/// Returns the bytes up to which deliveries and sockets may fill `memory_limit`. The rest is for growth between two measurements.
+pub(crate) fn usable_memory(memory_limit: u64) -> u64 {
+    memory_limit - memory_limit / 16
 }
 
 /// Returns the resident memory of this process in bytes.
@@ -265,6 +287,9 @@ impl Alarms {
 
     pub(crate) fn set_memory_level(&self, level: MemoryLevel) {
         let levels = &self.levels;
+        levels
+            .memory_resident
+            .store(level.resident, Ordering::Relaxed);
         levels.memory_used.store(level.used, Ordering::Relaxed);
         levels.memory_in_use.store(level.in_use, Ordering::Relaxed);
         levels
@@ -274,9 +299,10 @@ impl Alarms {
             .memory_watermark
             .store(level.watermark, Ordering::Relaxed);
         let input = self.metrics.input_memory.get().cast_unsigned();
+        let without_input = (level.in_use + level.sockets()).saturating_sub(input);
         levels
             .memory_without_input
-            .store(level.in_use.saturating_sub(input), Ordering::Relaxed);
+            .store(without_input, Ordering::Relaxed);
         levels.memory_limit.store(level.limit, Ordering::Relaxed);
         let measured_ms = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
         levels.measured_ms.store(measured_ms, Ordering::Relaxed);
@@ -300,16 +326,19 @@ fn dead_letter_allowance(level: MemoryLevel) -> DeadLetterAllowance {
 }
 
 /// Returns the state of the alarm at a memory level.
+///
+/// Unlike the alarm, the hard stop has no lower threshold for its end. One large delivery can begin it, and a backlog without
+/// consumers would then keep light users blocked.
 fn next_state(level: MemoryLevel, before: AlarmState) -> AlarmState {
     let MemoryLevel {
-        used,
+        resident,
         in_use,
         watermark,
         limit,
         ..
     } = level;
-    let hard_stop = is_reached(in_use, thousandths(limit, HARD_STOP), before.hard_stop)
-        || is_reached(used, thousandths(limit, RESIDENT_STOP), before.hard_stop);
+    let hard_stop =
+        in_use >= thousandths(limit, HARD_STOP) || resident >= thousandths(limit, RESIDENT_STOP);
     AlarmState {
         low: hard_stop || is_reached(level.committed(), watermark, before.low),
         hard_stop,
@@ -317,9 +346,6 @@ fn next_state(level: MemoryLevel, before: AlarmState) -> AlarmState {
 }
 
 /// Returns whether the backlog reserve leaves no memory for the publishes of light users.
-///
-/// Unlike an alarm, this state has no lower threshold for its end. One large delivery can begin it, and a backlog without
-/// consumers would then keep light users blocked.
 pub(super) fn is_committed(level: MemoryLevel) -> bool {
     let hard_stop = thousandths(level.limit, HARD_STOP);
     level.backlog_reserve > 0 && level.committed() >= hard_stop
@@ -330,7 +356,7 @@ pub(super) fn is_committed(level: MemoryLevel) -> bool {
 /// [`MEMORY_INTERVAL`].
 fn measurement_pause(level: MemoryLevel, hard_stop: bool) -> Duration {
     let MemoryLevel {
-        used,
+        resident,
         watermark,
         limit,
         ..
@@ -344,9 +370,9 @@ fn measurement_pause(level: MemoryLevel, hard_stop: bool) -> Duration {
     let resident_stop = thousandths(limit, RESIDENT_STOP);
     let room = next
         .saturating_sub(in_use)
-        .min(resident_stop.saturating_sub(used));
+        .min(resident_stop.saturating_sub(resident));
     let millis = room.saturating_mul(1_000) / MEMORY_FILL_BYTES / 2;
-    Duration::from_millis(millis).clamp(Duration::from_millis(20), MEMORY_INTERVAL)
+    Duration::from_millis(millis).clamp(MEMORY_INTERVAL_MIN, MEMORY_INTERVAL)
 }
 
 fn thousandths(limit: u64, parts: u64) -> u64 {
@@ -369,6 +395,7 @@ mod tests {
 
     fn level(in_use: u64) -> MemoryLevel {
         MemoryLevel {
+            resident: in_use,
             used: in_use,
             in_use,
             backlog_reserve: 0,
@@ -394,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn hard_stop_begins_at_85_percent_and_includes_the_alarm() {
+    fn hard_stop_begins_and_ends_at_85_percent_and_includes_the_alarm() {
         let state_at = |used, before| {
             next_state(
                 level(used),
@@ -419,14 +446,14 @@ mod tests {
             }
         );
         assert_eq!(
-            state_at(765, true),
+            state_at(850, true),
             AlarmState {
                 low: true,
                 hard_stop: true
             }
         );
         assert_eq!(
-            state_at(764, true),
+            state_at(849, true),
             AlarmState {
                 low: true,
                 hard_stop: false
@@ -461,8 +488,11 @@ mod tests {
 
     #[test]
     fn node_stops_reading_until_the_allocator_has_returned_free_memory() {
-        let state_at = |used, is_on| {
-            let level = MemoryLevel { used, ..level(100) };
+        let state_at = |resident, is_on| {
+            let level = MemoryLevel {
+                resident,
+                ..level(100)
+            };
             let before = AlarmState {
                 low: is_on,
                 hard_stop: is_on,
@@ -470,13 +500,27 @@ mod tests {
             next_state(level, before)
         };
         assert!(!state_at(899, false).low && state_at(900, false).hard_stop);
-        assert!(state_at(810, true).hard_stop && !state_at(809, true).low);
+        assert!(state_at(900, true).hard_stop && !state_at(899, true).low);
+    }
+
+    #[test]
+    fn sockets_of_blocked_publishers_keep_no_alarm_on() {
+        let level = MemoryLevel {
+            used: 930,
+            ..level(500)
+        };
+        let state = |is_on| AlarmState {
+            low: is_on,
+            hard_stop: is_on,
+        };
+        assert_eq!(next_state(level, state(true)), state(false));
     }
 
     #[test]
     fn dead_letters_slow_down_before_they_reach_the_hard_stop() {
         let allowance = |in_use| {
             dead_letter_allowance(MemoryLevel {
+                resident: in_use * MIB,
                 used: in_use * MIB,
                 in_use: in_use * MIB,
                 backlog_reserve: 0,
@@ -493,6 +537,7 @@ mod tests {
     #[test]
     fn measurements_notice_the_watermark_at_one_gibibyte_a_second() {
         let level = |in_use| MemoryLevel {
+            resident: in_use,
             used: in_use,
             in_use,
             backlog_reserve: 0,
@@ -504,6 +549,7 @@ mod tests {
         assert_eq!(pause(299 * MIB), Duration::from_millis(20));
         assert_eq!(pause(300 * MIB), Duration::from_millis(66));
         let large = MemoryLevel {
+            resident: 0,
             used: 0,
             in_use: 0,
             backlog_reserve: 0,
@@ -521,10 +567,9 @@ mod tests {
         MemoryMonitor::new(alarms.clone(), MemoryWatermark::default()).expect("Linux");
         let MemoryLevel {
             used,
-            in_use: _,
-            backlog_reserve: _,
             watermark,
             limit,
+            ..
         } = alarms.memory();
         assert!(
             (MIB..1 << 40).contains(&used) && watermark < limit && watermark > limit / 2,

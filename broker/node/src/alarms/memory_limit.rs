@@ -132,12 +132,58 @@ fn host_memory(root: &Path) -> std::io::Result<u64> {
 
 /// Returns the smallest limit of the visible groups, or `None` if there is no limit.
 fn group_limit(root: &Path) -> Option<u64> {
+    Some(limiting_group(root)?.limit)
+}
+
+/// A control group with a memory limit.
+#[derive(Debug)]
+struct LimitingGroup {
+    version: Version,
+    folder: PathBuf,
+    limit: u64,
+}
+
+/// Returns the visible group with the smallest limit.
+fn limiting_group(root: &Path) -> Option<LimitingGroup> {
     let groups = std::fs::read_to_string(root.join("proc/self/cgroup")).ok()?;
     let mounts = std::fs::read_to_string(root.join("proc/self/mountinfo")).ok()?;
     hierarchies(&groups, &mounts)
         .iter()
-        .filter_map(|hierarchy| hierarchy.limit(root))
-        .min()
+        .filter_map(|hierarchy| hierarchy.limiting_group(root))
+        .min_by_key(|group| group.limit)
+}
+
+/// Reads the memory of socket buffers that a control group counts towards its limit.
+#[derive(Debug)]
+pub(crate) struct SocketCounter {
+    /// The group's `memory.stat`.
+    statistics: PathBuf,
+}
+
+impl SocketCounter {
+    /// Returns `None` if the process has no limit that includes its sockets. Version 1 counts them separately.
+    pub(crate) fn find() -> Option<Self> {
+        Self::below(Path::new("/"))
+    }
+
+    fn below(root: &Path) -> Option<Self> {
+        let group = limiting_group(root)?;
+        let statistics = group.folder.join("memory.stat");
+        (group.version == Version::Two).then_some(Self { statistics })
+    }
+
+    /// Returns the bytes of all sockets in the group.
+    ///
+    /// # Errors
+    /// The statistics of the group cannot be read.
+    pub(crate) fn bytes(&self) -> std::io::Result<u64> {
+        let text = std::fs::read_to_string(&self.statistics)?;
+        let bytes = text.lines().find_map(|line| line.strip_prefix("sock "));
+        bytes.and_then(|bytes| bytes.parse().ok()).ok_or_else(|| {
+            let reason = format!("no sock in {}", self.statistics.display());
+            std::io::Error::new(std::io::ErrorKind::InvalidData, reason)
+        })
+    }
 }
 
 /// A control group hierarchy that may limit memory.
@@ -156,15 +202,22 @@ enum Version {
 }
 
 impl Hierarchy {
-    /// Returns the smallest limit from the process's group up to the mount.
-    fn limit(&self, root: &Path) -> Option<u64> {
+    /// Returns the group with the smallest limit, from that of the process up to the mount.
+    fn limiting_group(&self, root: &Path) -> Option<LimitingGroup> {
         let mounted_at = root.join(
             self.mounted_at
                 .strip_prefix("/")
                 .unwrap_or(&self.mounted_at),
         );
         let groups = self.group.ancestors().map(|group| mounted_at.join(group));
-        groups.filter_map(|folder| self.limit_of(&folder)).min()
+        let limited = groups.filter_map(|folder| {
+            Some(LimitingGroup {
+                version: self.version,
+                limit: self.limit_of(&folder)?,
+                folder,
+            })
+        });
+        limited.min_by_key(|group| group.limit)
     }
 
     fn limit_of(&self, folder: &Path) -> Option<u64> {
@@ -291,6 +344,24 @@ mod tests {
             pod_request: None,
         };
         environment.limit(&MemoryConfig::default()).bytes
+    }
+
+    #[test]
+    fn sockets_count_in_the_limiting_group_of_version_2() {
+        let sockets = |groups, mount, files: &[_]| {
+            let root = machine(groups, &[mount], files);
+            SocketCounter::below(root.path()).map(|counter| counter.bytes().expect("readable"))
+        };
+        let files = [
+            ("pod/memory.max", "1000"),
+            ("pod/memory.stat", "anon 1\nsock 300\nsock_throttled 2\n"),
+            ("pod/broker/memory.max", "max"),
+            ("pod/broker/memory.stat", "sock 200\n"),
+        ];
+        assert_eq!(sockets("0::/pod/broker", V2, &files), Some(300));
+        assert_eq!(sockets("0::/pod/broker", V2, &files[1..]), None);
+        let files = [("memory/memory.limit_in_bytes", "1000")];
+        assert_eq!(sockets("4:memory:/", V1, &files), None);
     }
 
     #[test]

@@ -43,7 +43,7 @@ const SMALL_TOPOLOGY: u64 = 256 << 10;
 /// Part of the memory limit, as a divisor, that responses of the management API and incomplete input leave free.
 const RESPONSE_MARGIN: u64 = 8;
 
-/// Share of the memory limit that the kernel can need for the sockets of the node.
+/// Share of the memory limit that the kernel can need for the node beside the buffers of sockets.
 const KERNEL_SHARE: u64 = 16;
 
 /// Connections that each user may have in any case.
@@ -219,8 +219,8 @@ impl Alarms {
         bytes: u64,
         anonymous: u64,
     ) -> Option<MemoryReservation> {
-        let limit = self.memory().limit;
-        let fits = anonymous + bytes <= limit - limit / KERNEL_SHARE;
+        let level = self.memory();
+        let fits = anonymous + level.sockets() + bytes <= level.limit - level.limit / KERNEL_SHARE;
         self.reserve_if(bytes, |reserved| reserved == 0 && fits)
     }
 
@@ -257,6 +257,7 @@ mod tests {
     /// Reports that a node with 128 MiB uses `used` bytes.
     fn measure(alarms: &Alarms, used: u64) {
         alarms.set_memory_level(MemoryLevel {
+            resident: used,
             used,
             in_use: used,
             backlog_reserve: 0,

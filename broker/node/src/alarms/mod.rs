@@ -82,13 +82,14 @@ pub struct Alarms {
 /// The last measurements, in bytes.
 #[derive(Debug, Default)]
 struct Levels {
+    memory_resident: AtomicU64,
     memory_used: AtomicU64,
     memory_in_use: AtomicU64,
     backlog_reserve: AtomicU64,
     memory_watermark: AtomicU64,
     memory_limit: AtomicU64,
     memory_reserved: AtomicU64,
-    /// The part of `memory_in_use` that is not incomplete input.
+    /// `memory_in_use` and the buffers of sockets, without incomplete input.
     memory_without_input: AtomicU64,
     /// Tables that sessions keep for their clients.
     client_tables: AtomicU64,
@@ -103,6 +104,8 @@ struct Levels {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemoryLevel {
     /// The resident set.
+    pub resident: u64,
+    /// The resident set, and the buffers of sockets if they count towards the limit.
     pub used: u64,
     /// The part of the resident set that is in use, and not only kept by the allocator.
     pub in_use: u64,
@@ -120,6 +123,12 @@ impl MemoryLevel {
     /// The hard stop uses only [`Self::in_use`], because it also holds up consumers, and a policy can raise the reserve at once.
     pub(crate) fn committed(&self) -> u64 {
         self.in_use + self.backlog_reserve
+    }
+
+    /// Returns the part of [`Self::used`] that is in the buffers of sockets.
+    fn sockets(&self) -> u64 {
+        // The two numbers can be from different measurements.
+        self.used.saturating_sub(self.resident)
     }
 }
 
@@ -165,6 +174,7 @@ impl Alarms {
         let [used, in_use, watermark, limit] =
             [memory_used, memory_in_use, memory_watermark, memory_limit].map(load);
         MemoryLevel {
+            resident: load(&self.levels.memory_resident),
             used,
             in_use,
             backlog_reserve: load(&self.levels.backlog_reserve),

@@ -229,7 +229,7 @@ impl LocalNode {
         copy: &mut Option<LogCopy<FileDisk>>,
     ) -> anyhow::Result<(LogFrame, u64)> {
         let (mut stream, _) = self.dialer.open(address, Purpose::Files).await?;
-        set_transfer_options(stream.socket())?;
+        set_transfer_options(&stream.socket().tcp())?;
         // The leader has repaired its log by now.
         let frame = wire::receive(&mut stream).await?;
         let copy = match copy {

@@ -6,12 +6,13 @@
 //! If the machine of a follower fails, TCP detects the failure after minutes. The leader therefore
 //! [ends](end_abandoned) the forwarded connections of followers that do not answer heartbeats.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use tracing::debug;
+use tracing::{debug, warn};
 use warren_config::ClusterConfig;
 use warren_replication::SharedMember;
 
@@ -21,9 +22,11 @@ use super::peers::set_client_options;
 use super::wire::{ForwardedClient, Purpose};
 use crate::connections::Connections;
 use crate::consensus::Consensus;
+use crate::limits::{FORWARDING_SHARE, READ_BYTES_MIN};
 use crate::network::client::{Client, ClientSenders};
 use crate::network::port::Service;
 use crate::network::relay::relay;
+use crate::network::stalled_clients::StalledClients;
 use crate::observability::metrics::Metrics;
 
 /// Time for a client to receive the last bytes of a leader that has resigned, mainly `connection.close`.
@@ -54,6 +57,9 @@ pub(crate) struct Forwarder {
     /// The servers of this node's ports.
     pub(super) clients: ClientSenders,
     pub(super) metrics: Metrics,
+    /// The memory limit of the process in bytes.
+    pub(super) memory_limit: u64,
+    pub(super) stalled: Arc<StalledClients>,
     pub(super) settings: watch::Receiver<ClusterConfig>,
 }
 
@@ -91,19 +97,52 @@ impl Forwarder {
             self.clients.send(service, client).await;
             return Ok(());
         };
-        set_client_options(stream.socket())?;
+        set_client_options(stream.socket_mut(), client.peer.ip())?;
         let resigned = async {
             node.leader_changed(view).await;
             sleep(RESIGNED_TIMEOUT).await;
         };
+        let connections = &self.metrics.forwarded_connections;
+        let max_bytes = || read_bytes(self.memory_limit, connections.get().cast_unsigned());
         tokio::select! {
-            ended = relay(client.stream, &mut stream) => ended?,
+            ended = relay(client.stream, &mut stream, &self.stalled, max_bytes) => {
+                if ended.as_ref().is_err_and(|error| error.kind() == ErrorKind::QuotaExceeded) {
+                    warn!(peer = %client.peer, "closing a forwarded connection: too many clients do not read");
+                }
+                ended?;
+            }
             () = resigned => {
                 debug!(peer = %client.peer, "closing a forwarded connection: the leader has changed");
                 // The last leader may lead again. It must not receive the client's old data after its new data.
-                stream.socket().set_zero_linger()?;
+                stream.socket().tcp().set_zero_linger()?;
             }
         }
         Ok(())
+    }
+}
+
+/// Returns the size of one read while a node forwards this number of `connections`. Each of them keeps its last read if the
+/// leader blocks the client, or if the client does not read.
+fn read_bytes(memory_limit: u64, connections: u64) -> usize {
+    let bytes = memory_limit / FORWARDING_SHARE / connections.max(1);
+    usize::try_from(bytes)
+        .unwrap_or(usize::MAX)
+        .max(READ_BYTES_MIN)
+}
+
+#[cfg(test)]
+mod tests {
+    use warren_platform::limits::READ_BYTES;
+
+    use super::*;
+
+    #[test]
+    fn blocked_clients_cannot_use_all_memory_of_a_follower() {
+        const LIMIT: u64 = 256 << 20;
+        assert!(read_bytes(LIMIT, 100) >= READ_BYTES);
+        // In the worst case, each client is blocked before the next one connects.
+        let reads = (1..=10_000).map(|open| read_bytes(LIMIT, open).min(READ_BYTES) as u64);
+        let held: u64 = reads.sum();
+        assert!(held < LIMIT / 2, "{held} bytes");
     }
 }

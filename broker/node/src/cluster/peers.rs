@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::io::{self, ErrorKind};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,7 +25,9 @@ use super::LocalNode;
 use super::tls::NodeTls;
 use super::wire::{self, Answer, Hello, MessageFrame, Purpose, VERSION, Welcome};
 use crate::consensus::proof;
+use crate::network::limited_socket::LimitedSocket;
 use crate::network::node_stream::NodeStream;
+use crate::network::socket_memory::SOCKET_MEMORY;
 use crate::observability::problems::{Problem, Problems};
 use crate::statistics::resources::NodeResources;
 
@@ -219,9 +222,11 @@ pub(super) fn set_transfer_options(stream: &TcpStream) -> anyhow::Result<()> {
 ///
 /// A client may stop reading for hours, which [`set_options`] would treat as a failure. Keepalive probes detect a
 /// node that does not respond any more.
-pub(super) fn set_client_options(stream: &TcpStream) -> anyhow::Result<()> {
-    sockopt::set_tcp_user_timeout(stream, 0)?;
-    set_keepalive(stream, CLIENT_KEEPALIVE)
+pub(super) fn set_client_options(socket: &mut LimitedSocket, client: IpAddr) -> anyhow::Result<()> {
+    socket.limit(&SOCKET_MEMORY, client)?;
+    let stream = socket.tcp();
+    sockopt::set_tcp_user_timeout(&*stream, 0)?;
+    set_keepalive(&stream, CLIENT_KEEPALIVE)
 }
 
 /// Ends a connection if the other node does not answer two probes.

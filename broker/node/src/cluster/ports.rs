@@ -15,8 +15,10 @@ use super::LocalNode;
 use super::forwarding::Forwarder;
 use crate::clock::Clock;
 use crate::limits::LISTEN_BACKLOG;
+use crate::limits::MEMORY_PER_STALLED_CLIENT;
 use crate::network::client::ClientSenders;
 use crate::network::port::{bind_socket, cannot_listen};
+use crate::network::stalled_clients::StalledClients;
 use crate::node_log::log::OpenedLog;
 use crate::observability::metrics::Metrics;
 use crate::observability::problems::Problems;
@@ -98,12 +100,17 @@ impl ClusterPorts {
         &self,
         metrics: &Metrics,
         settings: watch::Receiver<ClusterConfig>,
+        memory_limit: u64,
     ) -> Forwarder {
+        let stalled =
+            usize::try_from(memory_limit / MEMORY_PER_STALLED_CLIENT).unwrap_or(usize::MAX);
         Forwarder {
             settings,
             node: self.node.subscribe(),
             clients: self.clients.clone(),
             metrics: metrics.clone(),
+            memory_limit,
+            stalled: Arc::new(StalledClients::new(stalled)),
         }
     }
 }

@@ -57,7 +57,7 @@ pub(super) async fn send_checkpoint(
     retention: &Retention<FileDisk>,
     log: &LogRepair,
 ) -> anyhow::Result<()> {
-    set_transfer_options(stream.socket())?;
+    set_transfer_options(&stream.socket().tcp())?;
     let file = block_in_place(|| retention.checkpoint_file())?;
     let last = block_in_place(|| last_for_checkpoint(consensus, log.reader()));
     let (file, last) = file.zip(last).context("the log has no checkpoint")?;
@@ -73,7 +73,7 @@ pub(super) async fn send_files(
     retention: &Retention<FileDisk>,
     repair: &LogRepair,
 ) -> anyhow::Result<()> {
-    set_transfer_options(stream.socket())?;
+    set_transfer_options(&stream.socket().tcp())?;
     let mut damaged_segments = Vec::new();
     for segment in retention.segments() {
         // The receiver would otherwise replace its own, intact copy by a damaged one.

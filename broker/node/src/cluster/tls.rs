@@ -18,6 +18,7 @@ use warren_config::ClusterConfig;
 use warren_platform::blocking;
 
 use super::secret::ClusterSecret;
+use crate::network::limited_socket::LimitedSocket;
 use crate::network::node_stream::NodeStream;
 
 /// Time after which the files are read again, because certificates are renewed. Until then, connections share the
@@ -58,11 +59,11 @@ impl NodeTls {
         match self.credentials().await? {
             Credentials::Certificate(tls) => {
                 let acceptor = TlsAcceptor::from(tls.server);
-                Ok(Box::pin(acceptor.accept(stream).await?))
+                Ok(Box::pin(acceptor.accept(LimitedSocket::new(stream)).await?))
             }
             Credentials::Secret(secret) => {
                 secret.accept(&mut stream).await?;
-                Ok(Box::pin(stream))
+                Ok(Box::pin(LimitedSocket::new(stream)))
             }
         }
     }
@@ -79,7 +80,9 @@ impl NodeTls {
                 let host = host.trim_start_matches('[').trim_end_matches(']');
                 let name = ServerName::try_from(host.to_owned())?;
                 let connector = TlsConnector::from(tls.client);
-                Ok(Box::pin(connector.connect(name, stream).await?))
+                Ok(Box::pin(
+                    connector.connect(name, LimitedSocket::new(stream)).await?,
+                ))
             }
             Credentials::Secret(secret) => {
                 // The secret protects only the handshake, so another host could read and change the messages.
@@ -88,7 +91,7 @@ impl NodeTls {
                     "{address} is not a loopback address, so it needs cluster.certificate"
                 );
                 secret.connect(&mut stream).await?;
-                Ok(Box::pin(stream))
+                Ok(Box::pin(LimitedSocket::new(stream)))
             }
         }
     }

@@ -16,6 +16,7 @@ use crate::limits::UNREAD_INTERVAL;
 use warren_platform::sync::Mutex;
 
 use crate::alarms::AlarmSet;
+use crate::alarms::memory::usable_memory;
 use crate::connections::info::Meter;
 use crate::connections::{ConnectionCommand, Connections, UnreadOutput};
 use crate::limits::{
@@ -30,12 +31,6 @@ const SHARE_MIN: u64 = 128;
 
 /// Multiple of the limit up to which small deliveries continue, at most.
 pub(crate) const EXCESS_FACTOR: u64 = 3;
-
-/// Returns the resident bytes up to which deliveries may fill `memory_limit`. The rest is for the buffers of sockets, and for growth
-/// between two measurements.
-pub(crate) fn usable_memory(memory_limit: u64) -> u64 {
-    memory_limit - memory_limit / 16
-}
 
 /// Returns the number of checks that a client may pass without a read.
 pub(crate) fn allowed_unread_checks(alarms: AlarmSet) -> u32 {
@@ -67,10 +62,10 @@ impl Default for OutputMemory {
 }
 
 impl OutputMemory {
-    /// Updates the limit after a measurement of the node's `resident` bytes. The limit is less than the share if other things
+    /// Updates the limit after a measurement of the node's `used` bytes. The limit is less than the share if other things
     /// use much of the memory.
-    pub(crate) fn update_limit(&self, memory_limit: u64, resident: u64) {
-        let others = resident.saturating_sub(self.used());
+    pub(crate) fn update_limit(&self, memory_limit: u64, used: u64) {
+        let others = used.saturating_sub(self.used());
         let available = usable_memory(memory_limit).saturating_sub(others);
         let limit =
             (available / EXCESS_FACTOR).clamp(memory_limit / SHARE_MIN, memory_limit / SHARE);

@@ -98,7 +98,8 @@ impl Follower<'_> {
         );
         let watermark = self.config.memory.high_watermark;
         let reports = report_resources(nodes.node.subscribe(), nodes.probe.clone(), watermark);
-        let forwarder = nodes.forwarder(self.metrics, self.settings.clone());
+        let forwarder =
+            nodes.forwarder(self.metrics, self.settings.clone(), process_memory_limit()?);
         let recovery = Arc::clone(&nodes.recovery);
         // Signals, probes and clients do not wait for the log, which blocks its own task.
         let copying = tokio::spawn(copy_log(self.config.clone(), self.settings, nodes, state));

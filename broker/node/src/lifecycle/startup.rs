@@ -25,6 +25,7 @@ use crate::lifecycle::ports::{Ports, PortsTls, Servers};
 use crate::lifecycle::reload::{ConfigWatcher, ReloadedSettings};
 use crate::monitoring;
 use crate::network::port::Service;
+use crate::network::socket_memory::SOCKET_MEMORY;
 use crate::network::tls::TlsReloader;
 use crate::node_log::data_folder;
 use crate::node_log::log::{self, OpenedLog};
@@ -67,6 +68,9 @@ impl Startup {
         raise_file_limit();
         let started = Instant::now();
         let metrics = Metrics::new()?;
+        SOCKET_MEMORY
+            .start(metrics.socket_memory.clone())
+            .context("cannot limit the memory of sockets")?;
         let (tls, reloading) = load_tls(&config, &metrics)?;
         // An address that is in use ends the process before the replay of the log, which can take long.
         let ports = Ports::bind(&config, &metrics)?;

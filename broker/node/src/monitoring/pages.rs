@@ -207,7 +207,7 @@ async fn view(handles: &MonitoringHandles) -> NodeView {
         logins_failed: metrics.logins.failed(),
         consumers: summary.totals.consumers,
         queues: summary.totals.queues,
-        memory_used: memory.used,
+        memory_used: memory.resident,
         memory_limit: memory.watermark,
         disk_alarm: metrics.disk_alarm.get(),
         memory_alarm: metrics.memory_alarm.get(),

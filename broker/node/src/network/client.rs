@@ -12,7 +12,9 @@ use warren_replication::NodeId;
 
 use super::client_stream::ClientStream;
 use super::client_tcp::ClientTcp;
+use super::limited_socket::LimitedSocket;
 use super::port::Service;
+use super::socket_memory::SOCKET_MEMORY;
 use crate::network::node_stream::NodeStream;
 
 /// Forwarded connections that may wait for the server of a port.
@@ -44,10 +46,13 @@ impl Client {
         stream.set_nodelay(true)?;
         // A port on `[::]` also accepts IPv4 clients, as `::ffff:192.0.2.1`.
         let canonical = |address: SocketAddr| (address.ip().to_canonical(), address.port()).into();
+        let local = canonical(stream.local_addr()?);
+        let mut socket = LimitedSocket::new(stream);
+        socket.limit(&SOCKET_MEMORY, peer.ip())?;
         Ok(Self {
             peer: canonical(peer),
-            local: canonical(stream.local_addr()?),
-            stream: ClientSocket::Direct(ClientTcp::new(stream)),
+            local,
+            stream: ClientSocket::Direct(ClientTcp::new(socket)),
             via: None,
         })
     }
@@ -138,7 +143,7 @@ impl AsyncWrite for ClientSocket {
 }
 
 impl ClientStream for ClientSocket {
-    fn tcp(&self) -> Option<&TcpStream> {
+    fn socket(&self) -> Option<&LimitedSocket> {
         match self {
             Self::Direct(stream) => Some(stream.get_ref()),
             // The other node closes its side after the client.

@@ -5,16 +5,16 @@ use std::io;
 use futures::FutureExt;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, Interest};
-use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
 use super::handshakes::HandshakeStream;
+use super::limited_socket::LimitedSocket;
 use crate::limits::{PROBE_INTERVAL, PROBE_TIMEOUT_MILLIS};
 
 /// A stream that can tell whether its client is alive without reading from it.
 pub(crate) trait ClientStream: AsyncRead + AsyncWrite + Unpin {
     /// Returns the socket below the stream. `None`: the node itself is the client.
-    fn tcp(&self) -> Option<&TcpStream>;
+    fn socket(&self) -> Option<&LimitedSocket>;
 
     /// Returns whether the socket leads to a follower that forwards the client.
     fn is_forwarded(&self) -> bool {
@@ -26,17 +26,19 @@ pub(crate) trait ClientStream: AsyncRead + AsyncWrite + Unpin {
     /// The end of a stream is behind its data. A node that does not read during an alarm would keep the
     /// connections of clients that have left.
     fn is_closed_by_client(&self) -> bool {
+        let Some(socket) = self.socket() else {
+            return false;
+        };
         // `READABLE` would be ready because of the unread data.
-        let ready = self
-            .tcp()
-            .and_then(|tcp| tcp.ready(Interest::PRIORITY).now_or_never());
+        let ready = socket.tcp().ready(Interest::PRIORITY).now_or_never();
         ready.is_some_and(|ready| ready.is_ok_and(|ready| ready.is_read_closed()))
     }
 
     /// Returns the received bytes that wait in the socket.
     fn unread_bytes(&self) -> u64 {
-        self.tcp()
-            .map_or(0, |tcp| rustix::io::ioctl_fionread(tcp).unwrap_or(0))
+        self.socket().map_or(0, |socket| {
+            rustix::io::ioctl_fionread(&*socket.tcp()).unwrap_or(0)
+        })
     }
 
     /// Starts or ends TCP keepalive. While it is on, the socket fails if the client's host is silent for
@@ -45,12 +47,13 @@ pub(crate) trait ClientStream: AsyncRead + AsyncWrite + Unpin {
     /// `limits_sending`: the same time applies to data that the host does not accept. That would also end a client that is
     /// only too busy to read.
     fn set_keepalive(&self, is_on: bool, limits_sending: bool) -> io::Result<()> {
-        let Some(tcp) = self.tcp() else {
+        let Some(socket) = self.socket() else {
             return Ok(());
         };
         if self.is_forwarded() {
             return Ok(());
         }
+        let tcp = &*socket.tcp();
         sockopt::set_tcp_keepidle(tcp, PROBE_INTERVAL)?;
         sockopt::set_tcp_keepintvl(tcp, PROBE_INTERVAL)?;
         sockopt::set_tcp_keepcnt(
@@ -63,15 +66,15 @@ pub(crate) trait ClientStream: AsyncRead + AsyncWrite + Unpin {
     }
 }
 
-impl ClientStream for TcpStream {
-    fn tcp(&self) -> Option<&TcpStream> {
+impl ClientStream for LimitedSocket {
+    fn socket(&self) -> Option<&LimitedSocket> {
         Some(self)
     }
 }
 
 impl<S: ClientStream> ClientStream for HandshakeStream<S> {
-    fn tcp(&self) -> Option<&TcpStream> {
-        self.get_ref().tcp()
+    fn socket(&self) -> Option<&LimitedSocket> {
+        self.get_ref().socket()
     }
 
     fn is_forwarded(&self) -> bool {
@@ -80,8 +83,8 @@ impl<S: ClientStream> ClientStream for HandshakeStream<S> {
 }
 
 impl<S: ClientStream> ClientStream for Box<TlsStream<S>> {
-    fn tcp(&self) -> Option<&TcpStream> {
-        self.get_ref().0.tcp()
+    fn socket(&self) -> Option<&LimitedSocket> {
+        self.get_ref().0.socket()
     }
 
     fn is_forwarded(&self) -> bool {
@@ -90,7 +93,7 @@ impl<S: ClientStream> ClientStream for Box<TlsStream<S>> {
 }
 
 impl ClientStream for DuplexStream {
-    fn tcp(&self) -> Option<&TcpStream> {
+    fn socket(&self) -> Option<&LimitedSocket> {
         None
     }
 }
@@ -100,7 +103,7 @@ mod tests {
     use std::net::Ipv4Addr;
 
     use tokio::io::AsyncWriteExt;
-    use tokio::net::TcpListener;
+    use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
 
@@ -113,10 +116,12 @@ mod tests {
         let (stream, _) = listener.accept().await.expect("accepted");
         client.write_all(b"unread").await.expect("sent");
         stream.readable().await.expect("the data has arrived");
-        assert!(!stream.is_closed_by_client());
+        let socket = LimitedSocket::new(stream);
+        assert!(!socket.is_closed_by_client());
         drop(client);
-        let closed = stream.ready(Interest::PRIORITY).await;
-        assert!(closed.expect("the socket works").is_read_closed());
-        assert!(stream.is_closed_by_client());
+        while !socket.is_closed_by_client() {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(socket.unread_bytes(), 6);
     }
 }

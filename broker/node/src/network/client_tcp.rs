@@ -10,28 +10,28 @@ use std::task::{Context, Poll};
 
 use rustix::io::Errno;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio::time::Instant;
 
+use super::limited_socket::LimitedSocket;
 use crate::limits::FULL_SOCKET_RETRY;
 
 /// The socket of a client that is connected to this node.
 #[derive(Debug)]
 pub(crate) struct ClientTcp {
-    stream: TcpStream,
+    stream: LimitedSocket,
     /// The time at which the socket was last found full. `None`: the kernel has reported it as writable since.
     full_at: Option<Instant>,
 }
 
 impl ClientTcp {
-    pub(super) fn new(stream: TcpStream) -> Self {
+    pub(super) fn new(stream: LimitedSocket) -> Self {
         Self {
             stream,
             full_at: None,
         }
     }
 
-    pub(super) fn get_ref(&self) -> &TcpStream {
+    pub(super) fn get_ref(&self) -> &LimitedSocket {
         &self.stream
     }
 
@@ -49,7 +49,8 @@ impl ClientTcp {
         if now < *self.full_at.get_or_insert(now) + FULL_SOCKET_RETRY {
             return Poll::Pending;
         }
-        match rustix::io::writev(&self.stream, bytes) {
+        let written = rustix::io::writev(&*self.stream.tcp(), bytes);
+        match written {
             Err(Errno::AGAIN) => {
                 self.full_at = Some(now);
                 Poll::Pending
@@ -122,7 +123,7 @@ mod tests {
         let client = TcpSocket::new_v4()?;
         client.set_recv_buffer_size(16 << 10)?;
         let mut client = client.connect(listener.local_addr()?).await?;
-        let mut server = ClientTcp::new(listener.accept().await?.0);
+        let mut server = ClientTcp::new(LimitedSocket::new(listener.accept().await?.0));
         let bytes = vec![0; 1 << 20];
         let mut checks = interval(2 * FULL_SOCKET_RETRY);
         let mut check = async || {

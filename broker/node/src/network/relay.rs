@@ -11,27 +11,50 @@ use warren_platform::limits::{CLOSE_TIMEOUT, READ_BYTES};
 use warren_platform::socket::buffers::with_read_buffer;
 use warren_platform::socket::wait_for_close;
 
+use super::stalled_clients::StalledClients;
+
 /// Copies bytes between a client and its server until the server closes its side or a connection fails. The client
 /// then has [`CLOSE_TIMEOUT`] to close its own side.
 ///
-/// An idle connection has no buffer. If a side does not read, at most [`READ_BYTES`] wait for it.
+/// An idle connection has no buffer. If a side does not read, the bytes of one read wait for it. `read_bytes` returns the
+/// maximum size of the next read.
 ///
 /// # Errors
-/// One of the connections has failed.
-pub(crate) async fn relay<C, S>(mut client: C, mut server: S) -> io::Result<()>
+/// One of the connections has failed. The kind is [`io::ErrorKind::QuotaExceeded`] if `stalled` has evicted the client.
+pub(crate) async fn relay<C, S>(
+    mut client: C,
+    mut server: S,
+    stalled: &StalledClients,
+    read_bytes: impl Fn() -> usize,
+) -> io::Result<()>
 where
     C: AsyncRead + AsyncWrite + Unpin,
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let mut requests = Direction::default();
     let mut responses = Direction::default();
+    let mut stall = None;
     poll_fn(|context| {
-        if let Poll::Ready(Err(error)) = requests.poll(&mut client, &mut server, context) {
+        let max_bytes = read_bytes().min(READ_BYTES);
+        if let Poll::Ready(Err(error)) = requests.poll(&mut client, &mut server, max_bytes, context)
+        {
             return Poll::Ready(Err(error));
         }
-        responses.poll(&mut server, &mut client, context)
+        if let Poll::Ready(result) = responses.poll(&mut server, &mut client, max_bytes, context) {
+            return Poll::Ready(result);
+        }
+        if std::mem::take(&mut responses.has_written) {
+            stall = None;
+        }
+        if responses.bytes.is_empty() {
+            return Poll::Pending;
+        }
+        let stall = stall.get_or_insert_with(|| stalled.begin());
+        ready!(stall.poll_evicted(context));
+        Poll::Ready(Err(io::ErrorKind::QuotaExceeded.into()))
     })
     .await?;
+    drop(stall);
     if requests.state != State::Closed {
         let _ = timeout(CLOSE_TIMEOUT, wait_for_close(&mut client)).await;
     }
@@ -44,6 +67,8 @@ struct Direction {
     /// Received bytes. Those before `written` are written.
     bytes: Vec<u8>,
     written: usize,
+    /// True if the receiver has accepted some of `bytes` since the caller has reset this flag.
+    has_written: bool,
     /// True if the receiver may still buffer bytes, as TLS does.
     is_unflushed: bool,
     state: State,
@@ -64,21 +89,18 @@ impl Direction {
         &mut self,
         from: &mut (impl AsyncRead + Unpin),
         to: &mut (impl AsyncWrite + Unpin),
+        max_bytes: usize,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
         loop {
             ready!(self.poll_write(to, context))?;
+            // TLS would otherwise fill its own buffer with further reads.
+            if self.is_unflushed {
+                ready!(Pin::new(&mut *to).poll_flush(context))?;
+                self.is_unflushed = false;
+            }
             match self.state {
-                State::Open => match self.poll_read(from, to, context) {
-                    Poll::Ready(result) => result?,
-                    Poll::Pending => {
-                        if self.is_unflushed {
-                            ready!(Pin::new(&mut *to).poll_flush(context))?;
-                            self.is_unflushed = false;
-                        }
-                        return Poll::Pending;
-                    }
-                },
+                State::Open => ready!(self.poll_read(from, to, max_bytes, context))?,
                 State::Closing => {
                     ready!(Pin::new(&mut *to).poll_shutdown(context))?;
                     self.state = State::Closed;
@@ -101,6 +123,7 @@ impl Direction {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             self.written += written;
+            self.has_written = true;
         }
         if !self.bytes.is_empty() {
             self.bytes = Vec::new();
@@ -114,10 +137,11 @@ impl Direction {
         &mut self,
         from: &mut (impl AsyncRead + Unpin),
         to: &mut (impl AsyncWrite + Unpin),
+        max_bytes: usize,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
         with_read_buffer(|scratch| {
-            let mut buffer = ReadBuf::new(&mut scratch[..READ_BYTES]);
+            let mut buffer = ReadBuf::new(&mut scratch[..max_bytes]);
             ready!(Pin::new(from).poll_read(context, &mut buffer))?;
             let received = buffer.filled();
             if received.is_empty() {
@@ -137,19 +161,54 @@ impl Direction {
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
-    use tokio::time::Instant;
+    use std::sync::Arc;
+
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter, DuplexStream, duplex};
+    use tokio::time::{Instant, sleep};
 
     use super::*;
 
     /// Smaller than one read, so that writes are partial.
     const PIPE_BYTES: usize = 1_000;
 
+    async fn relay_alone(
+        client: DuplexStream,
+        server: impl AsyncRead + AsyncWrite + Unpin,
+        read_bytes: usize,
+    ) -> io::Result<()> {
+        relay(client, server, &StalledClients::new(1), || read_bytes).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn client_that_has_not_read_for_the_longest_time_is_evicted() -> io::Result<()> {
+        let stalled = Arc::new(StalledClients::new(2));
+        let connect = async || {
+            let (client, near) = duplex(PIPE_BYTES);
+            let (far, mut server) = duplex(READ_BYTES);
+            server.write_all(&[0; 10 * PIPE_BYTES]).await?;
+            let stalled = Arc::clone(&stalled);
+            let relayed =
+                tokio::spawn(async move { relay(near, far, &stalled, || READ_BYTES).await });
+            // The paused clock advances when the relay waits.
+            sleep(CLOSE_TIMEOUT).await;
+            io::Result::Ok((client, relayed))
+        };
+        let (mut slow_client, slow) = connect().await?;
+        let (_silent_client, silent) = connect().await?;
+        slow_client.read_exact(&mut [0; PIPE_BYTES]).await?;
+        sleep(CLOSE_TIMEOUT).await;
+        let (_newest_client, newest) = connect().await?;
+        assert!(silent.is_finished() && !slow.is_finished() && !newest.is_finished());
+        let error = silent.await?.expect_err("it is evicted");
+        assert_eq!(error.kind(), io::ErrorKind::QuotaExceeded);
+        Ok(())
+    }
+
     #[tokio::test]
     async fn bytes_arrive_in_order_although_the_receiver_is_slow() {
         let (mut client, near) = duplex(PIPE_BYTES);
         let (far, mut server) = duplex(PIPE_BYTES);
-        let relayed = tokio::spawn(relay(near, far));
+        let relayed = tokio::spawn(relay_alone(near, far, READ_BYTES));
         let sent: Vec<u8> = (0..300_000_u32).map(|at| (at % 251) as u8).collect();
         let request = sent.clone();
         let echo = tokio::spawn(async move {
@@ -170,12 +229,27 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn relay_keeps_one_read_for_a_server_that_does_not_read() {
+        const READ: usize = 4_000;
+        let (mut client, near) = duplex(PIPE_BYTES);
+        let (far, _server) = duplex(PIPE_BYTES);
+        // Like TLS, this stream accepts bytes that it cannot send yet.
+        let far = BufWriter::with_capacity(READ_BYTES, far);
+        tokio::spawn(relay_alone(near, far, READ));
+        let mut sent = 0;
+        while let Ok(written) = timeout(CLOSE_TIMEOUT, client.write(&[0; 100])).await {
+            sent += written.expect("the relay runs");
+        }
+        assert!(sent <= 2 * PIPE_BYTES + READ, "{sent} bytes");
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn relay_ends_although_the_client_stays_connected() {
         let (mut client, near) = duplex(PIPE_BYTES);
         let (far, server) = duplex(PIPE_BYTES);
         let begin = Instant::now();
         drop(server);
-        relay(near, far).await.expect("no error");
+        relay_alone(near, far, READ_BYTES).await.expect("no error");
         assert_eq!(begin.elapsed(), CLOSE_TIMEOUT);
         assert_eq!(client.read(&mut [0]).await.expect("the end"), 0);
     }

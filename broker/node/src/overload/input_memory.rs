@@ -286,6 +286,7 @@ mod tests {
         let limit_at = |others: u64, input: u64| {
             metrics.input_memory.set(input as i64);
             alarms.set_memory_level(MemoryLevel {
+                resident: others + input,
                 used: others + input,
                 in_use: others + input,
                 backlog_reserve: 0,

@@ -16,9 +16,10 @@ use warren_core::limits::{
 use warren_core::topology::Topology;
 use warren_core::{MemoryPurpose, QueueId};
 
+use crate::alarms::memory::usable_memory;
 use crate::alarms::{Alarms, MemoryLevel};
 use crate::connections::Connections;
-use crate::connections::output_memory::{EXCESS_FACTOR, usable_memory};
+use crate::connections::output_memory::EXCESS_FACTOR;
 
 /// Share of the memory limit that dead letters in flight may use.
 const DEAD_LETTER_SHARE: u64 = 16;
@@ -210,6 +211,7 @@ mod tests {
         let alarms = Arc::new(Alarms::new(Metrics::new().unwrap()));
         let measure = |mebibytes: u64| {
             alarms.set_memory_level(MemoryLevel {
+                resident: mebibytes << 20,
                 used: mebibytes << 20,
                 in_use: mebibytes << 20,
                 backlog_reserve: 0,

@@ -68,6 +68,8 @@ pub struct Metrics {
     pub input_memory: IntGauge,
     /// Memory of output that clients have not read.
     pub output_memory: IntGauge,
+    /// Memory of socket buffers that counts towards the memory limit.
+    pub(crate) socket_memory: IntGauge,
     /// Bytes by which consumers can increase the memory of ready messages. The memory alarm counts them.
     pub(crate) backlog_reserve: IntGauge,
     /// Disk space of transient messages.
@@ -249,6 +251,11 @@ impl Metrics {
                 &registry,
                 "warren_unread_output_memory_bytes",
                 "Memory of messages and replies that clients have not read yet in bytes",
+            )?,
+            socket_memory: gauge(
+                &registry,
+                "warren_socket_memory_bytes",
+                "Memory of socket buffers that counts towards the memory limit in bytes; 0 without a limit of cgroup v2",
             )?,
             backlog_reserve: gauge(
                 &registry,

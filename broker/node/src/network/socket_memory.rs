@@ -1,0 +1,335 @@
+//! The memory that the kernel needs for the buffers of all sockets.
+//!
+//! A control group of version 2 counts these buffers towards its limit, and cannot reclaim them. The kernel fills a
+//! receive buffer without asking the process, so the node cannot charge the bytes first. It limits
+//! [each socket](super::limited_socket), measures the total, and resets connections before the total can end the process.
+//!
+//! Followers do this, too, because they forward clients.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader};
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::thread;
+use std::time::Duration;
+
+use prometheus::IntGauge;
+use tokio::net::TcpStream;
+use tracing::warn;
+use warren_platform::sync::Mutex;
+
+use crate::alarms::memory::{resident_bytes, usable_memory};
+use crate::alarms::memory_limit::{SocketCounter, process_memory_limit};
+use crate::limits::{
+    MEASUREMENTS_PER_LIMIT_READ, MEMORY_INTERVAL, MEMORY_INTERVAL_MIN, RECEIVE_BUFFER_BYTES_MIN,
+    RECEIVE_BUFFER_SHARE, SOCKET_MEMORY_SHARE, SOCKET_MEMORY_SHARE_MIN,
+};
+use crate::throttling::source_network;
+
+/// The lists of TCP sockets in the network namespace: proc_net(5).
+const SOCKET_TABLES: [&str; 2] = ["/proc/self/net/tcp", "/proc/self/net/tcp6"];
+
+/// The sockets of this process. Like its control group, they exist once.
+pub(crate) static SOCKET_MEMORY: SocketMemory = SocketMemory::new();
+
+/// The sockets that carry the data of clients.
+#[derive(Debug)]
+pub(crate) struct SocketMemory {
+    by_inode: Mutex<BTreeMap<u64, KnownSocket>>,
+    /// Maximum size of one receive buffer.
+    receive_buffer_bytes: AtomicUsize,
+    /// True if the last measurement was above the limit.
+    is_exceeded: AtomicBool,
+}
+
+#[derive(Debug, Clone)]
+struct KnownSocket {
+    stream: Weak<Mutex<TcpStream>>,
+    /// The [source network](source_network) of the client.
+    source: IpAddr,
+}
+
+/// The entry of a socket. Dropping the value removes it.
+#[derive(Debug)]
+pub(super) struct Registration {
+    memory: &'static SocketMemory,
+    inode: u64,
+}
+
+/// A socket with the bytes in both of its buffers.
+#[derive(Debug)]
+struct FilledSocket {
+    socket: KnownSocket,
+    bytes: u64,
+}
+
+impl SocketMemory {
+    pub(super) const fn new() -> Self {
+        Self {
+            by_inode: Mutex::new(BTreeMap::new()),
+            receive_buffer_bytes: AtomicUsize::new(usize::MAX),
+            is_exceeded: AtomicBool::new(false),
+        }
+    }
+
+    /// Limits the receive buffers, and starts a thread that measures all buffers for `gauge`. Does nothing unless they count
+    /// towards a memory limit.
+    ///
+    /// # Errors
+    /// The limit cannot be read, or the thread cannot be started.
+    pub(crate) fn start(&'static self, gauge: IntGauge) -> io::Result<()> {
+        let Some(counter) = SocketCounter::find() else {
+            return Ok(());
+        };
+        let memory_limit = process_memory_limit()?;
+        self.set_memory_limit(memory_limit);
+        // The clients that fill the buffers also keep the runtime busy.
+        let thread = thread::Builder::new().name(String::from("socket-memory"));
+        thread.spawn(move || self.watch(&counter, memory_limit, &gauge))?;
+        Ok(())
+    }
+
+    pub(super) fn set_memory_limit(&self, memory_limit: u64) {
+        let bytes = (memory_limit / RECEIVE_BUFFER_SHARE).max(RECEIVE_BUFFER_BYTES_MIN);
+        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        self.receive_buffer_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Adds a socket that carries the data of `client`.
+    pub(super) fn register(
+        &'static self,
+        stream: &Arc<Mutex<TcpStream>>,
+        client: IpAddr,
+    ) -> io::Result<Registration> {
+        let inode = rustix::fs::fstat(&*stream.lock())?.st_ino;
+        let socket = KnownSocket {
+            stream: Arc::downgrade(stream),
+            source: source_network(client),
+        };
+        self.by_inode.lock().insert(inode, socket);
+        Ok(Registration {
+            memory: self,
+            inode,
+        })
+    }
+
+    fn watch(&self, counter: &SocketCounter, mut memory_limit: u64, gauge: &IntGauge) {
+        let mut has_failed = false;
+        loop {
+            for _ in 0..MEASUREMENTS_PER_LIMIT_READ {
+                let result = self.measure(counter, memory_limit, gauge);
+                if let Err(error) = &result
+                    && !has_failed
+                {
+                    warn!(%error, "cannot measure the memory of sockets; retrying");
+                }
+                has_failed = result.is_err();
+                thread::sleep(self.pause(memory_limit));
+            }
+            // The limit of a pod may change while it runs.
+            memory_limit = process_memory_limit().unwrap_or(memory_limit);
+            self.set_memory_limit(memory_limit);
+        }
+    }
+
+    /// Returns the time until the next measurement. It is long if the sockets are too few to matter.
+    fn pause(&self, memory_limit: u64) -> Duration {
+        let sockets = self.by_inode.lock().len() as u64;
+        let each = self.receive_buffer_bytes.load(Ordering::Relaxed) as u64;
+        if sockets.saturating_mul(each) < memory_limit / SOCKET_MEMORY_SHARE_MIN {
+            MEMORY_INTERVAL
+        } else {
+            MEMORY_INTERVAL_MIN
+        }
+    }
+
+    fn measure(
+        &self,
+        counter: &SocketCounter,
+        memory_limit: u64,
+        gauge: &IntGauge,
+    ) -> io::Result<()> {
+        let used = counter.bytes()?;
+        gauge.set(used.cast_signed());
+        let limit = socket_limit(memory_limit, resident_bytes()?);
+        self.is_exceeded.store(used > limit, Ordering::Relaxed);
+        if used > limit {
+            // The total includes closed sockets and those of other processes. The few bytes that ordinary
+            // connections have in flight must not pay for them.
+            let kept = memory_limit / SOCKET_MEMORY_SHARE_MIN / 2;
+            // An eighth more than necessary, so that the next packet does not cause another search.
+            self.reset_largest(used - (limit - limit / 8), kept)?;
+        }
+        Ok(())
+    }
+
+    /// Resets connections until `excess` bytes are free, or until all buffers have at most `kept` bytes.
+    fn reset_largest(&self, excess: u64, kept: u64) -> io::Result<()> {
+        let filled = self.filled_sockets()?;
+        let total: u64 = filled.iter().map(|socket| socket.bytes).sum();
+        let largest = largest(filled, excess.min(total.saturating_sub(kept)));
+        for filled in &largest {
+            if let Some(stream) = filled.socket.stream.upgrade() {
+                // This frees both buffers at once, also if the task of the connection is waiting: connect(2).
+                rustix::net::connect_unspec(&*stream.lock())?;
+            }
+        }
+        if let Some(first) = largest.first() {
+            warn!(
+                source = %first.socket.source,
+                connections = largest.len(),
+                bytes = largest.iter().map(|socket| socket.bytes).sum::<u64>(),
+                "resetting connections: the socket buffers of blocked publishers and of clients that do not read use too much memory; \
+                 use fewer connections, or raise the memory limit"
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns the known sockets whose buffers are not empty.
+    fn filled_sockets(&self) -> io::Result<Vec<FilledSocket>> {
+        let mut filled = Vec::new();
+        for table in SOCKET_TABLES {
+            let file = match File::open(table) {
+                // The kernel has no IPv6.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                file => file?,
+            };
+            for line in BufReader::new(file).lines() {
+                if let Some((inode, bytes)) = parse_socket(&line?)
+                    && bytes > 0
+                    && let Some(socket) = self.by_inode.lock().get(&inode).cloned()
+                {
+                    filled.push(FilledSocket { socket, bytes });
+                }
+            }
+        }
+        Ok(filled)
+    }
+}
+
+impl Registration {
+    /// Returns the maximum size of the socket's receive buffer. `None`: the buffers count towards no limit.
+    pub(super) fn receive_buffer_bytes(&self) -> Option<usize> {
+        let bytes = self.memory.receive_buffer_bytes.load(Ordering::Relaxed);
+        (bytes < usize::MAX).then_some(bytes)
+    }
+
+    /// Returns whether the buffers of all sockets exceed their limit.
+    pub(super) fn is_exceeded(&self) -> bool {
+        self.memory.is_exceeded.load(Ordering::Relaxed)
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.memory.by_inode.lock().remove(&self.inode);
+    }
+}
+
+/// Returns the bytes that all buffers may have beside the `resident` bytes of the process.
+fn socket_limit(memory_limit: u64, resident: u64) -> u64 {
+    let free = usable_memory(memory_limit).saturating_sub(resident);
+    // A follower needs little memory itself, and two sockets for each client.
+    let share = (memory_limit / SOCKET_MEMORY_SHARE).max(free / 2);
+    share.min(free).max(memory_limit / SOCKET_MEMORY_SHARE_MIN)
+}
+
+/// Returns sockets with at least `excess` bytes. The source with the most bytes loses its largest ones first.
+fn largest(mut sockets: Vec<FilledSocket>, excess: u64) -> Vec<FilledSocket> {
+    // The rank of a socket is the bytes that its source has until it loses this socket.
+    sockets.sort_unstable_by_key(|socket| socket.bytes);
+    let mut by_source: HashMap<IpAddr, u64> = HashMap::new();
+    let mut ranked = Vec::with_capacity(sockets.len());
+    for filled in sockets {
+        let of_source = by_source.entry(filled.socket.source).or_default();
+        *of_source += filled.bytes;
+        ranked.push((*of_source, filled));
+    }
+    ranked.sort_unstable_by_key(|(rank, _)| *rank);
+
+    let mut largest = Vec::new();
+    let mut freed = 0;
+    while freed < excess
+        && let Some((_, filled)) = ranked.pop()
+    {
+        freed += filled.bytes;
+        largest.push(filled);
+    }
+    largest
+}
+
+/// Returns the inode of a line in [`SOCKET_TABLES`], and the sum of `tx_queue` and `rx_queue`. `None`: the heading.
+fn parse_socket(line: &str) -> Option<(u64, u64)> {
+    let mut fields = line.split_ascii_whitespace();
+    let (unacknowledged, unread) = fields.nth(4)?.split_once(':')?;
+    let unacknowledged = u64::from_str_radix(unacknowledged, 16).ok()?;
+    let unread = u64::from_str_radix(unread, 16).ok()?;
+    let inode = fields.nth(4)?.parse().ok()?;
+    Some((inode, unacknowledged + unread))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+    use crate::network::limited_socket::tests::{connection, fill};
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn sockets_get_half_of_the_free_memory_or_a_quarter_of_all() {
+        let limit = |resident| socket_limit(256 * MIB, resident * MIB) / MIB;
+        assert_eq!([20, 150, 200, 250].map(limit), [110, 64, 40, 8]);
+    }
+
+    #[test]
+    fn source_with_the_most_bytes_loses_its_largest_sockets() {
+        let chosen = |excess| {
+            let sockets = [(1, 30), (1, 40), (2, 60), (1, 20), (1, 10), (3, 5)];
+            let sockets = sockets.map(|(source, bytes)| FilledSocket {
+                socket: KnownSocket {
+                    stream: Weak::new(),
+                    source: Ipv4Addr::new(192, 0, 2, source).into(),
+                },
+                bytes,
+            });
+            let largest = largest(sockets.into(), excess);
+            let mut bytes: Vec<_> = largest.iter().map(|socket| socket.bytes).collect();
+            bytes.sort_unstable();
+            bytes
+        };
+        assert_eq!(chosen(0), [0; 0]);
+        assert_eq!(chosen(40), [40]);
+        assert_eq!(chosen(130), [30, 40, 60]);
+    }
+
+    #[tokio::test]
+    async fn reset_frees_full_buffers_and_spares_a_small_one() -> io::Result<()> {
+        static MEMORY: SocketMemory = SocketMemory::new();
+        let address = Ipv4Addr::LOCALHOST;
+        let (mut unread, _consumer) = connection(&MEMORY, address).await?;
+        fill(&unread);
+        let (mut blocked, mut publisher) = connection(&MEMORY, address).await?;
+        publisher.write_all(&[0; 10_000]).await?;
+        let (mut light, mut neighbour) = connection(&MEMORY, address).await?;
+        neighbour.write_all(b"a").await?;
+        while MEMORY.filled_sockets()?.len() < 3 {
+            tokio::task::yield_now().await;
+        }
+
+        MEMORY.reset_largest(u64::MAX, 100)?;
+        assert_eq!(MEMORY.filled_sockets()?.len(), 1);
+        assert!(unread.read_u8().await.is_err() && blocked.read_u8().await.is_err());
+        assert!(publisher.read_u8().await.is_err());
+        assert_eq!(light.read_u8().await?, b'a');
+        drop((unread, blocked, light));
+        assert!(MEMORY.by_inode.lock().is_empty());
+        Ok(())
+    }
+}
