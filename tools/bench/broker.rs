@@ -19,8 +19,9 @@ use warren_testkit::services::rabbitmq::{Chroot, ClusterPorts};
 use crate::control_group::ControlGroup;
 use crate::cores::Cores;
 use crate::nats::Nats;
+use crate::network_volume::NetworkVolume;
 use crate::product::Product;
-use crate::scenario::{Group, MEMORY_LIMIT};
+use crate::scenario::{Group, MEMORY_LIMIT, Scenario};
 use crate::usage::{find, resident};
 
 /// Timeout for the start and the end of a broker.
@@ -66,6 +67,8 @@ pub(crate) struct Broker {
     data: PathBuf,
     /// `None` without a memory limit.
     control_group: Option<ControlGroup>,
+    /// `None` if the data is on the machine's disk.
+    volume: Option<NetworkVolume>,
 }
 
 impl Installation {
@@ -89,15 +92,16 @@ impl Broker {
     pub(crate) const ADDRESS: SocketAddr =
         SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 5672);
 
-    /// Starts a broker for the scenarios of a group, on an empty directory.
+    /// Starts a broker for a scenario and the later ones of its group, on an empty directory.
     ///
     /// # Errors
     /// The broker does not open its port within a minute.
     pub(crate) fn start(
         product: Product,
-        group: Group,
+        scenario: &Scenario,
         installation: &Installation,
     ) -> Result<Self> {
+        let group = scenario.group;
         let data = installation.data.join(product.name());
         if data.exists() {
             std::fs::remove_dir_all(&data).with_context(|| format!("empty {}", data.display()))?;
@@ -107,6 +111,11 @@ impl Broker {
         output_of(&mut Command::new("sync"))?;
         let control_group = if group == Group::Limited {
             Some(ControlGroup::new(MEMORY_LIMIT)?)
+        } else {
+            None
+        };
+        let volume = if scenario.needs_network_volume() {
+            Some(NetworkVolume::mount(&data)?)
         } else {
             None
         };
@@ -120,6 +129,7 @@ impl Broker {
             group,
             data,
             control_group,
+            volume,
         };
         broker.launch(installation)?;
         Ok(broker)
@@ -302,6 +312,7 @@ impl Drop for Broker {
     fn drop(&mut self) {
         // The broker may have ended already. The next start empties a remaining directory.
         self.end().ok();
+        drop(self.volume.take());
         std::fs::remove_dir_all(&self.data).ok();
     }
 }

@@ -12,7 +12,7 @@
 //! | `broker` | start and stop of the compared brokers |
 //! | `scenario`, `nats`, `perf_test`, `machine_limits` | the table of scenarios; other load generators; the limits of disk and network |
 //! | `load`, `sample` | the load generator; measured values |
-//! | `product`, `cores`, `control_group`, `usage` | the names of the brokers; CPUs, memory limits and resource usage of processes |
+//! | `product`, `cores`, `control_group`, `network_volume`, `usage` | the names of the brokers; CPUs, memory limits, a slow volume and resource usage of processes |
 
 mod broker;
 mod control_group;
@@ -21,6 +21,7 @@ mod load;
 mod machine;
 mod machine_limits;
 mod nats;
+mod network_volume;
 mod perf_test;
 mod plot;
 mod product;
@@ -43,6 +44,7 @@ use cores::{Cores, Sharing};
 use load::{Edge, Latency, Load, Outcome};
 use machine::Machine;
 use nats::Nats;
+use network_volume::NetworkVolume;
 use perf_test::PerfTest;
 use product::Product;
 use report::Report;
@@ -257,6 +259,9 @@ fn prepare(
         ("unshare", "util-linux"),
         ("taskset", "util-linux"),
     ])?;
+    if scenarios.iter().any(Scenario::needs_network_volume) {
+        NetworkVolume::prepare()?;
+    }
     let is_judged = scenarios
         .iter()
         .any(|scenario| scenario.group == Group::PerfTest);

@@ -44,12 +44,6 @@ const SMOKE_TEST_SIZE: usize = 1024;
 /// Memory limit of the brokers in [`Group::Limited`].
 pub(crate) const MEMORY_LIMIT: u64 = 512 << 20;
 
-/// Reads per second of a usual network volume.
-pub(crate) const VOLUME_READS_PER_SECOND: u64 = 3_000;
-
-/// Bytes per second of a usual network volume.
-pub(crate) const VOLUME_BYTES_PER_SECOND: u64 = 125 << 20;
-
 /// Scenarios that run in order on the same broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Group {
@@ -89,7 +83,7 @@ pub(crate) enum Work {
     LatencyOnSameCpus(Load),
     /// Publishes to queues without consumers, and then consumes.
     Stored(Load),
-    /// Publishes two loads at the same time, empties the page cache, and consumes one of them from a throttled disk.
+    /// Publishes two loads at the same time, empties the page cache, and consumes one of them from a network volume.
     Cold {
         /// The messages that are consumed.
         backlog: Load,
@@ -121,6 +115,11 @@ pub(crate) enum Work {
 }
 
 impl Scenario {
+    /// Returns whether the broker's data is on a volume with the latency of a network volume.
+    pub(crate) fn needs_network_volume(&self) -> bool {
+        matches!(self.work, Work::Cold { .. })
+    }
+
     /// Returns whether the scenario runs on `product`.
     pub(crate) fn includes(&self, product: Product) -> bool {
         match product {

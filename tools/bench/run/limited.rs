@@ -10,8 +10,9 @@ use rustix::fs::{Advice, fadvise};
 use super::{Bench, ScenarioRun};
 use crate::broker::Broker;
 use crate::load::{self, Load};
+use crate::network_volume::{BYTES_PER_SECOND, READS_PER_SECOND};
 use crate::sample::Metric;
-use crate::scenario::{VOLUME_BYTES_PER_SECOND, VOLUME_READS_PER_SECOND};
+use crate::usage::Disk;
 
 /// Time between the last publish and the drain of a cold backlog, in which the broker completes background work.
 const COOLING: Duration = Duration::from_secs(5);
@@ -31,7 +32,7 @@ impl Bench {
         Ok(())
     }
 
-    /// Publishes `backlog` and `other` at the same time, and consumes `backlog` from a throttled disk.
+    /// Publishes `backlog` and `other` at the same time, and consumes `backlog` from a network volume.
     pub(super) fn cold(
         &mut self,
         scenario_run: &ScenarioRun,
@@ -39,9 +40,7 @@ impl Bench {
         backlog: &Load,
         other: &Load,
     ) -> Result<()> {
-        let disk = self.disk.as_ref().context(
-            "the data directory is not on a single disk; choose another one with --results",
-        )?;
+        let disk = Disk::under(broker.data())?.context("the volume has no counters")?;
         let publish =
             |load: &Load| load::run(Broker::ADDRESS, &load.without_consumers(), |_| Ok(()));
         std::thread::scope(|scope| {
@@ -61,16 +60,12 @@ impl Bench {
         let group = broker.control_group();
         group
             .context("the broker has no control group")?
-            .limit_reads(
-                &disk.device()?,
-                VOLUME_READS_PER_SECOND,
-                VOLUME_BYTES_PER_SECOND,
-            )?;
+            .limit_reads(&disk.device()?, READS_PER_SECOND, BYTES_PER_SECOND)?;
         let before = disk.read()?;
         let outcome = load::run(Broker::ADDRESS, &backlog.without_producers(), |_| Ok(()))?;
         let read = disk.read()?.saturating_sub(before) as f64 / backlog.count as f64;
         let size = backlog.size as f64;
-        let limit = VOLUME_BYTES_PER_SECOND as f64 / size;
+        let limit = BYTES_PER_SECOND as f64 / size;
         self.put(scenario_run, Metric::DrainRate, outcome.rate(), Some(limit));
         self.put(scenario_run, Metric::Read, read, Some(size));
         Ok(())

@@ -180,7 +180,7 @@ impl Bench {
         for scenario in scenarios {
             let started = match running.take() {
                 Some(broker) => Ok(broker),
-                None => Broker::start(product, group, &self.installation),
+                None => Broker::start(product, &scenario, &self.installation),
             };
             std::thread::sleep(PAUSE);
             let scenario_run = ScenarioRun {
