@@ -43,6 +43,12 @@ const RESTARTED_VARIABLE: &str = "_WARREN_RESTARTED";
 /// The time for blocking threads to end after the node has stopped.
 const THREAD_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The time after which an idle blocking thread ends, and frees its buffers.
+///
+/// Tokio wakes idle threads in turn. With its default of ten seconds, the periodic checks of an idle node would keep a dozen
+/// threads of the last burst alive.
+const IDLE_THREAD_TIME: Duration = Duration::from_secs(2);
+
 /// The exit code if the node did not stop in time.
 const FAILED: i32 = 1;
 
@@ -74,6 +80,7 @@ pub(super) fn run(flags: &SettingsFlags) -> anyhow::Result<()> {
     report_rabbitmq_data(&settings.config.data_dir);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
+        .thread_keep_alive(IDLE_THREAD_TIME)
         .build()
         .context("cannot start threads")?;
     let ran = runtime.block_on(serve(sources, settings.config));
