@@ -2,9 +2,10 @@
 
 use std::thread;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use warren_amqp::{Table, TableBuilder, ToServer, basic, queue};
-use warren_testkit::{Broker, Connection, DataFolder, MemoryGroup, to_queue};
+use warren_testkit::pki::{self, Authority, Volume};
+use warren_testkit::{Broker, Connection, DataFolder, MemoryGroup, Settings, to_queue};
 
 use crate::memory::small_broker;
 use crate::shared_state::wait_until;
@@ -25,6 +26,40 @@ fn priorities_of_a_queue_count_at_its_declaration() -> Result<()> {
     let declared = (0..1_000).take_while(declare).count();
     ensure!((100..300).contains(&declared), "{declared} queues");
     Ok(())
+}
+
+#[test]
+fn tls_buffers_of_a_connection_count_at_its_login() -> Result<()> {
+    let (group, folder) = (MemoryGroup::new(128 * MIB)?, DataFolder::new()?);
+    let authority = Authority::new()?;
+    let server = authority.sign(|_| ())?;
+    let volume = Volume::new(&[("tls.crt", &server.certificate), ("tls.key", &server.key)])?;
+    let config = format!(
+        "listeners.amqps = ['127.0.0.1:0']\ntls = {{ certificate = '{}', key = '{}' }}",
+        volume.path("tls.crt").display(),
+        volume.path("tls.key").display(),
+    );
+    let settings = Settings {
+        config: &config,
+        memory: Some(&group),
+        ..Settings::default()
+    };
+    let broker = Broker::start_with(&folder, settings)?;
+    let address = broker.tls_address.context("the broker has no TLS port")?;
+    let tls = pki::client_config(&authority.pem(), None)?;
+    let log_in = || pki::connect(address, &tls)?.log_in("guest", "guest", "/");
+
+    let mut clients: Vec<_> = (0..900).map_while(|_| log_in().ok()).collect();
+    ensure!(
+        (500..600).contains(&clients.len()),
+        "{} clients",
+        clients.len()
+    );
+    clients.truncate(490);
+    wait_until("closed connections have freed their share", || {
+        clients.extend(log_in().ok());
+        Ok(clients.len() == 550)
+    })
 }
 
 /// Declares the stream `events`, and returns a publisher with confirms.

@@ -332,6 +332,12 @@ pub(crate) const HANDSHAKE_GRACE: Duration = Duration::from_secs(5);
 /// See [`HANDSHAKE_GRACE`].
 pub(crate) const HANDSHAKE_BYTES_PER_SECOND: u32 = 256;
 
+/// Maximum plaintext in a TLS record (RFC 8446, section 5.1).
+pub(crate) const TLS_RECORD_BYTES: usize = 16 << 10;
+
+/// Output for a client that waits in TLS. After its encryption, it fits into one record for a follower that forwards the client.
+pub(crate) const TLS_CLIENT_OUTPUT_BYTES: usize = TLS_RECORD_BYTES - 256;
+
 /// Connections of other nodes before their first frame. A TLS handshake can need some 30 KiB.
 pub(crate) const NODE_HANDSHAKES: usize = 512;
 

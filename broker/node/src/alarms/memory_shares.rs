@@ -66,6 +66,20 @@ impl Drop for MemoryReservation {
     }
 }
 
+/// The TLS buffers of a connection. Dropping the value removes them from the share of connections.
+#[derive(Debug)]
+pub(crate) struct TlsCharge {
+    alarms: Arc<Alarms>,
+    bytes: u64,
+}
+
+impl Drop for TlsCharge {
+    fn drop(&mut self) {
+        let buffers = &self.alarms.levels.tls_buffers;
+        buffers.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
 impl MemoryLevel {
     /// Returns the bytes that work beside publishes and deliveries may allocate, so that an eighth of the memory limit stays free.
     pub fn room(&self) -> u64 {
@@ -134,6 +148,16 @@ impl Alarms {
         tables.fetch_sub(before as u64, Ordering::Relaxed);
     }
 
+    /// Charges the `bytes` that a client can fill in TLS to the share of connections. The node cannot refuse them later, because it
+    /// has to receive a whole record to read an acknowledgement in it.
+    pub(crate) fn charge_tls(self: &Arc<Self>, bytes: u64) -> TlsCharge {
+        self.levels.tls_buffers.fetch_add(bytes, Ordering::Relaxed);
+        TlsCharge {
+            alarms: Arc::clone(self),
+            bytes,
+        }
+    }
+
     /// Checks whether there is memory for another channel or consumer of a connection with `own` ones. `tables`: bytes
     /// of its client properties and consumer arguments.
     /// A small number is always possible, so that one user cannot stop all others. `user_channels` returns the channels of the
@@ -180,7 +204,8 @@ impl Alarms {
         }
         let open = self.connection_count();
         let share = self.memory().limit / CONNECTION_SHARE;
-        if share == 0 || open * CONNECTION_BYTES + self.client_table_bytes() < share {
+        let tls = self.levels.tls_buffers.load(Ordering::Relaxed);
+        if share == 0 || open * CONNECTION_BYTES + tls + self.client_table_bytes() < share {
             return Ok(());
         }
         Err(format!(

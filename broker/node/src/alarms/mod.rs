@@ -93,6 +93,8 @@ struct Levels {
     memory_without_input: AtomicU64,
     /// Tables that sessions keep for their clients.
     client_tables: AtomicU64,
+    /// Memory that clients can fill in the buffers of TLS after their logins.
+    tls_buffers: AtomicU64,
     /// Milliseconds from the node's start to the last measurement.
     measured_ms: AtomicU64,
     disk_free: AtomicU64,

@@ -84,17 +84,16 @@ async fn serve_tls(
 ) {
     let mut stopping = handshake.server().stopping.subscribe();
     let accepted = tokio::select! {
-        accepted = timeout(Duration::from_millis(HANDSHAKE_MILLIS), tls.acceptor().accept(stream)) => accepted,
+        accepted = timeout(Duration::from_millis(HANDSHAKE_MILLIS), tls.accept(stream)) => accepted,
         _ = stopping.wait_for(|stopping| *stopping) => return,
     };
     match accepted {
-        // The TLS stream is large, and most connections have none.
         Ok(Ok(stream)) => {
             let facts = ConnectionInfo {
-                tls: TlsInfo::of(stream.get_ref().1, tls.login_from()),
+                tls: TlsInfo::of(stream.state(), tls.login_from()),
                 ..facts
             };
-            connection::serve(facts, Box::new(stream), handshake).await;
+            connection::serve(facts, stream, handshake).await;
         }
         Ok(Err(error)) if error.kind() == ErrorKind::ConnectionAborted => {
             debug!(%error, "the connection ended during the TLS handshake")

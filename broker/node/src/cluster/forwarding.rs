@@ -97,7 +97,7 @@ impl Forwarder {
             self.clients.send(service, client).await;
             return Ok(());
         };
-        set_client_options(stream.socket_mut(), client.peer.ip())?;
+        set_client_options(&mut stream, client.peer.ip())?;
         let resigned = async {
             node.leader_changed(view).await;
             sleep(RESIGNED_TIMEOUT).await;

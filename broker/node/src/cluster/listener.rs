@@ -206,7 +206,7 @@ impl LocalNode {
             return Ok(wire::send(&mut stream, &Answer::Refused(reason)).await?);
         }
         self.welcome(&mut stream).await?;
-        set_client_options(stream.socket_mut(), peer.ip())?;
+        set_client_options(&mut stream, peer.ip())?;
         let client = Client {
             stream: ClientSocket::Forwarded(stream),
             peer,

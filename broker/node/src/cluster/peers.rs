@@ -25,9 +25,7 @@ use super::LocalNode;
 use super::tls::NodeTls;
 use super::wire::{self, Answer, Hello, MessageFrame, Purpose, VERSION, Welcome};
 use crate::consensus::proof;
-use crate::network::limited_socket::LimitedSocket;
 use crate::network::node_stream::NodeStream;
-use crate::network::socket_memory::SOCKET_MEMORY;
 use crate::observability::problems::{Problem, Problems};
 use crate::statistics::resources::NodeResources;
 
@@ -222,11 +220,11 @@ pub(super) fn set_transfer_options(stream: &TcpStream) -> anyhow::Result<()> {
 ///
 /// A client may stop reading for hours, which [`set_options`] would treat as a failure. Keepalive probes detect a
 /// node that does not respond any more.
-pub(super) fn set_client_options(socket: &mut LimitedSocket, client: IpAddr) -> anyhow::Result<()> {
-    socket.limit(&SOCKET_MEMORY, client)?;
-    let stream = socket.tcp();
-    sockopt::set_tcp_user_timeout(&*stream, 0)?;
-    set_keepalive(&stream, CLIENT_KEEPALIVE)
+pub(super) fn set_client_options(stream: &mut NodeStream, client: IpAddr) -> anyhow::Result<()> {
+    stream.limit_buffers(client)?;
+    let socket = stream.socket().tcp();
+    sockopt::set_tcp_user_timeout(&*socket, 0)?;
+    set_keepalive(&socket, CLIENT_KEEPALIVE)
 }
 
 /// Ends a connection if the other node does not answer two probes.

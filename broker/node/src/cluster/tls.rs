@@ -13,13 +13,13 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
 use warren_config::ClusterConfig;
 use warren_platform::blocking;
 
 use super::secret::ClusterSecret;
 use crate::network::limited_socket::LimitedSocket;
 use crate::network::node_stream::NodeStream;
+use crate::network::tls::LimitedTls;
 
 /// Time after which the files are read again, because certificates are renewed. Until then, connections share the
 /// settings and resume TLS sessions, because a follower opens a connection for each client.
@@ -58,8 +58,8 @@ impl NodeTls {
     pub(super) async fn accept(&self, mut stream: TcpStream) -> anyhow::Result<NodeStream> {
         match self.credentials().await? {
             Credentials::Certificate(tls) => {
-                let acceptor = TlsAcceptor::from(tls.server);
-                Ok(Box::pin(acceptor.accept(LimitedSocket::new(stream)).await?))
+                let socket = LimitedSocket::new(stream);
+                Ok(Box::pin(LimitedTls::accept(tls.server, socket).await?))
             }
             Credentials::Secret(secret) => {
                 secret.accept(&mut stream).await?;
@@ -79,9 +79,9 @@ impl NodeTls {
                 let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
                 let host = host.trim_start_matches('[').trim_end_matches(']');
                 let name = ServerName::try_from(host.to_owned())?;
-                let connector = TlsConnector::from(tls.client);
+                let socket = LimitedSocket::new(stream);
                 Ok(Box::pin(
-                    connector.connect(name, LimitedSocket::new(stream)).await?,
+                    LimitedTls::connect(tls.client, name, socket).await?,
                 ))
             }
             Credentials::Secret(secret) => {

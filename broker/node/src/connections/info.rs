@@ -240,7 +240,7 @@ impl TlsInfo {
     /// Reads the result of a handshake. `None`: the handshake is not complete. `login_from`: the
     /// part of a client certificate that is the user name, if certificates can log in.
     pub(crate) fn of(
-        connection: &rustls::ServerConnection,
+        connection: &rustls::CommonState,
         login_from: Option<CertificateLogin>,
     ) -> Option<Self> {
         let version = match connection.protocol_version()? {

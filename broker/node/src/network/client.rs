@@ -154,4 +154,11 @@ impl ClientStream for ClientSocket {
     fn is_forwarded(&self) -> bool {
         matches!(self, Self::Forwarded(_))
     }
+
+    fn tls_bytes(&self) -> u64 {
+        match self {
+            Self::Direct(_) => 0,
+            Self::Forwarded(stream) => stream.tls_bytes(),
+        }
+    }
 }

@@ -5,10 +5,10 @@ use std::io;
 use futures::FutureExt;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, Interest};
-use tokio_rustls::server::TlsStream;
 
 use super::handshakes::HandshakeStream;
 use super::limited_socket::LimitedSocket;
+use super::tls::LimitedTls;
 use crate::limits::{PROBE_INTERVAL, PROBE_TIMEOUT_MILLIS};
 
 /// A stream that can tell whether its client is alive without reading from it.
@@ -19,6 +19,11 @@ pub(crate) trait ClientStream: AsyncRead + AsyncWrite + Unpin {
     /// Returns whether the socket leads to a follower that forwards the client.
     fn is_forwarded(&self) -> bool {
         false
+    }
+
+    /// Returns the memory that the client can fill in its own TLS session, and in that with its follower.
+    fn tls_bytes(&self) -> u64 {
+        0
     }
 
     /// Returns whether the client has closed its side, even if the node has not read all data.
@@ -80,15 +85,23 @@ impl<S: ClientStream> ClientStream for HandshakeStream<S> {
     fn is_forwarded(&self) -> bool {
         self.get_ref().is_forwarded()
     }
+
+    fn tls_bytes(&self) -> u64 {
+        self.get_ref().tls_bytes()
+    }
 }
 
-impl<S: ClientStream> ClientStream for Box<TlsStream<S>> {
+impl<S: ClientStream> ClientStream for LimitedTls<S> {
     fn socket(&self) -> Option<&LimitedSocket> {
-        self.get_ref().0.socket()
+        self.get_ref().socket()
     }
 
     fn is_forwarded(&self) -> bool {
-        self.get_ref().0.is_forwarded()
+        self.get_ref().is_forwarded()
+    }
+
+    fn tls_bytes(&self) -> u64 {
+        self.memory_bytes() + self.get_ref().tls_bytes()
     }
 }
 

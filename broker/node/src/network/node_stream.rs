@@ -1,19 +1,26 @@
 //! A connection between two nodes, with or without TLS.
 
+use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_rustls::{client, server};
 
 use super::limited_socket::LimitedSocket;
+use super::socket_memory::SOCKET_MEMORY;
+use super::tls::LimitedTls;
+use crate::limits::TLS_RECORD_BYTES;
 
 /// A connection between two nodes.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {
     /// Returns the TCP connection below TLS.
     fn socket(&self) -> &LimitedSocket;
 
-    /// Like [`Self::socket`].
-    fn socket_mut(&mut self) -> &mut LimitedSocket;
+    /// Limits the buffers of the socket and of TLS, because the connection carries the data of `client`.
+    fn limit_buffers(&mut self, client: IpAddr) -> io::Result<()>;
+
+    /// Returns the memory that this client can fill in TLS.
+    fn tls_bytes(&self) -> u64;
 }
 
 pub(crate) type NodeStream = Pin<Box<dyn Stream>>;
@@ -23,27 +30,26 @@ impl Stream for LimitedSocket {
         self
     }
 
-    fn socket_mut(&mut self) -> &mut LimitedSocket {
-        self
+    fn limit_buffers(&mut self, client: IpAddr) -> io::Result<()> {
+        self.limit(&SOCKET_MEMORY, client)
+    }
+
+    fn tls_bytes(&self) -> u64 {
+        0
     }
 }
 
-impl Stream for client::TlsStream<LimitedSocket> {
+impl Stream for LimitedTls<LimitedSocket> {
     fn socket(&self) -> &LimitedSocket {
-        self.get_ref().0
+        self.get_ref()
     }
 
-    fn socket_mut(&mut self) -> &mut LimitedSocket {
-        self.get_mut().0
-    }
-}
-
-impl Stream for server::TlsStream<LimitedSocket> {
-    fn socket(&self) -> &LimitedSocket {
-        self.get_ref().0
+    fn limit_buffers(&mut self, client: IpAddr) -> io::Result<()> {
+        self.limit_output(TLS_RECORD_BYTES);
+        self.get_mut().limit_buffers(client)
     }
 
-    fn socket_mut(&mut self) -> &mut LimitedSocket {
-        self.get_mut().0
+    fn tls_bytes(&self) -> u64 {
+        self.memory_bytes()
     }
 }

@@ -12,6 +12,7 @@ use warren_core::topology::{OpenConnections, SubscriberCopies};
 use warren_platform::limits::READ_BYTES;
 
 use super::space::ConnectionSpace;
+use crate::alarms::memory_shares::TlsCharge;
 use crate::amqp_server::AmqpServer;
 use crate::amqp_server::listener::HandshakeGuard;
 use crate::connections::info::{ConnectionInfo, OpenedVhost};
@@ -36,6 +37,10 @@ pub(super) struct ConnectionAccounting {
     publishers: usize,
     /// Bytes of the client's properties and of its consumers' arguments.
     tables: usize,
+    /// Memory that the client can fill in TLS.
+    tls_bytes: u64,
+    /// `None` before the login. Unauthenticated clients have their own limit, and must not use up the share of connections.
+    tls_charge: Option<TlsCharge>,
     /// Size of the buffer with unsent output in bytes.
     unsent: u64,
     /// Received bytes that wait until the session reads again.
@@ -49,7 +54,11 @@ pub(super) struct ConnectionAccounting {
 }
 
 impl ConnectionAccounting {
-    pub(super) fn new(handshake: HandshakeGuard, facts: Arc<ConnectionInfo>) -> Self {
+    pub(super) fn new(
+        handshake: HandshakeGuard,
+        facts: Arc<ConnectionInfo>,
+        tls_bytes: u64,
+    ) -> Self {
         let server = Arc::clone(handshake.server());
         server.metrics.connections_opened.inc();
         Self {
@@ -62,6 +71,8 @@ impl ConnectionAccounting {
             new_consumers: AtomicUsize::new(0),
             publishers: 0,
             tables: 0,
+            tls_bytes,
+            tls_charge: None,
             unsent: 0,
             held: 0,
             publish_volume: None,
@@ -268,6 +279,7 @@ impl ConnectionCounter for ConnectionAccounting {
             vhost,
             &mut check,
         )?);
+        self.tls_charge = Some(alarms.charge_tls(self.tls_bytes));
         self.publish_volume = Some(self.server.publish_volumes.of_user(user, Instant::now()));
         // A session opens a virtual host only once.
         let _ = self.facts.opened.set(OpenedVhost {

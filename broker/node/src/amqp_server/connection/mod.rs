@@ -211,7 +211,11 @@ impl<S: ClientStream> Connection<S> {
                         .as_ref()
                         .and_then(|tls| tls.certified_user.clone()),
                 ),
-            accounting: ConnectionAccounting::new(handshake, Arc::clone(&facts)),
+            accounting: ConnectionAccounting::new(
+                handshake,
+                Arc::clone(&facts),
+                stream.tls_bytes(),
+            ),
             tracer: server
                 .traces
                 .clone()

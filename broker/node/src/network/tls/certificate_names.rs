@@ -3,7 +3,7 @@
 use std::fmt::{self, Write};
 use std::sync::Arc;
 
-use rustls::ServerConnection;
+use rustls::CommonState;
 use rustls::pki_types::CertificateDer;
 use tracing::warn;
 use warren_config::CertificateLogin;
@@ -50,7 +50,7 @@ pub(crate) enum NameError {
 
 impl CertificateNames {
     /// Returns the names in a connection's client certificate, if the client has sent one.
-    pub(crate) fn of(connection: &ServerConnection) -> Option<Arc<Self>> {
+    pub(crate) fn of(connection: &CommonState) -> Option<Arc<Self>> {
         let certificate = connection.peer_certificates()?.first()?;
         let names = Self::read(certificate);
         names

@@ -8,6 +8,7 @@ mod certificate_names;
 mod error;
 mod material;
 mod reload;
+mod stream;
 #[cfg(test)]
 mod tests;
 mod trust;
@@ -17,3 +18,4 @@ mod version_1;
 pub(crate) use certificate_names::CertificateNames;
 pub use material::check_files;
 pub(crate) use reload::{ReloadableTls, TlsReloader};
+pub(crate) use stream::LimitedTls;

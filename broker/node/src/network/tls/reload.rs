@@ -7,16 +7,19 @@ use std::time::SystemTime;
 
 use arc_swap::ArcSwap;
 use rustls::{CertificateError, InvalidMessage, ServerConfig};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, MissedTickBehavior, interval, interval_at};
-use tokio_rustls::TlsAcceptor;
 use tracing::{error, info, warn};
 use warren_config::{CertificateLogin, TlsConfig};
 use warren_platform::wall_clock::{rfc3339, unix_seconds};
 
 use super::error::TlsError;
 use super::material::{Expiry, Material, ServerConfigs};
+use super::stream::LimitedTls;
 use super::version_1::RENEWAL;
-use crate::limits::{LOG_SAMPLE_INTERVAL, LOGGED_FAILURES, TLS_POLL_INTERVAL};
+use crate::limits::{
+    LOG_SAMPLE_INTERVAL, LOGGED_FAILURES, TLS_CLIENT_OUTPUT_BYTES, TLS_POLL_INTERVAL,
+};
 use crate::observability::metrics::Metrics;
 use crate::observability::problems::ProblemKind;
 use crate::throttling::log_sampling::LogSampler;
@@ -45,9 +48,17 @@ impl ReloadableTls {
         })
     }
 
-    /// Returns an acceptor with the current configuration.
-    pub(crate) fn acceptor(&self) -> TlsAcceptor {
-        TlsAcceptor::from(self.current.load_full())
+    /// Performs the handshake with a client, with the current configuration.
+    ///
+    /// # Errors
+    /// As for [`LimitedTls::accept`].
+    pub(crate) async fn accept<S>(&self, stream: S) -> io::Result<LimitedTls<S>>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        let mut stream = LimitedTls::accept(self.current.load_full(), stream).await?;
+        stream.limit_output(TLS_CLIENT_OUTPUT_BYTES);
+        Ok(stream)
     }
 
     /// Returns the part of a client certificate that is the user name. `None`: certificates cannot

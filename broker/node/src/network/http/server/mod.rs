@@ -161,13 +161,11 @@ impl Port {
         let served = async {
             match &self.tls {
                 None => self.serve_http(stream, peer, slot).await,
-                Some(tls) => {
-                    match timeout(HTTP_HEADER_TIMEOUT, tls.acceptor().accept(stream)).await {
-                        Ok(Ok(stream)) => self.serve_http(Box::new(stream), peer, slot).await,
-                        Ok(Err(error)) => tls.log_failure(peer.address.ip(), Some(&error)),
-                        Err(_) => tls.log_failure(peer.address.ip(), None),
-                    }
-                }
+                Some(tls) => match timeout(HTTP_HEADER_TIMEOUT, tls.accept(stream)).await {
+                    Ok(Ok(stream)) => self.serve_http(stream, peer, slot).await,
+                    Ok(Err(error)) => tls.log_failure(peer.address.ip(), Some(&error)),
+                    Err(_) => tls.log_failure(peer.address.ip(), None),
+                },
             }
         };
         tokio::select! {
