@@ -201,10 +201,11 @@ impl LocalNode {
             local,
         } = client;
         // A follower repeats refused connections for some seconds, and by then another node may lead.
-        if !self.consensus.view().borrow().leads || !clients.has_server(service) {
+        let leads = self.consensus.view().borrow().leads;
+        let (true, Some(place)) = (leads, clients.try_reserve(service)) else {
             let reason = format!("this node serves no clients of {service:?} now");
             return Ok(wire::send(&mut stream, &Answer::Refused(reason)).await?);
-        }
+        };
         self.welcome(&mut stream).await?;
         set_client_options(&mut stream, peer.ip())?;
         let client = Client {
@@ -213,7 +214,7 @@ impl LocalNode {
             local,
             via: Some(from),
         };
-        clients.send(service, client).await;
+        place.send(client);
         Ok(())
     }
 
