@@ -105,7 +105,7 @@ impl Forwarder {
         let connections = &self.metrics.forwarded_connections;
         let max_bytes = || read_bytes(self.memory_limit, connections.get().cast_unsigned());
         tokio::select! {
-            ended = relay(client.stream, &mut stream, &self.stalled, max_bytes) => {
+            ended = relay(client.stream, client.peer.ip(), &mut stream, &self.stalled, max_bytes) => {
                 if ended.as_ref().is_err_and(|error| error.kind() == ErrorKind::QuotaExceeded) {
                     warn!(peer = %client.peer, "closing a forwarded connection: too many clients do not read");
                 }

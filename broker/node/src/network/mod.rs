@@ -5,6 +5,7 @@ pub(crate) mod client;
 pub mod client_id;
 pub(crate) mod client_stream;
 mod client_tcp;
+mod evictable;
 pub(crate) mod handshakes;
 pub mod http;
 pub(crate) mod limited_socket;

@@ -3,15 +3,14 @@
 //! Every program that reaches the port between nodes can open them. The node knows the other end after the TLS handshake and the
 //! first frame.
 
-use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use tokio::sync::{Notify, oneshot};
 use warren_platform::sync::Mutex;
 
+use super::evictable::{EvictableConnections, Place};
 use crate::limits::NODE_HANDSHAKES;
-use crate::throttling::source_network;
 
 /// The connections of each source that wait. Clones share them.
 #[derive(Clone, Default)]
@@ -26,18 +25,15 @@ struct Shared {
 
 #[derive(Default)]
 struct Sources {
-    /// The connections by age. Dropping a sender ends its connection.
-    connections: HashMap<IpAddr, BTreeMap<u64, oneshot::Sender<()>>>,
-    /// Number of taken places.
+    connections: EvictableConnections,
+    /// Number of taken places. An evicted connection keeps its place until its task has ended.
     count: usize,
-    last: u64,
 }
 
 /// A connection that waits. Dropping it frees its place.
 pub(crate) struct NodeHandshake {
     all: NodeHandshakes,
-    source: IpAddr,
-    number: u64,
+    place: Place,
     ended: oneshot::Receiver<()>,
 }
 
@@ -52,18 +48,12 @@ impl NodeHandshakes {
 
     /// Adds a connection.
     pub(crate) fn add(&self, peer: IpAddr) -> NodeHandshake {
-        let source = source_network(peer);
-        let (sender, ended) = oneshot::channel();
         let mut sources = self.0.sources.lock();
-        sources.last += 1;
         sources.count += 1;
-        let number = sources.last;
-        let connections = sources.connections.entry(source).or_default();
-        connections.insert(number, sender);
+        let (place, ended) = sources.connections.insert(peer);
         NodeHandshake {
             all: self.clone(),
-            source,
-            number,
+            place,
             ended,
         }
     }
@@ -74,22 +64,9 @@ impl Sources {
     fn must_wait(&mut self) -> bool {
         let must_wait = self.count >= NODE_HANDSHAKES;
         if must_wait {
-            let most = self.connections.iter().max_by_key(|(_, all)| all.len());
-            let oldest = most.and_then(|(source, all)| Some((*source, *all.first_key_value()?.0)));
-            if let Some((source, number)) = oldest {
-                self.remove(source, number);
-            }
+            self.connections.evict();
         }
         must_wait
-    }
-
-    fn remove(&mut self, source: IpAddr, number: u64) {
-        if let Some(connections) = self.connections.get_mut(&source) {
-            connections.remove(&number);
-            if connections.is_empty() {
-                self.connections.remove(&source);
-            }
-        }
     }
 }
 
@@ -103,7 +80,7 @@ impl NodeHandshake {
 impl Drop for NodeHandshake {
     fn drop(&mut self) {
         let mut sources = self.all.0.sources.lock();
-        sources.remove(self.source, self.number);
+        sources.connections.remove(self.place);
         sources.count -= 1;
         self.all.0.freed.notify_one();
     }
@@ -132,6 +109,6 @@ mod tests {
         next.await;
         drop((of_node, others));
         let sources = all.0.sources.lock();
-        assert!(sources.count == 0 && sources.connections.is_empty());
+        assert_eq!((sources.count, sources.connections.len()), (0, 0));
     }
 }

@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -13,7 +14,7 @@ use warren_platform::socket::wait_for_close;
 
 use super::stalled_clients::StalledClients;
 
-/// Copies bytes between a client and its server until the server closes its side or a connection fails. The client
+/// Copies bytes between the client at `peer` and its server until the server closes its side or a connection fails. The client
 /// then has [`CLOSE_TIMEOUT`] to close its own side.
 ///
 /// An idle connection has no buffer. If a side does not read, the bytes of one read wait for it. `read_bytes` returns the
@@ -23,6 +24,7 @@ use super::stalled_clients::StalledClients;
 /// One of the connections has failed. The kind is [`io::ErrorKind::QuotaExceeded`] if `stalled` has evicted the client.
 pub(crate) async fn relay<C, S>(
     mut client: C,
+    peer: IpAddr,
     mut server: S,
     stalled: &StalledClients,
     read_bytes: impl Fn() -> usize,
@@ -49,8 +51,8 @@ where
         if responses.bytes.is_empty() {
             return Poll::Pending;
         }
-        let stall = stall.get_or_insert_with(|| stalled.begin());
-        ready!(stall.poll_evicted(context));
+        let stall = stall.get_or_insert_with(|| Box::pin(stalled.wait_for_eviction(peer)));
+        ready!(stall.as_mut().poll(context));
         Poll::Ready(Err(io::ErrorKind::QuotaExceeded.into()))
     })
     .await?;
@@ -162,8 +164,10 @@ impl Direction {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
+    use std::time::Duration;
 
     use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter, DuplexStream, duplex};
+    use tokio::task::JoinHandle;
     use tokio::time::{Instant, sleep};
 
     use super::*;
@@ -171,36 +175,72 @@ mod tests {
     /// Smaller than one read, so that writes are partial.
     const PIPE_BYTES: usize = 1_000;
 
+    const WORKER: [u8; 4] = [192, 0, 2, 1];
+    const ATTACKER: [u8; 4] = [192, 0, 2, 2];
+
+    /// A time after which a client that does not read counts as stalled.
+    const STALL: Duration = Duration::from_secs(3);
+
     async fn relay_alone(
         client: DuplexStream,
         server: impl AsyncRead + AsyncWrite + Unpin,
         read_bytes: usize,
     ) -> io::Result<()> {
-        relay(client, server, &StalledClients::new(1), || read_bytes).await
+        relay(
+            client,
+            WORKER.into(),
+            server,
+            &StalledClients::new(1),
+            || read_bytes,
+        )
+        .await
+    }
+
+    /// Returns a client with much output, and the task of its relay.
+    async fn client_with_output(
+        stalled: &Arc<StalledClients>,
+        peer: [u8; 4],
+    ) -> io::Result<(DuplexStream, JoinHandle<io::Result<()>>)> {
+        let (client, near) = duplex(PIPE_BYTES);
+        let (far, mut server) = duplex(READ_BYTES);
+        server.write_all(&[0; 10 * PIPE_BYTES]).await?;
+        let stalled = Arc::clone(stalled);
+        let relayed = async move { relay(near, peer.into(), far, &stalled, || READ_BYTES).await };
+        Ok((client, tokio::spawn(relayed)))
     }
 
     #[tokio::test(start_paused = true)]
-    async fn client_that_has_not_read_for_the_longest_time_is_evicted() -> io::Result<()> {
-        let stalled = Arc::new(StalledClients::new(2));
-        let connect = async || {
-            let (client, near) = duplex(PIPE_BYTES);
-            let (far, mut server) = duplex(READ_BYTES);
-            server.write_all(&[0; 10 * PIPE_BYTES]).await?;
-            let stalled = Arc::clone(&stalled);
-            let relayed =
-                tokio::spawn(async move { relay(near, far, &stalled, || READ_BYTES).await });
+    async fn source_with_the_most_stalled_clients_loses_its_longest_stall() -> io::Result<()> {
+        let stalled = Arc::new(StalledClients::new(3));
+        let connect = async |peer| {
+            let connected = client_with_output(&stalled, peer).await;
             // The paused clock advances when the relay waits.
-            sleep(CLOSE_TIMEOUT).await;
-            io::Result::Ok((client, relayed))
+            sleep(STALL).await;
+            connected
         };
-        let (mut slow_client, slow) = connect().await?;
-        let (_silent_client, silent) = connect().await?;
+        let (_busy_client, busy) = connect(WORKER).await?;
+        let (mut slow_client, slow) = connect(ATTACKER).await?;
+        let (_silent_client, silent) = connect(ATTACKER).await?;
         slow_client.read_exact(&mut [0; PIPE_BYTES]).await?;
-        sleep(CLOSE_TIMEOUT).await;
-        let (_newest_client, newest) = connect().await?;
-        assert!(silent.is_finished() && !slow.is_finished() && !newest.is_finished());
+        sleep(STALL).await;
+        let (_newest_client, newest) = connect(ATTACKER).await?;
+        assert!(silent.is_finished());
+        assert!(!busy.is_finished() && !slow.is_finished() && !newest.is_finished());
         let error = silent.await?.expect_err("it is evicted");
         assert_eq!(error.kind(), io::ErrorKind::QuotaExceeded);
+        Ok(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_readers_are_not_stalled() -> io::Result<()> {
+        let stalled = Arc::new(StalledClients::new(1));
+        let (mut first, _) = client_with_output(&stalled, WORKER).await?;
+        let (mut second, _) = client_with_output(&stalled, WORKER).await?;
+        for _ in 0..10 {
+            sleep(STALL / 3).await;
+            first.read_exact(&mut [0; PIPE_BYTES]).await?;
+            second.read_exact(&mut [0; PIPE_BYTES]).await?;
+        }
         Ok(())
     }
 

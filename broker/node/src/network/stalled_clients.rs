@@ -3,33 +3,25 @@
 //! The leader limits such clients, too, but its close waits behind the output that they do not read. A follower would
 //! keep their connections for ever.
 
-use std::collections::BTreeMap;
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::net::IpAddr;
 
-use tokio::sync::oneshot;
+use tokio::time::sleep;
 use warren_platform::sync::Mutex;
 
-/// The clients whose sockets accept no output now.
+use super::evictable::{EvictableConnections, Place};
+use crate::limits::{UNREAD_CHECKS, UNREAD_INTERVAL};
+
+/// The clients whose sockets have accepted no output for some time.
 #[derive(Debug)]
 pub(crate) struct StalledClients {
     max: usize,
-    state: Mutex<State>,
+    connections: Mutex<EvictableConnections>,
 }
 
-#[derive(Debug, Default)]
-struct State {
-    /// By serial number, so the oldest one is first. Dropping a sender evicts its client.
-    stalls: BTreeMap<u64, oneshot::Sender<()>>,
-    next_serial: u64,
-}
-
-/// The time since a client has last read. Dropping the value ends it.
-#[derive(Debug)]
-pub(super) struct Stall<'a> {
+/// The place of a stalled client. Dropping the value frees it.
+struct Stall<'a> {
     clients: &'a StalledClients,
-    serial: u64,
-    evicted: oneshot::Receiver<()>,
+    place: Place,
 }
 
 impl StalledClients {
@@ -37,37 +29,33 @@ impl StalledClients {
     pub(crate) fn new(max: usize) -> Self {
         Self {
             max,
-            state: Mutex::default(),
+            connections: Mutex::default(),
         }
     }
 
-    /// Adds a client. Beyond the limit, this evicts the one that has not read for the longest time.
-    pub(super) fn begin(&self) -> Stall<'_> {
-        let (sender, evicted) = oneshot::channel();
-        let mut state = self.state.lock();
-        if state.stalls.len() >= self.max {
-            state.stalls.pop_first();
-        }
-        let serial = state.next_serial;
-        state.next_serial += 1;
-        state.stalls.insert(serial, sender);
-        Stall {
+    /// Counts the client at `peer` as stalled until the caller drops the future. Returns when the client is evicted,
+    /// whose connection then has to end.
+    pub(super) async fn wait_for_eviction(&self, peer: IpAddr) {
+        // The socket of a client that reads more slowly than the leader sends is nearly always full.
+        sleep(UNREAD_INTERVAL * UNREAD_CHECKS).await;
+        let (place, evicted) = {
+            let mut connections = self.connections.lock();
+            let inserted = connections.insert(peer);
+            if connections.len() > self.max {
+                connections.evict();
+            }
+            inserted
+        };
+        let _stall = Stall {
             clients: self,
-            serial,
-            evicted,
-        }
-    }
-}
-
-impl Stall<'_> {
-    /// Ready when another client has taken the place of this one, whose connection then has to end.
-    pub(super) fn poll_evicted(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        Pin::new(&mut self.evicted).poll(context).map(drop)
+            place,
+        };
+        let _ = evicted.await;
     }
 }
 
 impl Drop for Stall<'_> {
     fn drop(&mut self) {
-        self.clients.state.lock().stalls.remove(&self.serial);
+        self.clients.connections.lock().remove(self.place);
     }
 }
