@@ -2,6 +2,7 @@
 //!
 //! A waiting message needs 8 bytes, but more when a consumer takes, returns or rejects it. An alarm cannot stop this growth,
 //! because only consumers can end the alarm. The node therefore counts the growth from the time of the publish.
+//! The same reserve leaves room for a checkpoint, which copies the lists of all queues and streams.
 
 use super::shard::Shard;
 use super::{Queue, QueueKind};
@@ -17,6 +18,9 @@ const DEAD_LETTER_BYTES: u64 = 24;
 
 /// Bytes for a retry delay that shares its entry with no other one.
 const RETRY_DELAY_BYTES: u64 = 48;
+
+/// Copies of the index of a stream during a checkpoint. The buffer of a snapshot exists twice while it grows.
+const STREAM_INDEX_COPIES: u64 = 2;
 
 /// The memory of one queue, or of all queues of a shard.
 #[derive(Debug, Clone, Copy, Default)]
@@ -49,7 +53,7 @@ impl MemoryUse {
 }
 
 impl Shard {
-    /// Returns the bytes by which consumers can still increase the memory of the ready messages.
+    /// Returns the bytes by which consumers and checkpoints can still increase the memory of the ready messages.
     pub fn backlog_reserve(&self) -> u64 {
         self.memory_use.backlog_reserve
     }
@@ -61,7 +65,7 @@ impl Queue {
     pub(super) fn count_memory(&mut self, total: &mut MemoryUse) {
         let now = MemoryUse {
             pageable_bytes: self.store.pageable_bytes(),
-            backlog_reserve: self.store.ready() * self.growth_of_message(),
+            backlog_reserve: self.backlog_reserve(),
             key_entries: self.key_order().map_or(0, |order| order.entries()),
             key_bytes: self.key_order().map_or(0, |order| order.key_bytes()),
             ordered_queues: u64::from(self.settings.ordering_key.is_some()),
@@ -72,6 +76,13 @@ impl Queue {
         };
         total.replace(self.memory_use, now);
         self.memory_use = now;
+    }
+
+    fn backlog_reserve(&self) -> u64 {
+        match &self.stream {
+            Some(stream) => STREAM_INDEX_COPIES * stream.messages.index_bytes(),
+            None => self.store.ready() * self.growth_of_message(),
+        }
     }
 
     /// Returns the bytes by which the memory of a ready message can grow.

@@ -102,6 +102,11 @@ impl Chunk {
         }
     }
 
+    /// Bytes of memory that a copy of the chunk needs.
+    pub(super) fn index_bytes(&self) -> u64 {
+        (size_of::<Self>() + self.records.len()) as u64
+    }
+
     /// Offset after the last message.
     pub(super) fn end(&self) -> u64 {
         self.offset + u64::from(self.count)

@@ -36,6 +36,8 @@ pub(in crate::queue) struct Messages {
     next_offset: u64,
     /// Size of all messages in the log, in bytes.
     bytes: u64,
+    /// Sum of [`Chunk::index_bytes`].
+    index_bytes: u64,
     /// Fields of the newest message, which the next record is encoded relative to.
     end: DeltaBase,
     /// Number of times that the records of a chunk were written again. Each change invalidates the
@@ -65,6 +67,7 @@ impl Messages {
             .is_none_or(|last| last.newest_ms <= chunk.oldest_ms);
         self.next_offset = chunk.end();
         self.bytes += chunk.bytes;
+        self.index_bytes += chunk.index_bytes();
         self.end = end;
         self.chunks.push_back(chunk);
         follows && count > 0
@@ -96,6 +99,11 @@ impl Messages {
     /// Size of all messages in the log, in bytes.
     pub(in crate::queue) fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// Size of all chunks in memory, in bytes.
+    pub(in crate::queue) fn index_bytes(&self) -> u64 {
+        self.index_bytes
     }
 
     /// Offset of the oldest message, or of the next one if the stream is empty.
@@ -140,10 +148,14 @@ impl Messages {
         {
             self.chunks.back_mut().map(Chunk::shrink);
             self.end = DeltaBase::default();
-            self.chunks.push_back(Chunk::new(self.next_offset));
+            let chunk = Chunk::new(self.next_offset);
+            self.index_bytes += chunk.index_bytes();
+            self.chunks.push_back(chunk);
         }
         if let Some(last) = self.chunks.back_mut() {
+            self.index_bytes -= last.index_bytes();
             last.push(&record, &mut self.end);
+            self.index_bytes += last.index_bytes();
         }
         self.bytes += u64::from(record.location.len);
         self.next_offset += 1;
@@ -247,6 +259,7 @@ impl Messages {
     fn drop_first_chunk(&mut self) {
         if let Some(first) = self.chunks.pop_front() {
             self.bytes -= first.bytes;
+            self.index_bytes -= first.index_bytes();
             self.first_offset = first.end();
             self.front = RecordCursor::default();
             self.dropped_chunks += 1;
@@ -264,7 +277,9 @@ impl Messages {
             let (within, behind) =
                 rest.split_at(rest.partition_point(|(offset, _)| *offset < chunk.end()));
             rest = behind;
+            self.index_bytes -= chunk.index_bytes();
             let end = chunk.set_location(within);
+            self.index_bytes += chunk.index_bytes();
             if index == 0 {
                 self.front = chunk.cursor_at(self.first_offset);
             }

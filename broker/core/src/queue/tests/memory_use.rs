@@ -56,6 +56,26 @@ fn replayed_backlog_has_its_reserve() {
 }
 
 #[test]
+fn reserve_of_a_stream_covers_its_snapshot() {
+    let mut world = with_backlog(QueueSettings {
+        kind: QueueKind::Stream,
+        ..logged()
+    });
+    let snapshot = world.shard.snapshot().encode();
+    let reserve = world.shard.backlog_reserve();
+    let copies = reserve / snapshot.len() as u64;
+    assert_eq!(copies, 2, "{reserve} bytes for {}", snapshot.len());
+
+    let mut restarted = Shard::restore(&snapshot).expect("the snapshot is valid");
+    restarted.become_leader();
+    assert_eq!(restarted.backlog_reserve(), reserve);
+
+    world.handle(purge());
+    world.commit();
+    assert_eq!(world.shard.backlog_reserve(), 0);
+}
+
+#[test]
 fn empty_queue_frees_its_lists_at_the_next_sample() {
     for has_consumer in [false, true] {
         let mut world = with_backlog(logged());
