@@ -22,6 +22,8 @@ const ENCRYPTED_RECORD_BYTES: usize = 5 + TLS_RECORD_BYTES + 2_048;
 pub(crate) struct LimitedTls<S> {
     /// The box keeps the tasks of connections small.
     stream: Box<TlsStream<Transport<S>>>,
+    /// An error behind the plaintext of the last read. The next read returns it.
+    read_error: Option<io::Error>,
 }
 
 /// The stream below TLS.
@@ -54,6 +56,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> LimitedTls<S> {
     fn new(stream: TlsStream<Transport<S>>) -> Self {
         let mut this = Self {
             stream: Box::new(stream),
+            read_error: None,
         };
         this.allow_next_record();
         this
@@ -109,15 +112,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for LimitedTls<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if let Some(error) = self.read_error.take() {
+            return Poll::Ready(Err(error));
+        }
         // The `poll_read` of tokio-rustls can decrypt several records, each of which needs its own allowance.
         let start = buffer.filled().len();
         while buffer.remaining() > 0 {
+            let has_read = buffer.filled().len() > start;
             let plaintext = match Pin::new(&mut self.stream).poll_fill_buf(context) {
                 Poll::Ready(Ok([])) => break,
                 Poll::Ready(Ok(plaintext)) => plaintext,
-                // The caller gets the earlier bytes first. A failed stream fails the next read, too.
-                _ if buffer.filled().len() > start => break,
+                Poll::Ready(Err(error)) if has_read => {
+                    self.read_error = Some(error);
+                    break;
+                }
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
+                Poll::Pending if has_read => break,
                 Poll::Pending => return Poll::Pending,
             };
             let len = plaintext.len().min(buffer.remaining());
