@@ -423,6 +423,21 @@ fn compression_reduces_the_traffic_between_nodes() -> Result<()> {
 }
 
 #[test]
+fn large_message_survives_its_leader_with_compression() -> Result<()> {
+    let mut cluster = Cluster::start_with(3, "", "compression = true")?;
+    let leader = cluster.leader()?;
+    let body: Vec<u8> = (0..5_000_001_u32).map(|at| (at % 251) as u8).collect();
+    let mut publisher = connect_publisher(cluster.node(leader)?.address, "orders")?;
+    publisher.publish(to_queue("orders"), true, &body)?;
+    publisher.wait_for_confirms(1)?;
+    cluster.kill(leader)?;
+    let mut consumer = Connection::with_channel(cluster.node(cluster.leader()?)?.address)?;
+    let message = consumer.get("orders")?.context("the queue is empty")?;
+    ensure!(message.body == body, "the body differs");
+    Ok(())
+}
+
+#[test]
 fn data_from_a_disconnected_follower_does_not_arrive_after_newer_data() -> Result<()> {
     let cluster = Cluster::start_with_network(3, "", "")?;
     let (leader, follower) = (cluster.node(cluster.leader()?)?, cluster.followers()?[0]);

@@ -105,7 +105,7 @@ impl<D: Disk, M: SharedMember> RecordSender<D, M> {
 
     /// Returns the next message, or `None` until there is [progress](crate::Member::progress). Waits for the disk.
     ///
-    /// A piece has at most `bytes_max` bytes of records, or one longer record.
+    /// A piece has at most `bytes_max` bytes of records, or one longer record. The caller also sends its [rest](Piece::rest).
     ///
     /// # Errors
     /// See [`LinkError`].
@@ -275,6 +275,7 @@ fn empty_piece(last: RecordId) -> Piece {
         last,
         header: None,
         records: Bytes::new(),
+        rest: None,
         members: None,
     }
 }

@@ -20,6 +20,9 @@ use crate::segment::{
     SEGMENT_HEADER_LEN, Segment,
 };
 
+/// Length in bytes above which a record stays in its file, as the [rest](Piece::rest) of a piece.
+const LONG_RECORD_BYTES: u32 = 1 << 20;
+
 /// Consecutive records of one segment, for [`Log::append_copy`](crate::Log::append_copy). All of
 /// them have the same term, and only the last one may change the members.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,6 +37,9 @@ pub struct Piece {
     pub header: Option<Bytes>,
     /// The records as they are in the segment.
     pub records: Bytes,
+    /// The bytes that follow `records`, if the piece is one record of more than 1 MiB. The leader sends them
+    /// [in parts](LogReader::read_part), because it has no memory for a copy for each follower. A received piece has no rest.
+    pub rest: Option<Position>,
     /// The members in the last record, if it changes them.
     pub members: Option<Members>,
 }
@@ -53,6 +59,17 @@ struct End {
     last: RecordId,
     /// True if the last record is a seal, so that the next one is in the next segment.
     is_sealed: bool,
+}
+
+impl End {
+    /// Returns the end of the `record` that begins here.
+    fn after(self, record: &RecordHeader) -> Self {
+        Self {
+            offset: self.offset + record.record_len() as u32,
+            last: record.id,
+            is_sealed: record.tag.kind == Kind::Seal,
+        }
+    }
 }
 
 impl<D: Disk> LogReader<D> {
@@ -132,16 +149,22 @@ impl<D: Disk> PieceReader<D> {
         if is_sealed || offset >= limit {
             return Ok(None);
         }
-        let mut len = limit - offset;
-        if len > max_bytes {
-            len = self.first_len(can_wait)?.max(max_bytes);
-        }
-        let records = self.read(offset, len, can_wait)?;
         let header = if offset == SEGMENT_HEADER_LEN {
             Some(self.segment.header().encode().into())
         } else {
             None
         };
+        let mut len = limit - offset;
+        if len > max_bytes {
+            let (first, encoded) = self.first_header(can_wait)?;
+            let first_len = first.record_len() as u32;
+            if first_len > LONG_RECORD_BYTES && first.tag.kind != Kind::Members {
+                self.check_long_record(&first, can_wait)?;
+                return Ok(Some(self.long_piece(header, &first, encoded)));
+            }
+            len = first_len.max(max_bytes);
+        }
+        let records = self.read(offset, len, can_wait)?;
         self.piece(header, records).map(Some)
     }
 
@@ -161,21 +184,56 @@ impl<D: Disk> PieceReader<D> {
         Ok(())
     }
 
-    /// Returns the length of the next record, in bytes on disk.
-    fn first_len(&self, can_wait: bool) -> Result<u32, ReadError> {
+    /// Returns the header of the next record, and its bytes.
+    fn first_header(&self, can_wait: bool) -> Result<(RecordHeader, Bytes), ReadError> {
         let offset = self.end.offset;
-        let bytes = self.read(offset, RECORD_HEADER_LEN, can_wait)?;
-        let Some(bytes) = bytes.first_chunk() else {
+        let encoded = self.read(offset, RECORD_HEADER_LEN, can_wait)?;
+        let Some(bytes) = encoded.first_chunk() else {
             return Err(self.corrupt(offset));
         };
         let Decoded::Header(header) = RecordHeader::decode(bytes, self.segment.salt, offset) else {
             return Err(self.corrupt(offset));
         };
-        let len = header.record_len();
-        if !self.segment.contains(offset, len) {
+        if !self.segment.contains(offset, header.record_len()) {
             return Err(self.corrupt(offset));
         }
-        Ok(len as u32)
+        Ok((header, encoded))
+    }
+
+    /// Checks the record behind `end`, whose payload has the checksum `crc`.
+    fn check_record(&self, end: End, record: &RecordHeader, crc: u32) -> Result<(), ReadError> {
+        let is_intact = crc == record.crc_payload && !self.segment.is_stale(end.offset, record.id);
+        if !is_intact || record.check_order(end.last).is_err() {
+            return Err(self.corrupt(end.offset));
+        }
+        Ok(())
+    }
+
+    /// Checks the next record in parts. The follower would refuse a damaged one, but only the leader can start its repair.
+    fn check_long_record(&self, record: &RecordHeader, can_wait: bool) -> Result<(), ReadError> {
+        let payload = self.end.offset + RECORD_HEADER_LEN;
+        let mut crc = 0;
+        for start in (0..record.len).step_by(LONG_RECORD_BYTES as usize) {
+            let len = LONG_RECORD_BYTES.min(record.len - start);
+            crc = crc32c::crc32c_append(crc, &self.read(payload + start, len, can_wait)?);
+        }
+        self.check_record(self.end, record, crc)
+    }
+
+    /// Creates a piece that has only the `encoded` header of the next record in memory, and continues behind it.
+    fn long_piece(&mut self, header: Option<Bytes>, record: &RecordHeader, encoded: Bytes) -> Piece {
+        let start = self.end;
+        self.end = start.after(record);
+        let payload = start.offset + RECORD_HEADER_LEN;
+        Piece {
+            start: self.segment.point(start.offset),
+            previous: start.last,
+            last: record.id,
+            header,
+            records: encoded,
+            rest: Some(self.position(payload, self.end.offset - payload)),
+            members: None,
+        }
     }
 
     /// Creates a piece from the first of these records, and continues behind it.
@@ -189,22 +247,14 @@ impl<D: Disk> PieceReader<D> {
             if !is_first && header.id.term != end.last.term {
                 break;
             }
-            let is_intact = crc32c::crc32c(payload) == header.crc_payload
-                && !self.segment.is_stale(end.offset, header.id);
-            if !is_intact || header.check_order(end.last).is_err() {
-                return Err(self.corrupt(end.offset));
-            }
+            self.check_record(end, &header, crc32c::crc32c(payload))?;
             if header.tag.kind == Kind::Members {
                 members = Members::decode(payload);
                 if members.is_none() {
                     return Err(self.corrupt(end.offset));
                 }
             }
-            end = End {
-                offset: end.offset + header.record_len() as u32,
-                last: header.id,
-                is_sealed: header.tag.kind == Kind::Seal,
-            };
+            end = end.after(&header);
             if end.is_sealed || members.is_some() {
                 break;
             }
@@ -223,6 +273,7 @@ impl<D: Disk> PieceReader<D> {
             last: end.last,
             header,
             records,
+            rest: None,
             members,
         })
     }

@@ -476,6 +476,7 @@ mod tests {
             last: RecordId { term: 1, index: 1 },
             header: None,
             records: vec![1; length].into(),
+            rest: None,
             members: None,
         };
         let mut bytes = Vec::new();

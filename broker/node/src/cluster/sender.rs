@@ -7,10 +7,10 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::task::block_in_place;
 use tracing::warn;
 use warren_replication::{
-    LinkError, MemberAnswer, RecordSender, Repaired, SharedMember, last_for_checkpoint,
+    FromLeader, LinkError, MemberAnswer, RecordSender, Repaired, SharedMember, last_for_checkpoint,
 };
 use warren_storage::segment::file_name;
-use warren_storage::{FileDisk, Retention};
+use warren_storage::{FileDisk, LogReader, Position, Retention};
 
 use super::peers::set_transfer_options;
 use super::{log_transfer, wire};
@@ -18,7 +18,7 @@ use crate::consensus::Consensus;
 use crate::network::node_stream::NodeStream;
 use crate::node_log::repair::LogRepair;
 
-/// Maximum bytes of records that are read at once. A longer record is read alone.
+/// Maximum bytes of records that are read at once. A longer record is sent alone, in parts of this size.
 const PIECE_BYTES: u32 = 1 << 20;
 
 /// Sends all `records` until the connection ends. `compresses`: whether to compress them.
@@ -39,7 +39,14 @@ pub(super) async fn send_records(
             Err(error) => Err(error),
         };
         match next {
-            Ok(Some(next)) => wire::send_from_leader(&mut stream, &next, compresses).await?,
+            Ok(Some(next)) => {
+                wire::send_from_leader(&mut stream, &next, compresses).await?;
+                if let FromLeader::Piece(received) = next
+                    && let Some(rest) = received.piece.rest
+                {
+                    send_rest(&mut stream, log.reader(), rest).await?;
+                }
+            }
             Ok(None) => changes.changed().await?,
             Err(LinkError::Damaged(segment)) => {
                 let repaired = block_in_place(|| log.repair(segment))?;
@@ -48,6 +55,27 @@ pub(super) async fn send_records(
             Err(error) => return Err(error.into()),
         }
     }
+}
+
+/// Sends the rest of a long record. If the log has changed since the record's header was read, the follower refuses its checksum.
+async fn send_rest(
+    stream: &mut NodeStream,
+    log: &LogReader<FileDisk>,
+    rest: Position,
+) -> anyhow::Result<()> {
+    for start in (0..rest.len).step_by(PIECE_BYTES as usize) {
+        let part = Position {
+            offset: rest.offset + start,
+            len: PIECE_BYTES.min(rest.len - start),
+            ..rest
+        };
+        let bytes = match log.read_part_now(part)? {
+            Some(bytes) => bytes,
+            None => block_in_place(|| log.read_part(part))?,
+        };
+        stream.write_all(&bytes).await?;
+    }
+    Ok(stream.flush().await?)
 }
 
 /// Sends the last checkpoint, after the last record that its snapshots can contain.

@@ -225,6 +225,8 @@ pub(super) async fn receive<T: DeserializeOwned>(
 }
 
 /// Sends records or the announcement of a checkpoint. `compresses`: whether to compress records.
+///
+/// If a piece has a [rest](Piece::rest), the caller sends that next. Such a piece is not compressed.
 pub(super) async fn send_from_leader(
     stream: &mut (impl AsyncWrite + Unpin),
     next: &FromLeader,
@@ -242,9 +244,9 @@ pub(super) async fn send_from_leader(
         segment: piece.start.segment,
         offset: piece.start.offset,
         begins_segment: piece.header.is_some(),
-        len: piece.records.len() as u32,
+        len: piece.records.len() as u32 + piece.rest.map_or(0, |rest| rest.len),
     };
-    let (frame, records) = if compresses && !piece.records.is_empty() {
+    let (frame, records) = if compresses && !piece.records.is_empty() && piece.rest.is_none() {
         let records = block_in_place(|| lz4_flex::block::compress(&piece.records));
         let len = records.len() as u32;
         (RecordsFrame::CompressedPiece(frame, len), records.into())
@@ -316,7 +318,8 @@ async fn receive_piece(
             last,
             header,
             records,
-            members,
+ rest: None,
+           members,
         },
     })
 }
@@ -372,6 +375,7 @@ mod tests {
                 last: RecordId { term: 3, index: 2 },
                 header: None,
                 records: vec![b'a'; 10_000].into(),
+ rest: None,
                 members: None,
             },
         }

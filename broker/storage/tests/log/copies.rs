@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::sync::mpsc::channel;
 
 use warren_storage::segment::file_name;
-use warren_storage::{CopyError, FaultyDisk, Log, LogError, LogWriter, Piece, PieceReader, Random};
+use warren_storage::{CopyError, FaultyDisk, Log, LogError, LogWriter, Piece, PieceReader, Random, ReadError};
 
 use crate::replicas::{
     Ends, SEGMENT_LEN, at_every_change, changed, content, copy_all, follower, id, leader, members,
@@ -33,6 +33,44 @@ fn copy_has_the_same_records_at_the_same_places() {
             assert_eq!(len(&copy), len(&disk), "segment {seq}");
         }
     }
+}
+
+/// Returns a leader whose second record has 3 MB.
+fn leader_with_long_record() -> (FaultyDisk, Log<FaultyDisk>) {
+    let (disk, mut log) = follower();
+    lead(&mut log, 1);
+    log.append(&record(&item(1, 3_000_001))).unwrap();
+    log.append(&record(&item(2, 10))).unwrap();
+    log.sync().unwrap();
+    (disk, log)
+}
+
+#[test]
+fn long_record_stays_in_its_file_until_it_is_sent() {
+    let (disk, leader) = leader_with_long_record();
+    let (copy, mut follower) = follower();
+    let mut pieces = pieces_after(&leader, id(0, 0));
+    while let Some(mut piece) = pieces.next(1 << 20).unwrap() {
+        assert!(piece.records.len() <= 1 << 20);
+        if let Some(rest) = piece.rest.take() {
+            let rest = leader.reader().read_part(rest).unwrap();
+            piece.records = [piece.records, rest].concat().into();
+        }
+        follower.append_copy(piece).unwrap();
+    }
+    follower.sync().unwrap();
+    assert!(content(&copy) == content(&disk));
+}
+
+#[test]
+fn damaged_long_record_is_not_sent() {
+    let (disk, leader) = leader_with_long_record();
+    let mut pieces = pieces_after(&leader, id(0, 0));
+    let mut bytes = disk.contents(&file_name(1)).unwrap();
+    bytes[2_900_000] ^= 1;
+    disk.set_contents(&file_name(1), &bytes);
+    let error = std::iter::from_fn(|| pieces.next(1 << 20).transpose()).find_map(Result::err);
+    assert!(matches!(error, Some(ReadError::Corrupt { .. })), "{error:?}");
 }
 
 #[test]
