@@ -318,8 +318,8 @@ async fn receive_piece(
             last,
             header,
             records,
- rest: None,
-           members,
+            rest: None,
+            members,
         },
     })
 }
@@ -375,7 +375,7 @@ mod tests {
                 last: RecordId { term: 3, index: 2 },
                 header: None,
                 records: vec![b'a'; 10_000].into(),
- rest: None,
+                rest: None,
                 members: None,
             },
         }
