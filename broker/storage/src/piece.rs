@@ -221,7 +221,12 @@ impl<D: Disk> PieceReader<D> {
     }
 
     /// Creates a piece that has only the `encoded` header of the next record in memory, and continues behind it.
-    fn long_piece(&mut self, header: Option<Bytes>, record: &RecordHeader, encoded: Bytes) -> Piece {
+    fn long_piece(
+        &mut self,
+        header: Option<Bytes>,
+        record: &RecordHeader,
+        encoded: Bytes,
+    ) -> Piece {
         let start = self.end;
         self.end = start.after(record);
         let payload = start.offset + RECORD_HEADER_LEN;

@@ -4,7 +4,9 @@ use std::io::ErrorKind;
 use std::sync::mpsc::channel;
 
 use warren_storage::segment::file_name;
-use warren_storage::{CopyError, FaultyDisk, Log, LogError, LogWriter, Piece, PieceReader, Random, ReadError};
+use warren_storage::{
+    CopyError, FaultyDisk, Log, LogError, LogWriter, Piece, PieceReader, Random, ReadError,
+};
 
 use crate::replicas::{
     Ends, SEGMENT_LEN, at_every_change, changed, content, copy_all, follower, id, leader, members,
@@ -70,7 +72,10 @@ fn damaged_long_record_is_not_sent() {
     bytes[2_900_000] ^= 1;
     disk.set_contents(&file_name(1), &bytes);
     let error = std::iter::from_fn(|| pieces.next(1 << 20).transpose()).find_map(Result::err);
-    assert!(matches!(error, Some(ReadError::Corrupt { .. })), "{error:?}");
+    assert!(
+        matches!(error, Some(ReadError::Corrupt { .. })),
+        "{error:?}"
+    );
 }
 
 #[test]
