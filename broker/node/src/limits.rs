@@ -318,13 +318,6 @@ pub(crate) const LOGGED_HTTP_USERS: usize = 4_096;
 /// Connections before their login. Another one replaces the oldest.
 pub(crate) const HANDSHAKES: usize = 2_000;
 
-/// Free memory for each of these connections. One with TLS can fill half of it.
-pub(crate) const MEMORY_PER_HANDSHAKE: u64 = 128 << 10;
-
-/// Connections before their login on a node without free memory, whose consumers still have to log in. At its default rate,
-/// one source address opens fewer in a [`HANDSHAKE_TURN`].
-pub(crate) const HANDSHAKES_MIN: usize = 256;
-
 /// Time for which a connection before its login cannot be replaced. A login over a slow network
 /// needs several round trips. At the default rate of a port, the oldest connection is far older.
 pub(crate) const HANDSHAKE_TURN: Duration = Duration::from_secs(1);

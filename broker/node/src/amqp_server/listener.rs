@@ -50,7 +50,7 @@ pub(crate) async fn listen(
     }
 }
 
-/// Starts the connection's task when it has a slot among the connections before their login.
+/// Starts the connection's task when fewer than [`HANDSHAKES`] connections are before their login.
 async fn admit(client: Client, tls: Option<&Arc<ReloadableTls>>, server: &Arc<AmqpServer>) {
     let Client {
         stream,
@@ -119,11 +119,7 @@ impl HandshakeGuard {
         connection: ConnectionId,
         stream: ClientSocket,
     ) -> (Self, HandshakeStream) {
-        let free_memory = server.alarms.memory().room();
-        let handshake = server
-            .handshakes
-            .begin(connection, free_memory, &server.metrics)
-            .await;
+        let handshake = server.handshakes.begin(connection, &server.metrics).await;
         let stream = HandshakeStream::new(stream, Arc::clone(&handshake));
         let place = Some((connection, handshake));
         (

@@ -201,11 +201,10 @@ impl LocalNode {
             local,
         } = client;
         // A follower repeats refused connections for some seconds, and by then another node may lead.
-        let leads = self.consensus.view().borrow().leads;
-        let (true, Some(place)) = (leads, clients.try_reserve(service)) else {
+        if !self.consensus.view().borrow().leads || !clients.has_server(service) {
             let reason = format!("this node serves no clients of {service:?} now");
             return Ok(wire::send(&mut stream, &Answer::Refused(reason)).await?);
-        };
+        }
         self.welcome(&mut stream).await?;
         set_client_options(&mut stream, peer.ip())?;
         let client = Client {
@@ -214,7 +213,7 @@ impl LocalNode {
             local,
             via: Some(from),
         };
-        place.send(client);
+        clients.send(service, client).await;
         Ok(())
     }
 

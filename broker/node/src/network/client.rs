@@ -17,8 +17,8 @@ use super::port::Service;
 use super::socket_memory::SOCKET_MEMORY;
 use crate::network::node_stream::NodeStream;
 
-/// Forwarded connections that may wait for the server of a port. Four followers open as many at once.
-const WAITING_CLIENTS: usize = 256;
+/// Forwarded connections that may wait for the server of a port.
+const WAITING_CLIENTS: usize = 64;
 
 /// An accepted connection.
 pub(crate) struct Client {
@@ -77,10 +77,10 @@ impl ClientSenders {
         }
     }
 
-    /// Reserves a place for a connection. `None`: this node has no port for the service, is stopping, or has
-    /// [`WAITING_CLIENTS`] already.
-    pub(crate) fn try_reserve(&self, service: Service) -> Option<mpsc::Permit<'_, Client>> {
-        self.server(service)?.try_reserve().ok()
+    /// Returns whether this node has a port for the service and is not stopping.
+    pub(crate) fn has_server(&self, service: Service) -> bool {
+        self.server(service)
+            .is_some_and(|server| !server.is_closed())
     }
 
     fn server(&self, service: Service) -> Option<&mpsc::Sender<Client>> {

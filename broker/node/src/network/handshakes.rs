@@ -1,6 +1,6 @@
 //! Limits connections before login: their number, the bytes that each may send, and the time that each may take.
 //!
-//! Their number is at most [`HANDSHAKES`], and less if the node has little free memory. A
+//! Together they hold at most [`HANDSHAKES`] times [`HANDSHAKE_BYTES`], which is below 64 MiB. A
 //! connection beyond the limit replaces the oldest one after that one has had [`HANDSHAKE_TURN`].
 //! Until then, new connections wait to be accepted.
 
@@ -22,10 +22,14 @@ use warren_platform::sync::Mutex;
 
 use crate::limits::{
     HANDSHAKE_BYTES, HANDSHAKE_BYTES_PER_SECOND, HANDSHAKE_GRACE, HANDSHAKE_TURN, HANDSHAKES,
-    HANDSHAKES_MIN, MEMORY_PER_HANDSHAKE,
 };
 use crate::network::client::ClientSocket;
 use crate::observability::metrics::Metrics;
+
+const _: () = assert!(
+    HANDSHAKES * HANDSHAKE_BYTES <= 64 << 20,
+    "memory of all connections before their login"
+);
 
 /// The connections of all ports that have not opened a virtual host.
 #[derive(Debug, Default)]
@@ -54,18 +58,13 @@ const SHED: u8 = 2;
 
 impl Handshakes {
     /// Registers a connection. Waits until a slot is free or the oldest connection may be replaced.
-    /// `free_memory`: that of the node in bytes.
     pub(crate) async fn begin(
         &self,
         connection: ConnectionId,
-        free_memory: u64,
         metrics: &Metrics,
     ) -> Arc<Handshake> {
-        let slots = usize::try_from(free_memory / MEMORY_PER_HANDSHAKE)
-            .unwrap_or(usize::MAX)
-            .clamp(HANDSHAKES_MIN, HANDSHAKES);
         loop {
-            match self.try_begin(connection, slots, metrics) {
+            match self.try_begin(connection, metrics) {
                 Ok(handshake) => return handshake,
                 // The next try finds out whether a slot is free or the turn has ended.
                 Err(turn_ends) => {
@@ -79,12 +78,11 @@ impl Handshakes {
     fn try_begin(
         &self,
         connection: ConnectionId,
-        slots: usize,
         metrics: &Metrics,
     ) -> Result<Arc<Handshake>, Instant> {
         let handshake = Arc::new(Handshake::new());
         let mut connections = self.connections();
-        if connections.len() >= slots
+        if connections.len() >= HANDSHAKES
             && let Some(oldest) = connections.first_entry()
         {
             let turn_ends = oldest.get().began + HANDSHAKE_TURN;
@@ -301,7 +299,7 @@ mod tests {
         let (handshakes, metrics) = (Handshakes::default(), Metrics::new().expect("metrics"));
         let mut all = Vec::new();
         for id in 0..HANDSHAKES as u64 {
-            all.push(handshakes.begin(ConnectionId(id), u64::MAX, &metrics).await);
+            all.push(handshakes.begin(ConnectionId(id), &metrics).await);
         }
         (handshakes, metrics, all)
     }
@@ -314,12 +312,8 @@ mod tests {
             "all of them have a slot"
         );
         handshakes.end(ConnectionId(0), &all[0]);
-        let first = handshakes
-            .begin(ConnectionId(1_000_000), u64::MAX, &metrics)
-            .await;
-        let second = handshakes
-            .begin(ConnectionId(1_000_001), u64::MAX, &metrics)
-            .await;
+        let first = handshakes.begin(ConnectionId(1_000_000), &metrics).await;
+        let second = handshakes.begin(ConnectionId(1_000_001), &metrics).await;
         assert!(!is_shed(&all[0]), "it has logged in");
         assert!(is_shed(&all[1]), "it is the oldest");
         assert!(
@@ -331,26 +325,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn node_with_little_free_memory_has_fewer_slots() {
-        let metrics = Metrics::new().expect("metrics");
-        for (free_memory, slots) in [(0, HANDSHAKES_MIN), (64 << 20, 512)] {
-            let handshakes = Handshakes::default();
-            for id in 0..HANDSHAKES as u64 {
-                handshakes
-                    .begin(ConnectionId(id), free_memory, &metrics)
-                    .await;
-            }
-            assert_eq!(handshakes.connections().len(), slots);
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
     async fn connection_is_not_replaced_before_its_turn_ends() {
         let (handshakes, metrics, all) = full().await;
         let begin = Instant::now();
-        handshakes
-            .begin(ConnectionId(1_000_000), u64::MAX, &metrics)
-            .await;
+        handshakes.begin(ConnectionId(1_000_000), &metrics).await;
         assert_eq!(
             begin.elapsed(),
             HANDSHAKE_TURN,
@@ -363,7 +341,7 @@ mod tests {
     async fn waiting_connection_gets_the_slot_of_the_first_login() {
         let (handshakes, metrics, all) = full().await;
         let begin = Instant::now();
-        let mut next = pin!(handshakes.begin(ConnectionId(1_000_000), u64::MAX, &metrics));
+        let mut next = pin!(handshakes.begin(ConnectionId(1_000_000), &metrics));
         assert!(
             next.as_mut().now_or_never().is_none(),
             "all slots are taken"
