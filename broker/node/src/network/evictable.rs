@@ -1,5 +1,6 @@
 //! Connections that compete for a limited number of places.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 
@@ -42,9 +43,12 @@ impl EvictableConnections {
         (place, evicted)
     }
 
-    /// Evicts the oldest connection of the source that has the most.
+    /// Evicts the oldest connection of the sources that have the most.
     pub(super) fn evict(&mut self) {
-        let most = self.by_source.iter().max_by_key(|(_, all)| all.len());
+        let most = self.by_source.iter().max_by_key(|(_, all)| {
+            let oldest = all.keys().next();
+            (all.len(), Reverse(oldest))
+        });
         if let Some((&source, connections)) = most
             && let Some((&number, _)) = connections.first_key_value()
         {
@@ -68,7 +72,21 @@ impl EvictableConnections {
 
 #[cfg(test)]
 mod tests {
+    use tokio::sync::oneshot::error::TryRecvError;
+
     use super::*;
+
+    #[test]
+    fn sources_with_equal_numbers_lose_their_connections_by_age() {
+        let mut connections = EvictableConnections::default();
+        let all: Vec<_> = (1..=20)
+            .map(|host| connections.insert([192, 0, 2, host].into()))
+            .collect();
+        for (_, mut evicted) in all {
+            connections.evict();
+            assert_eq!(evicted.try_recv(), Err(TryRecvError::Closed));
+        }
+    }
 
     #[test]
     fn source_is_forgotten_with_its_last_connection() {
