@@ -134,7 +134,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "1 % of the disk syncs of {{ $labels.instance }} take more than 100 ms."
-      # docs/capacity.md explains the next five alerts and their remedies.
+      # docs/capacity.md explains the next six alerts and their remedies.
       - alert: LogIsSaturated
         expr: rate(warren_log_busy_seconds_total[5m]) > 0.9 and rate(warren_log_sync_bytes_sum[5m]) / rate(warren_log_sync_bytes_count[5m]) > 262144
         for: 15m
@@ -159,6 +159,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The clients of {{ $labels.instance }} would need more than a minute to reconnect. Use fewer connections or raise accept.per_second."
+      - alert: ConnectionsNearLimit
+        expr: warren_connection_memory_bytes / warren_connection_memory_limit_bytes > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The connections of {{ $labels.instance }} use more than 80 % of the memory at which logins are refused. Use fewer connections or raise the memory limit."
       - alert: GlobalParametersNearLimit
         expr: warren_global_parameters / warren_global_parameters_max > 0.8
         for: 15m

@@ -270,6 +270,10 @@ tests:
       - {series: 'rabbitmq_connections{instance="b"}', values: "33000x30"}
       - {series: 'warren_accept_connections_per_second{instance="a"}', values: "500x30"}
       - {series: 'warren_accept_connections_per_second{instance="b"}', values: "1000x30"}
+      - {series: 'warren_connection_memory_bytes{instance="a"}', values: "60000000x30"}
+      - {series: 'warren_connection_memory_bytes{instance="b"}', values: "60000000x30"}
+      - {series: 'warren_connection_memory_limit_bytes{instance="a"}', values: "64000000x30"}
+      - {series: 'warren_connection_memory_limit_bytes{instance="b"}', values: "128000000x30"}
       - {series: 'warren_global_parameters{instance="a"}', values: "900x30"}
       - {series: 'warren_global_parameters{instance="b"}', values: "800x30"}
       - {series: 'warren_global_parameters_max{instance="a"}', values: "1024x30"}
@@ -301,6 +305,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
             exp_annotations: {summary: "The clients of a would need more than a minute to reconnect. Use fewer connections or raise accept.per_second."}
+      - eval_time: 25m
+        alertname: ConnectionsNearLimit
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: "The connections of a use more than 80 % of the memory at which logins are refused. Use fewer connections or raise the memory limit."}
       - eval_time: 25m
         alertname: GlobalParametersNearLimit
         exp_alerts:

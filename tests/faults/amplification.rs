@@ -1,11 +1,13 @@
 //! Few bytes from a client that could become many in the broker.
 
+use std::io::{ErrorKind, Read, Write};
+use std::net::TcpStream;
 use std::thread;
 
 use anyhow::{Context, Result, ensure};
 use warren_amqp::{Table, TableBuilder, ToServer, basic, queue};
 use warren_testkit::pki::{self, Authority, Volume};
-use warren_testkit::{Broker, Connection, DataFolder, MemoryGroup, Settings, to_queue};
+use warren_testkit::{Broker, Connection, DataFolder, HANG, MemoryGroup, Settings, to_queue};
 
 use crate::memory::small_broker;
 use crate::shared_state::wait_until;
@@ -28,10 +30,12 @@ fn priorities_of_a_queue_count_at_its_declaration() -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn tls_buffers_of_a_connection_count_at_its_login() -> Result<()> {
-    let (group, folder) = (MemoryGroup::new(128 * MIB)?, DataFolder::new()?);
-    let authority = Authority::new()?;
+/// Starts a broker with a TLS port. Returns it with its TLS files.
+fn tls_broker(
+    folder: &DataFolder,
+    group: &MemoryGroup,
+    authority: &Authority,
+) -> Result<(Broker, Volume)> {
     let server = authority.sign(|_| ())?;
     let volume = Volume::new(&[("tls.crt", &server.certificate), ("tls.key", &server.key)])?;
     let config = format!(
@@ -41,10 +45,56 @@ fn tls_buffers_of_a_connection_count_at_its_login() -> Result<()> {
     );
     let settings = Settings {
         config: &config,
-        memory: Some(&group),
+        memory: Some(group),
         ..Settings::default()
     };
-    let broker = Broker::start_with(&folder, settings)?;
+    Ok((Broker::start_with(folder, settings)?, volume))
+}
+
+/// Returns two TLS records with the first half of a long `ClientHello` (RFC 8446, sections 4 and 5.1).
+fn unfinished_client_hello() -> Vec<u8> {
+    const RECORD_BYTES: u16 = 16_000;
+    let mut message = vec![1, 0x00, 0xff, 0x00];
+    message.resize(2 * usize::from(RECORD_BYTES), 0);
+    let mut records = Vec::new();
+    for fragment in message.chunks(RECORD_BYTES.into()) {
+        records.extend([22, 3, 1]);
+        records.extend(RECORD_BYTES.to_be_bytes());
+        records.extend(fragment);
+    }
+    records
+}
+
+#[test]
+fn unfinished_tls_handshakes_cannot_use_all_memory() -> Result<()> {
+    let (group, folder) = (MemoryGroup::new(80 * MIB)?, DataFolder::new()?);
+    let (broker, _files) = tls_broker(&folder, &group, &Authority::new()?)?;
+    let address = broker.tls_address.context("the broker has no TLS port")?;
+    let hello = unfinished_client_hello();
+
+    let mut clients = Vec::new();
+    for _ in 0..2_000 {
+        let mut client = TcpStream::connect(address)?;
+        // The broker may have closed the connection already.
+        let _ = client.write_all(&hello);
+        clients.push(client);
+    }
+    for mut client in clients {
+        client.set_read_timeout(Some(HANG))?;
+        let read = client.read_to_end(&mut Vec::new());
+        let is_open = read.is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
+        ensure!(!is_open, "an unfinished handshake stays open");
+    }
+    ensure!(group.kills()? == 0, "the kernel has ended the broker");
+    Connection::with_channel(broker.address)?;
+    Ok(())
+}
+
+#[test]
+fn tls_buffers_of_a_connection_count_at_its_login() -> Result<()> {
+    let (group, folder) = (MemoryGroup::new(128 * MIB)?, DataFolder::new()?);
+    let authority = Authority::new()?;
+    let (broker, _files) = tls_broker(&folder, &group, &authority)?;
     let address = broker.tls_address.context("the broker has no TLS port")?;
     let tls = pki::client_config(&authority.pem(), None)?;
     let log_in = || pki::connect(address, &tls)?.log_in("guest", "guest", "/");
@@ -55,6 +105,9 @@ fn tls_buffers_of_a_connection_count_at_its_login() -> Result<()> {
         "{} clients",
         clients.len()
     );
+    let share = broker.metric("warren_connection_memory_limit_bytes")?;
+    let used = broker.metric("warren_connection_memory_bytes")? / share;
+    ensure!((0.95..1.05).contains(&used), "{used} of the share");
     clients.truncate(490);
     wait_until("closed connections have freed their share", || {
         clients.extend(log_in().ok());

@@ -318,6 +318,12 @@ pub(crate) const LOGGED_HTTP_USERS: usize = 4_096;
 /// Connections before their login. Another one replaces the oldest.
 pub(crate) const HANDSHAKES: usize = 2_000;
 
+/// Bytes that a client can fill with frames before its login: its properties, and one incomplete frame.
+pub(crate) const HANDSHAKE_FRAME_MEMORY: u64 = 16 << 10;
+
+/// Bytes that all clients may fill before their login even if no memory is free, because consumers have to log in to free some.
+pub(crate) const HANDSHAKE_MEMORY_MIN: u64 = 8 << 20;
+
 /// Time for which a connection before its login cannot be replaced. A login over a slow network
 /// needs several round trips. At the default rate of a port, the oldest connection is far older.
 pub(crate) const HANDSHAKE_TURN: Duration = Duration::from_secs(1);
@@ -334,6 +340,9 @@ pub(crate) const HANDSHAKE_BYTES_PER_SECOND: u32 = 256;
 
 /// Maximum plaintext in a TLS record (RFC 8446, section 5.1).
 pub(crate) const TLS_RECORD_BYTES: usize = 16 << 10;
+
+/// Bytes that a peer can fill in a TLS session: an incomplete record, a decrypted one, and an unsent one.
+pub(crate) const TLS_SESSION_MEMORY: u64 = 3 * TLS_RECORD_BYTES as u64;
 
 /// Output for a client that waits in TLS. After its encryption, it fits into one record for a follower that forwards the client.
 pub(crate) const TLS_CLIENT_OUTPUT_BYTES: usize = TLS_RECORD_BYTES - 256;

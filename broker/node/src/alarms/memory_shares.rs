@@ -123,6 +123,17 @@ impl Alarms {
         self.connection_count() * CONNECTION_BYTES + self.session_bytes()
     }
 
+    /// Returns the bytes that connections may use. It is 0 before the first measurement.
+    pub(crate) fn connection_share(&self) -> u64 {
+        self.memory().limit / CONNECTION_SHARE
+    }
+
+    /// Returns the bytes that count towards [`Self::connection_share`].
+    pub(crate) fn connection_bytes(&self) -> u64 {
+        let tls = self.levels.tls_buffers.load(Ordering::Relaxed);
+        self.connection_count() * CONNECTION_BYTES + tls + self.client_table_bytes()
+    }
+
     fn connection_count(&self) -> u64 {
         let metrics = &self.metrics;
         let opened = metrics.connections_opened.get();
@@ -203,9 +214,8 @@ impl Alarms {
             ));
         }
         let open = self.connection_count();
-        let share = self.memory().limit / CONNECTION_SHARE;
-        let tls = self.levels.tls_buffers.load(Ordering::Relaxed);
-        if share == 0 || open * CONNECTION_BYTES + tls + self.client_table_bytes() < share {
+        let share = self.connection_share();
+        if share == 0 || self.connection_bytes() < share {
             return Ok(());
         }
         Err(format!(

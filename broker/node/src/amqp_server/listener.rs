@@ -14,9 +14,11 @@ use warren_platform::wall_clock::wall_clock_ms;
 use super::AmqpServer;
 use crate::amqp_server::connection;
 use crate::connections::info::{ConnectionInfo, TlsInfo};
+use crate::limits::TLS_SESSION_MEMORY;
 use crate::network::acceptor::Acceptor;
 use crate::network::client::{Client, ClientSocket};
-use crate::network::handshakes::{Handshake, HandshakeStream};
+use crate::network::client_stream::ClientStream;
+use crate::network::handshakes::{Handshake, HandshakeStream, Peer};
 use crate::network::tls::ReloadableTls;
 
 /// Whether the AMQP ports serve their clients.
@@ -64,7 +66,11 @@ async fn admit(client: Client, tls: Option<&Arc<ReloadableTls>>, server: &Arc<Am
         ..ConnectionInfo::new(id, peer, local, wall_clock_ms())
     };
     let span = error_span!("connection", connection_id = id.0, %peer);
-    let (handshake, stream) = HandshakeGuard::begin(server, id, stream).await;
+    let peer = Peer {
+        address: peer.ip(),
+        tls_bytes: stream.tls_bytes() + tls.map_or(0, |_| TLS_SESSION_MEMORY),
+    };
+    let (handshake, stream) = HandshakeGuard::begin(server, id, peer, stream).await;
     match tls {
         None => server
             .tasks
@@ -117,9 +123,12 @@ impl HandshakeGuard {
     async fn begin(
         server: &Arc<AmqpServer>,
         connection: ConnectionId,
+        peer: Peer,
         stream: ClientSocket,
     ) -> (Self, HandshakeStream) {
-        let handshake = server.handshakes.begin(connection, &server.metrics).await;
+        let handshakes = &server.handshakes;
+        let handshake = handshakes.begin(connection, peer, &server.metrics).await;
+        handshakes.limit_memory(server.alarms.memory().room(), &server.metrics);
         let stream = HandshakeStream::new(stream, Arc::clone(&handshake));
         let place = Some((connection, handshake));
         (

@@ -5,6 +5,7 @@ use warren_core::limits::GLOBAL_PARAMETERS;
 use warren_core::topology::Topology;
 
 use super::text::{Family, TextWriter};
+use crate::alarms::Alarms;
 
 const CPU_SECONDS: Family = Family::counter(
     "process_cpu_seconds_total",
@@ -13,6 +14,14 @@ const CPU_SECONDS: Family = Family::counter(
 const CPUS: Family = Family::gauge(
     "process_cpus",
     "CPUs that the process may use; a CPU limit is rounded down, to at least 1",
+);
+const CONNECTION_MEMORY: Family = Family::gauge(
+    "connection_memory_bytes",
+    "Estimated memory of client connections in bytes, including TLS buffers",
+);
+const CONNECTION_MEMORY_LIMIT: Family = Family::gauge(
+    "connection_memory_limit_bytes",
+    "Memory of client connections in bytes, above which logins are refused",
 );
 const PARAMETERS: Family = Family::gauge(
     "global_parameters",
@@ -24,7 +33,7 @@ const PARAMETERS_MAX: Family = Family::gauge(
 );
 
 /// Writes the metrics in Prometheus' text format.
-pub(super) fn write(text: &mut TextWriter, topology: &Topology) {
+pub(super) fn write(text: &mut TextWriter, topology: &Topology, alarms: &Alarms) {
     let used = clock_gettime(ClockId::ProcessCPUTime);
     let cpu_seconds = used.tv_sec as f64 + used.tv_nsec as f64 / 1e9;
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
@@ -32,6 +41,12 @@ pub(super) fn write(text: &mut TextWriter, topology: &Topology) {
     let mut own = TextWriter::new("warren_");
     own.one(&CPU_SECONDS, &[], cpu_seconds);
     own.one(&CPUS, &[], cpus as f64);
+    own.one(&CONNECTION_MEMORY, &[], alarms.connection_bytes() as f64);
+    own.one(
+        &CONNECTION_MEMORY_LIMIT,
+        &[],
+        alarms.connection_share() as f64,
+    );
     own.one(&PARAMETERS, &[], parameters as f64);
     own.one(&PARAMETERS_MAX, &[], GLOBAL_PARAMETERS as f64);
     text.append(&own.take());

@@ -127,7 +127,7 @@ pub(crate) async fn aggregated(
     node::message_sizes(&view, &mut text);
     write_raft(&mut text, &view.shards, false);
     cluster::write(&mut text, &handles.cluster.report());
-    capacity::write(&mut text, &handles.topology.load());
+    capacity::write(&mut text, &handles.topology.load(), &handles.alarms);
     if access == MetricsAccess::All {
         vhosts::write(&mut text, handles, &Selection::all());
     }

@@ -1,12 +1,15 @@
 //! Limits connections before login: their number, the bytes that each may send, and the time that each may take.
 //!
-//! Together they hold at most [`HANDSHAKES`] times [`HANDSHAKE_BYTES`], which is below 64 MiB. A
-//! connection beyond the limit replaces the oldest one after that one has had [`HANDSHAKE_TURN`].
+//! A connection beyond [`HANDSHAKES`] replaces the oldest one after that one has had [`HANDSHAKE_TURN`].
 //! Until then, new connections wait to be accepted.
+//!
+//! If memory is short, the node closes the newest connections of the sources with the most. Closing the oldest would abort
+//! the logins that wait for a password hash, so that none in a storm of reconnects might finish.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BinaryHeap, HashMap};
 use std::future::Future;
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, MutexGuard};
@@ -17,19 +20,20 @@ use futures::task::AtomicWaker;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
 use tokio::time::{Instant, Sleep, sleep, timeout_at};
+use tracing::warn;
 use warren_core::ConnectionId;
 use warren_platform::sync::Mutex;
 
 use crate::limits::{
-    HANDSHAKE_BYTES, HANDSHAKE_BYTES_PER_SECOND, HANDSHAKE_GRACE, HANDSHAKE_TURN, HANDSHAKES,
+    HANDSHAKE_BYTES, HANDSHAKE_BYTES_PER_SECOND, HANDSHAKE_FRAME_MEMORY, HANDSHAKE_GRACE,
+    HANDSHAKE_MEMORY_MIN, HANDSHAKE_TURN, HANDSHAKES,
 };
 use crate::network::client::ClientSocket;
 use crate::observability::metrics::Metrics;
+use crate::throttling::source_network;
 
-const _: () = assert!(
-    HANDSHAKES * HANDSHAKE_BYTES <= 64 << 20,
-    "memory of all connections before their login"
-);
+/// Minimum time between two warnings about memory.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The connections of all ports that have not opened a virtual host.
 #[derive(Debug, Default)]
@@ -38,11 +42,24 @@ pub(crate) struct Handshakes {
     connections: Mutex<BTreeMap<ConnectionId, Arc<Handshake>>>,
     /// Notified when a connection has logged in or closed.
     ended: Notify,
+    last_warning: Mutex<Option<Instant>>,
+}
+
+/// The client of a new connection.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Peer {
+    pub(crate) address: IpAddr,
+    /// The memory that it can fill in its own TLS session, and in that with its follower.
+    pub(crate) tls_bytes: u64,
 }
 
 /// The state of one handshake, shared by its [`Handshakes`] entry and its stream.
 #[derive(Debug)]
 pub(crate) struct Handshake {
+    /// The [network](source_network) of the client.
+    source: IpAddr,
+    /// The memory that the client can fill.
+    bytes: u64,
     began: Instant,
     state: AtomicU8,
     /// The connection's task. It may wait for the stream or for the result of the login.
@@ -53,7 +70,7 @@ pub(crate) struct Handshake {
 const UNDER_WAY: u8 = 0;
 /// The client has logged in, and its stream is like any other.
 const OVER: u8 = 1;
-/// Another connection has taken its slot.
+/// Other connections need its slot or its memory.
 const SHED: u8 = 2;
 
 impl Handshakes {
@@ -61,10 +78,11 @@ impl Handshakes {
     pub(crate) async fn begin(
         &self,
         connection: ConnectionId,
+        peer: Peer,
         metrics: &Metrics,
     ) -> Arc<Handshake> {
         loop {
-            match self.try_begin(connection, metrics) {
+            match self.try_begin(connection, peer, metrics) {
                 Ok(handshake) => return handshake,
                 // The next try finds out whether a slot is free or the turn has ended.
                 Err(turn_ends) => {
@@ -78,9 +96,10 @@ impl Handshakes {
     fn try_begin(
         &self,
         connection: ConnectionId,
+        peer: Peer,
         metrics: &Metrics,
     ) -> Result<Arc<Handshake>, Instant> {
-        let handshake = Arc::new(Handshake::new());
+        let handshake = Arc::new(Handshake::new(peer));
         let mut connections = self.connections();
         if connections.len() >= HANDSHAKES
             && let Some(oldest) = connections.first_entry()
@@ -96,6 +115,37 @@ impl Handshakes {
         Ok(handshake)
     }
 
+    /// Closes connections until the others can fill at most `room` bytes, or [`HANDSHAKE_MEMORY_MIN`].
+    pub(crate) fn limit_memory(&self, room: u64, metrics: &Metrics) {
+        let limit = room.max(HANDSHAKE_MEMORY_MIN);
+        let mut connections = self.connections();
+        let mut bytes: u64 = connections.values().map(|handshake| handshake.bytes).sum();
+        if bytes <= limit {
+            return;
+        }
+        let mut order = shedding_order(&connections);
+        while bytes > limit
+            && let Some((_, connection)) = order.pop()
+            && let Some(handshake) = connections.remove(&connection)
+        {
+            bytes -= handshake.bytes;
+            handshake.set_state(SHED);
+            metrics.accepting.shed_for_memory.inc();
+            self.warn_of_memory(handshake.source);
+        }
+    }
+
+    fn warn_of_memory(&self, source: IpAddr) {
+        let mut last = self.last_warning.lock();
+        if last.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL) {
+            *last = Some(Instant::now());
+            warn!(
+                %source,
+                "too little memory for the clients that log in at once; closing the newest connections of the source address with the most"
+            );
+        }
+    }
+
     /// Frees the slot of a connection that has logged in or closed.
     pub(crate) fn end(&self, connection: ConnectionId, handshake: &Handshake) {
         if self.connections().remove(&connection).is_some() {
@@ -109,9 +159,26 @@ impl Handshakes {
     }
 }
 
+/// Returns each connection with the number of older ones from its source. The greatest entry is always the newest connection
+/// of the sources that have the most.
+fn shedding_order(
+    connections: &BTreeMap<ConnectionId, Arc<Handshake>>,
+) -> BinaryHeap<(usize, ConnectionId)> {
+    let mut counts = HashMap::new();
+    let mut entries = Vec::with_capacity(connections.len());
+    for (connection, handshake) in connections {
+        let older = counts.entry(handshake.source).or_default();
+        entries.push((*older, *connection));
+        *older += 1;
+    }
+    entries.into()
+}
+
 impl Handshake {
-    fn new() -> Self {
+    fn new(peer: Peer) -> Self {
         Self {
+            source: source_network(peer.address),
+            bytes: HANDSHAKE_FRAME_MEMORY + peer.tls_bytes,
             began: Instant::now(),
             state: AtomicU8::new(UNDER_WAY),
             task: AtomicWaker::new(),
@@ -237,7 +304,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for HandshakeStream<S> {
             UNDER_WAY => watch.poll_read(stream, context, buffer),
             SHED => Poll::Ready(Err(io::Error::new(
                 io::ErrorKind::ConnectionAborted,
-                "too many connections before login; a new connection needs the slot",
+                "too many connections before login; others need the slot or the memory",
             ))),
             _ => {
                 *limits = None;
@@ -280,6 +347,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for HandshakeStream<S> {
 #[cfg(test)]
 mod tests {
     use std::future::poll_fn;
+    use std::iter::repeat_n;
+    use std::net::Ipv4Addr;
     use std::pin::pin;
 
     use futures::FutureExt;
@@ -287,6 +356,16 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
+
+    /// A client that can fill 64 KiB.
+    const PEER: Peer = peer(1);
+
+    const fn peer(host: u32) -> Peer {
+        Peer {
+            address: IpAddr::V4(Ipv4Addr::from_bits(host)),
+            tls_bytes: 48 << 10,
+        }
+    }
 
     fn is_shed(handshake: &Handshake) -> bool {
         poll_fn(|context| handshake.poll_shed(context))
@@ -299,7 +378,7 @@ mod tests {
         let (handshakes, metrics) = (Handshakes::default(), Metrics::new().expect("metrics"));
         let mut all = Vec::new();
         for id in 0..HANDSHAKES as u64 {
-            all.push(handshakes.begin(ConnectionId(id), &metrics).await);
+            all.push(handshakes.begin(ConnectionId(id), PEER, &metrics).await);
         }
         (handshakes, metrics, all)
     }
@@ -312,8 +391,12 @@ mod tests {
             "all of them have a slot"
         );
         handshakes.end(ConnectionId(0), &all[0]);
-        let first = handshakes.begin(ConnectionId(1_000_000), &metrics).await;
-        let second = handshakes.begin(ConnectionId(1_000_001), &metrics).await;
+        let first = handshakes
+            .begin(ConnectionId(1_000_000), PEER, &metrics)
+            .await;
+        let second = handshakes
+            .begin(ConnectionId(1_000_001), PEER, &metrics)
+            .await;
         assert!(!is_shed(&all[0]), "it has logged in");
         assert!(is_shed(&all[1]), "it is the oldest");
         assert!(
@@ -328,7 +411,9 @@ mod tests {
     async fn connection_is_not_replaced_before_its_turn_ends() {
         let (handshakes, metrics, all) = full().await;
         let begin = Instant::now();
-        handshakes.begin(ConnectionId(1_000_000), &metrics).await;
+        handshakes
+            .begin(ConnectionId(1_000_000), PEER, &metrics)
+            .await;
         assert_eq!(
             begin.elapsed(),
             HANDSHAKE_TURN,
@@ -341,7 +426,7 @@ mod tests {
     async fn waiting_connection_gets_the_slot_of_the_first_login() {
         let (handshakes, metrics, all) = full().await;
         let begin = Instant::now();
-        let mut next = pin!(handshakes.begin(ConnectionId(1_000_000), &metrics));
+        let mut next = pin!(handshakes.begin(ConnectionId(1_000_000), PEER, &metrics));
         assert!(
             next.as_mut().now_or_never().is_none(),
             "all slots are taken"
@@ -359,11 +444,61 @@ mod tests {
         );
     }
 
+    /// Accepts a connection from each of `peers`, and returns the indexes of those that stay open.
+    async fn survivors(peers: impl Iterator<Item = Peer>, room: u64) -> Vec<usize> {
+        let (handshakes, metrics) = (Handshakes::default(), Metrics::new().expect("metrics"));
+        let mut all = Vec::new();
+        for (id, peer) in (0..).zip(peers) {
+            all.push(handshakes.begin(ConnectionId(id), peer, &metrics).await);
+            handshakes.limit_memory(room, &metrics);
+        }
+        (0..all.len())
+            .filter(|&index| !is_shed(&all[index]))
+            .collect()
+    }
+
+    #[tokio::test]
+    async fn first_logins_of_a_storm_keep_the_free_memory() {
+        for (room, slots) in [(0, 128), (16 << 20, 256), (1 << 30, 500)] {
+            let first: Vec<_> = (0..slots).collect();
+            assert_eq!(survivors(repeat_n(PEER, 500), room).await, first);
+            let pods = (1..=500).map(peer);
+            assert_eq!(survivors(pods, room).await, first);
+        }
+    }
+
+    #[tokio::test]
+    async fn one_source_cannot_take_the_memory_for_the_logins_of_others() {
+        let flood = repeat_n(PEER, 300);
+        let peers = flood.clone().chain([peer(2)]).chain(flood);
+        let open = survivors(peers, 0).await;
+        assert_eq!((open.len(), open.last()), (128, Some(&300)));
+    }
+
+    #[tokio::test]
+    async fn clients_without_tls_need_less_memory() {
+        let plain = Peer {
+            tls_bytes: 0,
+            ..PEER
+        };
+        let open = survivors(repeat_n(plain, HANDSHAKES), 32 << 20).await;
+        assert_eq!(open.len(), HANDSHAKES);
+    }
+
+    #[tokio::test]
+    async fn connections_are_closed_when_the_free_memory_has_shrunk() {
+        let (handshakes, metrics, all) = full().await;
+        handshakes.limit_memory(16 << 20, &metrics);
+        let (oldest, newest) = all.split_at(256);
+        assert!(!oldest.iter().any(|handshake| is_shed(handshake)));
+        assert!(newest.iter().all(|handshake| is_shed(handshake)));
+    }
+
     /// Time after which the node drops a client that sends `piece` bytes before each pause of a
     /// second, `pieces` times.
     async fn time_until_dropped(piece: usize, pieces: u32) -> Duration {
         let (mut client, server) = tokio::io::duplex(HANDSHAKE_BYTES);
-        let mut server = HandshakeStream::new(server, Arc::new(Handshake::new()));
+        let mut server = HandshakeStream::new(server, Arc::new(Handshake::new(PEER)));
         let begin = Instant::now();
         let sending = async {
             for _ in 0..pieces {
@@ -382,7 +517,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn client_that_sends_too_much_before_its_login_is_dropped() {
         let (mut client, server) = tokio::io::duplex(HANDSHAKE_BYTES + 1);
-        let mut server = HandshakeStream::new(server, Arc::new(Handshake::new()));
+        let mut server = HandshakeStream::new(server, Arc::new(Handshake::new(PEER)));
         let sent = vec![0; HANDSHAKE_BYTES + 1];
         client.write_all(&sent).await.expect("room");
         let mut received = vec![0; HANDSHAKE_BYTES];

@@ -238,7 +238,7 @@ impl ConnectionAccounting {
     }
 
     /// Updates the gauges. `publishers`: the number of channels that have published.
-    pub(super) fn update(&mut self, in_handshake: bool, channels: usize, publishers: usize) {
+    pub(super) fn update(&mut self, channels: usize, publishers: usize) {
         if publishers != self.publishers {
             self.server
                 .metrics
@@ -253,9 +253,11 @@ impl ConnectionAccounting {
                 .add(channels as i64 - self.channels as i64);
             self.channels = channels;
         }
-        if !in_handshake {
-            self.handshake = None;
-        }
+    }
+
+    /// Frees the slot among the connections before their login.
+    pub(super) fn end_handshake(&mut self) {
+        self.handshake = None;
     }
 }
 
@@ -329,7 +331,7 @@ impl ConnectionCounter for ConnectionAccounting {
 
 impl Drop for ConnectionAccounting {
     fn drop(&mut self) {
-        self.update(false, 0, 0);
+        self.update(0, 0);
         self.record_consumers(0);
         self.record_tables(0);
         self.record_input(0);

@@ -299,7 +299,7 @@ impl<S: ClientStream> Connection<S> {
             WakeReason::Stopping | WakeReason::LeadershipEnded => return self.end_service(),
             WakeReason::Busy | WakeReason::LeaseChanged => {}
             WakeReason::Shed => {
-                debug!("closing a connection before login: a new connection needs its slot");
+                debug!("closing a connection before login: others need its slot or its memory");
                 return false;
             }
         }

@@ -157,12 +157,12 @@ impl<S: ClientStream> Connection<S> {
         for queue in self.output.purges.drain(..) {
             audit_log::purged(self.session.user(), self.session.vhost(), &queue);
         }
-        let in_handshake = !self.session.is_open() && !self.session.is_closed();
-        self.accounting.update(
-            in_handshake,
-            self.session.channel_count(),
-            self.session.publisher_count(),
-        );
+        // A client that leaves before its login keeps its slot, because it can fill buffers until its socket is closed.
+        if self.session.is_open() {
+            self.accounting.end_handshake();
+        }
+        self.accounting
+            .update(self.session.channel_count(), self.session.publisher_count());
         self.accounting
             .record_consumers(self.session.consumer_count());
         self.accounting

@@ -13,7 +13,7 @@ use rustls::{ClientConfig, CommonState, ServerConfig};
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use crate::limits::{HANDSHAKE_BYTES, TLS_RECORD_BYTES};
+use crate::limits::{HANDSHAKE_BYTES, TLS_RECORD_BYTES, TLS_SESSION_MEMORY};
 
 /// Length of the longest encrypted record with its header (RFC 5246, section 6.2.3).
 const ENCRYPTED_RECORD_BYTES: usize = 5 + TLS_RECORD_BYTES + 2_048;
@@ -70,12 +70,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> LimitedTls<S> {
         }
     }
 
-    /// Returns the approximate memory that the peer can fill after [`Self::limit_output`]. Beside its certificates, these are
-    /// three records: an incomplete one, a decrypted one, and an unsent one.
+    /// Returns the approximate memory that the peer can fill after [`Self::limit_output`], including its certificates.
     pub(crate) fn memory_bytes(&self) -> u64 {
         let chain = self.state().peer_certificates().unwrap_or_default();
         let certificates: usize = chain.iter().map(|certificate| certificate.len()).sum();
-        (3 * TLS_RECORD_BYTES + certificates) as u64
+        TLS_SESSION_MEMORY + certificates as u64
     }
 
     /// Returns the results of the handshake.

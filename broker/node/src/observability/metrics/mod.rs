@@ -151,6 +151,8 @@ pub(crate) struct AcceptMetrics {
     pub(crate) refused_by_rate: IntCounter,
     /// Connections that were replaced by newer ones before their login.
     pub(crate) shed: IntCounter,
+    /// Connections for whose login the node had no memory.
+    pub(crate) shed_for_memory: IntCounter,
     /// Connections of proxies without a valid header of the PROXY protocol.
     pub(crate) without_proxy_header: IntCounter,
     /// The setting `accept.per_second`.
@@ -410,6 +412,7 @@ impl AcceptMetrics {
         Ok(Self {
             refused_by_rate: dropped.with_label_values(&["source_rate"]),
             shed: dropped.with_label_values(&["half_open"]),
+            shed_for_memory: dropped.with_label_values(&["memory"]),
             without_proxy_header: dropped.with_label_values(&["proxy_header"]),
             per_second: gauge(
                 registry,
