@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use warren_core::command::{Attributes, PublishHead};
 use warren_core::queue::{
-    Event, PositionRange, PublishBatch, QueueKind, QueueSettings, Receipt, Settlement, Shard,
-    ShardInput, ShardOutput, Subscription,
+    Event, PositionRange, PublishBatch, QueueKind, QueueSettings, Receipt, RetryDelay, RetryType,
+    Settlement, Shard, ShardInput, ShardOutput, Subscription,
 };
 use warren_core::{BodyReader, ConnectionId, ConsumerKey, Location, Message, QueueId};
 
@@ -234,4 +234,68 @@ fn shard_frees_the_settlements_of_a_large_purge() {
         world.output = ShardOutput::default();
     });
     assert!(counted.bytes_current < 4_096, "{counted:?}");
+}
+
+/// Returns the memory by which a quorum queue and its snapshot grow if a consumer returns 1,000 messages, one in each millisecond.
+fn memory_of_returned_messages(retry_delay: Option<RetryDelay>) -> i64 {
+    let mut world = World::with_consumer(true);
+    let settings = QueueSettings {
+        logged: true,
+        kind: QueueKind::Quorum,
+        retry_delay,
+        ..QueueSettings::default()
+    };
+    let (queue, consumer) = (QUEUE, CONSUMER);
+    world.put(ShardInput::Create { queue, settings });
+    for _ in 0..1_000 / BATCH {
+        world.put(ShardInput::Publish(run(true)));
+        world.commit();
+        world.put(ShardInput::GrantCredit {
+            queue,
+            consumer,
+            messages: BATCH as u32,
+            bytes: 0,
+        });
+    }
+    world.put(ShardInput::Unsubscribe { queue, consumer });
+    let mut positions = Vec::new();
+    for event in world
+        .output
+        .take_events()
+        .into_iter()
+        .flat_map(|(_, events)| events)
+    {
+        if let Event::Deliver(_, delivery) = event {
+            positions.push(delivery.position);
+        }
+    }
+    let mut snapshot = None;
+    let counted = allocation_counter::measure(|| {
+        for millis in 1..=1_000 {
+            world.shard.tick(millis, &mut Nothing, &mut world.output);
+            world.put(ShardInput::Settle {
+                queue,
+                holder: consumer.on_channel(),
+                ranges: vec![PositionRange {
+                    first: positions[millis as usize * 67 % 1_000],
+                    len: 1,
+                }],
+                settlement: Settlement::Requeue,
+            });
+            world.commit();
+        }
+        snapshot = Some(world.shard.snapshot());
+    });
+    counted.bytes_current
+}
+
+#[test]
+fn retry_delays_with_different_ends_need_few_bytes() {
+    let delay = RetryDelay {
+        retry_type: RetryType::All,
+        min_millis: 3_600_000,
+        max_millis: 3_600_000,
+    };
+    let bytes = memory_of_returned_messages(Some(delay)) - memory_of_returned_messages(None);
+    assert!((4_000..12_000).contains(&bytes), "{bytes}");
 }

@@ -9,6 +9,7 @@ use super::deduplication::DeduplicationCache;
 use super::key_order::KeyOrder;
 use super::retry_delays::{LoggedDelays, RetryDelays};
 use super::store::{Amount, FoundMessage};
+use super::waiting_dead_letters::WaitingDeadLetters;
 use super::{DeadLetterReason, DeadLettering, QueueKind, QueueSettings};
 use crate::limits::{
     DEAD_LETTER_RETRY_MILLIS, DEAD_LETTERS_IN_FLIGHT, DEAD_LETTERS_WAITING,
@@ -53,8 +54,6 @@ pub(super) struct PendingDeadLetter {
     pub(super) reason: DeadLetterReason,
 }
 
-const _: () = assert!(size_of::<PendingDeadLetter>() == 16);
-
 /// Dead letters that have not left the queue yet.
 #[derive(Debug, Default)]
 pub(super) struct PendingDeadLetters {
@@ -64,7 +63,7 @@ pub(super) struct PendingDeadLetters {
     /// is due first.
     retrying: VecDeque<(u64, PendingDeadLetter)>,
     /// Messages that wait because too many are in flight.
-    waiting: VecDeque<PendingDeadLetter>,
+    waiting: WaitingDeadLetters,
     /// Total size of all messages.
     bytes: u64,
     /// Part of `waiting` that counts towards the queue length.
@@ -221,16 +220,21 @@ impl PendingDeadLetters {
     }
 
     fn append_waiting(&mut self, dead_letter: PendingDeadLetter) {
+        self.add_waiting_load(dead_letter);
+        self.waiting.push_back(dead_letter);
+    }
+
+    fn add_waiting_load(&mut self, dead_letter: PendingDeadLetter) {
         if dead_letter.was_queued() {
             self.waiting_load.add(dead_letter.bytes);
         }
-        self.waiting.push_back(dead_letter);
     }
 
     /// Puts a message before the waiting ones, and sends none of them before `at_ms`.
     pub(super) fn pause(&mut self, at_ms: u64, dead_letter: PendingDeadLetter) {
-        self.push_waiting(dead_letter);
-        self.waiting.rotate_right(1);
+        self.bytes += u64::from(dead_letter.bytes);
+        self.add_waiting_load(dead_letter);
+        self.waiting.push_front(dead_letter);
         self.paused_until = Some(at_ms);
     }
 
@@ -261,14 +265,13 @@ impl PendingDeadLetters {
         };
         let taken = core::mem::replace(self, empty);
         let retrying = taken.retrying.into_iter().map(|(_, it)| it);
-        let others = retrying.chain(taken.waiting).map(|it| it.position);
+        let others = retrying.chain(taken.waiting.drain()).map(|it| it.position);
         (taken.in_flight.into_keys(), others)
     }
 
     /// Removes the next waiting message.
     pub(super) fn pop_waiting(&mut self) -> Option<PendingDeadLetter> {
         let dead_letter = self.waiting.pop_front()?;
-        self.waiting.release_spare();
         self.bytes -= u64::from(dead_letter.bytes);
         if dead_letter.was_queued() {
             self.waiting_load.subtract(dead_letter.bytes);

@@ -13,11 +13,11 @@ const OPEN_SLOT_BYTES: u64 = 16;
 /// Bytes for the delivery count of a message in a quorum queue.
 const DELIVERY_COUNT_BYTES: u64 = 16;
 
-/// Bytes for a message in the list of waiting dead letters, which is half empty on average.
-const DEAD_LETTER_BYTES: u64 = 24;
+/// Bytes for a message in the list of waiting dead letters.
+const DEAD_LETTER_BYTES: u64 = 8;
 
-/// Bytes for a retry delay that shares its entry with no other one.
-const RETRY_DELAY_BYTES: u64 = 48;
+/// Bytes for a retry delay, with its copies in a checkpoint.
+const RETRY_DELAY_BYTES: u64 = 16;
 
 /// Copies of the index of a stream during a checkpoint. The buffer of a snapshot exists twice while it grows.
 const STREAM_INDEX_COPIES: u64 = 2;
@@ -53,7 +53,7 @@ impl MemoryUse {
 }
 
 impl Shard {
-    /// Returns the bytes by which consumers and checkpoints can still increase the memory of the ready messages.
+    /// Returns the bytes by which consumers and checkpoints can still increase the memory of the waiting messages.
     pub fn backlog_reserve(&self) -> u64 {
         self.memory_use.backlog_reserve
     }
@@ -79,24 +79,23 @@ impl Queue {
     }
 
     fn backlog_reserve(&self) -> u64 {
-        match &self.stream {
-            Some(stream) => STREAM_INDEX_COPIES * stream.messages.index_bytes(),
-            None => self.store.ready() * self.growth_of_message(),
+        if let Some(stream) = &self.stream {
+            return STREAM_INDEX_COPIES * stream.messages.index_bytes();
         }
+        let features = self.features.as_ref();
+        let delayed = features.map_or(0, |features| features.returning.count());
+        self.store.ready() * self.growth_of_message() + delayed * RETRY_DELAY_BYTES
     }
 
     /// Returns the bytes by which the memory of a ready message can grow.
+    ///
+    /// Only the kind of the queue matters, because a policy can add dead letters or retry delays after the publish.
     fn growth_of_message(&self) -> u64 {
-        let mut bytes = OPEN_SLOT_BYTES;
         if self.settings.kind == QueueKind::Quorum {
-            bytes += DELIVERY_COUNT_BYTES;
+            // A message waits for a retry or for the dead-letter router, but never for both.
+            OPEN_SLOT_BYTES + DELIVERY_COUNT_BYTES + RETRY_DELAY_BYTES.max(DEAD_LETTER_BYTES)
+        } else {
+            OPEN_SLOT_BYTES + DEAD_LETTER_BYTES
         }
-        // A message waits for a retry or for the dead-letter router, but never for both.
-        if self.settings.retry_delay.is_some() {
-            bytes += RETRY_DELAY_BYTES;
-        } else if self.dead_letters_messages() {
-            bytes += DEAD_LETTER_BYTES;
-        }
-        bytes
     }
 }

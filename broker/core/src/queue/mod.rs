@@ -45,6 +45,7 @@ mod memory_use;
 mod message_cache;
 mod number_table;
 mod outbox;
+mod packed_pairs;
 mod paging;
 mod peek;
 mod priority_store;
@@ -64,6 +65,7 @@ mod stream;
 mod stream_dispatch;
 mod subscriptions;
 mod turns;
+mod waiting_dead_letters;
 
 #[cfg(test)]
 mod tests;

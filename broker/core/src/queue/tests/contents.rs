@@ -137,6 +137,28 @@ fn purge_keeps_at_most_once_dead_letters_that_are_on_their_way() {
 }
 
 #[test]
+fn policy_needs_no_more_reserve_than_the_backlog_has() {
+    for (before, after) in [(logged(), dead_lettering(logged())), (quorum(), careful())] {
+        let mut world = World::with(before);
+        world.publish_bodies(&["x"]);
+        let reserve = world.shard.backlog_reserve();
+        world.handle(create_queue(after));
+        world.commit();
+        assert_eq!(world.shard.backlog_reserve(), reserve);
+    }
+}
+
+#[test]
+fn message_in_a_retry_delay_keeps_a_reserve() {
+    let mut world = World::with(careful());
+    world.publish_bodies(&["x"]);
+    settle_next(&mut world, Settlement::Requeue);
+    assert_eq!((world.ready(), world.shard.backlog_reserve()), (0, 16));
+    purge(&mut world);
+    assert_eq!(world.shard.backlog_reserve(), 0);
+}
+
+#[test]
 fn purge_frees_the_ordering_key_of_a_delayed_message() {
     let mut world = World::with(QueueSettings {
         ordering_key: Some(OrderingKey::ROUTING_KEY),

@@ -40,7 +40,7 @@ fn failed_deliveries_need_no_more_than_the_reserve() {
 #[test]
 fn reserve_ends_with_its_queue() {
     let mut world = with_backlog(logged());
-    assert_eq!(world.shard.backlog_reserve(), 16 * MESSAGES as u64);
+    assert_eq!(world.shard.backlog_reserve(), 24 * MESSAGES as u64);
     world.handle(delete_queue(DeleteConditions::default(), 1));
     world.commit();
     assert_eq!(world.shard.backlog_reserve(), 0);

@@ -70,7 +70,7 @@ pub struct Metrics {
     pub output_memory: IntGauge,
     /// Memory of socket buffers that counts towards the memory limit.
     pub(crate) socket_memory: IntGauge,
-    /// Bytes by which consumers can increase the memory of ready messages. The memory alarm counts them.
+    /// Bytes by which consumers can increase the memory of waiting messages. The memory alarm counts them.
     pub(crate) backlog_reserve: IntGauge,
     /// Disk space of transient messages.
     pub paged_bytes: IntGauge,
