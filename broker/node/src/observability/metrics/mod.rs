@@ -262,7 +262,7 @@ impl Metrics {
             backlog_reserve: gauge(
                 &registry,
                 "warren_backlog_reserve_bytes",
-                "Memory that ready messages can still need in a checkpoint, or when consumers take, return or reject them, in bytes",
+                "Memory that waiting messages can still need in a checkpoint, or when consumers take, return or reject them, in bytes",
             )?,
             paged_bytes: gauge(
                 &registry,
