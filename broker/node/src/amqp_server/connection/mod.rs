@@ -7,6 +7,7 @@ mod login;
 mod output;
 mod publisher_pause;
 mod rates;
+mod read_turn;
 mod space;
 mod unacked_memory;
 mod unread;
@@ -57,6 +58,7 @@ use crate::overload::vhost_quotas::VhostQuota;
 use crate::paging::PageOutError;
 use accounting::ConnectionAccounting;
 use publisher_pause::{OutrunMessages, OutrunQueue};
+use read_turn::ReadTurn;
 use unacked_memory::UnackedMemory;
 use unread::{PagedOutput, next_output};
 
@@ -137,6 +139,7 @@ struct Connection<S> {
     taken: usize,
     /// True if the session has stopped reading. `partial` may then contain whole frames.
     held: bool,
+    read_turn: ReadTurn,
     /// The node does not read until then, because the user or the virtual host exceeds its byte rate, or the user its
     /// share of routing.
     paused_until: Option<Instant>,
@@ -239,6 +242,7 @@ impl<S: ClientStream> Connection<S> {
             partial: Vec::new(),
             taken: 0,
             held: false,
+            read_turn: ReadTurn::default(),
             paused_until: None,
             outrun: None,
             outrun_messages: OutrunMessages::default(),
@@ -364,6 +368,7 @@ impl<S: ClientStream> Connection<S> {
         match event {
             SocketEvent::Read(len) => {
                 self.facts.meter.received(len);
+                self.read_turn.record_read(len);
                 // A read can come before the deadline that ends the pause.
                 self.outrun = None;
                 if self.has_alarm() {
@@ -483,6 +488,7 @@ impl<S: ClientStream> Connection<S> {
         if let Some(event) = self.write_now() {
             return WakeReason::Socket(event);
         }
+        self.read_turn.yield_if_over().await;
         if self.accounting.waits_for_publishes() {
             self.pause(INPUT_MEMORY_PAUSE);
         }

@@ -1,0 +1,62 @@
+//! A connection whose socket always has input lets other connections write.
+//!
+//! A busy thread of Tokio asks the kernel for ready sockets after 61 polls of tasks, and one poll can read 16 MiB. The socket
+//! of a consumer accepts [far less](crate::limits::SOCKET_UNSENT_BYTES) at once, so consumers would fall behind a publisher
+//! of large messages.
+
+use warren_platform::limits::READ_BYTES;
+
+/// The bytes that a connection has read since it last yielded.
+#[derive(Debug, Default)]
+pub(super) struct ReadTurn {
+    bytes: usize,
+}
+
+impl ReadTurn {
+    pub(super) fn record_read(&mut self, bytes: usize) {
+        self.bytes += bytes;
+    }
+
+    /// Yields after the bytes of one full read. Tokio asks the kernel for ready sockets before it resumes the task.
+    pub(super) async fn yield_if_over(&mut self) {
+        if self.bytes >= READ_BYTES {
+            self.bytes = 0;
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use tokio::net::UnixStream;
+
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn ready_socket_is_served_within_two_full_reads() -> anyhow::Result<()> {
+        // Both tasks have to run on the one worker.
+        let publisher = tokio::spawn(async {
+            let (socket, _client) = UnixStream::pair()?;
+            let consumer = tokio::spawn(async move { socket.writable().await });
+            let mut turn = ReadTurn::default();
+            for _ in 0..2 {
+                turn.record_read(READ_BYTES);
+                turn.yield_if_over().await;
+            }
+            anyhow::ensure!(consumer.is_finished(), "the consumer has had no turn");
+            Ok(())
+        });
+        publisher.await?
+    }
+
+    #[tokio::test]
+    async fn small_reads_share_a_turn() {
+        let mut turn = ReadTurn::default();
+        let yields = (1..=9).filter(|_| {
+            turn.record_read(READ_BYTES / 4);
+            turn.yield_if_over().now_or_never().is_none()
+        });
+        assert!(yields.eq([4, 8]));
+    }
+}
