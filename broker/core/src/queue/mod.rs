@@ -46,6 +46,7 @@ mod message_cache;
 mod number_table;
 mod outbox;
 mod packed_pairs;
+mod packed_ranges;
 mod paging;
 mod peek;
 mod priority_store;

@@ -6,7 +6,6 @@ use super::{Shard, ShardContext};
 use crate::body_reader::BodyReader;
 use crate::command::{self, Entry, EntryHeader};
 use crate::identity::QueueId;
-use crate::limits::SETTLE_RANGES;
 use crate::location::Location;
 use crate::queue::BatchKind;
 use crate::queue::event::ShardOutput;
@@ -112,16 +111,16 @@ impl Shard {
             });
             self.outcome.refused_keys.push((id, *refused_keys));
         }
-        for ranges in self.settlements.failed().chunks(SETTLE_RANGES) {
+        self.settlements.drain_failed(|ranges| {
             self.outbox.push_command(false, |commands| {
                 command::encode_failed(id, ranges, commands)
             });
-        }
-        for ranges in self.settlements.ranges().chunks(SETTLE_RANGES) {
+        });
+        self.settlements.drain_settled(|ranges| {
             self.outbox.push_command(false, |commands| {
                 command::encode_settle(id, ranges, commands)
             });
-        }
+        });
         self.settlements.clear();
         self.outbox.join_commands(false);
     }
