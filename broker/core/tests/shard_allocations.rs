@@ -236,17 +236,9 @@ fn shard_frees_the_settlements_of_a_large_purge() {
     assert!(counted.bytes_current < 4_096, "{counted:?}");
 }
 
-/// Returns the memory by which a quorum queue and its snapshot grow if a consumer returns 1,000 messages, one in each millisecond.
-fn memory_of_returned_messages(retry_delay: Option<RetryDelay>) -> i64 {
-    let mut world = World::with_consumer(true);
-    let settings = QueueSettings {
-        logged: true,
-        kind: QueueKind::Quorum,
-        retry_delay,
-        ..QueueSettings::default()
-    };
+/// Publishes 1,000 messages, which the consumer takes before it cancels. Returns their positions.
+fn hold_thousand_messages(world: &mut World) -> Vec<u64> {
     let (queue, consumer) = (QUEUE, CONSUMER);
-    world.put(ShardInput::Create { queue, settings });
     for _ in 0..1_000 / BATCH {
         world.put(ShardInput::Publish(run(true)));
         world.commit();
@@ -269,6 +261,38 @@ fn memory_of_returned_messages(retry_delay: Option<RetryDelay>) -> i64 {
             positions.push(delivery.position);
         }
     }
+    positions
+}
+
+#[test]
+fn messages_that_return_during_a_checkpoint_are_not_copied() {
+    let mut world = World::with_consumer(true);
+    let first = hold_thousand_messages(&mut world)[0];
+    let counted = allocation_counter::measure(|| {
+        let _snapshot = world.shard.snapshot();
+        world.put(ShardInput::Settle {
+            queue: QUEUE,
+            holder: CONSUMER.on_channel(),
+            ranges: vec![PositionRange { first, len: 1_000 }],
+            settlement: Settlement::Requeue,
+        });
+    });
+    assert_eq!(world.shard.totals().messages.ready, 1_000);
+    assert!(counted.bytes_max < 8_000, "{counted:?}");
+}
+
+/// Returns the memory by which a quorum queue and its snapshot grow if a consumer returns 1,000 messages, one in each millisecond.
+fn memory_of_returned_messages(retry_delay: Option<RetryDelay>) -> i64 {
+    let mut world = World::with_consumer(true);
+    let settings = QueueSettings {
+        logged: true,
+        kind: QueueKind::Quorum,
+        retry_delay,
+        ..QueueSettings::default()
+    };
+    let (queue, consumer) = (QUEUE, CONSUMER);
+    world.put(ShardInput::Create { queue, settings });
+    let positions = hold_thousand_messages(&mut world);
     let mut snapshot = None;
     let counted = allocation_counter::measure(|| {
         for millis in 1..=1_000 {

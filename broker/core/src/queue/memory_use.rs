@@ -53,7 +53,7 @@ impl MemoryUse {
 }
 
 impl Shard {
-    /// Returns the bytes by which consumers and checkpoints can still increase the memory of the waiting messages.
+    /// Returns the bytes by which consumers and checkpoints can still increase the memory of the messages.
     pub fn backlog_reserve(&self) -> u64 {
         self.memory_use.backlog_reserve
     }
@@ -82,9 +82,9 @@ impl Queue {
         if let Some(stream) = &self.stream {
             return STREAM_INDEX_COPIES * stream.messages.index_bytes();
         }
-        let features = self.features.as_ref();
-        let delayed = features.map_or(0, |features| features.returning.count());
-        self.store.ready() * self.growth_of_message() + delayed * RETRY_DELAY_BYTES
+        let (messages, growth) = (self.messages(), self.growth_of_message());
+        let delivered = messages.unacked + messages.delayed;
+        messages.ready * growth + delivered * (growth - OPEN_SLOT_BYTES)
     }
 
     /// Returns the bytes by which the memory of a ready message can grow.

@@ -375,6 +375,12 @@ impl PriorityStore {
             .for_each(|store| store.requeue_held(&mut left, &is_holder));
     }
 
+    /// See [`Store::pack_returned`].
+    pub(super) fn pack_returned(&mut self, count: u64) {
+        self.stores_mut()
+            .for_each(|store| store.pack_returned(count));
+    }
+
     /// Unacknowledged messages in `range`.
     pub(super) fn held_in(&self, range: PositionRange) -> impl Iterator<Item = Held> {
         self.store(range.first)

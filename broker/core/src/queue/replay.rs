@@ -69,7 +69,7 @@ impl Shard {
         Ok(shard)
     }
 
-    /// Takes a snapshot of the logged state. It shares most memory with the shard.
+    /// Takes a snapshot of the logged state. It shares most memory with the shard, but encodes the lists of delivered messages.
     pub fn snapshot(&self) -> Snapshot {
         let logged = self.queues.values().filter(|queue| queue.settings.logged);
         let queues = logged.map(|queue| queue.share()).collect();

@@ -180,6 +180,7 @@ impl Queue {
                     }
                 }
             }
+            self.store.pack_returned(count);
         }
     }
 

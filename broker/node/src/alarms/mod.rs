@@ -111,7 +111,7 @@ pub struct MemoryLevel {
     pub used: u64,
     /// The part of the resident set that is in use, and not only kept by the allocator.
     pub in_use: u64,
-    /// The bytes by which consumers can increase the memory of ready messages.
+    /// The bytes by which consumers can increase the memory of messages in queues.
     pub backlog_reserve: u64,
     /// Publishers are blocked at this value.
     pub watermark: u64,

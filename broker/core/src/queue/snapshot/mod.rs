@@ -283,7 +283,7 @@ impl QueueSnapshot {
 
 /// Fields of the previous message, which the next message is encoded relative to.
 #[derive(Debug, Clone, Copy, Default)]
-struct DeltaBase {
+pub(super) struct DeltaBase {
     sequence: u64,
     segment: u32,
     offset: u64,
@@ -293,7 +293,7 @@ struct DeltaBase {
 }
 
 impl DeltaBase {
-    fn encode(&mut self, message: LoggedMessage, out: &mut Vec<u8>) {
+    pub(super) fn encode(&mut self, message: LoggedMessage, out: &mut Vec<u8>) {
         let LoggedMessage {
             sequence,
             location,
@@ -324,7 +324,7 @@ impl DeltaBase {
         self.set_previous(message);
     }
 
-    fn decode(&mut self, bytes: &mut &[u8]) -> Result<LoggedMessage, SnapshotError> {
+    pub(super) fn decode(&mut self, bytes: &mut &[u8]) -> Result<LoggedMessage, SnapshotError> {
         let mark = take_byte(bytes)?;
         let skipped = if mark & SKIPS == 0 {
             0

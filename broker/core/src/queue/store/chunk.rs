@@ -6,9 +6,7 @@ use core::ops::Range;
 
 use super::slots::Slots;
 use super::transient::TransientMessages;
-use super::{
-    AckMode, Body, Extra, FoundMessage, Held, LoggedMessage, Recipient, StopReason, Transition,
-};
+use super::{AckMode, Body, Extra, FoundMessage, Held, Recipient, StopReason, Transition};
 use crate::command::Message;
 use crate::location::Location;
 use crate::queue::paging::Pager;
@@ -144,6 +142,8 @@ pub(super) struct Chunk {
     /// Number of ready slots, and of all that are not removed.
     pub(super) ready: u16,
     pub(super) live: u16,
+    /// True if a message has ever been assigned, held or deferred. This decides whether snapshots [share](super::shared) the chunk.
+    pub(super) had_unready: bool,
     /// Size of the bodies of ready messages.
     pub(super) ready_bytes: u64,
     /// Size of all messages that are not removed, with their properties and names.
@@ -161,6 +161,7 @@ impl Chunk {
             sequence,
             ready: 0,
             live: 0,
+            had_unready: false,
             ready_bytes: 0,
             stored_bytes: 0,
             slots: Slots::with_capacity(capacity),
@@ -177,6 +178,7 @@ impl Chunk {
             _ => self.extras = None,
         }
         self.transient.clear();
+        self.had_unready = false;
         (self.position, self.sequence) = (position, sequence);
     }
 
@@ -688,55 +690,5 @@ impl Chunk {
             self.slots.pack();
         }
         true
-    }
-}
-
-/// Chunks of a store at the time of a snapshot.
-#[derive(Debug, Clone)]
-pub(in crate::queue) struct SharedStore(pub(super) Vec<SharedChunk>);
-
-#[derive(Debug, Clone)]
-pub(super) struct SharedChunk {
-    sequence: u64,
-    slots: Slots,
-    extras: Option<Arc<Vec<Extra>>>,
-}
-
-impl From<&Chunk> for SharedChunk {
-    fn from(chunk: &Chunk) -> Self {
-        Self {
-            sequence: chunk.sequence,
-            slots: chunk.slots.clone(),
-            extras: chunk.extras.clone(),
-        }
-    }
-}
-
-impl SharedChunk {
-    fn logged(&self) -> impl Iterator<Item = LoggedMessage> {
-        let extras = self
-            .extras
-            .as_ref()
-            .map(|extras| &extras[..])
-            .unwrap_or_default();
-        let live = self
-            .slots
-            .iter()
-            .enumerate()
-            .filter(|(_, slot)| slot.has(LOGGED) && slot.state != State::Removed);
-        live.map(|(index, slot)| LoggedMessage {
-            sequence: self.sequence + u64::from(slot.sequence),
-            location: slot.location,
-            body_len: slot.body_len,
-            shared: slot.has(SHARED),
-            extra: extras.get(index).copied().unwrap_or_default(),
-        })
-    }
-}
-
-impl SharedStore {
-    /// Logged messages, ascending by sequence number.
-    pub(in crate::queue) fn logged(&self) -> impl Iterator<Item = LoggedMessage> {
-        self.0.iter().flat_map(SharedChunk::logged)
     }
 }

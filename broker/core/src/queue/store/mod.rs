@@ -9,10 +9,11 @@
 //! A message keeps its slot while a client holds it. To requeue it, the store only moves the cursor
 //! back. Empty chunks are freed anywhere in the list.
 //!
-//! Snapshots share chunks with the store. The store copies a shared chunk before it changes it.
+//! Snapshots [share chunks](shared) with the store.
 
 mod arrivals;
 mod chunk;
+mod shared;
 mod slots;
 mod transient;
 
@@ -30,8 +31,9 @@ use crate::limits::{EXPIRY_SCAN, READ_AHEAD_SCAN};
 use crate::location::Location;
 use arrivals::Arrivals;
 pub use chunk::Amount;
+pub(super) use chunk::State;
 use chunk::{CHUNK_SLOTS, Chunk, Scan};
-pub(super) use chunk::{SharedStore, State};
+pub(super) use shared::SharedStore;
 
 /// Transient messages share the buffer of their publish batch. If a few messages of a buffer larger
 /// than this remain, [`Store::unpin`] copies them, so that the buffer can be freed.
@@ -714,6 +716,18 @@ impl Store {
         }
     }
 
+    /// Packs full chunks again, after a client has returned `count` messages one by one.
+    pub(super) fn pack_returned(&mut self, count: u64) {
+        if count < CHUNK_SLOTS as u64 {
+            return;
+        }
+        for chunk in &mut self.chunks {
+            if chunk.had_unready && usize::from(chunk.ready) == CHUNK_SLOTS {
+                chunk.slots.pack();
+            }
+        }
+    }
+
     /// Unacknowledged messages in `range`.
     pub(super) fn held_in(&self, range: PositionRange) -> impl Iterator<Item = Held> {
         let end = range.first.saturating_add(range.len);
@@ -797,13 +811,7 @@ impl Store {
 
     /// Shares the messages with a snapshot.
     pub(super) fn share(&self) -> SharedStore {
-        SharedStore(
-            self.chunks
-                .iter()
-                .filter(|chunk| chunk.live > 0)
-                .map(chunk::SharedChunk::from)
-                .collect(),
-        )
+        SharedStore::new(self.chunks.iter().filter(|chunk| chunk.live > 0))
     }
 
     /// Changes the chunk at index `at`, updates the totals and advances `at`. Frees the chunk if it
@@ -815,6 +823,7 @@ impl Store {
         self.ready_bytes -= chunk.ready_bytes;
         self.pageable_bytes -= chunk.transient.pageable_bytes;
         let result = update(chunk);
+        chunk.had_unready |= chunk.live > chunk.ready;
         self.pageable_bytes += chunk.transient.pageable_bytes;
         self.ready += u64::from(chunk.ready);
         self.live += u64::from(chunk.live);

@@ -69,6 +69,10 @@ impl Slots {
         self.open.capacity() * size_of::<Slot>() + packed.map_or(0, |packed| packed.memory_bytes())
     }
 
+    pub(super) fn is_packed(&self) -> bool {
+        self.packed.is_some()
+    }
+
     /// Returns true if a change would have to copy the slots, because a snapshot has them.
     #[inline]
     pub(super) fn is_shared(&self) -> bool {

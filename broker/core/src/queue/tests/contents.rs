@@ -153,7 +153,7 @@ fn message_in_a_retry_delay_keeps_a_reserve() {
     let mut world = World::with(careful());
     world.publish_bodies(&["x"]);
     settle_next(&mut world, Settlement::Requeue);
-    assert_eq!((world.ready(), world.shard.backlog_reserve()), (0, 16));
+    assert_eq!((world.ready(), world.shard.backlog_reserve()), (0, 32));
     purge(&mut world);
     assert_eq!(world.shard.backlog_reserve(), 0);
 }

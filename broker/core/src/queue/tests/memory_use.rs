@@ -27,14 +27,27 @@ fn failed_deliveries_need_no_more_than_the_reserve() {
     let mut world = with_backlog(quorum());
     let (before, reserve) = (store_bytes(&world), world.shard.backlog_reserve());
     world.subscribe(consumer(1), false, 0);
-    assert_eq!(world.shard.backlog_reserve(), 0, "all are delivered");
     world.handle(detach(1));
     world.commit();
+    let returned = store_bytes(&world);
+    world.subscribe(consumer(2), false, 0);
     let growth = store_bytes(&world) - before;
     assert!(
         (reserve / 2..=reserve).contains(&growth),
         "{growth} of {reserve}"
     );
+    let unpacked = store_bytes(&world) - returned;
+    assert_eq!(unpacked, 16 * MESSAGES as u64, "returned slots were packed");
+}
+
+#[test]
+fn unacknowledged_messages_keep_the_reserve_for_their_return() {
+    for (settings, bytes) in [(logged(), 8), (quorum(), 32)] {
+        let mut world = with_backlog(settings);
+        world.subscribe(consumer(1), false, 0);
+        assert_eq!(world.ready(), 0);
+        assert_eq!(world.shard.backlog_reserve(), bytes * MESSAGES as u64);
+    }
 }
 
 #[test]

@@ -70,7 +70,7 @@ pub struct Metrics {
     pub output_memory: IntGauge,
     /// Memory of socket buffers that counts towards the memory limit.
     pub(crate) socket_memory: IntGauge,
-    /// Bytes by which consumers can increase the memory of waiting messages. The memory alarm counts them.
+    /// Bytes by which consumers can increase the memory of messages in queues. The memory alarm counts them.
     pub(crate) backlog_reserve: IntGauge,
     /// Disk space of transient messages.
     pub paged_bytes: IntGauge,
@@ -262,7 +262,7 @@ impl Metrics {
             backlog_reserve: gauge(
                 &registry,
                 "warren_backlog_reserve_bytes",
-                "Memory that waiting messages can still need in a checkpoint, or when consumers take, return or reject them, in bytes",
+                "Memory that messages in queues can still need in a checkpoint, or when consumers take, return or reject them, in bytes",
             )?,
             paged_bytes: gauge(
                 &registry,

@@ -1,0 +1,97 @@
+//! The messages of a store at the time of a snapshot.
+//!
+//! A snapshot shares most chunks, and the store copies such a chunk before it changes it. The
+//! [reserve](crate::queue::memory_use) of a message covers this copy or the growth at its delivery, but not both. One
+//! `basic.nack` could therefore double the memory of a delivered backlog. The shard encodes such chunks at once, and its
+//! queues wait meanwhile.
+
+use alloc::boxed::Box;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use super::chunk::{Chunk, LOGGED, SHARED, State};
+use super::slots::Slots;
+use super::{Extra, LoggedMessage};
+use crate::queue::snapshot::DeltaBase;
+
+/// Chunks of a store at the time of a snapshot.
+#[derive(Debug, Clone)]
+pub(in crate::queue) struct SharedStore(Vec<SnapshotChunk>);
+
+#[derive(Debug, Clone)]
+enum SnapshotChunk {
+    Shared(SharedChunk),
+    /// The logged messages in the format of a snapshot.
+    Encoded(Box<[u8]>),
+}
+
+#[derive(Debug, Clone)]
+struct SharedChunk {
+    sequence: u64,
+    slots: Slots,
+    extras: Option<Arc<Vec<Extra>>>,
+}
+
+impl SharedStore {
+    pub(super) fn new<'a>(chunks: impl Iterator<Item = &'a Chunk>) -> Self {
+        Self(chunks.map(SnapshotChunk::new).collect())
+    }
+
+    /// Logged messages, ascending by sequence number.
+    pub(in crate::queue) fn logged(&self) -> impl Iterator<Item = LoggedMessage> {
+        self.0.iter().flat_map(SnapshotChunk::logged)
+    }
+}
+
+impl SnapshotChunk {
+    fn new(chunk: &Chunk) -> Self {
+        let shared = SharedChunk {
+            sequence: chunk.sequence,
+            slots: chunk.slots.clone(),
+            extras: chunk.extras.clone(),
+        };
+        if !chunk.had_unready || chunk.slots.is_packed() {
+            return Self::Shared(shared);
+        }
+        let (mut base, mut bytes) = (DeltaBase::default(), Vec::new());
+        for message in shared.logged() {
+            base.encode(message, &mut bytes);
+        }
+        Self::Encoded(bytes.as_slice().into())
+    }
+
+    fn logged(&self) -> impl Iterator<Item = LoggedMessage> {
+        let (mut shared, mut bytes) = match self {
+            Self::Shared(shared) => (Some(shared.logged()), &[][..]),
+            Self::Encoded(bytes) => (None, &**bytes),
+        };
+        let mut base = DeltaBase::default();
+        core::iter::from_fn(move || match &mut shared {
+            Some(messages) => messages.next(),
+            None if bytes.is_empty() => None,
+            None => Some(base.decode(&mut bytes).expect("`new` wrote these bytes")),
+        })
+    }
+}
+
+impl SharedChunk {
+    fn logged(&self) -> impl Iterator<Item = LoggedMessage> {
+        let extras = self
+            .extras
+            .as_ref()
+            .map(|extras| &extras[..])
+            .unwrap_or_default();
+        let live = self
+            .slots
+            .iter()
+            .enumerate()
+            .filter(|(_, slot)| slot.has(LOGGED) && slot.state != State::Removed);
+        live.map(|(index, slot)| LoggedMessage {
+            sequence: self.sequence + u64::from(slot.sequence),
+            location: slot.location,
+            body_len: slot.body_len,
+            shared: slot.has(SHARED),
+            extra: extras.get(index).copied().unwrap_or_default(),
+        })
+    }
+}
