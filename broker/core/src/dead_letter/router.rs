@@ -8,7 +8,9 @@ use super::outgoing::OutgoingMessage;
 use super::partial_delivery::PartialDeliveries;
 use super::target::TargetCache;
 use crate::identity::{ChannelKey, ConnectionId, QueueId, ShardId};
-use crate::queue::{BatchKind, DeadLetter, Event, PositionRange, Receipt, Settlement, ShardInput};
+use crate::queue::{
+    BatchKind, DeadLetter, DeadLetterReason, Event, PositionRange, Receipt, Settlement, ShardInput,
+};
 use crate::shard_inputs::{Parts, ShardInputs, bytes_per_queue};
 use crate::topology::{Route, Routes, Topology};
 
@@ -21,6 +23,9 @@ pub struct RouterContext<'a> {
     /// Returns whether there is room for a message that grows, and reserves it. Otherwise the message returns to its
     /// queue, which retries later.
     pub reserve: &'a mut dyn FnMut(&Growth<'_>) -> bool,
+    /// Returns whether the lists of this number of queues have memory for another message. This also concerns a message that
+    /// does not grow: its next queue can need more for it than its source queue frees.
+    pub has_list_memory: &'a dyn Fn(DeadLetterReason, usize) -> bool,
 }
 
 /// The bytes that a message needs in its next queues beyond those that it frees in its source queue. A message grows
@@ -204,7 +209,9 @@ impl DeadLetterRouter {
             is_repeated: outgoing.is_repeated(),
             number: self.last_in_flight + 1,
         };
-        if growth.stored_bytes > 0 && !(context.reserve)(&growth) {
+        let has_room = (context.has_list_memory)(dead_letter.reason, targets.len())
+            && (growth.stored_bytes == 0 || (context.reserve)(&growth));
+        if !has_room {
             if let Some(accepted) = accepted {
                 self.partial_deliveries.insert(source, accepted);
             }

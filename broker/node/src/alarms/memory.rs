@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
 use warren_config::{MemoryWatermark, WATERMARK_MAX};
+use warren_core::queue::DeadLetterReason;
 
 use super::memory_limit::{MemoryLimit, find_memory_limit, process_memory_limit};
 use super::{Alarms, MemoryLevel, allocator};
@@ -28,6 +29,14 @@ use crate::limits::{
 
 /// Share of the memory limit, in thousandths, at which the node stops reading from publishers.
 const HARD_STOP: u64 = 850;
+
+/// Share of the memory limit, in thousandths, that may be in use or reserved before dead letters wait. It is above the
+/// share that publishers can fill, because some backlogs reach their consumers only as dead letters.
+const DEAD_LETTER_STOP: u64 = 875;
+
+/// The same for an expired or delayed message to one queue, which needs about as much as it frees. It is higher, so that dead
+/// letters can leave the retry queues that they have filled.
+const DUE_MESSAGE_STOP: u64 = 925;
 
 /// Resident share of the memory limit, in thousandths, at which the node stops reading from publishers
 /// although a part of that memory is free. The allocator returns free memory within a second.
@@ -325,6 +334,17 @@ fn dead_letter_allowance(level: MemoryLevel) -> DeadLetterAllowance {
     }
 }
 
+/// Returns whether the lists of queues have memory for another dead letter or delayed message to a number of `queues`.
+pub(crate) fn has_list_memory(level: MemoryLevel, reason: DeadLetterReason, queues: usize) -> bool {
+    let stop = match reason {
+        DeadLetterReason::Expired | DeadLetterReason::DelayElapsed if queues == 1 => {
+            DUE_MESSAGE_STOP
+        }
+        _ => DEAD_LETTER_STOP,
+    };
+    level.committed() <= thousandths(level.limit, stop)
+}
+
 /// Returns the state of the alarm at a memory level.
 ///
 /// Unlike the alarm, the hard stop has no lower threshold for its end. One large delivery can begin it, and a backlog without
@@ -532,6 +552,25 @@ mod tests {
         assert_eq!(allowance(700).first, SLOW_DEAD_LETTER_BYTES);
         assert_eq!(allowance(700).repeated, 0);
         assert_eq!(allowance(850), DeadLetterAllowance::default());
+    }
+
+    #[test]
+    fn backlog_reserve_stops_publishers_then_rejected_and_then_expired_messages() {
+        let level = |reserve| MemoryLevel {
+            resident: 400 * MIB,
+            used: 400 * MIB,
+            in_use: 400 * MIB,
+            backlog_reserve: reserve * MIB,
+            watermark: 600 * MIB,
+            limit: 1_000 * MIB,
+        };
+        let reasons = [DeadLetterReason::Rejected, DeadLetterReason::Expired];
+        let continuing = |reserve| reasons.map(|reason| has_list_memory(level(reserve), reason, 1));
+        assert!(is_committed(level(470)));
+        assert_eq!(continuing(470), [true, true]);
+        assert_eq!(continuing(480), [false, true]);
+        assert!(!has_list_memory(level(480), DeadLetterReason::Expired, 2));
+        assert_eq!(continuing(530), [false, false]);
     }
 
     #[test]

@@ -21,7 +21,7 @@ use warren_core::{ConnectionId, ShardId};
 use warren_platform::random::random;
 
 use crate::alarms::Alarms;
-use crate::alarms::memory::DeadLetterAllowance;
+use crate::alarms::memory::{DeadLetterAllowance, has_list_memory};
 use crate::connections::{ConnectionMessage, Connections};
 use crate::limits::{
     DEAD_LETTER_BATCH_BYTES, DEAD_LETTER_BATCHES_AT_ONCE, DEAD_LETTER_MEMORY_INTERVAL,
@@ -283,6 +283,9 @@ impl DeadLetterTask {
             topology: &topology,
             random: &mut random,
             reserve: &mut reserve,
+            has_list_memory: &|reason, queues| {
+                has_list_memory(self.handles.alarms.memory(), reason, queues)
+            },
         };
         self.router.handle_shard_event(shard, event, &mut context);
         let bytes = self.router.take_published();

@@ -115,6 +115,24 @@ fn x_death_counts_as_growth_only_when_it_gets_an_entry() {
 }
 
 #[test]
+fn dead_letter_that_does_not_grow_waits_for_the_memory_of_lists() {
+    let mut node = Node::new();
+    let work = node.queue("work", &[("x-dead-letter-exchange", "")]);
+    let (again, _) = node.route_one(work, DeadLetterReason::Rejected, &plain("", "work"));
+    node.has_list_memory = false;
+    node.dead_letter(work, 1, DeadLetterReason::Rejected, &again);
+    assert_eq!(node.take_output().settled, [(work, 1, Settlement::Return)]);
+
+    node.dead_letter(work, 2, DeadLetterReason::Rejected, &plain("", "none"));
+    let settled = node.take_output().settled;
+    assert_eq!(
+        settled,
+        [(work, 2, Settlement::Ack)],
+        "it has no next queue"
+    );
+}
+
+#[test]
 fn consumers_reset_the_limit_of_copies() {
     let mut node = Node::new();
     node.exchange("all", ExchangeKind::Fanout);

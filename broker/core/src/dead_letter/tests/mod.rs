@@ -34,6 +34,7 @@ pub(super) struct Node {
     draws: u128,
     /// Decides whether a message may grow.
     pub(super) has_room: fn(&Growth<'_>) -> bool,
+    pub(super) has_list_memory: bool,
     /// The mark of the next dead letters.
     may_be_duplicate: bool,
 }
@@ -69,6 +70,7 @@ impl Node {
             last_queue: 0,
             draws: 0,
             has_room: |_| true,
+            has_list_memory: true,
             may_be_duplicate: false,
         }
     }
@@ -163,6 +165,7 @@ impl Node {
             topology: &self.topology,
             random: &mut random,
             reserve: &mut self.has_room,
+            has_list_memory: &|_, _| self.has_list_memory,
         };
         self.router.handle_shard_event(shard, event, &mut world);
     }
