@@ -93,7 +93,7 @@ mod tests {
     use alloc::collections::BTreeMap;
     use alloc::vec::Vec;
 
-    use proptest::collection::vec;
+    use proptest::collection::{btree_set, vec};
     use proptest::prelude::*;
 
     use super::*;
@@ -127,6 +127,24 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn messages_keep_their_priority_and_return_by_time_and_sequence(
+            messages in btree_set((0..4_u64, 0..1_u64 << 56, any::<u8>()), 0..200),
+        ) {
+            let expected: Vec<_> = messages
+                .into_iter()
+                .map(|(end, sequence, priority)| (end, u64::from(priority) << 56 | sequence))
+                .collect();
+            let mut delays = RetryDelays::default();
+            for &(end, position) in expected.iter().rev() {
+                delays.insert(end, position);
+            }
+            prop_assert!(delays.iter().eq(expected.iter().copied()));
+            for (end, position) in expected {
+                prop_assert_eq!(delays.pop_ended(end), Some(position));
+            }
+        }
+
         #[test]
         fn logged_delays_behave_like_a_map(steps in vec((0..200_u64, 0..150_u64, 0..4_u64), 0..20)) {
             let mut delays = LoggedDelays::default();
