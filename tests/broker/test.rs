@@ -312,8 +312,7 @@ fn connections_without_login_are_dropped() -> Result<()> {
 }
 
 #[test]
-fn idle_broker_uses_at_most_16_mib_and_20_kib_for_each_connection() -> Result<()> {
-    const CONNECTIONS: u64 = 1_000;
+fn idle_broker_uses_at_most_16_mib() -> Result<()> {
     let (_folder, broker) = broker()?;
     let idle = broker.resident_bytes()?;
     println!(
@@ -323,6 +322,13 @@ fn idle_broker_uses_at_most_16_mib_and_20_kib_for_each_connection() -> Result<()
     );
     // About 11 MiB are pages of the binary, which is optimised for speed and not for size.
     ensure!(idle <= 16 * MIB, "{idle} bytes are resident");
+    Ok(())
+}
+
+#[test]
+fn idle_broker_uses_at_most_20_kib_for_each_connection() -> Result<()> {
+    const CONNECTIONS: u64 = 1_000;
+    let (_folder, broker) = broker()?;
     // The first connections also allocate memory that all connections share.
     let _first: Vec<_> = (0..8)
         .map(|_| Connection::with_channel(broker.address))

@@ -147,7 +147,10 @@ fn spend_in_order(limit: u64, loads: &[Load], seed: u64) -> Result<Duration> {
     let mut longest_wait = Duration::ZERO;
     for load in loads {
         match spend(&mut broker, *load, seed) {
-            Ok(wait) => longest_wait = longest_wait.max(wait),
+            Ok(wait) => {
+                println!("seed {seed}: another tenant waited {wait:?} at most during {load:?}");
+                longest_wait = longest_wait.max(wait);
+            }
             Err(error) => return Err(error.context(describe(&mut broker, &group)?)),
         }
         if random.below(2) == 0 {
