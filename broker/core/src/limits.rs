@@ -169,6 +169,14 @@ pub const COPIED_MESSAGE_BYTES: usize = 256;
 /// Estimated memory of a new message in a queue, without the message itself.
 pub const SLOT_BYTES: usize = 32;
 
+/// Estimated memory that a queue keeps in its shard after its last message and consumer.
+///
+/// It includes the state of optional features, because a policy can add them at any time.
+pub const IDLE_QUEUE_BYTES: usize = 1_200;
+
+/// The same for an empty stream.
+pub const IDLE_STREAM_BYTES: usize = 1_600;
+
 /// Estimated memory of the first message of a priority in a queue, without the message itself.
 pub const PRIORITY_BYTES: usize = 512;
 

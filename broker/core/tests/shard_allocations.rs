@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use warren_core::command::{Attributes, PublishHead};
+use warren_core::limits::{IDLE_QUEUE_BYTES, IDLE_STREAM_BYTES};
 use warren_core::queue::{
     Event, PositionRange, PublishBatch, QueueKind, QueueSettings, Receipt, RetryDelay, RetryType,
     Settlement, Shard, ShardInput, ShardOutput, Subscription,
@@ -28,11 +29,11 @@ impl BodyReader for Nothing {
 
 /// Publishes that share one buffer, as a session hands them over.
 fn run(logged: bool) -> PublishBatch {
-    run_with(logged, |_| None)
+    run_with(QUEUE, logged, |_| None)
 }
 
-/// Like [`run`], with the priority for each index.
-fn run_with(logged: bool, priority: impl Fn(u64) -> Option<u8>) -> PublishBatch {
+/// Like [`run`], for any queue, and with the priority for each index.
+fn run_with(queue: QueueId, logged: bool, priority: impl Fn(u64) -> Option<u8>) -> PublishBatch {
     let mut commands = Vec::new();
     for index in 0..BATCH {
         PublishHead {
@@ -45,7 +46,7 @@ fn run_with(logged: bool, priority: impl Fn(u64) -> Option<u8>) -> PublishBatch 
                 ..Attributes::default()
             },
         }
-        .encode([QUEUE].into_iter(), &mut commands);
+        .encode([queue].into_iter(), &mut commands);
         commands.extend_from_slice(b"keyfifteen octets.sixteen octets..");
     }
     let receipt = Receipt {
@@ -207,6 +208,63 @@ fn queue_frees_the_memory_of_former_consumers() {
     }
 }
 
+/// Returns the bytes that an empty queue keeps after `use_queue`.
+fn memory_of_idle_queue(settings: QueueSettings, use_queue: impl Fn(&mut World, QueueId)) -> usize {
+    const QUEUES: usize = 1_000;
+    let mut world = World::with_consumer(false);
+    let counted = allocation_counter::measure(|| {
+        for queue in (2..).map(QueueId).take(QUEUES) {
+            let settings = settings.clone();
+            world.put(ShardInput::Create { queue, settings });
+            use_queue(&mut world, queue);
+        }
+        world.shard.sample();
+        world.output = ShardOutput::default();
+    });
+    assert_eq!(world.shard.totals().messages.total(), 0);
+    counted.bytes_current as usize / QUEUES
+}
+
+#[test]
+fn unused_queue_needs_few_bytes() {
+    let bytes = memory_of_idle_queue(QueueSettings::default(), |_, _| ());
+    assert!(bytes <= 384, "{bytes}");
+}
+
+#[test]
+fn idle_queue_keeps_no_more_than_its_estimate() {
+    for (kind, estimate) in [
+        (QueueKind::Classic, IDLE_QUEUE_BYTES),
+        (QueueKind::Quorum, IDLE_QUEUE_BYTES),
+        (QueueKind::Stream, IDLE_STREAM_BYTES),
+    ] {
+        let settings = QueueSettings {
+            kind,
+            max_length_bytes: Some(1 << 20),
+            ..QueueSettings::default()
+        };
+        let bytes = memory_of_idle_queue(settings, |world, queue| {
+            let consumer = CONSUMER;
+            let subscription = Subscription {
+                no_ack: kind != QueueKind::Stream,
+                ..Subscription::default()
+            };
+            world.put(ShardInput::Subscribe {
+                queue,
+                consumer,
+                subscription,
+            });
+            assert_eq!(world.shard.totals().consumers, 2);
+            // A stream would keep the messages.
+            if kind != QueueKind::Stream {
+                world.put(ShardInput::Publish(run_with(queue, false, |_| None)));
+            }
+            world.put(ShardInput::Unsubscribe { queue, consumer });
+        });
+        assert!(bytes <= estimate, "{kind:?}: {bytes}");
+    }
+}
+
 #[test]
 fn shard_frees_the_settlements_of_a_large_purge() {
     let mut world = World::with_consumer(true);
@@ -222,7 +280,7 @@ fn shard_frees_the_settlements_of_a_large_purge() {
     let counted = allocation_counter::measure(|| {
         // The purge takes one priority after the other, so no two of its settlements form a range.
         for _ in 0..BATCHES {
-            let batch = run_with(true, |index| Some(index as u8 % 2));
+            let batch = run_with(QUEUE, true, |index| Some(index as u8 % 2));
             world.put(ShardInput::Publish(batch));
         }
         let connection = CONSUMER.connection;

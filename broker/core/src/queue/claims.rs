@@ -307,8 +307,11 @@ impl Queue {
     /// Returns the claimants, after those without messages and without a consumer have ended.
     pub(super) fn updated_claimants(&mut self) -> Option<&mut Claimants> {
         let claimants = self.claimants.as_deref_mut()?;
-        for token in self.consumers.take_former_claimants() {
-            claimants.end(token);
+        // The check keeps an idle queue from allocating its consumers.
+        if !self.consumers.is_empty() {
+            for token in self.consumers.take_former_claimants() {
+                claimants.end(token);
+            }
         }
         Some(claimants)
     }

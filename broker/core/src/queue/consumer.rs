@@ -79,7 +79,7 @@ impl Default for DeliveryRoom {
 
 impl DeliveryRoom {
     /// Returns the room of a shard. The other shards run at the same time, and see the same `free` bytes.
-    pub(super) fn new(free: u64) -> Self {
+    pub(super) const fn new(free: u64) -> Self {
         Self {
             free,
             unreserved: free / UNRESERVED_DELIVERY_SHARE,

@@ -44,10 +44,9 @@ fn number_of(token: HolderToken) -> u32 {
 }
 
 /// Selects the consumers that get messages.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DispatchMode {
     /// All consumers in turn.
-    #[default]
     RoundRobin,
     /// All consumers, each up to its limits. Streams use it, because their consumers do not compete
     /// for messages.
@@ -61,7 +60,7 @@ pub(super) enum DispatchMode {
 }
 
 /// Consumers and holders of one queue. Messages refer to them by small numbers.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Consumers {
     entries: NumberTable<ConsumerEntry>,
     numbers: BTreeMap<ConsumerKey, u32>,
@@ -91,6 +90,30 @@ pub(super) struct Consumers {
 }
 
 impl Consumers {
+    pub(super) const fn new() -> Self {
+        Self {
+            entries: NumberTable::new(),
+            numbers: BTreeMap::new(),
+            consumers: 0,
+            held: 0,
+            assigned: 0,
+            dispatch_mode: DispatchMode::RoundRobin,
+            round_robin: RoundRobin::new(),
+            active: None,
+            deadline: None,
+            room: DeliveryRoom::new(u64::MAX),
+            former_claimants: Vec::new(),
+            candidates: Turns::new(),
+            with_assigned: Turns::new(),
+            unassigned: Vec::new(),
+        }
+    }
+
+    /// Returns true if there is no consumer or holder, and the queue has taken all that former ones have left.
+    pub(super) fn is_empty(&self) -> bool {
+        self.numbers.is_empty() && self.former_claimants.is_empty() && self.unassigned.is_empty()
+    }
+
     /// Begins a dispatch with the memory that deliveries may use.
     pub(super) fn set_room(&mut self, room: DeliveryRoom) {
         self.room = room;

@@ -41,6 +41,7 @@ mod head_timestamp;
 mod input;
 mod key_order;
 mod key_value;
+mod lazy_consumers;
 mod memory_use;
 mod message_cache;
 mod number_table;
@@ -109,12 +110,12 @@ use crate::queue_settings::SharedSettings;
 use activity::Activity;
 use admission::QUORUM_PRIORITY;
 use claimants::Claimants;
-use consumers::Consumers;
 use dispatch::{
     DeliveredCounts, GetRecipient, QueueContext, RoundRobinRecipient, SkipReason, SkippedMessage,
 };
 use expiry::HELD_BY_ROUTER;
 use feature_state::FeatureState;
+use lazy_consumers::LazyConsumers;
 use memory_use::MemoryUse;
 use priority_store::PriorityStore;
 use read_ahead::ReadAhead;
@@ -200,7 +201,7 @@ struct Queue {
     id: QueueId,
     settings: SharedSettings,
     store: PriorityStore,
-    consumers: Consumers,
+    consumers: LazyConsumers,
     /// State of optional features. `None` for queues without any.
     features: Option<Box<FeatureState>>,
     /// Set for streams, whose `store` stays empty.
@@ -228,7 +229,7 @@ impl Queue {
             id,
             settings: SharedSettings::from(QueueSettings::default()),
             store: PriorityStore::default(),
-            consumers: Consumers::default(),
+            consumers: LazyConsumers::default(),
             features: None,
             stream: None,
             claimants: None,

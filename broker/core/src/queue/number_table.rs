@@ -19,17 +19,15 @@ pub(super) struct NumberTable<T> {
     used_below: u32,
 }
 
-impl<T> Default for NumberTable<T> {
-    fn default() -> Self {
+impl<T> NumberTable<T> {
+    pub(super) const fn new() -> Self {
         Self {
             low: Vec::new(),
             high: BTreeMap::new(),
             used_below: 0,
         }
     }
-}
 
-impl<T> NumberTable<T> {
     /// Adds a value and returns its number.
     pub(super) fn insert(&mut self, value: T) -> u32 {
         let number = self.lowest_unused();
@@ -111,7 +109,7 @@ mod tests {
         fn new_value_gets_the_lowest_unused_number(
             steps in prop::collection::vec((0..300_u32, 0..40_u32, any::<bool>()), 0..60),
         ) {
-            let mut table = NumberTable::default();
+            let mut table = NumberTable::new();
             let mut model = BTreeMap::new();
             for (step, (first, count, inserts)) in steps.into_iter().enumerate() {
                 for number in first..first + count {

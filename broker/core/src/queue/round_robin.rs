@@ -17,7 +17,7 @@ struct PriorityGroup {
 ///
 /// A group stays when it becomes empty in turn, so that the common case does not allocate.
 /// [`Self::remove`] drops empty groups.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct RoundRobin {
     /// Groups by priority, highest first.
     groups: Vec<PriorityGroup>,
@@ -27,6 +27,14 @@ pub(super) struct RoundRobin {
 }
 
 impl RoundRobin {
+    pub(super) const fn new() -> Self {
+        Self {
+            groups: Vec::new(),
+            first: 0,
+            waiting: 0,
+        }
+    }
+
     /// Returns true if no consumer waits.
     pub(super) fn is_empty(&self) -> bool {
         self.waiting == 0
@@ -134,7 +142,7 @@ mod tests {
     }
 
     fn with(waiting: &[(u32, i32)]) -> RoundRobin {
-        let mut round_robin = RoundRobin::default();
+        let mut round_robin = RoundRobin::new();
         waiting
             .iter()
             .for_each(|(number, priority)| round_robin.push_back(*number, *priority));

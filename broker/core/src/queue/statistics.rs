@@ -283,6 +283,7 @@ impl Shard {
         for (id, before) in core::mem::take(&mut self.used) {
             if let Some(queue) = self.queues.get_mut(&id) {
                 queue.store.shrink();
+                queue.consumers.shrink();
                 samples.push(queue.sample(&before, self.now_ms));
             }
         }

@@ -40,7 +40,8 @@ impl Queue {
         now_ms: u64,
     ) {
         if self.consumers.consumer_count() == 0 {
-            self.consumers.set_dispatch_mode(self.dispatch_mode());
+            let mode = self.dispatch_mode();
+            self.consumers.set_dispatch_mode(mode);
         }
         let Some(stream) = &mut self.stream else {
             subscription.consumer_timeout = subscription

@@ -3,7 +3,7 @@
 use alloc::collections::BTreeSet;
 
 /// Numbers of consumers. Unlike [`RoundRobin`](super::round_robin::RoundRobin), the set ignores priorities and duplicates.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Turns {
     numbers: BTreeSet<u32>,
     /// Smaller numbers have had their turn in this round.
@@ -11,6 +11,13 @@ pub(super) struct Turns {
 }
 
 impl Turns {
+    pub(super) const fn new() -> Self {
+        Self {
+            numbers: BTreeSet::new(),
+            next: 0,
+        }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.numbers.is_empty()
     }

@@ -6,11 +6,15 @@
 use warren_amqp::{Table, Value};
 
 use super::headers::MatchMode;
+use super::queue_type::QueueType;
 use super::records::{ExchangeRecord, QueueRecord};
-use crate::limits::{DEDUPLICATION_KEYS, DEDUPLICATION_KEYS_DEFAULT, PRIORITY_BYTES};
+use crate::limits::{
+    DEDUPLICATION_KEYS, DEDUPLICATION_KEYS_DEFAULT, IDLE_QUEUE_BYTES, IDLE_STREAM_BYTES,
+    PRIORITY_BYTES,
+};
 
-/// Bytes of an empty queue without its name and arguments.
-const QUEUE_BYTES: usize = 700;
+/// Bytes of a queue without its name, its arguments and its state in the shard.
+const QUEUE_BYTES: usize = 300;
 
 /// Bytes of an exchange without bindings.
 const EXCHANGE_BYTES: usize = 400;
@@ -35,8 +39,12 @@ impl QueueRecord {
     /// Estimates the memory of the queue in bytes.
     pub(super) fn memory_bytes(&self) -> u64 {
         let arguments = ARGUMENT_COPIES * self.arguments.len();
-        (QUEUE_BYTES + 2 * self.name.len() + arguments + self.key_bytes() + self.priority_bytes())
-            as u64
+        let record = QUEUE_BYTES + 2 * self.name.len() + arguments;
+        let state = match QueueType::of(&self.arguments) {
+            QueueType::Classic | QueueType::Quorum => IDLE_QUEUE_BYTES,
+            QueueType::Stream => IDLE_STREAM_BYTES,
+        };
+        (record + state + self.key_bytes() + self.priority_bytes()) as u64
     }
 
     /// Estimates the memory of the declared priorities, if each has a message.

@@ -126,6 +126,7 @@ impl Shard {
                     .queues
                     .iter_mut()
                     .filter(|(id, _)| queue.is_none_or(|queue| queue == **id))
+                    .filter(|(_, left)| left.consumers.has_connection(connection))
                 {
                     left.consumers
                         .stop_deliveries(|key| key.connection == connection);

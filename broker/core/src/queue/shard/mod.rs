@@ -292,6 +292,9 @@ impl Shard {
             } else {
                 self.outrun.remove(&id);
             }
+        } else {
+            // No sample follows that would free them.
+            queue.consumers.shrink();
         }
         // No input tells a flush that its dead letters have stalled.
         let retry =

@@ -325,7 +325,7 @@ fn deleted_objects_return_their_memory() {
 #[test]
 fn virtual_host_leaves_topology_memory_for_others() {
     let mut fixture = Fixture::with_limits(TopologyLimits {
-        memory_bytes: 100_000,
+        memory_bytes: 200_000,
         ..TopologyLimits::default()
     });
     fixture.put_vhost("other");
@@ -335,7 +335,7 @@ fn virtual_host_leaves_topology_memory_for_others() {
         fixture.execute(declare(count));
         count += 1;
     }
-    assert!(fixture.topology.memory_bytes() > 70_000);
+    assert!(fixture.topology.memory_bytes() > 140_000);
     (0..20).for_each(|number| drop(fixture.execute_in("other", declare(number))));
 }
 
