@@ -289,7 +289,7 @@ pub(super) static QUEUE_ARGUMENTS: &[QueueArgument] = &[
         )),
         precedence: Precedence::Argument,
         effect: Effect::Other,
-        description: "Replaces the routing keys of dead letters.",
+        description: "Replaces the routing keys of dead letters. Consumers see at most its first 255 bytes.",
     },
     QueueArgument {
         name: "x-dead-letter-strategy",
