@@ -123,8 +123,8 @@ fn survive(broker: &mut Broker, loads: &[Load], seed: u64) -> Result<(u64, Durat
 }
 
 /// Spends kinds of allowances one after the other, with restarts between them. Then deletes the tenant, whose
-/// memory must return. Returns the longest time that another tenant waited for a confirm.
-fn spend_in_order(limit: u64, loads: &[Load], seed: u64) -> Result<Duration> {
+/// memory must return. Another tenant may wait up to `max_wait` for a confirm.
+fn spend_in_order(limit: u64, loads: &[Load], seed: u64, max_wait: Duration) -> Result<()> {
     let (group, folder, files) = (
         MemoryGroup::new(limit)?,
         DataFolder::new()?,
@@ -144,13 +144,12 @@ fn spend_in_order(limit: u64, loads: &[Load], seed: u64) -> Result<Duration> {
     let before = broker.anonymous_bytes()?;
     let allowed = before + broker.resident_bytes()? / 10 + NOISE;
     let mut random = Random(seed);
-    let mut longest_wait = Duration::ZERO;
     for load in loads {
         match spend(&mut broker, *load, seed) {
-            Ok(wait) => {
-                println!("seed {seed}: another tenant waited {wait:?} at most during {load:?}");
-                longest_wait = longest_wait.max(wait);
-            }
+            Ok(wait) => ensure!(
+                wait <= max_wait,
+                "another tenant waited {wait:?} during {load:?}"
+            ),
             Err(error) => return Err(error.context(describe(&mut broker, &group)?)),
         }
         if random.below(2) == 0 {
@@ -166,7 +165,7 @@ fn spend_in_order(limit: u64, loads: &[Load], seed: u64) -> Result<Duration> {
         format!("the broker used {before} bytes before the tenant, and {after} after it")
     })?;
     broker.kill()?;
-    Ok(longest_wait)
+    Ok(())
 }
 
 /// Spends a kind of allowance for [`STEP`], while another tenant publishes. Returns its longest wait for a confirm.
@@ -231,20 +230,17 @@ fn broker_survives_combinations_of_load() -> Result<()> {
 
 #[test]
 fn tenant_spends_its_allowances_in_any_order() -> Result<()> {
-    spend_in_random_orders().map(drop)
+    spend_in_random_orders(Duration::MAX)
 }
 
 /// A busy machine can delay one sync for longer, so this test runs alone, with the other measurements.
 #[test]
 fn neighbour_waits_at_most_two_seconds_for_a_confirm() -> Result<()> {
-    let wait = spend_in_random_orders()?;
-    ensure!(wait <= NEIGHBOUR_WAIT, "another tenant waited {wait:?}");
-    Ok(())
+    spend_in_random_orders(NEIGHBOUR_WAIT)
 }
 
-/// Spends all lasting loads. Returns the longest time that another tenant waited for a confirm.
-fn spend_in_random_orders() -> Result<Duration> {
-    let mut longest_wait = Duration::ZERO;
+/// Spends all lasting loads. Another tenant may wait up to `max_wait` for a confirm.
+fn spend_in_random_orders(max_wait: Duration) -> Result<()> {
     let first = first_seed(1);
     for seed in first..first + sample_size(1, 20) {
         let mut random = Random(seed);
@@ -252,9 +248,8 @@ fn spend_in_random_orders() -> Result<Duration> {
         for last in (1..loads.len()).rev() {
             loads.swap(last, random.below(last + 1));
         }
-        let wait = spend_in_order(192 * MIB, &loads, seed)
+        spend_in_order(192 * MIB, &loads, seed, max_wait)
             .with_context(|| format!("{loads:?}; repeat it with WARREN_SEED={seed}"))?;
-        longest_wait = longest_wait.max(wait);
     }
-    Ok(longest_wait)
+    Ok(())
 }
