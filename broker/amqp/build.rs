@@ -253,7 +253,8 @@ impl Class {
 
 impl Method {
     fn item(&self, class: &Class) -> String {
-        let (ident, lifetime) = (self.ident(), self.lifetime());
+        let ident = self.ident();
+        let lifetime = self.lifetime();
         let name = format!("{}.{}", class.name, self.name);
         let mut fields = String::new();
         for field in self.named_fields() {

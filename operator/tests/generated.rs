@@ -385,7 +385,8 @@ fn collect(defaults: &Value, schema: &Value, path: &str, values: &mut Vec<ChartV
         );
     }
     for (name, default) in defaults.as_object().unwrap() {
-        let (path, schema) = (format!("{path}{name}"), &properties[name]);
+        let path = format!("{path}{name}");
+        let schema = &properties[name];
         if schema["properties"].is_object() {
             collect(default, schema, &format!("{path}."), values);
         } else {

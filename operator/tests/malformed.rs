@@ -30,7 +30,8 @@ use warren_operator::scaling::tasks::ScalingTasks;
 /// An API server with one object, which records all writes.
 fn server_with(object: Value, written: Arc<Mutex<Vec<Value>>>) -> Client {
     let service = service_fn(move |request: Request<Body>| {
-        let (object, written) = (object.clone(), written.clone());
+        let object = object.clone();
+        let written = written.clone();
         async move {
             let body = match *request.method() {
                 Method::GET => object,

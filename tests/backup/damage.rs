@@ -34,8 +34,10 @@ fn check(mut random: Random) -> Result<()> {
     let config = format!("{SMALL_LOG}{}verify_seconds = 1", store.backup());
     let mut node = Node::start(&config)?;
     archived(&node.broker)?;
-    let (mut moments, mut queue) = (Vec::<Moment>::new(), 0..0);
-    let (mut withheld, mut untouched) = (Vec::new(), BTreeSet::new());
+    let mut moments = Vec::<Moment>::new();
+    let mut queue = 0..0;
+    let mut withheld = Vec::new();
+    let mut untouched = BTreeSet::new();
     for _ in 0..12 {
         let mut publisher = Publisher::connect(node.broker.address)?;
         if !queue.is_empty() && random.once_in(3) {
@@ -86,10 +88,8 @@ fn check(mut random: Random) -> Result<()> {
         })?;
     }
     let listed = retry(HANG, || {
-        let (status, listed) = (
-            node.broker.api("/api/warren/backup")?,
-            store.run("list", &[])?,
-        );
+        let status = node.broker.api("/api/warren/backup")?;
+        let listed = store.run("list", &[])?;
         ensure!(
             status["backup"]["gaps"] == listed["gaps"],
             "{status} differs from {listed}"

@@ -119,7 +119,8 @@ fn restored_messages_have_the_time_to_live_that_was_left() -> Result<()> {
         Some(&policy),
     )?;
     publish(&old.broker, 0..10)?;
-    let (moment, expired) = (archived(&old.broker)?, now() + TTL);
+    let moment = archived(&old.broker)?;
+    let expired = now() + TTL;
     old.broker.kill()?;
     wait_until(HANG, || Ok(now() > expired))?;
 

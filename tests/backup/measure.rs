@@ -27,7 +27,8 @@ fn measure_loss_after_a_disaster() -> Result<()> {
         let store = Store::behind(&proxy, &format!("disaster-{seconds}"))?;
         let cluster = Cluster::start_with(3, &store.section("backup", "destination"), "")?;
         let mut publisher = Publisher::connect(cluster.node(cluster.leader()?)?.address)?;
-        let (begin, mut confirmed) = (Instant::now(), 0);
+        let begin = Instant::now();
+        let mut confirmed = 0;
         while begin.elapsed().as_secs() < seconds {
             publisher.publish("orders", confirmed..confirmed + 1_000, 200)?;
             confirmed += 1_000;
@@ -57,7 +58,8 @@ fn measure_cost_and_restore() -> Result<()> {
     for _ in 0..megabytes {
         publisher.publish("orders", 0..100, 10_000)?;
     }
-    let (begin, gigabytes) = (Instant::now(), megabytes as f64 / 1_000.0);
+    let begin = Instant::now();
+    let gigabytes = megabytes as f64 / 1_000.0;
     let node = node.restart(&store.section("backup", "destination"))?;
     let processor = node.broker.processor_time()?;
     while node.broker.api("/api/warren/backup")?["backup"]["complete"] != true {

@@ -73,7 +73,8 @@ fn check_moments(random: Random) -> Result<()> {
 
 /// Returns the times of the moments at which no manifest ends.
 fn moments_between_manifests(store: &Store) -> Result<Vec<u64>> {
-    let (mut times, mut ends) = (Vec::new(), BTreeSet::new());
+    let mut times = Vec::new();
+    let mut ends = BTreeSet::new();
     // The killed broker may have left an unfinished file, whose name has a '#'.
     let mut paths = store.objects("manifests")?;
     paths.retain(|path| !text(path).contains('#'));
@@ -113,7 +114,8 @@ impl Model {
 
     fn change_for_a_second(&mut self, broker: &Broker, len: usize) -> Result<()> {
         let mut publisher = Publisher::connect(broker.address)?;
-        let (end, least) = (now() + 1_000, self.steps.len() + 60);
+        let end = now() + 1_000;
+        let least = self.steps.len() + 60;
         while now() < end || self.steps.len() < least {
             self.change(&mut publisher, len)?;
         }
@@ -124,7 +126,9 @@ impl Model {
     fn change(&mut self, publisher: &mut Publisher, len: usize) -> Result<()> {
         let mut after = self.steps.last().context("a step")?.after.clone();
         let index = self.random.below(QUEUES.len());
-        let (name, queue, began) = (QUEUES[index], &mut after[index], now());
+        let name = QUEUES[index];
+        let queue = &mut after[index];
+        let began = now();
         let connection = &mut publisher.connection;
         let mut count = 1 + self.random.below(5) as u64;
         if name == "backlog" {
@@ -189,7 +193,8 @@ impl Model {
         let mut messages = 0;
         for (index, name) in QUEUES.into_iter().enumerate() {
             let found = take_messages(broker.address, name)?;
-            let (least, most) = (&least.after[index], &most.after[index]);
+            let least = &least.after[index];
+            let most = &most.after[index];
             let is_possible = (least.start..=most.start).any(|start| {
                 (least.end..=most.end).any(|end| start <= end && found == numbers(start..end))
             });

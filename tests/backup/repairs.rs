@@ -159,7 +159,8 @@ fn next_backup_does_not_count_messages_whose_loss_was_accepted() -> Result<()> {
     node.broker.stop()?;
     let mut checked = 0;
     for part in &store.objects("parts")?[1..] {
-        let (intact, folder) = (fs::read(part)?, DataFolder::new()?);
+        let intact = fs::read(part)?;
+        let folder = DataFolder::new()?;
         flip_bit(part)?;
         let first = store.run(
             "restore",
@@ -183,7 +184,8 @@ fn restore_continues_without_a_damaged_object_if_the_loss_is_accepted() -> Resul
     let store = Store::in_folder()?;
     with_several_parts(&store)?.broker.stop()?;
     let mut continued = 0;
-    let (parts, manifests) = (store.objects("parts")?, store.objects("manifests")?);
+    let parts = store.objects("parts")?;
+    let manifests = store.objects("manifests")?;
     // The first ones have the start of the only segment, and the only base.
     for object in [&parts[1..], &manifests[1..]].concat() {
         let intact = fs::read(&object)?;

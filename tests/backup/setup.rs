@@ -73,7 +73,8 @@ impl Store {
     }
 
     pub(crate) fn section(&self, name: &str, key: &str) -> String {
-        let (url, folder) = (&self.url, self.folder.path());
+        let url = &self.url;
+        let folder = self.folder.path();
         format!("[{name}]\n{key} = {url:?}\ncredentials = {folder:?}\n")
     }
 

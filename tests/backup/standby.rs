@@ -27,7 +27,8 @@ fn publish_with_checkpoints(broker: &Broker, first: u64) -> Result<()> {
 
 #[test]
 fn standby_takes_over_with_the_current_token_and_all_messages() -> Result<()> {
-    let (east, west) = (Store::in_folder()?, Store::in_folder()?);
+    let east = Store::in_folder()?;
+    let west = Store::in_folder()?;
     let following = format!("{}{}standby = true\n", west.backup(), east.source());
     // It starts before there is a backup.
     let standby = Node::start(&following)?;
@@ -35,7 +36,8 @@ fn standby_takes_over_with_the_current_token_and_all_messages() -> Result<()> {
     publish_with_checkpoints(&primary.broker, 0)?;
     let old_token = primary.run(&["demote"])?;
     assert!(Connection::open(primary.broker.address).is_err());
-    let (management, queue) = (primary.broker.management, "/api/queues/%2F/late");
+    let management = primary.broker.management;
+    let queue = "/api/queues/%2F/late";
     let (status, _) = request_as("guest:guest", management, "PUT", queue, Some(&json!({})))?;
     assert_eq!(status, 400);
 

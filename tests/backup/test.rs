@@ -32,7 +32,8 @@ fn commands_list_verify_and_restore_a_backup() -> Result<()> {
     publish(&node.broker, 900..1_100)?;
     node.broker.stop()?;
 
-    let (listed, verified) = (store.run("list", &[])?, store.run("verify", &[])?);
+    let listed = store.run("list", &[])?;
+    let verified = store.run("verify", &[])?;
     assert_eq!(verified["time"], listed["latest"]);
     assert_eq!(verified["queues"], 1);
     assert_eq!(verified["messages"], 200);
@@ -96,7 +97,8 @@ fn only_one_of_two_copies_of_a_volume_continues_the_backup() -> Result<()> {
         Ok(refused.is_some())
     })?;
     let refused = refused.context("one is refused")?;
-    let (loser, winner) = (nodes.remove(refused), nodes.remove(0));
+    let loser = nodes.remove(refused);
+    let winner = nodes.remove(0);
     archived(&winner.broker)?;
 
     // The log has the refusal, so the next leader of a cluster has it, too.
@@ -133,7 +135,8 @@ fn old_objects_are_deleted_unless_the_window_needs_them() -> Result<()> {
         publisher.connection.purge_queue("orders")?;
     }
     archived(&node.broker)?;
-    let (manifests, parts) = (store.objects("manifests")?, store.objects("parts")?);
+    let manifests = store.objects("manifests")?;
+    let parts = store.objects("parts")?;
     wait_until(HANG, || {
         publisher.publish("orders", 0..100, 1_000)?;
         publisher.connection.purge_queue("orders")?;
@@ -194,7 +197,8 @@ fn failed_verification_is_a_problem_and_prevents_a_demotion() -> Result<()> {
 
 #[test]
 fn backup_of_a_cluster_becomes_a_new_cluster() -> Result<()> {
-    let (store, next) = (Store::in_folder()?, Store::in_folder()?);
+    let store = Store::in_folder()?;
+    let next = Store::in_folder()?;
     let original = Cluster::start_with(3, &store.backup(), "")?;
     let leader = original.node(original.leader()?)?;
     publish(leader, 0..100)?;

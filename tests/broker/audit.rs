@@ -277,7 +277,8 @@ fn blocked_log_does_not_block_the_broker_and_lost_lines_are_counted() -> Result<
     };
     // Each login logs a few lines of several hundred bytes. Together they exceed the pipe's buffer
     // and the broker's log queue.
-    let (amqp, metrics) = (port("amqp")?, port("metrics")?);
+    let amqp = port("amqp")?;
+    let metrics = port("metrics")?;
     let lost = || -> Result<bool> {
         let page = http_request(metrics, "GET /metrics", "", "")?;
         let line = page

@@ -13,8 +13,10 @@ use super::cli::run;
 #[test]
 fn config_check_reports_every_unusable_file() -> Result<()> {
     let folder = DataFolder::new()?;
-    let (authority, other) = (Authority::new()?, Authority::new()?);
-    let (server, wrong) = (authority.sign(|_| ())?, other.sign(|_| ())?);
+    let authority = Authority::new()?;
+    let other = Authority::new()?;
+    let server = authority.sign(|_| ())?;
+    let wrong = other.sign(|_| ())?;
     let path = |name: &str| folder.path().join(name).display().to_string();
     for (name, text) in [
         ("server.crt", server.certificate.as_str()),

@@ -48,7 +48,8 @@ fn queues_connections_and_consumers_are_listed_without_credentials() -> Result<(
         "{json}"
     );
 
-    let (mut connections, mut consumers) = (String::new(), String::new());
+    let mut connections = String::new();
+    let mut consumers = String::new();
     // The broker lists a connection without its details if it does not answer within 500 ms.
     wait_until(HANG, || {
         connections = list(&["connections", "user", "vhost", "state", "channels"])?;

@@ -73,7 +73,8 @@ fn messages_are_published_read_and_replayed() -> Result<()> {
         .get_to_acknowledge("orders")?
         .context("the message is still there")?;
     ensure!(!message.redelivered, "the command has fetched the message");
-    let (delivery_tag, requeue) = (message.delivery_tag, false);
+    let delivery_tag = message.delivery_tag;
+    let requeue = false;
     orders.client.send(
         1,
         ToServer::BasicReject(basic::Reject {

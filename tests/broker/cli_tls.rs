@@ -17,10 +17,8 @@ impl Files {
     }
 
     fn broker(&self, data: &DataFolder, server: &Identity, more: &str) -> Result<Broker> {
-        let (certificate, key) = (
-            self.write("s.crt", &server.certificate)?,
-            self.write("s.key", &server.key)?,
-        );
+        let certificate = self.write("s.crt", &server.certificate)?;
+        let key = self.write("s.key", &server.key)?;
         let config = format!(
             "[listeners]\namqps = ['127.0.0.1:0']\nmanagement_https = ['127.0.0.1:0']\n[tls]\ncertificate = {certificate:?}\nkey = {key:?}\n{more}"
         );
@@ -40,8 +38,10 @@ fn https_port(broker: &Broker) -> Result<u16> {
 
 #[test]
 fn tls_errors_have_a_reason_and_a_hint() -> Result<()> {
-    let (files, data) = (Files(DataFolder::new()?), DataFolder::new()?);
-    let (authority, stranger) = (Authority::new()?, Authority::new()?);
+    let files = Files(DataFolder::new()?);
+    let data = DataFolder::new()?;
+    let authority = Authority::new()?;
+    let stranger = Authority::new()?;
     let only_by_name = authority.sign(|params| drop(params.subject_alt_names.pop()))?;
     let broker = files.broker(&data, &only_by_name, "")?;
     let port = https_port(&broker)?;
@@ -49,10 +49,8 @@ fn tls_errors_have_a_reason_and_a_hint() -> Result<()> {
     let stranger = files.write("stranger.crt", &stranger.pem())?;
     let garbage = files.write("garbage", "x")?;
     let nowhere = "/nowhere".to_owned();
-    let (named, addressed) = (
-        format!("https://localhost:{port}"),
-        format!("https://127.0.0.1:{port}"),
-    );
+    let named = format!("https://localhost:{port}");
+    let addressed = format!("https://127.0.0.1:{port}");
     let to_plain = format!("https://{}", broker.management);
     let plain = format!("http://localhost:{port}");
     let result = run(&["health", "--url", &named, "--ca", &ca], &[])?;
@@ -86,7 +84,8 @@ fn tls_errors_have_a_reason_and_a_hint() -> Result<()> {
 
 #[test]
 fn error_names_the_alert_of_a_server_that_requires_a_client_certificate() -> Result<()> {
-    let (files, data) = (Files(DataFolder::new()?), DataFolder::new()?);
+    let files = Files(DataFolder::new()?);
+    let data = DataFolder::new()?;
     let authority = Authority::new()?;
     let ca = files.write("ca.crt", &authority.pem())?;
     let broker = files.broker(

@@ -26,9 +26,11 @@ fn idle_nodes_of_a_cluster_use_at_most_32_mib() -> Result<()> {
         let time = |node| cluster.node(node)?.processor_time();
         (0..3).map(time).collect::<Result<Vec<_>>>()
     };
-    let (begin, before) = (Instant::now(), used()?);
+    let begin = Instant::now();
+    let before = used()?;
     sleep(TIME);
-    let (elapsed, after) = (begin.elapsed(), used()?);
+    let elapsed = begin.elapsed();
+    let after = used()?;
     for node in 0..3 {
         let resident = cluster.node(node)?.resident_bytes()?;
         println!(

@@ -30,7 +30,8 @@ fn client_without_the_secret_gets_only_the_challenge_of_a_node() -> Result<()> {
 #[test]
 fn node_with_another_secret_does_not_join_and_names_its_file() -> Result<()> {
     let cluster = Cluster::start(1)?;
-    let (folder, home) = (DataFolder::new()?, DataFolder::new()?);
+    let folder = DataFolder::new()?;
+    let home = DataFolder::new()?;
     let file = home.path().join("other-secret");
     let member = cluster.node_address(0).to_string();
     let config = format!(

@@ -114,7 +114,8 @@ const LIMITS: &str = r#"{
 fn run_concurrently<T: Send>(threads: usize, act: impl Fn() -> Result<T> + Sync) -> Vec<Result<T>> {
     let barrier = Barrier::new(threads);
     thread::scope(|scope| {
-        let (barrier, act) = (&barrier, &act);
+        let barrier = &barrier;
+        let act = &act;
         let started: Vec<_> = (0..threads)
             .map(|_| {
                 scope.spawn(move || {
@@ -144,7 +145,8 @@ fn documented_definitions_create_all_objects() -> Result<()> {
         !broker.has_logged("skipped: "),
         "the broker rejects an object"
     );
-    let (user, password) = ("orders", "orders-secret");
+    let user = "orders";
+    let password = "orders-secret";
     ensure!(text.contains(&format!(
         "The user `{user}` logs in with the password `{password}`"
     )));

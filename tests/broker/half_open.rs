@@ -57,7 +57,8 @@ where
             over.store(true, Ordering::Relaxed);
             result
         });
-        let (mut requests, mut logins) = (Vec::new(), Vec::new());
+        let mut requests = Vec::new();
+        let mut logins = Vec::new();
         while !over.load(Ordering::Relaxed) || requests.len() < 100 {
             let begin = Instant::now();
             is_served(&mut bystander)?;
@@ -207,7 +208,8 @@ struct Service {
 }
 
 fn service(broker: &Broker, bystander: &mut Connection) -> Result<Service> {
-    let (mut waits, before) = (Vec::new(), broker.processor_time()?);
+    let mut waits = Vec::new();
+    let before = broker.processor_time()?;
     for _ in 0..SAMPLES {
         let begin = Instant::now();
         is_served(bystander)?;
@@ -246,7 +248,8 @@ fn requests_cost_the_same_beside_thousands_of_half_open_connections() -> Result<
     const ROUNDS: usize = 4;
     let (_folder, broker) = start(NO_RATE_LIMIT)?;
     let mut bystander = bystander(&broker)?;
-    let (mut calm, mut held) = (Vec::new(), Vec::new());
+    let mut calm = Vec::new();
+    let mut held = Vec::new();
     for _ in 0..ROUNDS {
         calm.push(service(&broker, &mut bystander)?);
         let mut half_open = greeted_half_open_connections(&broker)?;
@@ -274,7 +277,8 @@ fn requests_cost_the_same_beside_thousands_of_half_open_connections() -> Result<
             .min()
             .context("rounds")
     };
-    let (calm, held) = (least(&calm)?, least(&held)?);
+    let calm = least(&calm)?;
+    let held = least(&held)?;
     println!("{SAMPLES} requests: {calm:?} of CPU time alone, {held:?} beside them");
     Ok(())
 }

@@ -105,7 +105,8 @@ fn api_and_page_answer_with_and_without_the_path_prefix() -> Result<()> {
         ("/tools/mq", 307, "location: /tools/mq/\r\n"),
         ("/tools/mqapi/whoami", 404, ""),
     ] {
-        let (request, login) = (format!("GET {path}"), basic("guest", "guest"));
+        let request = format!("GET {path}");
+        let login = basic("guest", "guest");
         let response = http_request(broker.management, &request, &login, "")?;
         let has_status = response.starts_with(&format!("HTTP/1.1 {status}"));
         ensure!(has_status && response.contains(text), "{path}: {response}");

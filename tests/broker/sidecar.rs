@@ -77,7 +77,8 @@ fn consume_all(sidecar: SocketAddr) -> Result<()> {
     let mut program = Connection::with_channel(sidecar)?;
     program.declare_queue("q", true, false)?;
     program.consume("q", false, 10)?;
-    let (mut received, mut last) = (BTreeSet::new(), None);
+    let mut received = BTreeSet::new();
+    let mut last = None;
     while last != Some(received.len() as u64) {
         let Event::Message(message) = program.receive()? else {
             continue;
@@ -101,7 +102,8 @@ fn programs_notice_no_restart_of_the_broker() -> Result<()> {
     const RECEIVED: &str = "rabbitmq_global_messages_received_total{protocol=\"amqp091\"}";
     let (setup, broker) = SidecarSetup::new()?;
     let sidecar = setup.start_sidecar()?;
-    let (address, stop) = (sidecar.address, AtomicBool::new(false));
+    let address = sidecar.address;
+    let stop = AtomicBool::new(false);
     thread::scope(|scope| {
         let publisher = scope.spawn(|| publish_until(address, &stop));
         let consumer = scope.spawn(|| consume_all(address));

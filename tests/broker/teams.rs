@@ -199,7 +199,8 @@ fn no_route_of_the_management_api_reveals_names_of_another_team() -> Result<()> 
             ensure!(!own.contains(HIDDEN), "GET {path}: {own}");
         }
         if path.contains('{') {
-            let (hidden, absent) = (request(HIDDEN)?, request(ABSENT)?);
+            let hidden = request(HIDDEN)?;
+            let absent = request(ABSENT)?;
             assert_eq!(hidden.replace(HIDDEN, ABSENT), absent, "{method} {path}");
         }
     }

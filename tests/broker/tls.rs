@@ -22,7 +22,8 @@ struct Pki {
 impl Pki {
     fn new() -> Result<Self> {
         let authority = Authority::new()?;
-        let (server, client) = (authority.sign(|_| ())?, authority.sign(|_| ())?);
+        let server = authority.sign(|_| ())?;
+        let client = authority.sign(|_| ())?;
         let files = [
             ("ca.crt", authority.pem()),
             ("server.crt", server.certificate),

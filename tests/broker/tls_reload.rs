@@ -74,7 +74,8 @@ fn served_certificate(broker: &Broker, authority: &Authority) -> Result<Vec<u8>>
 fn renewed_certificate_keeps_a_thousand_connections_open() -> Result<()> {
     const CONNECTIONS: usize = 1_000;
     let authority = Authority::new()?;
-    let (old, new) = (authority.sign(|_| ())?, authority.sign(|_| ())?);
+    let old = authority.sign(|_| ())?;
+    let new = authority.sign(|_| ())?;
     let volume = Volume::new(&Files::serving(&authority, &old)?.list())?;
     let (_folder, broker) = start(&volume, "")?;
     let address = broker.tls_address.context("the broker takes TLS")?;
@@ -86,7 +87,8 @@ fn renewed_certificate_keeps_a_thousand_connections_open() -> Result<()> {
     let closed_before = broker.metric("rabbitmq_connections_closed_total")?;
     ensure!(served_certificate(&broker, &authority)? == der(&old)?);
     volume.publish(&Files::serving(&authority, &new)?.list())?;
-    let (published, new) = (Instant::now(), der(&new)?);
+    let published = Instant::now();
+    let new = der(&new)?;
     let mut handshakes = 0;
     wait_until(HANG, || {
         handshakes += 1;
@@ -117,7 +119,8 @@ fn renewed_certificate_keeps_a_thousand_connections_open() -> Result<()> {
 
 #[test]
 fn invalid_files_are_rejected_and_the_old_certificate_stays() -> Result<()> {
-    let (authority, other) = (Authority::new()?, Authority::new()?);
+    let authority = Authority::new()?;
+    let other = Authority::new()?;
     let server = authority.sign(|params| params.not_after = date_time_ymd(3_000, 1, 1))?;
     let good = || Files::serving(&authority, &server);
     let of = |other: &Identity| {
@@ -180,7 +183,8 @@ fn invalid_files_are_rejected_and_the_old_certificate_stays() -> Result<()> {
     thread::scope(|scope| {
         let running = bad.map(|(files, word)| {
             let good = good();
-            let (authority, server) = (&authority, &server);
+            let authority = &authority;
+            let server = &server;
             scope.spawn(move || {
                 check_rejection(&good?, &files?, word, authority, server).context(word)
             })
@@ -237,17 +241,16 @@ fn can_log_in(broker: &Broker, config: &std::sync::Arc<rustls::ClientConfig>) ->
 #[test]
 fn revoked_client_cannot_log_in_or_resume_its_session() -> Result<()> {
     let authority = Authority::new()?;
-    let (server, alice, bob) = (
-        authority.sign(|_| ())?,
-        authority.sign(|_| ())?,
-        authority.sign(|_| ())?,
-    );
+    let server = authority.sign(|_| ())?;
+    let alice = authority.sign(|_| ())?;
+    let bob = authority.sign(|_| ())?;
     let good = || Files::serving(&authority, &server);
     let volume = Volume::new(&good()?.list())?;
     let (_folder, broker) = start(&volume, "client_certificates = \"required\"\ncrl = CRL")?;
     let [alice_connects, bob_connects] =
         [&alice, &bob].map(|client| client_config(&authority.pem(), Some(client)));
-    let (alice_connects, bob_connects) = (alice_connects?, bob_connects?);
+    let alice_connects = alice_connects?;
+    let bob_connects = bob_connects?;
     ensure!(can_log_in(&broker, &alice_connects)? && can_log_in(&broker, &bob_connects)?);
     volume.publish(
         &Files {
@@ -263,13 +266,15 @@ fn revoked_client_cannot_log_in_or_resume_its_session() -> Result<()> {
 
 #[test]
 fn new_ca_replaces_the_old_one_for_client_certificates() -> Result<()> {
-    let (old, new) = (Authority::new()?, Authority::new()?);
+    let old = Authority::new()?;
+    let new = Authority::new()?;
     let server = old.sign(|_| ())?;
     let volume = Volume::new(&Files::serving(&old, &server)?.list())?;
     let (_folder, broker) = start(&volume, "client_certificates = \"required\"")?;
     let connects =
         |authority: &Authority| client_config(&old.pem(), Some(&authority.sign(|_| ())?));
-    let (of_old, of_new) = (connects(&old)?, connects(&new)?);
+    let of_old = connects(&old)?;
+    let of_new = connects(&new)?;
     ensure!(can_log_in(&broker, &of_old)? && !can_log_in(&broker, &of_new)?);
     let both = format!("{}{}", old.pem(), new.pem());
     for (ca, old_is_in) in [(both, true), (new.pem(), false)] {

@@ -15,7 +15,8 @@ fn version_1(authority: &Authority, change: fn(&mut CertificateParams)) -> Resul
 
 /// Returns the settings of a broker with the files `tls.crt` and `tls.key`. `[tls]` is the last section.
 fn config(volume: &Volume) -> String {
-    let (certificate, key) = (volume.path("tls.crt"), volume.path("tls.key"));
+    let certificate = volume.path("tls.crt");
+    let key = volume.path("tls.key");
     format!(
         "listeners.amqps = [\"127.0.0.1:0\"]\n[tls]\ncertificate = {certificate:?}\nkey = {key:?}\n{ALLOW}\n"
     )
@@ -48,7 +49,8 @@ fn openssl_verifies_a_server_certificate_of_version_1() -> Result<()> {
 
 #[test]
 fn server_certificate_of_version_1_needs_the_setting_its_key_and_its_issuer() -> Result<()> {
-    let (authority, other) = (Authority::new()?, Authority::new()?);
+    let authority = Authority::new()?;
+    let other = Authority::new()?;
     let server = version_1(&authority, |_| ())?;
     let other_key = other.sign(|_| ())?.key;
     for (chain, key, setting, reason) in [

@@ -87,7 +87,8 @@ impl Collector {
 fn serve(stream: TcpStream, status: u16, documents: &Sender<Value>) -> Result<()> {
     stream.set_read_timeout(Some(HANG))?;
     let mut reader = BufReader::new(&stream);
-    let (mut head, mut length) = (String::new(), 0);
+    let mut head = String::new();
+    let mut length = 0;
     reader.read_line(&mut head)?;
     ensure!(head.starts_with("POST /v1/traces HTTP/1.1"), "{head}");
     loop {
@@ -144,7 +145,8 @@ fn publish_and_consume(broker: &Broker) -> Result<Vec<String>> {
 
 #[test]
 fn collector_gets_spans_of_publish_and_delivery() -> Result<()> {
-    let (collector, folder) = (Collector::start(200)?, DataFolder::new()?);
+    let collector = Collector::start(200)?;
+    let folder = DataFolder::new()?;
     let broker = Broker::start_with_config(&folder, &collector.config(""))?;
     let headers = publish_and_consume(&broker)?;
     let unchanged =
@@ -225,7 +227,8 @@ fn collector_gets_spans_of_publish_and_delivery() -> Result<()> {
 
 #[test]
 fn stopping_node_exports_its_last_spans() -> Result<()> {
-    let (collector, folder) = (Collector::start(200)?, DataFolder::new()?);
+    let collector = Collector::start(200)?;
+    let folder = DataFolder::new()?;
     let broker = Broker::start_with_config(&folder, &collector.config(""))?;
     publish_and_consume(&broker)?;
     broker.stop()?;
@@ -238,7 +241,8 @@ fn stopping_node_exports_its_last_spans() -> Result<()> {
 
 #[test]
 fn failing_collector_loses_spans_and_no_messages() -> Result<()> {
-    let (collector, folder) = (Collector::start(503)?, DataFolder::new()?);
+    let collector = Collector::start(503)?;
+    let folder = DataFolder::new()?;
     let broker = Broker::start_with_config(&folder, &collector.config(""))?;
     ensure!(
         publish_and_consume(&broker)?.len() == 3,
@@ -254,7 +258,8 @@ fn failing_collector_loses_spans_and_no_messages() -> Result<()> {
 
 #[test]
 fn tracing_needs_its_section_and_https() -> Result<()> {
-    let (collector, folder) = (Collector::start(200)?, DataFolder::new()?);
+    let collector = Collector::start(200)?;
+    let folder = DataFolder::new()?;
     let broker = Broker::start(&folder)?;
     publish_and_consume(&broker)?;
     broker.terminate()?;

@@ -647,7 +647,8 @@ fn measure_confirms_beside_the_flood_of_a_neighbour() -> Result<()> {
         let folder = DataFolder::new()?;
         let broker = broker_with(&folder, limit, value)?;
         let mut neighbour = connect(&broker, "/")?;
-        let (mut alone, mut beside) = (Vec::new(), Vec::new());
+        let mut alone = Vec::new();
+        let mut beside = Vec::new();
         // Both take turns, so that noise of the machine affects them alike.
         for _ in 0..rounds {
             alone.push(confirm_times(&mut neighbour)?);

@@ -62,13 +62,15 @@ fn run_round(cluster: &mut Cluster, round: u64, is_ordered: bool) -> Result<Vec<
     let seeds = first..first + RUNS_AT_ONCE;
     let runs = seeds.map(|seed| Run::publish(leader, seed, is_ordered));
     let runs = runs.collect::<Result<Vec<_>>>()?;
-    let (addresses, ends) = (cluster.addresses(), AtomicBool::new(false));
+    let addresses = cluster.addresses();
+    let ends = AtomicBool::new(false);
     thread::scope(|scope| {
         for (run, consumer) in runs
             .iter()
             .flat_map(|run| (0..CONSUMERS).map(move |it| (run, it)))
         {
-            let (addresses, ends) = (&addresses, &ends);
+            let addresses = &addresses;
+            let ends = &ends;
             scope.spawn(move || run.consume_until(ends, addresses, consumer));
         }
         let disturbed = disturb(cluster, &runs);
@@ -136,7 +138,8 @@ impl Model {
 impl Run {
     /// Declares a classic queue, a quorum queue, or one with a retry delay, and publishes messages with random keys.
     fn publish(broker: SocketAddr, seed: u64, is_ordered: bool) -> Result<Self> {
-        let (queue, mut random) = (format!("run-{seed}"), Random(seed));
+        let queue = format!("run-{seed}");
+        let mut random = Random(seed);
         let mut connection = Connection::with_channel(broker)?;
         connection.declare_queue(DEAD, true, false)?;
         connection.declare_queue_with(&queue, |arguments| {
@@ -160,7 +163,8 @@ impl Run {
         })?;
         connection.declare_fanout(&queue, &[&queue])?;
         connection.confirm_select()?;
-        let (keys, mut model) = (2 + random.below(20), Model::default());
+        let keys = 2 + random.below(20);
+        let mut model = Model::default();
         for number in 0..MESSAGES {
             let key = random.below(keys) as u8;
             model.unfinished.entry(key).or_default().insert(number);
@@ -200,7 +204,8 @@ impl Run {
                 .deliver(key, number, message.redelivered);
             // The work on the message.
             thread::sleep(Duration::from_millis(random.below(15) as u64));
-            let (outcome, delivery_tag) = (random.below(100), message.delivery_tag);
+            let outcome = random.below(100);
+            let delivery_tag = message.delivery_tag;
             if outcome < 2 {
                 return Ok(());
             } else if outcome < 12 {

@@ -100,8 +100,10 @@ fn local_commands_need_no_password_on_any_node() -> Result<()> {
 
 #[test]
 fn clients_log_in_with_certificates_on_a_follower() -> Result<()> {
-    let (clients, peers) = (Authority::new()?, Authority::new()?);
-    let (server, node) = (clients.sign(|_| ())?, peers.sign(|_| ())?);
+    let clients = Authority::new()?;
+    let peers = Authority::new()?;
+    let server = clients.sign(|_| ())?;
+    let node = peers.sign(|_| ())?;
     let files = [
         ("ca.crt", clients.pem()),
         ("server.crt", server.certificate),
@@ -214,9 +216,11 @@ fn ports_stay_open_when_a_follower_takes_over() -> Result<()> {
         let clients: Vec<_> = followers
             .into_iter()
             .map(|node| {
-                let (broker, has_leader) = (cluster.node(node), &has_leader);
+                let broker = cluster.node(node);
+                let has_leader = &has_leader;
                 scope.spawn(move || -> Result<u64> {
-                    let (broker, mut greeted) = (broker?, 0);
+                    let broker = broker?;
+                    let mut greeted = 0;
                     while !has_leader.load(Ordering::Relaxed) {
                         greeted += u64::from(greet(broker)?);
                     }
@@ -296,7 +300,8 @@ fn check_all_nodes(cluster: &Cluster, before: u32) -> Result<()> {
 #[test]
 fn follower_with_an_old_volume_copies_its_lost_records() -> Result<()> {
     let mut cluster = Cluster::start(3)?;
-    let (leader, follower) = (cluster.leader()?, cluster.followers()?[0]);
+    let leader = cluster.leader()?;
+    let follower = cluster.followers()?[0];
     drop(publish(cluster.node(leader)?, "orders", 10)?);
     cluster.wait_until_complete()?;
     cluster.kill(follower)?;
@@ -416,7 +421,8 @@ fn transferred(keys: &str) -> Result<u64> {
 
 #[test]
 fn compression_reduces_the_traffic_between_nodes() -> Result<()> {
-    let (plain, compressed) = (transferred("")?, transferred("compression = true")?);
+    let plain = transferred("")?;
+    let compressed = transferred("compression = true")?;
     println!("{plain} bytes without compression, {compressed} with it");
     ensure!(compressed < plain / 2, "{compressed} of {plain} bytes");
     Ok(())
@@ -440,7 +446,8 @@ fn large_message_survives_its_leader_with_compression() -> Result<()> {
 #[test]
 fn data_from_a_disconnected_follower_does_not_arrive_after_newer_data() -> Result<()> {
     let cluster = Cluster::start_with_network(3, "", "")?;
-    let (leader, follower) = (cluster.node(cluster.leader()?)?, cluster.followers()?[0]);
+    let leader = cluster.node(cluster.leader()?)?;
+    let follower = cluster.followers()?[0];
     let mut client = publish(cluster.node(follower)?, "orders", 1)?;
     let others = (0..3).filter(|node| *node != follower);
     let network = cluster.network()?;
@@ -603,7 +610,8 @@ fn cluster_shrinks_to_one_node_and_grows_again_while_clients_publish() -> Result
     let stop = AtomicBool::new(false);
     let (confirmed, longest) = thread::scope(|scope| {
         let publisher = scope.spawn(|| -> Result<(u32, Duration)> {
-            let (mut confirmed, mut longest) = (0, Duration::ZERO);
+            let mut confirmed = 0;
+            let mut longest = Duration::ZERO;
             while !stop.load(Ordering::Relaxed) {
                 longest = longest.max(publish_in_any_case(address)?);
                 confirmed += 1;

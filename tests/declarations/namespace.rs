@@ -96,7 +96,8 @@ fn queue_with_policy(type_: &str, definition: &Value) -> Result<DesiredNamespace
 
 #[tokio::test]
 async fn policy_for_another_type_of_queue_is_reported() -> Result<()> {
-    let (suitable, quorum_only) = (json!({"max-length": 9}), json!({"delivery-limit": 3}));
+    let suitable = json!({"max-length": 9});
+    let quorum_only = json!({"delivery-limit": 3});
     let mut managed = ManagedBroker::new()?;
     let report = managed
         .declare(&queue_with_policy("classic", &suitable)?)
@@ -338,7 +339,8 @@ async fn objects_that_an_application_has_declared_first_outlast_their_queue() ->
 #[tokio::test]
 async fn retained_queue_keeps_its_policy_and_messages_beside_a_queue_that_differs() -> Result<()> {
     let mut managed = ManagedBroker::new()?;
-    let (policy, nothing) = (json!({"max-length": 9}), namespace(&[], json!({}))?);
+    let policy = json!({"max-length": 9});
+    let nothing = namespace(&[], json!({}))?;
     managed
         .declare(&queue_with_policy("quorum", &policy)?)
         .await?;

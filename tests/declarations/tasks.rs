@@ -134,7 +134,8 @@ fn hello() -> MessageQueue {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn passwords_are_rotated_and_deleted_objects_are_restored() -> Result<()> {
-    let (managed, server) = (ManagedBroker::new()?, ApiServer::default());
+    let managed = ManagedBroker::new()?;
+    let server = ApiServer::default();
     let (changed, mut told) = unbounded_channel();
     let tasks = DeclarationTasks::new(server.client(), changed);
     let user =
@@ -202,7 +203,8 @@ async fn passwords_are_rotated_and_deleted_objects_are_restored() -> Result<()> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn next_password_is_reported_once_the_broker_accepts_it() -> Result<()> {
-    let (managed, server) = (ManagedBroker::new()?, ApiServer::default());
+    let managed = ManagedBroker::new()?;
+    let server = ApiServer::default();
     let (changed, mut told) = unbounded_channel();
     let tasks = DeclarationTasks::new(server.client(), changed);
     let next = NextPassword("tomorrow".into());
@@ -229,7 +231,8 @@ async fn next_password_is_reported_once_the_broker_accepts_it() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_of_an_old_declaration_is_not_reported_for_a_new_one() -> Result<()> {
-    let (managed, server) = (ManagedBroker::new()?, ApiServer::default());
+    let managed = ManagedBroker::new()?;
+    let server = ApiServer::default();
     server.set("b25l");
     let tasks = DeclarationTasks::new(server.client(), unbounded_channel().0);
     let queue = hello();
@@ -257,7 +260,8 @@ async fn status_of_an_old_declaration_is_not_reported_for_a_new_one() -> Result<
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unreachable_broker_is_reported() -> Result<()> {
-    let (managed, server) = (ManagedBroker::new()?, ApiServer::default());
+    let managed = ManagedBroker::new()?;
+    let server = ApiServer::default();
     let tasks = DeclarationTasks::new(server.client(), unbounded_channel().0);
     let mut spec = spec(
         &managed,
@@ -283,10 +287,8 @@ async fn unreachable_broker_is_reported() -> Result<()> {
 
 /// A proxy between the operator and the broker that returns the requested paths.
 async fn start_proxy(managed: &ManagedBroker) -> Result<(Endpoint, UnboundedReceiver<String>)> {
-    let (listener, broker) = (
-        TcpListener::bind("127.0.0.1:0").await?,
-        managed.broker.management,
-    );
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let broker = managed.broker.management;
     let (tell, asked) = unbounded_channel();
     let endpoint = Endpoint {
         address: listener.local_addr()?.to_string(),
@@ -320,7 +322,8 @@ async fn start_proxy(managed: &ManagedBroker) -> Result<(Endpoint, UnboundedRece
 
 #[tokio::test(flavor = "multi_thread")]
 async fn synchronised_broker_gets_only_version_requests() -> Result<()> {
-    let (mut managed, server) = (ManagedBroker::new()?, ApiServer::default());
+    let mut managed = ManagedBroker::new()?;
+    let server = ApiServer::default();
     server.set("b25l");
     managed
         .synchronize(&declared(json!([{"name": "app"}]), "one", shop())?)
@@ -355,7 +358,8 @@ async fn synchronised_broker_gets_only_version_requests() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn changed_config_map_reconciles_the_message_queue() -> Result<()> {
-    let (managed, server) = (ManagedBroker::new()?, ApiServer::default());
+    let managed = ManagedBroker::new()?;
+    let server = ApiServer::default();
     let (changed, mut told) = unbounded_channel();
     let tasks = DeclarationTasks::new(server.client(), changed);
     let copied =

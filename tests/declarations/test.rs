@@ -44,11 +44,9 @@ impl ManagedBroker {
             std::fs::write(&path, text)?;
             Ok(path.display().to_string())
         };
-        let (name, password, next) = (
-            file("name", "operator")?,
-            file("password", "sesame")?,
-            file(NEXT_PASSWORD, "")?,
-        );
+        let name = file("name", "operator")?;
+        let password = file("password", "sesame")?;
+        let next = file(NEXT_PASSWORD, "")?;
         let config = format!(
             "[default_user]\nname_file = {name:?}\npassword_file = {password:?}\nnext_password_file = {next:?}\n"
         );

@@ -16,7 +16,8 @@ const MIB: u64 = 1 << 20;
 
 #[test]
 fn priorities_of_a_queue_count_at_its_declaration() -> Result<()> {
-    let (group, folder) = (MemoryGroup::new(128 * MIB)?, DataFolder::new()?);
+    let group = MemoryGroup::new(128 * MIB)?;
+    let folder = DataFolder::new()?;
     let broker = small_broker(&folder, &group)?;
     let mut client = Connection::with_channel(broker.address)?;
     let declare = |number: &u32| {
@@ -67,7 +68,8 @@ fn unfinished_client_hello() -> Vec<u8> {
 
 #[test]
 fn unfinished_tls_handshakes_cannot_use_all_memory() -> Result<()> {
-    let (group, folder) = (MemoryGroup::new(80 * MIB)?, DataFolder::new()?);
+    let group = MemoryGroup::new(80 * MIB)?;
+    let folder = DataFolder::new()?;
     let (broker, _files) = tls_broker(&folder, &group, &Authority::new()?)?;
     let address = broker.tls_address.context("the broker has no TLS port")?;
     let hello = unfinished_client_hello();
@@ -92,7 +94,8 @@ fn unfinished_tls_handshakes_cannot_use_all_memory() -> Result<()> {
 
 #[test]
 fn tls_buffers_of_a_connection_count_at_its_login() -> Result<()> {
-    let (group, folder) = (MemoryGroup::new(128 * MIB)?, DataFolder::new()?);
+    let group = MemoryGroup::new(128 * MIB)?;
+    let folder = DataFolder::new()?;
     let authority = Authority::new()?;
     let (broker, _files) = tls_broker(&folder, &group, &authority)?;
     let address = broker.tls_address.context("the broker has no TLS port")?;
@@ -164,7 +167,8 @@ fn consume_stream(client: &mut Connection, consumers: usize) -> Result<()> {
 
 #[test]
 fn connections_that_wait_for_a_shard_keep_no_uncounted_buffers() -> Result<()> {
-    let (group, folder) = (MemoryGroup::new(128 * MIB)?, DataFolder::new()?);
+    let group = MemoryGroup::new(128 * MIB)?;
+    let folder = DataFolder::new()?;
     let broker = small_broker(&folder, &group)?;
     let mut publisher = declare_stream(&broker)?;
     publisher.publish_all((0..1_000).map(|_| (to_queue("events"), true, vec![0; 10_000])))?;
@@ -186,7 +190,8 @@ fn connections_that_wait_for_a_shard_keep_no_uncounted_buffers() -> Result<()> {
 
 #[test]
 fn consumers_of_one_stream_do_not_get_their_whole_credit_at_once() -> Result<()> {
-    let (group, folder) = (MemoryGroup::new(128 * MIB)?, DataFolder::new()?);
+    let group = MemoryGroup::new(128 * MIB)?;
+    let folder = DataFolder::new()?;
     let broker = small_broker(&folder, &group)?;
     let mut publisher = declare_stream(&broker)?;
     let mut client = many_consumers(&broker)?;
@@ -211,7 +216,8 @@ fn consumers_of_one_stream_do_not_get_their_whole_credit_at_once() -> Result<()>
 fn paged_messages_that_return_to_many_queues_are_not_read_at_once() -> Result<()> {
     const QUEUES: usize = 1_000;
     const MESSAGES: u64 = 40_000;
-    let (group, folder) = (MemoryGroup::new(128 * MIB)?, DataFolder::new()?);
+    let group = MemoryGroup::new(128 * MIB)?;
+    let folder = DataFolder::new()?;
     let broker = small_broker(&folder, &group)?;
     let mut client = Connection::with_channel(broker.address)?;
     let names: Vec<_> = (0..QUEUES)
@@ -246,7 +252,8 @@ fn paged_messages_that_return_to_many_queues_are_not_read_at_once() -> Result<()
 
 #[test]
 fn consumers_of_a_stream_that_never_acknowledge_are_closed() -> Result<()> {
-    let (group, folder) = (MemoryGroup::new(128 * MIB)?, DataFolder::new()?);
+    let group = MemoryGroup::new(128 * MIB)?;
+    let folder = DataFolder::new()?;
     let broker = small_broker(&folder, &group)?;
     let mut publisher = declare_stream(&broker)?;
     let mut client = many_consumers(&broker)?;
@@ -265,7 +272,8 @@ fn consumers_of_a_stream_that_never_acknowledge_are_closed() -> Result<()> {
 
 #[test]
 fn requests_that_wait_behind_a_declaration_cannot_use_all_memory() -> Result<()> {
-    let (group, folder) = (MemoryGroup::new(128 * MIB)?, DataFolder::new()?);
+    let group = MemoryGroup::new(128 * MIB)?;
+    let folder = DataFolder::new()?;
     let broker = small_broker(&folder, &group)?;
     let declare = ToServer::QueueDeclare(queue::Declare {
         queue: "orders",
@@ -297,9 +305,11 @@ fn requests_that_wait_behind_a_declaration_cannot_use_all_memory() -> Result<()>
 
 #[test]
 fn returned_messages_that_nobody_reads_cannot_use_all_memory() -> Result<()> {
-    let (group, folder) = (MemoryGroup::new(128 * MIB)?, DataFolder::new()?);
+    let group = MemoryGroup::new(128 * MIB)?;
+    let folder = DataFolder::new()?;
     let mut broker = small_broker(&folder, &group)?;
-    let (address, body) = (broker.address, &vec![0; 4 << 20]);
+    let address = broker.address;
+    let body = &vec![0; 4 << 20];
     let publish = move || -> Result<Vec<Connection>> {
         let mut clients = Vec::new();
         for _ in 0..20 {

@@ -40,7 +40,8 @@ fn busy_consumers(broker: &Broker) -> Result<Vec<Connection>> {
 
 #[test]
 fn unread_messages_beyond_their_memory_wait_on_disk() -> Result<()> {
-    let (group, folder) = (MemoryGroup::new(256 * MIB)?, DataFolder::new()?);
+    let group = MemoryGroup::new(256 * MIB)?;
+    let folder = DataFolder::new()?;
     let broker = small_broker(&folder, &group)?;
     let consumers = busy_consumers(&broker)?;
     let count = consumers.len() as f64;
@@ -59,7 +60,8 @@ fn unread_messages_beyond_their_memory_wait_on_disk() -> Result<()> {
 
 #[test]
 fn unread_messages_do_not_fill_a_small_volume() -> Result<()> {
-    let (group, folder) = (MemoryGroup::new(256 * MIB)?, DataFolder::on_disk(64)?);
+    let group = MemoryGroup::new(256 * MIB)?;
+    let folder = DataFolder::on_disk(64)?;
     let broker = small_broker(&folder, &group)?;
     let _consumers = busy_consumers(&broker)?;
     wait_until("the broker disconnects a consumer", || {

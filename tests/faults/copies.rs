@@ -42,7 +42,8 @@ fn wait_for_blocked_shovel(broker: &Broker) -> Result<()> {
 
 #[test]
 fn waiting_shovels_stop_neither_the_broker_nor_another_virtual_host() -> Result<()> {
-    let (group, folder) = (MemoryGroup::new(LIMIT)?, DataFolder::new()?);
+    let group = MemoryGroup::new(LIMIT)?;
+    let folder = DataFolder::new()?;
     let broker = start(&folder, &group)?;
     let mut tenant = Connection::with_channel(broker.address)?;
     tenant.declare_queue_with("stream", |arguments| {
@@ -90,7 +91,8 @@ fn request(
 
 #[test]
 fn message_whose_json_does_not_fit_stays_in_its_queue() -> Result<()> {
-    let (group, folder) = (MemoryGroup::new(LIMIT)?, DataFolder::new()?);
+    let group = MemoryGroup::new(LIMIT)?;
+    let folder = DataFolder::new()?;
     let broker = start(&folder, &group)?;
     let mut tenant = Connection::with_channel(broker.address)?;
     tenant.declare_queue("large", true, false)?;
@@ -120,7 +122,8 @@ fn nested(count: usize) -> Value {
 
 #[test]
 fn nested_values_in_bodies_and_lists_are_charged_as_trees() -> Result<()> {
-    let (group, folder) = (MemoryGroup::new(LIMIT / 2)?, DataFolder::new()?);
+    let group = MemoryGroup::new(LIMIT / 2)?;
+    let folder = DataFolder::new()?;
     let broker = start(&folder, &group)?;
     let body = json!({"type": "direct", "ignored": nested(45_000)});
     ensure!(request(&broker, "PUT", "/api/exchanges/%2F/large", Some(&body))?.0 == 503);
@@ -168,7 +171,8 @@ fn request_direct_reply(broker: &Broker) -> Result<Connection> {
 
 #[test]
 fn large_reply_to_many_connections_is_not_copied_for_all() -> Result<()> {
-    let (group, folder) = (MemoryGroup::new(LIMIT)?, DataFolder::new()?);
+    let group = MemoryGroup::new(LIMIT)?;
+    let folder = DataFolder::new()?;
     let broker = start(&folder, &group)?;
     let mut server = Connection::with_channel(broker.address)?;
     server.declare_queue("requests", true, false)?;
@@ -216,7 +220,8 @@ fn large_reply_to_many_connections_is_not_copied_for_all() -> Result<()> {
 #[test]
 fn burst_of_direct_replies_waits_for_a_busy_client() -> Result<()> {
     const REPLIES: u8 = 24;
-    let (group, folder) = (MemoryGroup::new(2 * LIMIT)?, DataFolder::new()?);
+    let group = MemoryGroup::new(2 * LIMIT)?;
+    let folder = DataFolder::new()?;
     let broker = start(&folder, &group)?;
     let mut server = Connection::with_channel(broker.address)?;
     server.declare_queue("requests", true, false)?;

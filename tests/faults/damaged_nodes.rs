@@ -59,7 +59,8 @@ fn segments(folder: &DataFolder) -> Result<Vec<PathBuf>> {
 /// Overwrites the block of 4 KiB in which the body of a message begins. The message has to be in the first segment.
 fn zero_block(folder: &DataFolder, number: u64) -> Result<()> {
     let segment = &segments(folder)?[0];
-    let (bytes, body) = (fs::read(segment)?, body(0, number));
+    let bytes = fs::read(segment)?;
+    let body = body(0, number);
     let start = bytes.windows(body.len()).position(|bytes| bytes == body);
     let start = start.context("the message is in another segment")? as u64;
     let file = File::options().write(true).open(segment)?;

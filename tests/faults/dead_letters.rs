@@ -89,7 +89,9 @@ fn dead_letters_wait_for_space_on_the_volume() -> Result<()> {
     let mut connection = Connection::with_channel(broker.address)?;
     // Some messages are dead-lettered. Then routing stops for lack of space. On a busy machine this loop
     // may end early, which does not affect the checks below.
-    let (mut last, mut since, begin) = (0, Instant::now(), Instant::now());
+    let mut last = 0;
+    let mut since = Instant::now();
+    let begin = Instant::now();
     while last == 0 || since.elapsed() < Duration::from_secs(3) {
         let now = copies(&mut connection)?;
         if now != last {

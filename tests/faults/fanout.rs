@@ -41,7 +41,8 @@ fn receive_all(broker: &Broker, queues: &[&str]) -> Result<()> {
 
 #[test]
 fn large_message_for_a_thousand_queues_is_in_memory_and_in_the_log_once() -> Result<()> {
-    let (group, folder) = (MemoryGroup::new(256 * MIB as u64)?, DataFolder::new()?);
+    let group = MemoryGroup::new(256 * MIB as u64)?;
+    let folder = DataFolder::new()?;
     let broker = small_broker(&folder, &group)?;
     let mut publisher = Connection::with_channel(broker.address)?;
     let names: Vec<String> = (0..1_000).map(|number| format!("copy-{number}")).collect();
@@ -70,7 +71,8 @@ fn large_message_for_a_thousand_queues_is_in_memory_and_in_the_log_once() -> Res
 
 #[test]
 fn clients_cannot_hold_many_copies_of_a_large_message() -> Result<()> {
-    let (group, folder) = (MemoryGroup::new(256 * MIB as u64)?, DataFolder::new()?);
+    let group = MemoryGroup::new(256 * MIB as u64)?;
+    let folder = DataFolder::new()?;
     let broker = small_broker(&folder, &group)?;
     let mut publisher = Connection::with_channel(broker.address)?;
     let names: Vec<String> = (0..64).map(|number| format!("copy-{number}")).collect();
@@ -105,7 +107,8 @@ fn clients_cannot_hold_many_copies_of_a_large_message() -> Result<()> {
     }
     let first = worker.receive_message()?;
 
-    let (address, body) = (broker.address, &body);
+    let address = broker.address;
+    let body = &body;
     thread::scope(|scope| {
         let get = move |queue: &str| {
             let message = Connection::with_channel(address)?.get(queue)?;
@@ -132,7 +135,8 @@ fn clients_cannot_hold_many_copies_of_a_large_message() -> Result<()> {
 
 #[test]
 fn slow_clients_do_not_stop_the_large_messages_of_another_virtual_host() -> Result<()> {
-    let (group, folder) = (MemoryGroup::new(256 * MIB as u64)?, DataFolder::new()?);
+    let group = MemoryGroup::new(256 * MIB as u64)?;
+    let folder = DataFolder::new()?;
     let broker = small_broker(&folder, &group)?;
     let mut publisher = Connection::with_channel(broker.address)?;
     publisher.declare_queues(["a", "b"])?;

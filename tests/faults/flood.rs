@@ -53,7 +53,8 @@ impl Flood {
             })
         };
         let reading = {
-            let (blocked, unblocked) = (blocked.clone(), unblocked.clone());
+            let blocked = blocked.clone();
+            let unblocked = unblocked.clone();
             in_thread(shared, move |shared| {
                 read(shared, &mut connection, &blocked, &unblocked)
             })
@@ -73,7 +74,8 @@ impl Flood {
         wait_until("connection.blocked comes", || {
             Ok(self.blocked.load(Ordering::Relaxed) > 0)
         })?;
-        let (mut last, mut since) = (0, Instant::now());
+        let mut last = 0;
+        let mut since = Instant::now();
         wait_until("the publisher is blocked", || {
             let sent = self.sent.load(Ordering::Relaxed);
             if sent != last {

@@ -356,7 +356,8 @@ fn histories_are_linearizable_during_faults() -> Result<()> {
     let volumes = volumes.collect::<Result<_>>()?;
     let mut cluster = Cluster::start_on_with_network(volumes, CONFIG, "")?;
     let times = sample_size(2, 40);
-    let (mut operations, mut unknown) = (0, 0);
+    let mut operations = 0;
+    let mut unknown = 0;
     for kind in (0..times).flat_map(|_| FAULTS) {
         let fault = Fault::new(kind, &cluster, &mut random)?;
         let history = record_history(&mut cluster, fault, &mut random)

@@ -40,7 +40,9 @@ fn kills_under_mixed_load_lose_no_confirmed_message() -> Result<()> {
     let mut broker = Broker::start_with(&folder, settings())?;
     let load = MixedLoad::start(vec![broker.address])?;
 
-    let (mut random, mut most, mut slowest) = (Random(seed), 0, Duration::ZERO);
+    let mut random = Random(seed);
+    let mut most = 0;
+    let mut slowest = Duration::ZERO;
     let asked_for = std::env::var("WARREN_KILLS")
         .ok()
         .and_then(|kills| kills.parse().ok());

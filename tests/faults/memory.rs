@@ -47,7 +47,8 @@ fn count_log_lines(broker: &Broker, words: &str) -> usize {
 
 #[test]
 fn backlog_that_cannot_go_to_disk_raises_the_memory_alarm_until_it_is_consumed() -> Result<()> {
-    let (group, folder) = (MemoryGroup::new(LIMIT)?, DataFolder::new()?);
+    let group = MemoryGroup::new(LIMIT)?;
+    let folder = DataFolder::new()?;
     folder.prevent_paging()?;
     let mut broker = small_broker(&folder, &group)?;
     let shared = Arc::<SharedState>::default();
@@ -88,10 +89,8 @@ fn backlog_that_cannot_go_to_disk_raises_the_memory_alarm_until_it_is_consumed()
     flood.join()?;
     stop_consumer(&shared, &broker, consumer)?;
     wait_until("the alarm ends", || Ok(!has_memory_alarm(&broker)?))?;
-    let (begun, ended) = (
-        count_log_lines(&broker, "memory alarm: memory use is above the watermark"),
-        count_log_lines(&broker, "memory alarm cleared"),
-    );
+    let begun = count_log_lines(&broker, "memory alarm: memory use is above the watermark");
+    let ended = count_log_lines(&broker, "memory alarm cleared");
     ensure!(
         begun == ended && begun >= 1,
         "the alarm started {begun} times and ended {ended} times"
@@ -103,7 +102,8 @@ fn backlog_that_cannot_go_to_disk_raises_the_memory_alarm_until_it_is_consumed()
 #[test]
 fn broker_stops_reading_from_publishers_at_very_low_memory() -> Result<()> {
     // The first limit only has to hold the messages beside the program, whose pages need about 30 MiB in a debug build.
-    let (group, folder) = (MemoryGroup::new(2 * LIMIT)?, DataFolder::new()?);
+    let group = MemoryGroup::new(2 * LIMIT)?;
+    let folder = DataFolder::new()?;
     folder.prevent_paging()?;
     let broker = small_broker(&folder, &group)?;
     let mut publisher = Connection::with_channel(broker.address)?;
@@ -155,7 +155,8 @@ fn broker_stops_reading_from_publishers_at_very_low_memory() -> Result<()> {
 
 #[test]
 fn largest_messages_fit_into_a_small_node_and_leave_no_alarm() -> Result<()> {
-    let (group, folder) = (MemoryGroup::new(LIMIT)?, DataFolder::new()?);
+    let group = MemoryGroup::new(LIMIT)?;
+    let folder = DataFolder::new()?;
     let broker = small_broker(&folder, &group)?;
     let body = vec![b'x'; 16 * MIB as usize];
     let mut publisher = Connection::with_channel(broker.address)?;

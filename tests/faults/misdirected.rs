@@ -127,7 +127,8 @@ fn leader_replaces_misdirected_messages_with_those_of_another_node() -> Result<(
 /// Both brokers have messages of the same sizes at the same locations.
 #[test]
 fn segment_of_another_broker_is_not_delivered() -> Result<()> {
-    let (folder, other_folder) = (DataFolder::new()?, DataFolder::new()?);
+    let folder = DataFolder::new()?;
+    let other_folder = DataFolder::new()?;
     let other = Broker::start_with_config(&other_folder, CONFIG)?;
     publish(&other)?;
     let broker = Broker::start_with_config(&folder, CONFIG)?;

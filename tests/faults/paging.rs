@@ -48,7 +48,8 @@ fn expect_in_order(broker: &Broker, queue: &str, count: u64, len: usize) -> Resu
 
 #[test]
 fn backlog_above_the_memory_limit_is_accepted_and_delivered_in_order() -> Result<()> {
-    let (group, folder) = (MemoryGroup::new(128 * MIB)?, DataFolder::new()?);
+    let group = MemoryGroup::new(128 * MIB)?;
+    let folder = DataFolder::new()?;
     let broker = small_broker(&folder, &group)?;
     let mut client = Connection::with_channel(broker.address)?;
     // Persistent messages in a queue that is not durable are transient, too.
@@ -75,14 +76,16 @@ fn backlog_above_the_memory_limit_is_accepted_and_delivered_in_order() -> Result
 
 #[test]
 fn backlog_of_many_queues_is_on_the_disk_once() -> Result<()> {
-    let (group, folder) = (MemoryGroup::new(128 * MIB)?, DataFolder::new()?);
+    let group = MemoryGroup::new(128 * MIB)?;
+    let folder = DataFolder::new()?;
     let broker = small_broker(&folder, &group)?;
     let mut client = Connection::with_channel(broker.address)?;
     let names: Vec<String> = (0..100).map(|number| format!("copy-{number}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     client.declare_queues(names.iter().copied())?;
     client.declare_fanout("all", &names)?;
-    let (count, len) = (640, 256 << 10);
+    let count = 640;
+    let len = 256 << 10;
     publish(&broker, "all", false, count, len)?;
     let paged = broker.metric("warren_paged_bytes")? as u64;
     ensure!(
@@ -97,7 +100,8 @@ fn backlog_of_many_queues_is_on_the_disk_once() -> Result<()> {
 
 #[test]
 fn backlog_that_fills_the_volume_blocks_its_publisher_until_it_is_consumed() -> Result<()> {
-    let (group, folder) = (MemoryGroup::new(128 * MIB)?, DataFolder::on_disk(64)?);
+    let group = MemoryGroup::new(128 * MIB)?;
+    let folder = DataFolder::on_disk(64)?;
     let mut broker = small_broker(&folder, &group)?;
     let shared = std::sync::Arc::<SharedState>::default();
     let flood = Flood::start(&shared, &broker, false)?;

@@ -30,7 +30,8 @@ struct Cluster {
 
 impl Cluster {
     fn start() -> Result<Self> {
-        let (chroot, ports) = (Chroot::of_rabbitmq()?, ClusterPorts::free(SERVERS)?);
+        let chroot = Chroot::of_rabbitmq()?;
+        let ports = ClusterPorts::free(SERVERS)?;
         let mut cluster = Self {
             port_mapper: spawn(chroot.port_mapper(&ports))?,
             folders: (0..SERVERS).map(|_| folder()).collect::<Result<_>>()?,

@@ -31,7 +31,8 @@ impl Neighbour {
         let confirms = Arc::new(AtomicU64::new(0));
         let counter = Arc::clone(&confirms);
         let publisher = std::thread::spawn(move || {
-            let (mut longest, mut number) = (Duration::ZERO, 0);
+            let mut longest = Duration::ZERO;
+            let mut number = 0;
             while !stops.load(Ordering::Relaxed) {
                 let begin = Instant::now();
                 let order = basic::Publish {

@@ -67,11 +67,9 @@ fn delete(broker: &Broker, object: &str) -> Result<()> {
 
 /// Runs kinds of load at once, each on several connections. Returns a summary.
 fn run(limit: u64, loads: &[Load], seed: u64) -> Result<String> {
-    let (group, folder, files) = (
-        MemoryGroup::new(limit)?,
-        DataFolder::new()?,
-        DataFolder::new()?,
-    );
+    let group = MemoryGroup::new(limit)?;
+    let folder = DataFolder::new()?;
+    let files = DataFolder::new()?;
     let path = files.path().join("definitions.json");
     std::fs::write(&path, DEFINITIONS)?;
     let config = format!("definitions = {:?}\n", path.display().to_string());
@@ -125,11 +123,9 @@ fn survive(broker: &mut Broker, loads: &[Load], seed: u64) -> Result<(u64, Durat
 /// Spends kinds of allowances one after the other, with restarts between them. Then deletes the tenant, whose
 /// memory must return. Another tenant may wait up to `max_wait` for a confirm.
 fn spend_in_order(limit: u64, loads: &[Load], seed: u64, max_wait: Duration) -> Result<()> {
-    let (group, folder, files) = (
-        MemoryGroup::new(limit)?,
-        DataFolder::new()?,
-        DataFolder::new()?,
-    );
+    let group = MemoryGroup::new(limit)?;
+    let folder = DataFolder::new()?;
+    let files = DataFolder::new()?;
     let path = files.path().join("definitions.json");
     std::fs::write(&path, DEFINITIONS)?;
     let config = format!("definitions = {:?}\n", path.display().to_string());

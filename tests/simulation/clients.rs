@@ -107,7 +107,8 @@ impl Clients {
                 };
                 let len = self.fixed_len.unwrap_or(len);
                 let publisher = 1 + random.below(3) as u64;
-                let (queues, count) = (random.pick(TARGETS), 1 + random.below(3));
+                let queues = random.pick(TARGETS);
+                let count = 1 + random.below(3);
                 self.publish(leader, publisher, queues, count, len, true);
             }
             5 if self.consumers.len() < 4 => {
@@ -280,7 +281,8 @@ impl Clients {
         let Some((holder, _)) = held.get(first).and_then(|message| message.held) else {
             return;
         };
-        let (mut ranges, mut settled) = (Vec::new(), Vec::new());
+        let mut ranges = Vec::new();
+        let mut settled = Vec::new();
         let theirs = held[first..]
             .iter_mut()
             .filter(|message| message.held.is_some_and(|(by, _)| by == holder));

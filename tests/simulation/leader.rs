@@ -464,7 +464,8 @@ impl Leader {
         meanwhile: u64,
     ) -> Result<Reclaimed, LogError> {
         let thread = Rc::new(RefCell::new(self.thread.take()));
-        let (running_thread, mut random) = (Rc::clone(&thread), Random(meanwhile));
+        let running_thread = Rc::clone(&thread);
+        let mut random = Random(meanwhile);
         let between = move || {
             let mut thread = running_thread.borrow_mut();
             match random.below(4) {

@@ -183,7 +183,8 @@ impl Node {
     /// As [`Self::check_once`]. Also checks that a second start finds the same, and one after a power cut during the first.
     pub(crate) fn check(&mut self, left: &FaultyDisk, changes: usize, random: &mut Random) {
         self.check_once(left, changes);
-        let (once, untouched) = (left.restart(), left.restart());
+        let once = left.restart();
+        let untouched = left.restart();
         let first = shards::state(&once, self.next_options());
         let after = once.at(once.changes()).crash(&mut |_| 0);
         let second = shards::state(&after, self.next_options());

@@ -208,15 +208,18 @@ fn random_step(node: &mut Node, random: &mut Random) {
     } = node;
     match random.below(100) {
         0..16 => {
-            let (publisher, queues) = (1 + random.below(3) as u64, random.pick(TARGETS));
-            let (count, len) = (1 + random.below(4), random_len(random));
+            let publisher = 1 + random.below(3) as u64;
+            let queues = random.pick(TARGETS);
+            let count = 1 + random.below(4);
+            let len = random_len(random);
             clients.publish(leader, publisher, queues, count, len, !random.once_in(6));
         }
         16..19 => clients.subscribe(leader, queue, random.below(5) as u32, random.once_in(6)),
         19..22 => clients.get(leader, queue, random.once_in(2)),
         22..34 => {
             let first = random.below(9) * usize::from(random.once_in(3));
-            let (count, requeue) = (1 + random.below(6), random.once_in(4));
+            let count = 1 + random.below(6);
+            let requeue = random.once_in(4);
             clients.settle(leader, queue, first, count, requeue);
         }
         34 => node.disconnect(random.below(99)),

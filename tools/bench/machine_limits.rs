@@ -80,7 +80,10 @@ impl SyncFile {
 
     /// Writes and syncs `len` bytes repeatedly, `rate` times a second. 0: without pauses.
     fn time(&self, len: usize, rate: u64) -> Result<SyncTime> {
-        let (bytes, mut times, mut at, begin) = (vec![1; len], histogram(), 0, Instant::now());
+        let bytes = vec![1; len];
+        let mut times = histogram();
+        let mut at = 0;
+        let begin = Instant::now();
         let interval = Duration::from_secs(1).checked_div(rate as u32);
         while begin.elapsed() < SYNC_TIME {
             if let Some(interval) = interval {
@@ -146,7 +149,8 @@ fn loopback(cores: &Cores) -> Result<f64> {
     thread::scope(|scope| {
         let receiver = scope.spawn(move || -> Result<u64> {
             stay_on(&cores.broker)?;
-            let (mut bytes, mut received) = (vec![0; 256 << 10], 0);
+            let mut bytes = vec![0; 256 << 10];
+            let mut received = 0;
             loop {
                 match far.read(&mut bytes)? {
                     0 => return Ok(received),
@@ -154,7 +158,8 @@ fn loopback(cores: &Cores) -> Result<f64> {
                 }
             }
         });
-        let (bytes, begin) = (vec![1; 64 << 10], Instant::now());
+        let bytes = vec![1; 64 << 10];
+        let begin = Instant::now();
         while begin.elapsed() < STREAM_TIME {
             near.write_all(&bytes).context("send over loopback")?;
         }
@@ -177,7 +182,9 @@ fn round_trip(cores: &Cores) -> Result<f64> {
             }
             Ok(())
         });
-        let (mut bytes, mut times, begin) = ([1; 64], histogram(), Instant::now());
+        let mut bytes = [1; 64];
+        let mut times = histogram();
+        let begin = Instant::now();
         while begin.elapsed() < PING_TIME {
             let one = Instant::now();
             near.write_all(&bytes).context("send over loopback")?;
@@ -195,12 +202,10 @@ fn round_trip(cores: &Cores) -> Result<f64> {
 }
 
 fn copy() -> f64 {
-    let (from, mut to, mut copied, begin) = (
-        vec![1_u8; COPY_LEN],
-        vec![0; COPY_LEN],
-        0_u64,
-        Instant::now(),
-    );
+    let from = vec![1_u8; COPY_LEN];
+    let mut to = vec![0; COPY_LEN];
+    let mut copied = 0_u64;
+    let begin = Instant::now();
     while begin.elapsed() < COPY_TIME {
         to.copy_from_slice(std::hint::black_box(&from));
         std::hint::black_box(&mut to);

@@ -293,7 +293,9 @@ fn write(report: &Report, arguments: &RunArguments) -> Result<()> {
     let keep = |path: &Path, text: &str| {
         std::fs::write(path, text).with_context(|| format!("write {}", path.display()))
     };
-    let (lines, chart, page) = (report.lines(), plot::chart(report), report.page());
+    let lines = report.lines();
+    let chart = plot::chart(report);
+    let page = report.page();
     keep(
         &arguments.results.join("results.json"),
         &serde_json::to_string_pretty(report)?,
@@ -331,7 +333,8 @@ fn load(arguments: &LoadArguments) -> Result<()> {
     let address = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), *port);
     let disk = data.as_deref().map(Disk::under).transpose()?.flatten();
     let written = || disk.as_ref().map(Disk::written).transpose();
-    let (mut edges, before) = (Vec::new(), written()?);
+    let mut edges = Vec::new();
+    let before = written()?;
     let outcome = load::run(address, load, |_: Edge| {
         edges.extend(pid.map(processor_time).transpose()?);
         Ok(())

@@ -137,7 +137,9 @@ fn outcome(printed: &str, warm_up: f64) -> Result<Outcome> {
         "PerfTest printed no results for its last seconds:\n{printed}"
     );
     let mut time = before.last().map_or(0.0, |interval| interval.time);
-    let (mut seconds, mut sent, mut received) = (0.0, 0.0, 0.0);
+    let mut seconds = 0.0;
+    let mut sent = 0.0;
+    let mut received = 0.0;
     for interval in &measured {
         let length = interval.time - time;
         (time, seconds) = (interval.time, seconds + length);
@@ -150,7 +152,8 @@ fn outcome(printed: &str, warm_up: f64) -> Result<Outcome> {
         let (mut p50, mut p99): (Vec<f64>, Vec<f64>) =
             measured.iter().filter_map(|interval| of(interval)).unzip();
         let max = p99.iter().copied().fold(0.0, f64::max);
-        let (p50, p99) = (middle(&mut p50)?, middle(&mut p99)?);
+        let p50 = middle(&mut p50)?;
+        let p99 = middle(&mut p99)?;
         Some(Latency {
             p50,
             p95: p99,

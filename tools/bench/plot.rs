@@ -102,8 +102,10 @@ pub(crate) fn chart(report: &Report) -> String {
 /// A bar with a thin line from the minimum to the maximum.
 fn bar(y: f64, scale: f64, colour: &str, value: Spread, label: &str) -> String {
     let Spread { median, min, max } = value;
-    let (length, middle) = ((median * scale).max(1.0), y + BAR_HEIGHT / 2.0);
-    let (from, to) = (LABEL_WIDTH + min * scale, LABEL_WIDTH + max * scale);
+    let length = (median * scale).max(1.0);
+    let middle = y + BAR_HEIGHT / 2.0;
+    let from = LABEL_WIDTH + min * scale;
+    let to = LABEL_WIDTH + max * scale;
     format!(
         r##"<rect x="{LABEL_WIDTH}" y="{y}" width="{length:.1}" height="{BAR_HEIGHT}" rx="2" fill="{colour}"/>
 <line x1="{from:.1}" x2="{to:.1}" y1="{middle}" y2="{middle}" stroke="#111827" stroke-opacity="0.5"/>

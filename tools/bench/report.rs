@@ -60,10 +60,12 @@ impl Report {
         let mut lines = String::new();
         for row in &self.rows {
             let median = |product| number(row.values.get(&product).map(|spread| spread.median));
-            let (name, suffix) = (row.scenario, row.metric.suffix());
+            let name = row.scenario;
+            let suffix = row.metric.suffix();
             lines += &format!("{name}{suffix} warren={}", median(Product::Warren));
             for peer in self.peers() {
-                let (name, ratio) = (peer.name(), number(row.ratio(peer)));
+                let name = peer.name();
+                let ratio = number(row.ratio(peer));
                 lines += &format!(" {name}={} {name}-ratio={ratio}", median(peer));
             }
             lines += &format!(" limit={}\n", number(row.limit));

@@ -225,7 +225,8 @@ fn transient(size: usize) -> Load {
 
 /// Persistent messages in a quorum queue, because RabbitMQ's classic queues confirm before a sync.
 fn persistent(size: usize, window: u64) -> Load {
-    let (persistent, queue_type) = (true, Some(QueueType::Quorum));
+    let persistent = true;
+    let queue_type = Some(QueueType::Quorum);
     let ack = (window / 2).clamp(1, 100);
     Load {
         persistent,

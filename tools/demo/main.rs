@@ -258,10 +258,8 @@ fn read_metrics(kubernetes: &Kubernetes, path: &str) -> Result<String> {
 }
 
 fn print_next_steps(kubernetes: &Kubernetes, metrics: &str, elapsed: Duration) {
-    let (kubeconfig, bin) = (
-        kubernetes.kubeconfig().display(),
-        kubernetes.bin().display(),
-    );
+    let kubeconfig = kubernetes.kubeconfig().display();
+    let bin = kubernetes.bin().display();
     let clean = match kubernetes.name() {
         DEFAULT_NAME => "make clean-kubernetes".to_owned(),
         name => format!("{} down", kubernetes_command(name)),

@@ -40,7 +40,8 @@ pub(crate) fn missing(architecture: Architecture) -> Result<Option<String>> {
 
 /// Compiles both programs and returns their directory. This takes about 25 minutes on one CPU core.
 pub(crate) fn compile(architecture: Architecture) -> Result<PathBuf> {
-    let (target, triple) = (target_folder(), triple(architecture));
+    let target = target_folder();
+    let triple = triple(architecture);
     let status = Command::new("cargo")
         .args(["build", "--profile", "dist", "--locked", "--target", triple])
         .args(["--package", "warren-broker", "--package", "warren-sidecar"])

@@ -109,7 +109,8 @@ fn linked<'a>(resolve: &'a Resolve, root: &'a str) -> BTreeMap<&'a str, BTreeSet
         .iter()
         .map(|node| (node.id.as_str(), node))
         .collect();
-    let (mut found, mut waiting) = (BTreeMap::new(), vec![root]);
+    let mut found = BTreeMap::new();
+    let mut waiting = vec![root];
     while let Some(id) = waiting.pop() {
         if found.contains_key(id) {
             continue;

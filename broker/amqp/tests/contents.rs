@@ -350,7 +350,8 @@ proptest! {
         prop_assert_eq!(taken, bytes.len());
         let frames = split(&bytes, 4_096);
         let header_payload = match frames[1] { Frame::Header { payload, .. } => payload, other => panic!("{other:?}") };
-        let (exchange, routing_key) = (exchange.as_bytes(), routing_key.as_bytes());
+        let exchange = exchange.as_bytes();
+        let routing_key = routing_key.as_bytes();
         let expected = WholePublish { channel, exchange, routing_key, mandatory, header_payload, body: &body };
         prop_assert_eq!(whole, expected);
         for cut in 0..bytes.len() {

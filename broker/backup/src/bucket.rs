@@ -100,7 +100,8 @@ impl Bucket {
         &self,
         number: u64,
     ) -> BoxStream<'static, anyhow::Result<Listed>> {
-        let (folder, offset) = (Path::from(MANIFESTS), path(MANIFESTS, &numbered(number)));
+        let folder = Path::from(MANIFESTS);
+        let offset = path(MANIFESTS, &numbered(number));
         self.listed(self.store.list_with_offset(Some(&folder), &offset))
     }
 
@@ -148,7 +149,8 @@ impl Bucket {
         numbers: impl Iterator<Item = u64> + Send + 'static,
     ) -> BoxStream<'static, anyhow::Result<(u64, Option<Manifest>)>> {
         // Concurrent downloads share the memory for one manifest. Larger ones are downloaded one at a time.
-        let (mut concurrent, single) = (self.clone(), self.clone());
+        let mut concurrent = self.clone();
+        let single = self.clone();
         concurrent.manifest_bytes /= MANIFEST_DOWNLOADS as u64;
         let downloads = futures::stream::iter(numbers).map(move |number| {
             let bucket = concurrent.clone();

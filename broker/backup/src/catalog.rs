@@ -48,7 +48,8 @@ pub(crate) async fn last_number(bucket: &Bucket) -> anyhow::Result<Option<u64>> 
     let Some(any) = bucket.list(MANIFESTS).try_next().await? else {
         return Ok(None);
     };
-    let (mut last, mut step) = (any.number, 1_u64);
+    let mut last = any.number;
+    let mut step = 1_u64;
     while bucket.has_manifest(last.saturating_add(step)).await? {
         (last, step) = (last.saturating_add(step), step.saturating_mul(2));
     }
@@ -81,7 +82,8 @@ pub(crate) async fn last_intact(bucket: &Bucket, number: u64) -> anyhow::Result<
 impl Catalog {
     /// Lists the manifests. Returns `None` if there are none.
     async fn find(bucket: &Bucket) -> anyhow::Result<Option<Self>> {
-        let (mut numbers, mut bytes) = (Vec::new(), 0_u64);
+        let mut numbers = Vec::new();
+        let mut bytes = 0_u64;
         let mut listed = bucket.list(MANIFESTS);
         while let Some(manifest) = listed.try_next().await? {
             // The numbers then need four times the memory of one manifest.
@@ -181,7 +183,8 @@ impl Catalog {
         };
         let mut point = RestorePoint::at_end(&self.bucket, before.number).await?;
         loop {
-            let (number, nearest) = (point.manifest.number + 1, rfc3339(point.moment.time));
+            let number = point.manifest.number + 1;
+            let nearest = rfc3339(point.moment.time);
             match self.bucket.intact_manifest(number).await? {
                 // It was written after the listing.
                 Some(next) if next.end.time <= time => point.advance(&self.bucket, next)?,
@@ -200,7 +203,8 @@ impl Catalog {
 
     /// Returns the last manifest that ends up to `time`. The search skips damaged ones.
     pub(crate) async fn last_intact_until(&self, time: u64) -> anyhow::Result<Option<Manifest>> {
-        let (mut candidates, mut found) = (&self.listed[..], None);
+        let mut candidates = &self.listed[..];
+        let mut found = None;
         while !candidates.is_empty() {
             let (earlier, mut later) = candidates.split_at(candidates.len() / 2);
             let mut middle = None;
@@ -219,11 +223,13 @@ impl Catalog {
 
     /// Returns the number of the first intact manifest that `is_late` accepts, or the number after the last one.
     async fn search(&self, is_late: impl Fn(&Manifest) -> bool) -> anyhow::Result<u64> {
-        let (mut low, mut high) = (*self.numbers.start(), self.last().saturating_add(1));
+        let mut low = *self.numbers.start();
+        let mut high = self.last().saturating_add(1);
         let mut found = high;
         while low < high {
             let middle = low + (high - low) / 2;
-            let (mut numbers, mut intact) = (middle..high, None);
+            let mut numbers = middle..high;
+            let mut intact = None;
             while intact.is_none()
                 && let Some(number) = numbers.next()
             {

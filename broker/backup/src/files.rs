@@ -8,7 +8,8 @@ use anyhow::Context;
 
 /// Replaces a file in a directory durably and at once.
 pub(crate) fn replace_file(folder: &Path, name: &str, content: &[u8]) -> anyhow::Result<()> {
-    let (path, unfinished) = (folder.join(name), folder.join(format!("{name}.new")));
+    let path = folder.join(name);
+    let unfinished = folder.join(format!("{name}.new"));
     fs::write(&unfinished, content)
         .and_then(|()| File::open(&unfinished)?.sync_all())
         .and_then(|()| fs::rename(&unfinished, &path))

@@ -54,7 +54,8 @@ pub(crate) async fn maintain(backup: &Backup) {
 async fn keep_window(backup: &Backup) {
     let keep = Duration::from_secs(backup.config.keep_seconds);
     let period = (keep / 10).clamp(Duration::from_secs(1), DELETION_PERIOD);
-    let (problems, destination) = (&backup.metrics.problems, &backup.config.destination);
+    let problems = &backup.metrics.problems;
+    let destination = &backup.config.destination;
     let mut next_survey = Instant::now();
     loop {
         backup.owns_backup().await;
@@ -183,7 +184,8 @@ impl Window {
 async fn delete_parts(bucket: &Bucket, base: &Manifest) -> anyhow::Result<u64> {
     let parts = base.contents.iter().flat_map(Contents::parts);
     let needed: BTreeSet<&str> = parts.map(|part| part.object.as_str()).collect();
-    let (mut obsolete, mut bytes) = (Vec::new(), 0);
+    let mut obsolete = Vec::new();
+    let mut bytes = 0;
     let mut listed = bucket.list(PARTS);
     while let Some(part) = listed.try_next().await? {
         if part.number > base.number || needed.contains(part.name.as_str()) {
@@ -212,7 +214,8 @@ async fn verify_on_schedule(backup: &Backup) {
                 sleep(rest).await;
             }
             Err(error) => {
-                let (destination, reason) = (&backup.config.destination, reason(&error));
+                let destination = &backup.config.destination;
+                let reason = reason(&error);
                 let message = format!(
                     "the verification of the backup at {destination} failed: {reason}. The broker replaces damaged objects. \
                      If the problem remains, choose an empty destination for a new backup"

@@ -360,7 +360,8 @@ impl State {
 
     /// Returns the state with all bytes of `point`, and its files by name.
     fn of(point: &RestorePoint) -> (Self, Vec<(String, &StoredFile)>) {
-        let (mut files, mut used) = (Vec::new(), BTreeMap::new());
+        let mut files = Vec::new();
+        let mut used = BTreeMap::new();
         for (seq, file) in &point.contents.segments {
             used.insert(file_name(*seq), point.moment.used_len(*seq, file.len));
             files.push((file_name(*seq), file));

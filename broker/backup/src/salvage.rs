@@ -102,7 +102,8 @@ impl Salvage<'_> {
     }
 
     async fn at_end(&mut self, manifest: Manifest) -> anyhow::Result<RestorePoint> {
-        let (mut contents, mut contents_bytes) = (Contents::default(), 0);
+        let mut contents = Contents::default();
+        let mut contents_bytes = 0;
         let mut chain = self
             .bucket
             .intact_manifests(manifest.base..=manifest.number);
@@ -157,7 +158,8 @@ impl Salvage<'_> {
                 if self.is_intact(&part).await? {
                     file.parts.push(part);
                 } else {
-                    let (object, len) = (&part.object, part.len);
+                    let object = &part.object;
+                    let len = part.len;
                     self.losses.push(format!(
                         "{PARTS}/{object} with {len} bytes of segment {segment}"
                     ));

@@ -94,7 +94,8 @@ impl Standby {
         config: &Config,
         metrics: &Metrics,
     ) -> anyhow::Result<Option<Arc<Self>>> {
-        let (data_dir, shown) = (&config.data_dir, config.data_dir.display());
+        let data_dir = &config.data_dir;
+        let shown = config.data_dir.display();
         let restore = config.restore.as_ref();
         // The other nodes copy the log from the one that creates the cluster. They have a member file before that.
         let founds = config
@@ -200,7 +201,8 @@ impl Standby {
             break (folder, takeover);
         };
         block_in_place(|| folder.finish(&Location::of_restore(&self.config), takeover))?;
-        let (source, time) = (&self.config.source, self.time.lock().map(rfc3339));
+        let source = &self.config.source;
+        let time = self.time.lock().map(rfc3339);
         match takeover {
             Takeover::Restore | Takeover::Automatic => {
                 info!(source, time, "the backup is restored")
@@ -218,7 +220,8 @@ impl Standby {
 
     /// Downloads moments until this broker may serve clients.
     async fn follow(&self, folder: &mut RestoredFolder) -> Takeover {
-        let (mut source, mut delay) = (None, POLL_INTERVAL);
+        let mut source = None;
+        let mut delay = POLL_INTERVAL;
         let mut watch = WriterWatch::default();
         loop {
             let downloaded = self.download(folder, &mut source).await;
@@ -240,7 +243,8 @@ impl Standby {
 
     /// Downloads the latest moment. If the source fails, the last downloaded one is sufficient.
     async fn follow_while_possible(&self, folder: &mut RestoredFolder) {
-        let (mut source, mut failures) = (None, 0);
+        let mut source = None;
+        let mut failures = 0;
         while failures < FORCED_ATTEMPTS || folder.moment().is_none() {
             let limit = folder.moment().map_or(Duration::MAX, |_| FORCED_TIMEOUT);
             let parts = folder.pending_parts();

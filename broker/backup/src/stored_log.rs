@@ -49,7 +49,8 @@ impl StoredLog {
             files.insert(file_name(seq), Arc::new(OpenFile { stored, used }));
         }
         if let Some(checkpoint) = point.contents.checkpoint.clone() {
-            let (used, stored) = (checkpoint.file.len, checkpoint.file);
+            let used = checkpoint.file.len;
+            let stored = checkpoint.file;
             let name = checkpoint::FILE_NAME.to_owned();
             files.insert(name, Arc::new(OpenFile { stored, used }));
         }
@@ -77,7 +78,8 @@ impl StoredLog {
             }
         }
         if let Some(fault) = found.faults.first() {
-            let (file, offset) = (&fault.file, fault.offset);
+            let file = &fault.file;
+            let offset = fault.offset;
             bail!("{file} is damaged at byte {offset}: {}", fault.reason);
         }
         let expected = self.0.point.moment.last();
@@ -127,7 +129,8 @@ impl Files for StoredLog {
         buf.fill(0);
         let end = file.used.min(offset + buf.len() as u64);
         for part in &file.stored.parts {
-            let (from, to) = (offset.max(part.offset), end.min(part.end()));
+            let from = offset.max(part.offset);
+            let to = end.min(part.end());
             if from < to {
                 let bytes = self.0.part(part)?;
                 let source = &bytes[(from - part.offset) as usize..(to - part.offset) as usize];

@@ -124,7 +124,8 @@ impl StoredQueues<'_> {
             return Ok(None);
         }
         read_message(&self.reader, at).with_context(|| {
-            let (offset, segment) = (at.offset, at.segment);
+            let offset = at.offset;
+            let segment = at.segment;
             format!("cannot read the message at byte {offset} of segment {segment}")
         })
     }
@@ -170,7 +171,8 @@ impl LogReplay for PartialReplay<'_> {
 
 /// Checks that the node can allocate these bytes beside the downloads.
 fn check_memory(alarms: &Alarms, bytes: u64) -> anyhow::Result<()> {
-    let (needed, room) = (bytes.saturating_add(DOWNLOAD_BYTES), alarms.memory().room());
+    let needed = bytes.saturating_add(DOWNLOAD_BYTES);
+    let room = alarms.memory().room();
     ensure!(
         needed <= room,
         "the restore needs {needed} bytes of memory, and the broker has {room} left. Increase its memory limit"

@@ -388,7 +388,8 @@ mod tests {
 
     /// Writes eight manifests with two moments each, and a part for each moment.
     async fn write_backup(bucket: &Bucket, random: &mut Random) {
-        let (mut contents, mut base) = (Contents::default(), 1);
+        let mut contents = Contents::default();
+        let mut base = 1;
         for number in 1..=8 {
             let mut file = StoredFile::default();
             for offset in [number * 8 - 8, number * 8 - 4] {

@@ -79,7 +79,8 @@ pub(crate) fn replay(
     let Salvaged { point, losses } = salvaged;
     let mut state = RecoveredState::empty(&LimitsConfig::default(), u64::MAX, false);
     let log = replay_files(disk, cluster_id, !losses.is_empty(), &mut state)?;
-    let (last, expected) = (log.last(), point.moment.last());
+    let last = log.last();
+    let expected = point.moment.last();
     ensure!(
         last == expected,
         "the log ends with record {last}, but its manifest with record {expected}"
@@ -116,7 +117,8 @@ fn count_lost_messages(
             .count() as u64;
         if lost > 0 {
             verified.messages -= lost;
-            let (name, vhost) = (&queue.name, &queue.vhost);
+            let name = &queue.name;
+            let vhost = &queue.vhost;
             verified.lost.push(format!(
                 "{lost} messages of queue '{name}' in vhost '{vhost}'"
             ));

@@ -197,7 +197,8 @@ impl World {
             index: 0,
         };
         self.published += u64::from(BATCH);
-        let (logged, receipts) = (self.logged, vec![receipt]);
+        let logged = self.logged;
+        let receipts = vec![receipt];
         self.put(ShardInput::Publish(PublishBatch {
             logged,
             commands,
@@ -241,7 +242,8 @@ impl World {
 
     /// Takes all deliveries, grants credit for more and acknowledges them.
     fn take_deliveries(&mut self, no_ack: bool) {
-        let (mut range, mut bytes) = (PositionRange { first: 0, len: 0 }, 0);
+        let mut range = PositionRange { first: 0, len: 0 };
+        let mut bytes = 0;
         for (_, events) in self.output.take_events() {
             for event in events {
                 if let Event::Deliver(_, delivery) = event {

@@ -123,7 +123,8 @@ fn measure(name: &str, count: usize, mut each: impl FnMut(usize) -> bool) {
     let mut right = 0;
     for round in 0..ROUNDS {
         let indices = round * count / ROUNDS..(round + 1) * count / ROUNDS;
-        let (size, start) = (indices.len() as u128, Instant::now());
+        let size = indices.len() as u128;
+        let start = Instant::now();
         right += indices.filter(|index| each(*index)).count();
         best = best.min(start.elapsed().as_nanos() / size);
     }

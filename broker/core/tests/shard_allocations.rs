@@ -122,7 +122,8 @@ impl World {
     fn pass(&mut self, run: PublishBatch) -> u64 {
         self.put(ShardInput::Publish(run));
         self.commit();
-        let (mut positions, mut bytes) = (Vec::with_capacity(BATCH as usize), 0);
+        let mut positions = Vec::with_capacity(BATCH as usize);
+        let mut bytes = 0;
         for (_, events) in self.output.take_events() {
             for event in events {
                 if let Event::Deliver(_, delivery) = event {
@@ -296,7 +297,8 @@ fn shard_frees_the_settlements_of_a_large_purge() {
 
 /// Publishes 1,000 messages, which the consumer takes before it cancels. Returns their positions.
 fn hold_thousand_messages(world: &mut World) -> Vec<u64> {
-    let (queue, consumer) = (QUEUE, CONSUMER);
+    let queue = QUEUE;
+    let consumer = CONSUMER;
     for _ in 0..1_000 / BATCH {
         world.put(ShardInput::Publish(run(true)));
         world.commit();
@@ -348,7 +350,8 @@ fn memory_of_returned_messages(retry_delay: Option<RetryDelay>) -> i64 {
         retry_delay,
         ..QueueSettings::default()
     };
-    let (queue, consumer) = (QUEUE, CONSUMER);
+    let queue = QUEUE;
+    let consumer = CONSUMER;
     world.put(ShardInput::Create { queue, settings });
     let positions = hold_thousand_messages(&mut world);
     let mut snapshot = None;

@@ -46,7 +46,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn it_wakes_at_an_earlier_deadline_and_never_late() {
-        let (mut timer, start) = (Timer::new(), Instant::now());
+        let mut timer = Timer::new();
+        let start = Instant::now();
         let at = |seconds| Some(start + Duration::from_secs(seconds));
         let short = Duration::from_millis(1);
         assert!(timeout(short, timer.wait_until(at(20))).await.is_err());

@@ -28,25 +28,23 @@ pub fn rfc3339(unix_ms: u64) -> String {
 
 /// Like [`rfc3339`], without the time zone.
 pub fn date_time(unix_ms: u64) -> String {
-    let (days, of_day) = (unix_ms / 86_400_000, unix_ms % 86_400_000);
+    let days = unix_ms / 86_400_000;
+    let of_day = unix_ms % 86_400_000;
     // Counts days from 1 March of year 0 in eras of 400 years, so that a leap day is the last day
     // of its year.
     let days = days + 719_468;
-    let (era, of_era) = (days / 146_097, days % 146_097);
+    let era = days / 146_097;
+    let of_era = days % 146_097;
     let year = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
     let of_year = of_era - (365 * year + year / 4 - year / 100);
     let month = (5 * of_year + 2) / 153;
     let day = of_year - (153 * month + 2) / 5 + 1;
-    let (month, year) = (
-        if month < 10 { month + 3 } else { month - 9 },
-        year + era * 400,
-    );
+    let month = if month < 10 { month + 3 } else { month - 9 };
+    let year = year + era * 400;
     let year = year + u64::from(month <= 2);
-    let (hour, minute, second) = (
-        of_day / 3_600_000,
-        of_day / 60_000 % 60,
-        of_day / 1_000 % 60,
-    );
+    let hour = of_day / 3_600_000;
+    let minute = of_day / 60_000 % 60;
+    let second = of_day / 1_000 % 60;
     format!(
         "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{:03}",
         of_day % 1_000

@@ -84,7 +84,8 @@ mod tests {
             ..UsedMemory::default()
         };
         let full = buffer.subscribe();
-        let (mut first, mut second) = (UsedMemory::default(), UsedMemory::default());
+        let mut first = UsedMemory::default();
+        let mut second = UsedMemory::default();
         buffer.update(&mut first, publishes(60));
         assert!(!full.borrow().publishes);
         buffer.update(&mut second, publishes(50));
@@ -103,7 +104,8 @@ mod tests {
             declarations,
             ..UsedMemory::default()
         };
-        let (mut first, mut second) = (UsedMemory::default(), UsedMemory::default());
+        let mut first = UsedMemory::default();
+        let mut second = UsedMemory::default();
         assert!(buffer.update(&mut first, declarations(DECLARATION_BYTES)));
         assert!(!buffer.update(&mut second, declarations(1)));
         assert!(buffer.update(&mut first, declarations(DECLARATION_BYTES - 1)));

@@ -241,7 +241,8 @@ impl Relay {
                 self.output.program.remove(len);
             }
             SocketEvent::Read(len) => {
-                let (connection, output) = (&mut self.connection, &mut self.output);
+                let connection = &mut self.connection;
+                let output = &mut self.output;
                 program.consume(len, |bytes| connection.read_program(bytes, now, output));
                 program.is_held = !connection.reads_program(output);
             }
@@ -264,7 +265,8 @@ impl Relay {
                 self.output.broker.remove(len);
             }
             SocketEvent::Read(len) => {
-                let (connection, output) = (&mut self.connection, &mut self.output);
+                let connection = &mut self.connection;
+                let output = &mut self.output;
                 broker.consume(len, |bytes| connection.read_broker(bytes, now, output));
             }
             SocketEvent::Lost(error) => {
@@ -284,7 +286,8 @@ impl Relay {
             && self.connection.reads_program(&self.output)
         {
             let now = millis_since(self.shared.started);
-            let (connection, output) = (&mut self.connection, &mut self.output);
+            let connection = &mut self.connection;
+            let output = &mut self.output;
             let bytes = std::mem::take(&mut program.partial);
             let consumed = connection.read_program(&bytes, now, output);
             program.partial = bytes[consumed..].to_vec();

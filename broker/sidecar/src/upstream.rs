@@ -128,7 +128,8 @@ impl Upstream {
     }
 
     async fn tls_config(&self) -> Result<Arc<ClientConfig>, String> {
-        let (ca, tls) = (self.ca.clone(), Arc::clone(&self.tls));
+        let ca = self.ca.clone();
+        let tls = Arc::clone(&self.tls);
         let permit = CA_READS.acquire().await;
         blocking::run_with_permit(permit, move || current_config(ca, &tls))
             .await

@@ -144,7 +144,8 @@ fn single_records(folder: &Path) -> anyhow::Result<()> {
     let (sender, synced) = channel();
     let writer = LogWriter::spawn(log, Counter(sender))?;
     let handle = writer.handle();
-    let (mut whole, mut without_sync) = (Vec::new(), Vec::new());
+    let mut whole = Vec::new();
+    let mut without_sync = Vec::new();
     let begun = Instant::now();
     while begun.elapsed() < ROUND {
         let tag = Tag {
@@ -222,7 +223,8 @@ fn keep_in_flight(
     in_flight: usize,
 ) -> anyhow::Result<(usize, f64)> {
     let handle = writer.handle();
-    let (mut sent, mut done) = (0, 0);
+    let mut sent = 0;
+    let mut done = 0;
     let begun = Instant::now();
     while begun.elapsed() < ROUND {
         while sent < done + in_flight {

@@ -39,7 +39,8 @@ fn whole_publish(bytes: &[u8]) {
     let Some((whole, len)) = decode_whole_publish(bytes, 8_192) else {
         return;
     };
-    let (mut rest, mut payloads) = (&bytes[..len], Vec::new());
+    let mut rest = &bytes[..len];
+    let mut payloads = Vec::new();
     while !rest.is_empty() {
         let Ok(Some((frame, taken))) = decode_frame(rest, 8_192) else {
             panic!("not whole frames")

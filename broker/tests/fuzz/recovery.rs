@@ -94,7 +94,8 @@ fn open(disk: &FaultyDisk, epoch_seed: u64) -> Option<Vec<Recovered>> {
 /// Writes three segments, of which a part is synced. Returns the records and a point between them.
 fn valid_log(disk: &FaultyDisk) -> (Vec<Recovered>, LogEnd) {
     let mut log = Log::open(disk.clone(), options(1), |_| {}).expect("an empty disk");
-    let (mut written, mut middle) = (Vec::new(), log.end());
+    let mut written = Vec::new();
+    let mut middle = log.end();
     for index in 0_u64.. {
         let tag = Tag {
             kind: Kind::Entry,

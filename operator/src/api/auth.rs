@@ -59,7 +59,9 @@ pub struct Auth {
 
 impl Default for Auth {
     fn default() -> Self {
-        let (users, service_accounts, oauth) = (Vec::new(), Vec::new(), Vec::new());
+        let users = Vec::new();
+        let service_accounts = Vec::new();
+        let oauth = Vec::new();
         Self {
             password_overlap: default_password_overlap(),
             users,

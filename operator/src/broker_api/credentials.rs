@@ -78,10 +78,8 @@ mod tests {
 
     #[test]
     fn two_users_share_neither_name_nor_password() {
-        let (first, second) = (
-            Credentials::generate().unwrap(),
-            Credentials::generate().unwrap(),
-        );
+        let first = Credentials::generate().unwrap();
+        let second = Credentials::generate().unwrap();
         assert_ne!(first.username, second.username);
         assert_ne!(first.password, second.password);
         assert_eq!(first.password.len(), PASSWORD_LENGTH);

@@ -659,7 +659,8 @@ mod tests {
             peers: vec![peer],
             ..Figures::default()
         };
-        let (vhost, name) = ("/".to_owned(), "q".to_owned());
+        let vhost = "/".to_owned();
+        let name = "q".to_owned();
         let expected = Line::Queue {
             vhost: vhost.clone(),
             name: name.clone(),

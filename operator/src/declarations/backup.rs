@@ -133,7 +133,8 @@ async fn running(api: &BrokerApi, spec: &BackupSpec) -> Result<BackupReport, Bro
         let method = if demoted { Method::PUT } else { Method::DELETE };
         call(api, method, DEMOTION_PATH).await?;
     }
-    let (backup, restored) = (&state["backup"], &state["restored"]);
+    let backup = &state["backup"];
+    let restored = &state["restored"];
     let status = BackupStatus {
         earliest: text(&backup["earliest"]),
         latest: text(&backup["latest"]),
@@ -201,7 +202,8 @@ mod tests {
 
     #[test]
     fn progress_waits_for_its_period_and_a_token_does_not() {
-        let (mut limiter, first) = (ReportLimiter::default(), report("09:00", None));
+        let mut limiter = ReportLimiter::default();
+        let first = report("09:00", None);
         assert!(limiter.accepts(None, &first));
         // A time in the future stays recent, however long the test takes.
         limiter.last = Some(Instant::now() + 100 * REFRESH_PERIOD);

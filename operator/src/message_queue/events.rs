@@ -404,7 +404,8 @@ mod tests {
     fn a_problem_with_consumers_causes_one_warning_and_one_recovery() {
         let with = |(status_of, reason): (&str, &str), degraded| {
             let mut status = status(("True", "Ready"), degraded);
-            let (status_of, reason) = (status_of.to_owned(), reason.to_owned());
+            let status_of = status_of.to_owned();
+            let reason = reason.to_owned();
             let message = format!("message of {reason}");
             status.conditions.push(Condition {
                 type_: CONSUMERS_READY.into(),

@@ -225,7 +225,8 @@ mod tests {
     /// Returns whether a broker of release 0.0.1 keeps its pods when `before` is replaced by
     /// `after`.
     fn is_kept(before: &Plan, after: &Plan) -> bool {
-        let (mut desired, found) = (Objects::build(after), earlier_objects(before));
+        let mut desired = Objects::build(after);
+        let found = earlier_objects(before);
         let kept_release = keep_release(&mut desired, after, &found);
         let is_kept = template(&desired) == template(&found);
         assert_eq!(kept_release.is_some(), is_kept);
@@ -300,7 +301,8 @@ mod tests {
     fn a_kept_broker_gets_new_issuers() {
         let issuers =
             serde_json::from_value(json!([{"issuer": "https://a", "audience": "orders"}])).unwrap();
-        let (before, after) = (with(|_| {}), with(|spec| spec.auth.oauth = issuers));
+        let before = with(|_| {});
+        let after = with(|spec| spec.auth.oauth = issuers);
         assert!(is_kept(&before, &after) && is_kept(&after, &before));
         let mut desired = Objects::build(&after);
         keep_release(&mut desired, &after, &earlier_objects(&before)).unwrap();

@@ -335,7 +335,8 @@ mod tests {
 
     #[test]
     fn a_lease_is_free_without_a_holder_for_its_holder_and_after_its_time() {
-        let (short, long) = (LEASE_DURATION - Duration::from_millis(1), LEASE_DURATION);
+        let short = LEASE_DURATION - Duration::from_millis(1);
+        let long = LEASE_DURATION;
         assert!(is_free(None, "a", Duration::ZERO));
         assert!(!is_free(Some(&held_by("b")), "a", short));
         assert!(is_free(Some(&held_by("b")), "a", long));

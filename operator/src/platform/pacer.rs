@@ -48,7 +48,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn requests_after_a_burst_are_sent_at_the_rate() {
-        let (pacer, start) = (Pacer::new(100), Instant::now());
+        let pacer = Pacer::new(100);
+        let start = Instant::now();
         for (requests, elapsed_ms) in [(20, 0), (100, 1_000)] {
             for _ in 0..requests {
                 pacer.wait().await;

@@ -135,7 +135,8 @@ impl Operator {
         };
         let settings = self.config.settings(has_assigned_ids);
         let scopes = self.scopes.iter();
-        let (brokers, claims) = (SharedBrokers::default(), Claims::default());
+        let brokers = SharedBrokers::default();
+        let claims = Claims::default();
         let teams = teams::run(TeamsOptions {
             client: self.client.clone(),
             scopes: self.scopes.clone(),

@@ -76,10 +76,8 @@ impl Saturation {
         let last = self.last.replace(now).unwrap_or(now);
         let message_ms = pod_rate.map_or(0.0, |rate| 1000.0 / rate);
         if pods == self.current.pods {
-            let (ms, completed) = (
-                now.at_ms.saturating_sub(last.at_ms),
-                now.messages.saturating_sub(last.messages),
-            );
+            let ms = now.at_ms.saturating_sub(last.at_ms);
+            let completed = now.messages.saturating_sub(last.messages);
             self.current.ms = self.current.ms.saturating_add(ms);
             self.current.completed = self.current.completed.saturating_add(completed);
             if self.current.is_settled(message_ms) {

@@ -59,7 +59,8 @@ pub(super) fn shrink_access(access: &mut QueueAccess) {
     shrink_metadata(access);
     let spec = &mut access.spec;
     for names in [&mut spec.consume, &mut spec.publish, &mut spec.declare] {
-        let (mut known, mut length) = (HashSet::new(), 0);
+        let mut known = HashSet::new();
+        let mut length = 0;
         names.retain(|name| {
             let is_kept = length <= PATTERN_LENGTH_MAX && known.insert(name.clone());
             length += if is_kept { name.len() } else { 0 };

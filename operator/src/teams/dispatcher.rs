@@ -40,7 +40,8 @@ type Changes = BoxStream<'static, Result<(), watcher::Error>>;
 
 /// Keeps the Queues and QueueAccesses of all scopes in their brokers. Never returns.
 pub(crate) async fn run(options: TeamsOptions) {
-    let (mut stores, mut streams) = (Stores::default(), Vec::new());
+    let mut stores = Stores::default();
+    let mut streams = Vec::new();
     let retained = RetainedQueues::default();
     for scope in &options.scopes {
         let client = &options.client;

@@ -101,7 +101,8 @@ mod tests {
 
     #[test]
     fn last_policy_is_remembered_until_the_broker_knows_it() {
-        let (retained, deleting) = (RetainedQueues::default(), edited("Delete"));
+        let retained = RetainedQueues::default();
+        let deleting = edited("Delete");
         let team = Team::new(&deleting.spec.message_queue, deleting.namespace());
         let is_retained = || {
             retained

@@ -123,7 +123,8 @@ pub(super) struct StatusInput<'a> {
 impl StatusInput<'_> {
     /// The status with this verdict, without consumers.
     pub(super) fn status(&self, verdict: &Verdict) -> QueueStatus {
-        let (reason, message) = (verdict.reason.name(), &verdict.message);
+        let reason = verdict.reason.name();
+        let message = &verdict.message;
         let mut conditions = vec![self.condition(READY, verdict.is_ready(), &reason, message)];
         if let Some(type_) = verdict.reason.condition() {
             conditions.push(self.condition(type_, true, &reason, message));

@@ -529,13 +529,15 @@ impl Worker {
             + Debug
             + DeserializeOwned,
     {
-        let (uid, version) = (object.uid().unwrap_or_default(), object.resource_version());
+        let uid = object.uid().unwrap_or_default();
+        let version = object.resource_version();
         let previous = previous.cloned().unwrap_or_default();
         let status = self.status(object, &previous, outcome, has_consumers);
         if is_same(&status, &previous) || self.replaced.get(&uid) == Some(&version) {
             return;
         }
-        let (kind, name) = (K::kind(&()), object.name_any());
+        let kind = K::kind(&());
+        let name = object.name_any();
         let patch = Patch::Apply(json!({
             "apiVersion": K::api_version(&()),
             "kind": kind,

@@ -56,10 +56,8 @@ impl TestNamespace {
         let mut broker_entries = entries(leaf);
         broker_entries["ca.crt"] = json!(ca.certificate);
         for (secret, entries) in [("ca", entries(ca)), ("tls", broker_entries)] {
-            let (parameters, patch) = (
-                PatchParams::default(),
-                Patch::Merge(json!({"stringData": entries})),
-            );
+            let parameters = PatchParams::default();
+            let patch = Patch::Merge(json!({"stringData": entries}));
             self.api::<Secret>()
                 .patch(&format!("{name}-{secret}"), &parameters, &patch)
                 .await

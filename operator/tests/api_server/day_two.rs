@@ -171,11 +171,10 @@ async fn a_volume_grows_under_the_same_pod() {
     setup.apply("hello", storage("64Mi")).await.unwrap();
     setup.reconcile("hello").await;
     setup.await_volume("hello").await;
-    let (pods, sets) = (setup.api::<Pod>(), setup.api::<StatefulSet>());
-    let (pod, set) = (
-        pods.get("hello-0").await.unwrap().uid(),
-        sets.get("hello").await.unwrap().uid(),
-    );
+    let pods = setup.api::<Pod>();
+    let sets = setup.api::<StatefulSet>();
+    let pod = pods.get("hello-0").await.unwrap().uid();
+    let set = sets.get("hello").await.unwrap().uid();
 
     setup.apply("hello", storage("128Mi")).await.unwrap();
     setup.reconcile("hello").await;
@@ -450,7 +449,8 @@ async fn an_operator_killed_while_a_volume_grows_converges_under_the_same_pod() 
     setup.await_volume("hello").await;
     let pod = setup.api::<Pod>().get("hello-0").await.unwrap().uid();
     let mut size = 64;
-    let (mut writes, mut completed) = (0, false);
+    let mut writes = 0;
+    let mut completed = false;
     while !completed {
         size += 1;
         apply(size).await;

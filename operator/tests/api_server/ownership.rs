@@ -75,7 +75,8 @@ async fn changes_of_other_clients_are_reverted_completely() {
         .unwrap();
     setup.reconcile("hello").await;
     let another = PatchParams::default();
-    let (services, sets) = (setup.api::<Service>(), setup.api::<StatefulSet>());
+    let services = setup.api::<Service>();
+    let sets = setup.api::<StatefulSet>();
     let port = json!({"spec": {"ports": [{"name": "amqps", "port": 1234}]}});
     services
         .patch("hello", &another, &Patch::Merge(port))

@@ -120,10 +120,8 @@ fn oauth() -> Vec<(Value, &'static str)> {
             .extend(more.as_object().unwrap().clone());
         json!({"auth": {"oauth": [issuer]}})
     };
-    let (address, keys) = (
-        "issuer must be a URL that begins with https://",
-        "jwksUri must be a URL that begins with",
-    );
+    let address = "issuer must be a URL that begins with https://";
+    let keys = "jwksUri must be a URL that begins with";
     let scopes = "with rights User, scopes are not used";
     let twice = json!({"issuer": "https://login.example.com", "audience": "a"});
     vec![

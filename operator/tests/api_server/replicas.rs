@@ -127,7 +127,8 @@ async fn no_pod_restarts_during_an_eviction() {
     setup.apply("orders", spec(IMAGE)).await.unwrap();
     setup.reconcile("orders").await;
     setup.await_stateful_set("orders", 3).await;
-    let (pods, budgets) = (setup.api::<Pod>(), setup.api::<PodDisruptionBudget>());
+    let pods = setup.api::<Pod>();
+    let budgets = setup.api::<PodDisruptionBudget>();
     let evicts = |pods: Value| {
         let status = Patch::Merge(json!({"status": {"disruptedPods": pods}}));
         let budgets = budgets.clone();

@@ -288,7 +288,8 @@ pub(crate) fn killed_after(writes: usize, admin: &Client) -> Context {
 pub(crate) fn metered(inner: &Client, writes: Arc<AtomicUsize>, end: Option<usize>) -> Client {
     let inner = inner.clone();
     let service = service_fn(move |request: Request<Body>| {
-        let (inner, writes) = (inner.clone(), writes.clone());
+        let inner = inner.clone();
+        let writes = writes.clone();
         async move {
             let number = if request.method() == Method::GET {
                 writes.load(Ordering::SeqCst)

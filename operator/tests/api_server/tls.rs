@@ -5,7 +5,8 @@ use super::*;
 #[tokio::test]
 async fn a_requested_ca_is_published_before_it_signs() {
     let setup = TestNamespace::new("rotation").await;
-    let (secrets, config_maps) = (setup.api::<Secret>(), setup.api::<ConfigMap>());
+    let secrets = setup.api::<Secret>();
+    let config_maps = setup.api::<ConfigMap>();
     setup.apply("hello", json!({"replicas": 0})).await.unwrap();
     setup.reconcile("hello").await;
     setup.await_stateful_set("hello", 0).await;

@@ -83,12 +83,15 @@ async fn changes_of_webhooks_stay_and_those_of_other_clients_are_reverted() {
 
 /// An operator that reads all objects before another one writes them.
 fn overtaken(setup: &TestNamespace) -> Context {
-    let (inner, queue) = (setup.admin.clone(), setup.queue("hello"));
+    let inner = setup.admin.clone();
+    let queue = setup.queue("hello");
     let faster = Arc::new(context(inner.clone()));
     let is_overtaken = Arc::<AtomicBool>::default();
     let service = service_fn(move |request: Request<Body>| {
-        let (inner, queue) = (inner.clone(), queue.clone());
-        let (faster, is_overtaken) = (faster.clone(), is_overtaken.clone());
+        let inner = inner.clone();
+        let queue = queue.clone();
+        let faster = faster.clone();
+        let is_overtaken = is_overtaken.clone();
         async move {
             if request.method() != Method::GET && !is_overtaken.swap(true, Ordering::SeqCst) {
                 reconcile(&faster, &queue)

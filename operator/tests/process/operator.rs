@@ -85,10 +85,8 @@ impl Operator {
             .send(Request::get(path).body(Body::empty()).unwrap())
             .await
             .unwrap();
-        let (status, body) = (
-            answer.status(),
-            answer.into_body().collect_bytes().await.unwrap(),
-        );
+        let status = answer.status();
+        let body = answer.into_body().collect_bytes().await.unwrap();
         (status, String::from_utf8(body.to_vec()).unwrap())
     }
 

@@ -247,14 +247,10 @@ fn forbidden_objects() -> Vec<(Value, Changes, &'static str)> {
         )
     };
     let token = json!({"serviceAccountToken": {"path": "token"}});
-    let (node, privileges) = (
-        "the network or the processes of their node",
-        "without privileges",
-    );
-    let (volumes, accounts) = (
-        "volumes of other workloads",
-        "a token of the ServiceAccount",
-    );
+    let node = "the network or the processes of their node";
+    let privileges = "without privileges";
+    let volumes = "volumes of other workloads";
+    let accounts = "a token of the ServiceAccount";
     vec![
         secret(vec![
             ("/type", json!("kubernetes.io/service-account-token")),
@@ -697,7 +693,8 @@ async fn scale_subresource_changes_only_replicas() {
         .await
         .unwrap();
     assert_eq!(after.labels(), before.labels());
-    let (before, after) = (before.spec.unwrap(), after.spec.unwrap());
+    let before = before.spec.unwrap();
+    let after = after.spec.unwrap();
     assert_eq!(after.replicas, Some(1));
     assert_eq!(after.template, before.template);
     remove_namespace(&clients.admin, &clients.namespace).await;

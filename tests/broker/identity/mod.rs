@@ -92,7 +92,8 @@ fn update_secret(connection: &mut Connection, secret: &str) -> Result<()> {
 
 #[test]
 fn token_grants_only_its_scopes() -> Result<()> {
-    let (rsa, elliptic) = (Key::rsa("r")?, Key::ed25519("e")?);
+    let rsa = Key::rsa("r")?;
+    let elliptic = Key::ed25519("e")?;
     let provider = IdentityProvider::start(&[&rsa, &elliptic])?;
     let (_folder, broker) = broker_with_providers(&[&provider], "")?;
     let mut guest = Connection::with_channel(broker.address)?;
@@ -180,7 +181,8 @@ fn each_form_of_scopes_grants_only_the_own_queues() -> Result<()> {
 
 #[test]
 fn invalid_tokens_are_rejected() -> Result<()> {
-    let (key, stranger) = (Key::rsa("k")?, Key::rsa("k")?);
+    let key = Key::rsa("k")?;
+    let stranger = Key::rsa("k")?;
     let provider = IdentityProvider::start(&[&key])?;
     let (_folder, broker) = broker_with_providers(&[&provider], "")?;
     let good = provider.claims(HOUR, ALL);
@@ -239,10 +241,8 @@ fn expired_token_closes_its_connections() -> Result<()> {
     let claims = provider.claims(SHORT, ALL);
     let token = key.token(&claims)?;
     let mut idle = connect_with_token(&broker, &token)?;
-    let (mut publisher, mut consumer) = (
-        connect_with_token(&broker, &token)?,
-        connect_with_token(&broker, &token)?,
-    );
+    let mut publisher = connect_with_token(&broker, &token)?;
+    let mut consumer = connect_with_token(&broker, &token)?;
     publisher.declare_queue("q", true, false)?;
     consumer.consume("q", true, 0)?;
     // Publisher and consumer are never idle.
@@ -336,7 +336,8 @@ fn logins_after_a_start_wait_for_the_keys() -> Result<()> {
 
 #[test]
 fn rotated_issuer_key_works_without_a_restart() -> Result<()> {
-    let (old, new) = (Key::ed25519("old")?, Key::rsa("new")?);
+    let old = Key::ed25519("old")?;
+    let new = Key::rsa("new")?;
     let provider = IdentityProvider::start(&[&old])?;
     let (_folder, broker) = broker_with_providers(&[&provider], "")?;
     connect_with_token(&broker, &old.token(&provider.claims(HOUR, ALL))?)?;
@@ -359,7 +360,8 @@ fn rotated_issuer_key_works_without_a_restart() -> Result<()> {
 
 #[test]
 fn broker_keeps_keys_if_an_issuer_fails() -> Result<()> {
-    let (key, unknown) = (Key::ed25519("k")?, Key::ed25519("unknown")?);
+    let key = Key::ed25519("k")?;
+    let unknown = Key::ed25519("unknown")?;
     let answers: [(u16, Vec<u8>); 7] = [
         (500, b"{\"keys\": []}".to_vec()),
         (200, Vec::new()),
@@ -381,7 +383,8 @@ fn broker_keeps_keys_if_an_issuer_fails() -> Result<()> {
     // An unknown key makes the broker fetch the keys again.
     thread::scope(|scope| {
         for (index, provider) in providers.iter().enumerate() {
-            let (broker, unknown) = (&broker, &unknown);
+            let broker = &broker;
+            let unknown = &unknown;
             scope.spawn(move || -> Result<()> {
                 let token = unknown.token(&provider.claims(HOUR, ALL))?;
                 drop(Connection::open_as(
@@ -432,10 +435,8 @@ fn renewed_token_keeps_the_connection_and_changes_its_permissions() -> Result<()
     let provider = IdentityProvider::start(&[&key])?;
     let (_folder, broker) = broker_with_providers(&[&provider], "")?;
     let short = key.token(&provider.claims(SHORT, ALL))?;
-    let (mut alice, mut other) = (
-        connect_with_token(&broker, &short)?,
-        connect_with_token(&broker, &short)?,
-    );
+    let mut alice = connect_with_token(&broker, &short)?;
+    let mut other = connect_with_token(&broker, &short)?;
     alice.declare_queue("q", true, false)?;
     alice.consume("q", true, 0)?;
     update_secret(

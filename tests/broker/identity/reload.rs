@@ -30,10 +30,8 @@ fn wait_for_change(broker: &Broker, change: &str) -> Result<()> {
 #[test]
 fn removed_issuer_closes_only_its_own_connections() -> Result<()> {
     let key = Key::ed25519("k")?;
-    let (first, second) = (
-        IdentityProvider::start(&[&key])?,
-        IdentityProvider::start(&[&key])?,
-    );
+    let first = IdentityProvider::start(&[&key])?;
+    let second = IdentityProvider::start(&[&key])?;
     let (folder, broker) = broker_with_providers(&[&first], "")?;
     let token = |provider: &IdentityProvider| key.token(&provider.claims(HOUR, ALL));
     let mut guest = Connection::with_channel(broker.address)?;
@@ -91,10 +89,8 @@ fn changed_issuer_settings_close_only_affected_connections() -> Result<()> {
     let broker = Broker::start_with_config(&folder, &with("read:*/*"))?;
     wait_for_keys(&broker, 1)?;
     let token = |scope: &str| key.token(&provider.claims(HOUR, scope));
-    let (mut alice, mut bob) = (
-        connect_with_token(&broker, &token(ALL)?)?,
-        connect_with_token(&broker, &token("staff")?)?,
-    );
+    let mut alice = connect_with_token(&broker, &token(ALL)?)?;
+    let mut bob = connect_with_token(&broker, &token("staff")?)?;
     alice.declare_queue("q", true, false)?;
     ensure!(bob.get("q")?.is_none());
 
@@ -117,10 +113,8 @@ fn changed_issuer_settings_close_only_affected_connections() -> Result<()> {
 fn invalid_file_changes_nothing_and_settings_that_need_a_restart_are_logged_once() -> Result<()> {
     const RESTART: &str = "changed settings apply after a restart";
     let key = Key::ed25519("k")?;
-    let (first, second) = (
-        IdentityProvider::start(&[&key])?,
-        IdentityProvider::start(&[&key])?,
-    );
+    let first = IdentityProvider::start(&[&key])?;
+    let second = IdentityProvider::start(&[&key])?;
     let (folder, broker) = broker_with_providers(&[&first], "")?;
     let token = |provider: &IdentityProvider| key.token(&provider.claims(HOUR, ALL));
     let mut alice = connect_with_token(&broker, &token(&first)?)?;

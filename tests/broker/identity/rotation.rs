@@ -39,7 +39,8 @@ fn renewals_succeed_directly_after_a_login_with_an_unknown_key() -> Result<()> {
 
 #[test]
 fn management_api_accepts_a_new_key_directly_after_an_unknown_one() -> Result<()> {
-    let (old, new) = (Key::ed25519("old")?, Key::ed25519("new")?);
+    let old = Key::ed25519("old")?;
+    let new = Key::ed25519("new")?;
     let provider = IdentityProvider::start(&[&old])?;
     let (_folder, broker) = broker_with_providers(&[&provider], "")?;
     let token = new.token(&provider.claims(HOUR, "rabbitmq.tag:management"))?;
@@ -54,7 +55,8 @@ fn management_api_accepts_a_new_key_directly_after_an_unknown_one() -> Result<()
 
 #[test]
 fn renewal_outlasts_a_failure_of_the_issuer_and_a_change_of_its_settings() -> Result<()> {
-    let (old, new) = (Key::ed25519("old")?, Key::ed25519("new")?);
+    let old = Key::ed25519("old")?;
+    let new = Key::ed25519("new")?;
     let provider = IdentityProvider::start(&[&old])?;
     let (folder, broker) = broker_with_providers(&[&provider], "")?;
     let claims = provider.claims(HOUR, ALL);

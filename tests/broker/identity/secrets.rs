@@ -97,7 +97,9 @@ fn logs_metrics_and_responses_contain_no_secret() -> Result<()> {
         // Signatures differ with the claims, so the test can search for each token.
         key.token(&provider.claims(lifetime, &scope))
     });
-    let (token, renewed, expired) = (token?, renewed?, expired?);
+    let token = token?;
+    let renewed = renewed?;
+    let expired = expired?;
     // AMQP logins with valid and invalid passwords and tokens.
     ensure!(Connection::open_as(broker.address, "guest", CANARY, "/").is_err());
     ensure!(Connection::open_as(broker.address, "nobody", &expired, "/").is_err());

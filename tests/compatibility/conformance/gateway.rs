@@ -43,7 +43,8 @@ pub(crate) fn open() -> Result<()> {
     let bind = |port| {
         TcpListener::bind((Ipv4Addr::LOCALHOST, port)).with_context(|| format!("open port {port}"))
     };
-    let (clients, requests) = (bind(GATEWAY_PORT)?, bind(MANAGEMENT_PORT)?);
+    let clients = bind(GATEWAY_PORT)?;
+    let requests = bind(MANAGEMENT_PORT)?;
     let known = connections.clone();
     thread::spawn(move || {
         clients
@@ -68,8 +69,10 @@ fn connect(client: TcpStream, connections: &Connections) {
         broker.set_nodelay(true)?;
         client.set_nodelay(true)?;
         let port = client.peer_addr()?.port();
-        let (from_client, from_broker) = (client.try_clone()?, broker.try_clone()?);
-        let (to_client, to_broker) = (client.try_clone()?, broker.try_clone()?);
+        let from_client = client.try_clone()?;
+        let from_broker = broker.try_clone()?;
+        let to_client = client.try_clone()?;
+        let to_broker = broker.try_clone()?;
         lock(connections).insert(
             port,
             Connection {
@@ -97,7 +100,8 @@ fn connect(client: TcpStream, connections: &Connections) {
 /// Copies bytes from one side to the other and closes both at the end. Passes the first bytes to
 /// `greeting`.
 fn forward(mut from: TcpStream, mut to: TcpStream, mut greeting: impl FnMut(&[u8])) {
-    let (mut first, mut buffer) = (Vec::new(), vec![0; 64 << 10]);
+    let mut first = Vec::new();
+    let mut buffer = vec![0; 64 << 10];
     while let Ok(length) = from.read(&mut buffer)
         && length > 0
         && to.write_all(&buffer[..length]).is_ok()

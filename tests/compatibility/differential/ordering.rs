@@ -105,7 +105,8 @@ impl Load {
     fn publish(self, broker: SocketAddr) -> Result<u64> {
         let mut connection = Connection::with_channel(broker)?;
         let keys: Vec<String> = (0..KEYS).map(|key| key.to_string()).collect();
-        let (mut random, mut others) = (Random(1), 0);
+        let mut random = Random(1);
+        let mut others = 0;
         for _ in 0..MESSAGES / 10_000 {
             connection.publish_all((0..10_000).map(|_| {
                 let is_hot = self.has_hot_key && random.once_in(2);
@@ -134,7 +135,8 @@ impl Load {
         let done = Arc::new([AtomicU64::new(0), AtomicU64::new(0)]);
         let begin = Instant::now();
         for consumer in 0..CONSUMERS {
-            let (mut connection, done) = (Connection::with_channel(broker)?, done.clone());
+            let mut connection = Connection::with_channel(broker)?;
+            let done = done.clone();
             connection.consume(&queue_of(consumer), false, self.prefetch)?;
             thread::spawn(move || -> Result<()> {
                 loop {

@@ -242,10 +242,8 @@ impl Player {
                 auto_delete,
                 arguments,
             } => {
-                let (name, table) = (
-                    self.names.queue(queue),
-                    values::queue_arguments(&self.names, arguments),
-                );
+                let name = self.names.queue(queue);
+                let table = values::queue_arguments(&self.names, arguments);
                 let arguments = Table::new(&table);
                 let declare = queue::Declare {
                     queue: &name,
@@ -296,10 +294,8 @@ impl Player {
                 internal,
                 alternate,
             } => {
-                let (name, table) = (
-                    self.names.exchange(exchange),
-                    values::exchange_arguments(&self.names, alternate),
-                );
+                let name = self.names.exchange(exchange);
+                let table = values::exchange_arguments(&self.names, alternate);
                 let arguments = Table::new(&table);
                 let declare = exchange::Declare {
                     exchange: &name,
@@ -338,10 +334,12 @@ impl Player {
                 headers,
                 unbind,
             } => {
-                let (queue, exchange) = (self.names.queue(queue), self.names.exchange(exchange));
+                let queue = self.names.queue(queue);
+                let exchange = self.names.exchange(exchange);
                 let table = values::binding_arguments(headers);
-                let (queue, exchange, arguments) =
-                    (queue.as_str(), exchange.as_str(), Table::new(&table));
+                let queue = queue.as_str();
+                let exchange = exchange.as_str();
+                let arguments = Table::new(&table);
                 let method = if unbind {
                     ToServer::QueueUnbind(queue::Unbind {
                         queue,
@@ -366,13 +364,13 @@ impl Player {
                 key,
                 unbind,
             } => {
-                let (destination, source) = (
-                    self.names.exchange(destination),
-                    self.names.exchange(source),
-                );
-                let (destination, source, arguments) =
-                    (destination.as_str(), source.as_str(), Table::new(&[]));
-                let (routing_key, no_wait) = (key, false);
+                let destination = self.names.exchange(destination);
+                let source = self.names.exchange(source);
+                let destination = destination.as_str();
+                let source = source.as_str();
+                let arguments = Table::new(&[]);
+                let routing_key = key;
+                let no_wait = false;
                 let method = if unbind {
                     let unbind = exchange::Unbind {
                         destination,
@@ -406,17 +404,17 @@ impl Player {
                 exclusive,
                 priority,
             } => {
-                let (queue, tag, table) = (
-                    self.names.queue(queue),
-                    format!("t{tag}"),
-                    values::consumer_arguments(priority),
-                );
+                let queue = self.names.queue(queue);
+                let tag = format!("t{tag}");
+                let table = values::consumer_arguments(priority);
                 if let (Some(channel_state), true) = (self.channel_state(channel_id), no_ack) {
                     channel_state.no_ack.insert(tag.clone());
                 }
-                let (queue, consumer_tag, arguments) =
-                    (queue.as_str(), tag.as_str(), Table::new(&table));
-                let (no_local, no_wait) = (false, false);
+                let queue = queue.as_str();
+                let consumer_tag = tag.as_str();
+                let arguments = Table::new(&table);
+                let no_local = false;
+                let no_wait = false;
                 let consume = basic::Consume {
                     queue,
                     consumer_tag,
@@ -572,7 +570,8 @@ impl Player {
 
     /// Waits until the broker has handled all earlier methods, and returns the state of the queues.
     fn wait_until_stable(&mut self) -> Result<Vec<String>> {
-        let (mut last, mut since) = (Vec::new(), Instant::now());
+        let mut last = Vec::new();
+        let mut since = Instant::now();
         loop {
             self.synchronize_channels()?;
             let queues = self.inspect_queues()?;

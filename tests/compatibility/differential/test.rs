@@ -70,7 +70,8 @@ impl Brokers {
         let mut warren = Player::new(self.warren, &prefix, script, settle_time)?;
         let mut rabbitmq = Player::new(self.rabbitmq, &prefix, script, settle_time)?;
         for (number, step) in script.iter().enumerate() {
-            let (seen, expected) = (warren.perform(step)?, rabbitmq.perform(step)?);
+            let seen = warren.perform(step)?;
+            let expected = rabbitmq.perform(step)?;
             if seen != expected {
                 return Ok(match known::reason(&script[..=number], &seen, &expected) {
                     Some(reason) => Verdict::Known(reason),
@@ -149,7 +150,10 @@ fn random_scripts_get_the_same_answers_as_from_rabbitmq() -> Result<()> {
         },
         runs: 0,
     };
-    let (mut known, mut different, mut steps, mut unsteady) = (BTreeMap::new(), Vec::new(), 0, 0);
+    let mut known = BTreeMap::new();
+    let mut different = Vec::new();
+    let mut steps = 0;
+    let mut unsteady = 0;
     for number in 0..scripts {
         let script = script::script(&mut Random(seed.wrapping_add(number)), STEPS);
         match pair.compare(&script, SETTLE_TIME)? {

@@ -207,7 +207,8 @@ pub(crate) fn with_properties(
             });
         }
         Properties::CarbonCopies => {
-            let (first, second) = (names.queue(1), names.queue(2));
+            let first = names.queue(1);
+            let second = names.queue(2);
             let table = TableBuilder::build(|table| {
                 table.array("CC", |keys| {
                     keys.push(Value::LongString(first.as_bytes()));

@@ -116,7 +116,9 @@ impl<'a> Measurement<'a> {
         };
         let publisher = Client::here(&self.access, publisher)?;
         self.next_confirm(&publisher)?;
-        let (begun, mut longest, mut disconnects) = (Instant::now(), Duration::ZERO, 0);
+        let begun = Instant::now();
+        let mut longest = Duration::ZERO;
+        let mut disconnects = 0;
         let took = thread::scope(|scope| {
             let change = scope.spawn(move || change().map(|()| begun.elapsed()));
             loop {

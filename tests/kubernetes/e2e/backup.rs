@@ -274,7 +274,8 @@ impl Queue<'_> {
 
     /// Waits until a field has an expected value, and returns it.
     fn wait_for(self, path: &str, is_so: impl Fn(&str) -> bool) -> Result<String> {
-        let (object, output) = (format!("mq/{}", self.name), format!("jsonpath={path}"));
+        let object = format!("mq/{}", self.name);
+        let output = format!("jsonpath={path}");
         let found = retry(KUBERNETES_HANG, || {
             let value = self.kubectl(&["get", &object, "-o", &output])?;
             ensure!(is_so(&value), "{path} is {value:?}");

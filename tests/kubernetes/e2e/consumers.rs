@@ -171,7 +171,9 @@ impl<'a> Jobs<'a> {
         }
         latencies.sort_by(f64::total_cmp);
         let part = |part: usize| latencies[(latencies.len() * part).div_ceil(100) - 1] * 1e3;
-        let (median, p99, most) = (part(50), part(99), part(100));
+        let median = part(50);
+        let p99 = part(99);
+        let most = part(100);
         eprintln!(
             "publish to replicas, {wakes} times: p50 {median:.0} ms, p99 {p99:.0} ms, max {most:.0} ms"
         );
@@ -233,7 +235,8 @@ impl<'a> Jobs<'a> {
             .sizes
             .wait_for(KUBERNETES_HANG, |replicas| replicas == 0)?;
         let results = group.results(&self.access)?;
-        let (drained, idle) = (results.last_at - burst.last_at, gone.at - results.last_at);
+        let drained = results.last_at - burst.last_at;
+        let idle = gone.at - results.last_at;
         eprintln!(
             "{count} messages came in {:.1} s, and were done {drained:.1} s later, within {drain_within} s if all is well; a pod does {rate} \
              a second; pods: {:?}, {:.1} s after the last message came, and none {idle:.1} s after it was done; {results}",

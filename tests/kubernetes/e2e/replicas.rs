@@ -53,7 +53,8 @@ pub(crate) fn publish_during(
     ledger: &mut Ledger,
     change: impl FnOnce() -> Result<()>,
 ) -> Result<()> {
-    let (pod, arguments) = (format!("trio-{name}"), [name, "300"]);
+    let pod = format!("trio-{name}");
+    let arguments = [name, "300"];
     let publisher = publisher(&pod, &arguments);
     let publisher = Client::in_pod(kubernetes, NAMESPACE, BINDING, publisher)?;
     let observed = Interruption::observe(publisher, change)?;

@@ -239,7 +239,8 @@ pub(crate) fn measure(kubernetes: &Kubernetes) -> Result<()> {
     let mut times: Vec<f64> = times.map(|time| Ok(time.parse()?)).collect::<Result<_>>()?;
     times.sort_by(f64::total_cmp);
     ensure!(times.len() == PODS, "{} pods have connected", times.len());
-    let (median, most) = (times[PODS / 2], times[PODS - 1]);
+    let median = times[PODS / 2];
+    let most = times[PODS - 1];
     eprintln!("{PODS} of {PODS} pods connected at once: p50 {median:.0} ms, max {most:.0} ms");
     measure_memory(kubernetes)?;
     kubectl(kubernetes, &["delete", "mq", QUEUE, TIMEOUT]).map(drop)

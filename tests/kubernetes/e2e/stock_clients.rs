@@ -94,7 +94,8 @@ fn kept(language: &str) -> String {
 }
 
 fn start<'a>(kubernetes: &'a Kubernetes, language: &str) -> Result<Client<'a>> {
-    let (name, kept) = (format!("stock-{language}"), kept(language));
+    let name = format!("stock-{language}");
+    let kept = kept(language);
     let program = Program {
         name: &name,
         source: include_str!("stock_client.py"),

@@ -223,7 +223,10 @@ impl Application {
         }
         if self.is_cancelled && self.jobs.is_empty() && !self.has_closed {
             self.has_closed = true;
-            let (reply_code, reply_text, class_id, method_id) = (200, "", 0, 0);
+            let reply_code = 200;
+            let reply_text = "";
+            let class_id = 0;
+            let method_id = 0;
             let close = channel::Close {
                 reply_code,
                 reply_text,

@@ -208,7 +208,8 @@ impl fmt::Display for Verdict {
             unexpected,
             ..
         } = self;
-        let (lost, unexpected) = (lost.len(), unexpected.len());
+        let lost = lost.len();
+        let unexpected = unexpected.len();
         write!(
             out,
             "{sent} sent, {confirmed} confirmed, {deliveries} deliveries, {redeliveries} redelivered, {lost} lost, \

@@ -133,7 +133,8 @@ mod tests {
         for (position, stamp) in (0..).zip(stamps) {
             batch.stamp(position, stamp);
         }
-        let (mut bytes, mut bodies) = (batch.bytes(2), Vec::new());
+        let mut bytes = batch.bytes(2);
+        let mut bodies = Vec::new();
         while let Some((frame, len)) = decode_frame(bytes, FRAME_MAX).unwrap() {
             if let Frame::Body { payload, .. } = frame {
                 assert_eq!(payload.len(), 20);

@@ -228,7 +228,8 @@ pub(crate) fn run(
     } else {
         threads.wait_for_count(load)?;
     }
-    let (seconds, after) = (began.elapsed().as_secs_f64(), threads.totals());
+    let seconds = began.elapsed().as_secs_f64();
+    let after = threads.totals();
     probe(Edge::End)?;
     threads.stage.end();
     let Finished {
@@ -527,12 +528,14 @@ impl LoadThreads {
         }
         let started = Instant::now();
         let consumers = consumers.into_iter().enumerate().map(|(index, consumer)| {
-            let (stage, counters) = (stage.clone(), consumed.clone());
+            let stage = stage.clone();
+            let counters = consumed.clone();
             spawn(move || consumer.run(&stage, &counters[index]))
         });
         let consumers = consumers.collect::<Result<_>>()?;
         let producers = producers.into_iter().enumerate().map(|(index, producer)| {
-            let (stage, counters) = (stage.clone(), published.clone());
+            let stage = stage.clone();
+            let counters = published.clone();
             spawn(move || producer.run(&stage, &counters[index]))
         });
         let producers = producers.collect::<Result<_>>()?;
@@ -564,7 +567,8 @@ impl LoadThreads {
     }
 
     fn wait_for(&self, counters: &[Counter], expected: u64) -> Result<()> {
-        let (mut seen, mut progress) = (0, Instant::now());
+        let mut seen = 0;
+        let mut progress = Instant::now();
         while seen < expected {
             std::thread::sleep(Duration::from_millis(1));
             let count = Counter::sum(counters);
@@ -587,8 +591,10 @@ impl LoadThreads {
 
     /// Waits until all messages are published, confirmed and consumed, and compares the checksums.
     fn finish(&mut self, load: &Load) -> Result<Finished> {
-        let (mut messages, mut sent, mut confirm, mut delivery) =
-            (0, 0_u64, histogram(), histogram());
+        let mut messages = 0;
+        let mut sent = 0_u64;
+        let mut confirm = histogram();
+        let mut delivery = histogram();
         let mut ends = Vec::new();
         for producer in self.producers.drain(..) {
             let (producer, published) = join(producer).context("a producer")?;

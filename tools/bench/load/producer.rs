@@ -231,7 +231,8 @@ impl Run<'_> {
     }
 
     fn read_confirms(&mut self) -> Result<()> {
-        let (mut confirmed, at) = (0, now());
+        let mut confirmed = 0;
+        let at = now();
         while let Some(frame) = self.producer.frames.next()? {
             if frame.kind != METHOD {
                 continue;

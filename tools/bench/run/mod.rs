@@ -366,7 +366,8 @@ impl Bench {
     fn put_latency(&mut self, scenario_run: &ScenarioRun, load: &Load, outcome: &Outcome) {
         // Transient messages do not wait for the disk.
         let sync = load.persistent.then_some(scenario_run.limits.sync_at_rate);
-        let (p50, p99) = (sync.map(|sync| sync.p50), sync.map(|sync| sync.p99));
+        let p50 = sync.map(|sync| sync.p50);
+        let p99 = sync.map(|sync| sync.p99);
         if let Some(latency) = outcome.confirm_latency {
             self.put(scenario_run, Metric::ConfirmP50, latency.p50, p50);
             self.put(scenario_run, Metric::ConfirmP99, latency.p99, p99);

@@ -61,7 +61,8 @@ impl Bench {
             Ok(connection)
         };
         let connections: Vec<_> = (0..count).map(connect).collect::<Result<_>>()?;
-        let (resident, anonymous) = (resident(sidecar.pid())?, anonymous(sidecar.pid())?);
+        let resident = resident(sidecar.pid())?;
+        let anonymous = anonymous(sidecar.pid())?;
         let each = anonymous.saturating_sub(idle) as f64 / connections.len() as f64;
         for (metric, value) in [
             (Metric::Resident, resident as f64 / 1e6),

@@ -116,7 +116,8 @@ mod tests {
     fn lock_excludes_others_after_its_file_is_replaced() {
         let path = std::env::temp_dir().join(format!("warren-lock-{}", std::process::id()));
         let first = Lock::of(&path, "another test").unwrap();
-        let (entered, waiting) = (std::sync::atomic::AtomicU8::new(0), path.clone());
+        let entered = std::sync::atomic::AtomicU8::new(0);
+        let waiting = path.clone();
         std::thread::scope(|scope| {
             let enter = || {
                 let lock = Lock::of(&waiting, "the first holder").unwrap();

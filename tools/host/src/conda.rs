@@ -72,7 +72,8 @@ impl CondaPackage {
         let folder = self.directory()?;
         let lock = cache_folder()?.join(format!("{name}.lock"));
         let _lock = Lock::of(&lock, &format!("another run installs {name}"))?;
-        let (path, complete) = (folder.join("bin").join(program), folder.join("complete"));
+        let path = folder.join("bin").join(program);
+        let complete = folder.join("complete");
         if complete.exists() {
             return Ok(path);
         }

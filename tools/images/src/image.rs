@@ -239,7 +239,9 @@ fn needs_loader(program: &[u8]) -> Option<bool> {
                 .fold(0_u64, |value, byte| value << 8 | u64::from(*byte)),
         )
     };
-    let (table, size, count) = (number(0x20, 8)?, number(0x36, 2)?, number(0x38, 2)?);
+    let table = number(0x20, 8)?;
+    let size = number(0x36, 2)?;
+    let count = number(0x38, 2)?;
     for index in 0..count {
         let segment = usize::try_from(table.checked_add(index * size)?).ok()?;
         if number(segment, 4)? == PT_INTERP {
@@ -278,7 +280,8 @@ mod tests {
             let image = Image::of_binary("example/tool:1", &binary, Architecture::Amd64).unwrap();
             (image.write(&path).unwrap(), std::fs::read(&path).unwrap())
         };
-        let (first, second) = (write("first.tar"), write("second.tar"));
+        let first = write("first.tar");
+        let second = write("second.tar");
         assert!(first == second);
         std::fs::write(&binary, [program(1), vec![0]].concat()).unwrap();
         assert_ne!(write("third.tar").0, first.0);
@@ -322,7 +325,8 @@ mod tests {
             "docker.io/example/tool:1"
         );
         let manifest = json(&blob(&index["manifests"][0]));
-        let (config, layer) = (blob(&manifest["config"]), blob(&manifest["layers"][0]));
+        let config = blob(&manifest["config"]);
+        let layer = blob(&manifest["layers"][0]);
         let expected =
             json!([{"Config": config, "RepoTags": ["example/tool:1"], "Layers": [layer]}]);
         assert_eq!(json("manifest.json"), expected);

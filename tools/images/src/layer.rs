@@ -98,7 +98,8 @@ impl Layer {
         let here = root.join(folder);
         for entry in std::fs::read_dir(&here).with_context(|| format!("list {}", here.display()))? {
             let entry = entry?;
-            let (path, source) = (folder.join(entry.file_name()), entry.path());
+            let path = folder.join(entry.file_name());
+            let source = entry.path();
             let metadata = entry
                 .metadata()
                 .with_context(|| format!("look at {}", source.display()))?;

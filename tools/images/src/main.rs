@@ -13,7 +13,9 @@ fn main() -> Result<()> {
     let Release { broker, operator } = Release::build(Profile::Dist)?;
     for image in [broker, operator] {
         let megabytes = image.size as f64 / 1e6;
-        let (name, digest, archive) = (image.name, image.digest, image.archive.display());
+        let name = image.name;
+        let digest = image.digest;
+        let archive = image.archive.display();
         writeln!(
             std::io::stdout(),
             "{name} {megabytes:.1} MB {digest} {archive}"

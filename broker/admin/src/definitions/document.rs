@@ -51,7 +51,9 @@ impl Document {
 /// Replaces each comma before a closing bracket with a space.
 fn without_trailing_commas(text: &[u8]) -> Vec<u8> {
     let mut out = text.to_vec();
-    let (mut in_string, mut is_escaped, mut comma) = (false, false, None);
+    let mut in_string = false;
+    let mut is_escaped = false;
+    let mut comma = None;
     for (index, byte) in text.iter().enumerate() {
         match byte {
             _ if is_escaped => is_escaped = false,

@@ -246,7 +246,8 @@ impl RequestBuilder {
 
     /// Creates the virtual host that a document of one virtual host describes.
     fn document_vhost(&mut self, document: &mut Document) {
-        let (metadata, limits) = (document.take("metadata"), document.take("limits"));
+        let metadata = document.take("metadata");
+        let limits = document.take("limits");
         if metadata.is_null() {
             return;
         }

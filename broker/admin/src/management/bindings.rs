@@ -136,7 +136,8 @@ impl BindingView {
             Destination::Queue(id) => (topology.queue_by_id(*id)?.name.to_string(), true),
             Destination::Exchange(name) => (name.to_string(), false),
         };
-        let (source, routing_key) = (record.source.to_string(), record.routing_key.to_string());
+        let source = record.source.to_string();
+        let routing_key = record.routing_key.to_string();
         Some(Self {
             source,
             destination,
@@ -148,8 +149,9 @@ impl BindingView {
 
     /// The binding of a queue to the default exchange.
     fn implicit(queue: &str) -> Self {
-        let (source, destination, routing_key) =
-            (String::new(), queue.to_owned(), queue.to_owned());
+        let source = String::new();
+        let destination = queue.to_owned();
+        let routing_key = queue.to_owned();
         Self {
             source,
             destination,

@@ -129,7 +129,8 @@ fn is_known_to_everybody(credentials: &Credentials) -> bool {
 fn basic(shown: &str) -> Option<Login> {
     let octets = Secret::from(BASE64_STANDARD.decode(shown.trim()).ok()?);
     let colon = octets.expose().iter().position(|octet| *octet == b':')?;
-    let (user, password) = (&octets.expose()[..colon], &octets.expose()[colon + 1..]);
+    let user = &octets.expose()[..colon];
+    let password = &octets.expose()[colon + 1..];
     Some(Login {
         user: std::str::from_utf8(user).ok()?.to_owned(),
         password: Secret::from(password),

@@ -41,7 +41,8 @@ const REMOVED_HEADERS: [&str; 8] = [
 
 /// Returns the queues in a virtual host that the dead letters of its queues are routed to.
 pub(super) fn collectors(topology: &Topology, vhost: &Vhost) -> BTreeSet<QueueId> {
-    let (mut found, mut exchanges) = (BTreeSet::new(), BTreeSet::new());
+    let mut found = BTreeSet::new();
+    let mut exchanges = BTreeSet::new();
     for queue in vhost.queues() {
         match topology.dead_letter(queue) {
             Some((exchange, Some(routing_key))) if exchange.is_empty() => {
@@ -116,7 +117,8 @@ async fn first_dead_letters(
     request: &ApiRequest,
     count: usize,
 ) -> Result<Vec<DeadLetter>, ApiError> {
-    let (vhost, queue) = (request.vhost()?, readable_queue(request)?);
+    let vhost = request.vhost()?;
+    let queue = readable_queue(request)?;
     let mut letters = Vec::new();
     for delivery in read_messages(request, queue, 0, count).await? {
         let problem = match source(&delivery.message) {

@@ -199,7 +199,8 @@ pub(super) fn binding(binding: &bindings::BindingView) -> Json {
 
 /// Applies the definitions in the body. The response names the entries that are skipped.
 async fn import(mut request: ApiRequest) -> ApiResult {
-    let (body, content_type) = (request.body.clone(), request.content_type.clone());
+    let body = request.body.clone();
+    let content_type = request.content_type.clone();
     let read = move || uploaded_file(&content_type, &body);
     let skipped = apply(&mut request, read, |_| true).await?;
     report(&skipped)

@@ -104,7 +104,8 @@ impl QueueCondition {
         rates: &Rates,
         now_ms: u64,
     ) -> Self {
-        let (of, recent) = (&report.statistics, &report.sample.counters);
+        let of = &report.statistics;
+        let recent = &report.sample.counters;
         let settled =
             recent.acknowledged + recent.rejected + recent.delivered_no_ack + recent.got_no_ack;
         Self {
@@ -190,14 +191,10 @@ impl QueueCondition {
 
     /// Returns the sentence for people, which names the figures.
     pub(super) fn explanation(&self) -> String {
-        let (ready, unacked) = (
-            messages(self.messages.ready),
-            messages(self.messages.unacked),
-        );
-        let (wait, hold) = (
-            verb(self.messages.ready, "wait"),
-            verb(self.consumers, "hold"),
-        );
+        let ready = messages(self.messages.ready);
+        let unacked = messages(self.messages.unacked);
+        let wait = verb(self.messages.ready, "wait");
+        let hold = verb(self.consumers, "hold");
         let consumers = counted(self.consumers, "consumer");
         let growth = self.published - self.settled;
         match self.diagnosis() {

@@ -351,7 +351,8 @@ mod tests {
     #[test]
     fn user_makes_as_many_requests_a_second_as_the_limit() {
         let rates = RequestRates::new(100).expect("a limit");
-        let (user, now) = (Arc::from("bob"), Instant::now());
+        let user = Arc::from("bob");
+        let now = Instant::now();
         assert!((0..100).all(|_| rates.count(&user, now).is_ok()));
         let refused = rates.count(&user, now).expect_err("one more");
         assert_eq!(refused.status, StatusCode::TOO_MANY_REQUESTS);

@@ -109,7 +109,8 @@ async fn begin(request: ApiRequest) -> ApiResult {
     let Body { seconds, queues } = request.json()?;
     let selectors = queues.map(selectors).transpose()?;
     if !DRAIN_SECONDS.contains(&seconds) {
-        let (least, most) = (DRAIN_SECONDS.start(), DRAIN_SECONDS.end());
+        let least = DRAIN_SECONDS.start();
+        let most = DRAIN_SECONDS.end();
         return Err(ApiError::bad_request(format!(
             "seconds must be from {least} to {most}"
         )));

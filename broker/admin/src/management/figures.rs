@@ -292,10 +292,8 @@ impl FigureWriter {
         let topology = self.handles.topology.load_full();
         let pattern_lines = self.select_queues(&topology);
         let mut all = self.all_figures(&topology).await;
-        let (at_ms, since_ms) = (
-            self.handles.clock.unix_millis(),
-            self.handles.clock.started_ms(),
-        );
+        let at_ms = self.handles.clock.unix_millis();
+        let since_ms = self.handles.clock.started_ms();
         let mut lines = Vec::new();
         for (queue, last) in &mut self.queues {
             let figures = all.remove(queue);

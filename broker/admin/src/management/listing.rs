@@ -152,7 +152,8 @@ impl Page {
         items: Vec<T>,
         total: usize,
     ) -> Result<(Vec<T>, Map<String, Json>), ApiError> {
-        let (filtered, pages) = (items.len(), items.len().div_ceil(self.size));
+        let filtered = items.len();
+        let pages = items.len().div_ceil(self.size);
         if self.number > pages.max(1) {
             let reason = format!(
                 "page out of range, page: {} page size: {}, len: {filtered}",

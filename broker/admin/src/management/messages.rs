@@ -247,7 +247,8 @@ async fn take(
     format: PayloadFormat,
     memory: &RequestMemory,
 ) -> Result<Vec<FetchedMessage>, ApiError> {
-    let (mut messages, mut octets) = (Vec::new(), 0);
+    let mut messages = Vec::new();
+    let mut octets = 0;
     while messages.len() < count && octets < GET_BYTES {
         let Some(mut got) = client.get_header(queue).await? else {
             break;

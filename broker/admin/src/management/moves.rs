@@ -161,7 +161,8 @@ fn check_replacement(
 
 async fn move_messages(request: ApiRequest) -> ApiResult {
     let Move { count, destination } = request.json()?;
-    let (count, queue) = (message_count(count)?, queues::named(&request)?);
+    let count = message_count(count)?;
+    let queue = queues::named(&request)?;
     if *destination == *queue.name {
         return Err(ApiError::bad_request(format!(
             "the messages already are in queue '{destination}'; name another destination"

@@ -163,7 +163,8 @@ fn resources_to_json(resources: NodeResources) -> Json {
 async fn to_json(request: &ApiRequest) -> Json {
     let handles = &request.handles;
     let report = handles.statistics.probe().read().await;
-    let (memory, disk) = (handles.alarms.memory(), handles.alarms.volume());
+    let memory = handles.alarms.memory();
+    let disk = handles.alarms.volume();
     let mut node = resources_to_json(NodeResources {
         memory_used: memory.resident,
         memory_watermark: memory.watermark,
@@ -280,7 +281,8 @@ fn exchange_type_to_json(name: &str) -> Json {
 /// Returns the login attempts of a protocol, if there were any.
 fn attempts_to_json(request: &ApiRequest, name: &str, protocol: LoginProtocol) -> Option<Json> {
     let attempts = request.handles.metrics.logins.of(protocol);
-    let (succeeded, failed) = (attempts.succeeded.get(), attempts.failed.get());
+    let succeeded = attempts.succeeded.get();
+    let failed = attempts.failed.get();
     (succeeded + failed > 0).then(|| {
         json!({
             "protocol": name,

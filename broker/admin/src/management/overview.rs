@@ -129,7 +129,8 @@ async fn all(request: &ApiRequest, rates: &Rates) -> (Totals, MessageStats) {
         growth: Growth::default(),
         consumers: summary.totals.consumers,
     };
-    let (mut done, mut more) = (QueueCounters::default(), QueueCounters::default());
+    let mut done = QueueCounters::default();
+    let mut more = QueueCounters::default();
     summary.by_kind.iter().for_each(|kind| done.add(kind));
     for sample in rates.queues.values() {
         totals.growth.add(sample);
@@ -174,11 +175,9 @@ async fn seen(request: &ApiRequest) -> (Totals, MessageStats) {
 }
 
 fn sum(reports: &[QueueReport]) -> (Totals, MessageStats) {
-    let (mut totals, mut done, mut more) = (
-        Totals::default(),
-        QueueCounters::default(),
-        QueueCounters::default(),
-    );
+    let mut totals = Totals::default();
+    let mut done = QueueCounters::default();
+    let mut more = QueueCounters::default();
     for report in reports {
         totals.messages.add(&report.statistics.messages);
         totals.consumers += report.statistics.consumer_count;

@@ -75,7 +75,8 @@ pub(super) async fn read_messages(
     skip: u64,
     count: usize,
 ) -> Result<Vec<Delivery>, ApiError> {
-    let (handles, memory) = (&request.handles, &request.memory);
+    let handles = &request.handles;
+    let memory = &request.memory;
     let limit = handles.alarms.memory().limit;
     let bytes = (limit / READ_SHARE).min(GET_BYTES as u64);
     // The last message may exceed `bytes`, and only the shard knows its size.

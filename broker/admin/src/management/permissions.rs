@@ -162,7 +162,8 @@ fn list(request: &ApiRequest) -> ApiResult {
 }
 
 fn one(request: &ApiRequest) -> ApiResult {
-    let (vhost, user) = (request.parameter("vhost"), request.parameter("user"));
+    let vhost = request.parameter("vhost");
+    let user = request.parameter("user");
     let found = to_json_list(request, |of, within| within == vhost && of == user);
     found
         .into_iter()
@@ -280,7 +281,8 @@ fn topics_of_one(request: &ApiRequest) -> ApiResult {
 
 /// Returns the topic permissions of the user in the virtual host, both from the path.
 fn here(request: &ApiRequest) -> Vec<Json> {
-    let (vhost, user) = (request.parameter("vhost"), request.parameter("user"));
+    let vhost = request.parameter("vhost");
+    let user = request.parameter("user");
     topic_to_json_list(request, |record| {
         *record.vhost == *vhost && *record.user == *user
     })
@@ -329,7 +331,8 @@ async fn grant_topic(mut request: ApiRequest) -> ApiResult {
 }
 
 async fn revoke_topics(request: ApiRequest) -> ApiResult {
-    let (vhost, user) = (request.parameter("vhost"), request.parameter("user"));
+    let vhost = request.parameter("vhost");
+    let user = request.parameter("user");
     let rights = request
         .topology
         .topic_permissions()
@@ -349,10 +352,8 @@ async fn revoke_topics(request: ApiRequest) -> ApiResult {
 }
 
 async fn revoke_topic(request: ApiRequest) -> ApiResult {
-    let (user, exchange) = (
-        request.parameter("user").to_owned(),
-        request.exchange_name("exchange").to_owned(),
-    );
+    let user = request.parameter("user").to_owned();
+    let exchange = request.exchange_name("exchange").to_owned();
     if here(&request)
         .iter()
         .all(|known| known["exchange"] != *exchange)

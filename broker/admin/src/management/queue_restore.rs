@@ -288,7 +288,9 @@ impl Restore {
             let settings = self.settings(queue)?;
             let (room, mut room_bytes) = self.room(queue, &settings)?;
             let mut is_full = room == 0;
-            let (mut sent, mut damaged, mut bytes) = (0, 0, 0);
+            let mut sent = 0;
+            let mut damaged = 0;
+            let mut bytes = 0;
             while sent < room
                 && bytes < BATCH_BYTES
                 && let Some(next) = messages.next()

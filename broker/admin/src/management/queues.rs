@@ -219,10 +219,8 @@ async fn to_json_list(
     records: &[Arc<QueueRecord>],
 ) -> Result<Vec<Json>, ApiError> {
     let statistics = &request.handles.statistics;
-    let (is_static, is_total) = (
-        request.query.flag("disable_stats"),
-        request.query.flag("enable_queue_totals"),
-    );
+    let is_static = request.query.flag("disable_stats");
+    let is_total = request.query.flag("enable_queue_totals");
     let ids = records.iter().map(|record| record.id).collect();
     let filter = QueueFilter {
         queues: Some(ids),
@@ -299,7 +297,8 @@ pub(super) fn named(request: &ApiRequest) -> Result<&Arc<QueueRecord>, ApiError>
 }
 
 async fn one(request: ApiRequest) -> ApiResult {
-    let (vhost, record) = (request.vhost()?, named(&request)?);
+    let vhost = request.vhost()?;
+    let record = named(&request)?;
     let mut out = to_json(&request, vhost, record);
     let statistics = &request.handles.statistics;
     let filter = QueueFilter {

@@ -94,7 +94,8 @@ impl RequestBodies {
 /// whole request.
 async fn collect(mut body: Body, limit: usize) -> Result<Option<Bytes>, axum::Error> {
     let discarded = usize::try_from(DEFINITIONS_BYTES).unwrap_or(usize::MAX);
-    let (mut bytes, mut size) = (Vec::new(), 0);
+    let mut bytes = Vec::new();
+    let mut size = 0;
     while size <= limit.max(discarded)
         && let Some(frame) = body.frame().await
     {

@@ -311,7 +311,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn request_without_a_permit_is_refused_after_a_while() {
-        let (permits, user) = (KeyedPermits::new(2, 1), Arc::from("a"));
+        let permits = KeyedPermits::new(2, 1);
+        let user = Arc::from("a");
         let _permit = acquire_permit(&permits, &user, "responses")
             .await
             .expect("a permit");

@@ -61,7 +61,8 @@ fn of_vhost(request: &ApiRequest) -> ApiResult {
 
 /// Like RabbitMQ, shows the shovels of a virtual host only to users with a permission there, also to administrators.
 fn show<'a>(request: &ApiRequest, vhosts: impl Iterator<Item = &'a Vhost>) -> ApiResult {
-    let (topology, caller) = (&request.topology, &request.caller.identity);
+    let topology = &request.topology;
+    let caller = &request.caller.identity;
     let visible = vhosts.filter(|vhost| topology.may_access_vhost(caller, vhost.name()));
     let shovels = visible.flat_map(Vhost::shovels);
     request.sorted(shovels.map(|shovel| to_json(request, shovel)).collect())
@@ -163,7 +164,12 @@ fn state_without_task(request: &ApiRequest) -> State {
 /// Returns the time in UTC, in RabbitMQ's format.
 fn timestamp(at: SystemTime) -> String {
     let at = OffsetDateTime::from(at);
-    let (date, hour, minute, second) = (at.date(), at.hour(), at.minute(), at.second());
-    let (year, month, day) = (date.year(), u8::from(date.month()), date.day());
+    let date = at.date();
+    let hour = at.hour();
+    let minute = at.minute();
+    let second = at.second();
+    let year = date.year();
+    let month = u8::from(date.month());
+    let day = date.day();
     format!("{year}-{month:02}-{day:02} {hour}:{minute:02}:{second:02}")
 }

@@ -103,7 +103,8 @@ async fn unlimit_vhost(request: ApiRequest) -> ApiResult {
 }
 
 async fn set_vhost(request: &ApiRequest, value: Option<u64>) -> ApiResult {
-    let (vhost, name) = (request.target_vhost()?, request.parameter("limit"));
+    let vhost = request.target_vhost()?;
+    let name = request.parameter("limit");
     let index = VhostLimits::NAMES.iter().position(|known| *known == name);
     let index = index.ok_or_else(|| unknown(name, &VhostLimits::NAMES))?;
     let mut values = vhost.record().limits.values();

@@ -122,7 +122,8 @@ async fn with_totals(request: &ApiRequest, vhosts: Vec<&Vhost>) -> Vec<Json> {
             .or_default()
             .push(report);
     }
-    let (exchanges, rates) = (statistics.exchanges(), statistics.rates());
+    let exchanges = statistics.exchanges();
+    let rates = statistics.rates();
     let shown = vhosts.into_iter().map(|vhost| {
         let mut out = to_json(request, vhost);
         let own = exchanges
@@ -224,9 +225,8 @@ async fn make(request: ApiRequest) -> ApiResult {
         )
     {
         // As in RabbitMQ, the creator of a virtual host gets all permissions there.
-        let (user, all) = (request.caller.identity.name().to_string(), || {
-            String::from(".*")
-        });
+        let user = request.caller.identity.name().to_string();
+        let all = || String::from(".*");
         let asked = Administration::SetPermissions {
             user,
             configure: all(),

@@ -199,7 +199,8 @@ impl Link {
 
     /// Sends heartbeats, and ends the pause after a refused message.
     fn handle_timers(&mut self) -> Result<(), LinkError> {
-        let (now, transfer) = (Instant::now(), &mut self.transfer);
+        let now = Instant::now();
+        let transfer = &mut self.transfer;
         if self.resume_at.take_if(|at| *at <= now).is_some() {
             transfer.resume();
         } else if transfer.is_paused() {
@@ -238,7 +239,8 @@ impl Link {
             .chain([self.resume_at, check_at])
             .flatten()
             .min();
-        let (mut source, mut destination) = (source, destination);
+        let mut source = source;
+        let mut destination = destination;
         let sockets = poll_fn(|context| {
             if let Some(Side { peer, .. }) = &mut destination {
                 let reads = Some((&*peer.partial, SHOVEL_READ_BYTES));
@@ -320,7 +322,8 @@ impl Side {
             return Ok(());
         };
         self.next_beat = now + half;
-        let (name, limit) = (self.name, half * 4);
+        let name = self.name;
+        let limit = half * 4;
         if now.saturating_duration_since(self.heard_at) > limit {
             return Err(format!("the {name} has sent no heartbeat for {limit:?}"));
         }

@@ -281,7 +281,8 @@ fn start(
 
 /// Deletes a shovel that has moved all its messages.
 async fn delete(handles: &ShovelHandles, shovel: &Shovel) {
-    let (vhost, name) = (&*shovel.vhost, &*shovel.name);
+    let vhost = &*shovel.vhost;
+    let name = &*shovel.name;
     info!(
         vhost,
         shovel = name,

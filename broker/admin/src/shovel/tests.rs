@@ -66,7 +66,8 @@ fn delivery(delivery_tag: u64, length: usize) -> Vec<u8> {
         exchange: "",
         routing_key: key.as_bytes(),
     };
-    let (mut header, body) = (Vec::new(), vec![delivery_tag as u8; length]);
+    let mut header = Vec::new();
+    let body = vec![delivery_tag as u8; length];
     content::encode_header_payload(length as u64, &BasicProperties::default(), &mut header);
     let content = Content {
         header_payload: &header,
@@ -239,7 +240,8 @@ proptest! {
         let count = lengths.len() as u64;
         let mut transfer = transfer(AckMode::OnConfirm, Some(count));
         let mut bytes: Vec<u8> = (1..).zip(&lengths).flat_map(|(tag, length)| delivery(tag, *length)).collect();
-        let (mut received, mut destination) = (Vec::new(), Destination::default());
+        let mut received = Vec::new();
+        let mut destination = Destination::default();
         let mut unsettled = (1..=count).collect();
         let accept = Step::Answer { choice: usize::MAX, multiple: true, accepts: true };
         let finish = [Step::Deliver(usize::MAX), accept, Step::Resume].repeat(25);

@@ -86,7 +86,8 @@ impl Tls {
     pub(super) async fn connect(&self, stream: TcpStream) -> Result<TlsStream<TcpStream>, String> {
         let name = ServerName::try_from(self.name.clone())
             .map_err(|_| format!("'{}' is not a valid host name", self.name))?;
-        let (permit, tls) = (AUTHORITY_READS.acquire().await, self.clone());
+        let permit = AUTHORITY_READS.acquire().await;
+        let tls = self.clone();
         let config = blocking::run_with_permit(permit, move || tls.config()).await;
         let config = config.map_err(|error| error.to_string())??;
         let handshake = TlsConnector::from(Arc::new(config)).connect(name, stream);

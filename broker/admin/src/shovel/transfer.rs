@@ -518,7 +518,8 @@ impl Transfer {
                 continue;
             }
             self.complete_bytes -= message.memory_bytes();
-            let (tag, refused) = (message.delivery_tag, self.waiting.front());
+            let tag = message.delivery_tag;
+            let refused = self.waiting.front();
             if refused.is_some_and(|refused| refused.delivery_tag < tag) {
                 self.acknowledge(tag, false);
             } else {

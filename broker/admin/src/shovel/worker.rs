@@ -39,7 +39,8 @@ impl Worker {
     /// Moves messages, and connects again after an error. Returns true when the shovel has moved all messages that it had to,
     /// and false if it has stopped before.
     pub(super) async fn run(self) -> bool {
-        let (vhost, shovel) = (&*self.shovel.vhost, &*self.shovel.name);
+        let vhost = &*self.shovel.vhost;
+        let shovel = &*self.shovel.name;
         let mut progress = Progress::new(&self.definition.source);
         loop {
             self.status.set(State::Starting);
@@ -142,7 +143,8 @@ impl Worker {
         if let Some(reason) = blockage
             && progress.should_log(reason, Instant::now())
         {
-            let (vhost, shovel) = (&*self.shovel.vhost, &*self.shovel.name);
+            let vhost = &*self.shovel.vhost;
+            let shovel = &*self.shovel.name;
             warn!(vhost, shovel, %reason, "the shovel is blocked");
         }
     }
@@ -159,10 +161,8 @@ impl Worker {
 
     /// Explains why the shovel does not take the next message.
     fn oversized(&self, transfer: &Transfer) -> Option<String> {
-        let (size, limit) = (
-            transfer.oversized()?,
-            self.handles.amqp.message_limits.body_bytes,
-        );
+        let size = transfer.oversized()?;
+        let limit = self.handles.amqp.message_limits.body_bytes;
         Some(format!(
             "the next message has {size} bytes, and this broker accepts {limit}; raise its max_message_bytes"
         ))
@@ -175,7 +175,8 @@ impl Worker {
         reason: String,
         delay: Duration,
     ) -> Result<(), String> {
-        let (vhost, shovel) = (&*self.shovel.vhost, &*self.shovel.name);
+        let vhost = &*self.shovel.vhost;
+        let shovel = &*self.shovel.name;
         info!(
             vhost,
             shovel, reason, "the shovel connects to its destination again after a pause"

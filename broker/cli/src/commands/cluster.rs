@@ -74,15 +74,14 @@ impl MembersCommand {
                 change(client, what, Method::DELETE, &path, Bytes::new())
             }
             Self::Limit(Limit { nodes, client }) => {
-                let (what, path) = ("the limit cannot be set", "/api/warren/members-limit");
+                let what = "the limit cannot be set";
+                let path = "/api/warren/members-limit";
                 let body = json!({ "value": nodes }).to_string().into();
                 change(client, what, Method::PUT, path, body)
             }
             Self::HandOver(HandOver { client }) => {
-                let (what, path) = (
-                    "the leadership cannot be handed over",
-                    "/api/warren/hand-over",
-                );
+                let what = "the leadership cannot be handed over";
+                let path = "/api/warren/hand-over";
                 change(client, what, Method::PUT, path, Bytes::new())
             }
         }

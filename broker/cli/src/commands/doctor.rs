@@ -172,7 +172,9 @@ impl Problems {
 /// Returns the lines of a queue: its condition and the remedy.
 fn explain(queue: &Value) -> String {
     let text = |value: &Value| escape_control_characters(value.as_str().unwrap_or_default());
-    let (vhost, name, diagnosis) = (&queue["vhost"], &queue["name"], &queue["diagnosis"]);
+    let vhost = &queue["vhost"];
+    let name = &queue["name"];
+    let diagnosis = &queue["diagnosis"];
     let mut lines = format!(
         "queue {} in {}: {}\n",
         text(name),

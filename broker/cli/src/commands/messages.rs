@@ -83,7 +83,8 @@ pub struct Replay {
 impl QueueName {
     /// Returns the path of the queue's `resource`.
     fn path(&self, resource: &str) -> String {
-        let (vhost, queue) = (encode(&self.vhost), encode(&self.queue));
+        let vhost = encode(&self.vhost);
+        let queue = encode(&self.queue);
         format!("/api/warren/queues/{vhost}/{queue}/{resource}")
     }
 

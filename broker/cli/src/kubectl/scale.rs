@@ -24,7 +24,8 @@ pub(super) fn describe(queue: &Value) -> String {
     ];
     let mut text = table(&columns, consumers);
     for consumer in consumers {
-        let (name, reason) = (consumer["name"].as_str(), consumer["reason"].as_str());
+        let name = consumer["name"].as_str();
+        let reason = consumer["reason"].as_str();
         let message = consumer["message"]
             .as_str()
             .or_else(|| explanation(reason?));

@@ -104,7 +104,8 @@ fn close_all(
 
 impl Deletion {
     fn run(&self, node: &Node) -> Result<(), CommandError> {
-        let (vhost, name) = (node.vhost(), &self.name);
+        let vhost = node.vhost();
+        let name = &self.name;
         node.introduce(&format!("Deleting queue '{name}' on vhost '{vhost}' ..."))?;
         let queue = path("/api/queues/{}/{}", &[vhost, name]);
         let found = node.find(&queue)?.ok_or_else(|| {
@@ -112,7 +113,8 @@ impl Deletion {
             // As in RabbitMQ, this is not the exit code of `purge_queue`.
             CommandError::new(FAILED, exit_code::USAGE, reason, HINT)
         })?;
-        let (if_empty, if_unused) = (self.if_empty, self.if_unused);
+        let if_empty = self.if_empty;
+        let if_unused = self.if_unused;
         node.delete(&format!(
             "{queue}?if-empty={if_empty}&if-unused={if_unused}"
         ))?;

@@ -271,7 +271,8 @@ fn sections<const N: usize>(sections: [(&str, Vec<String>); N]) -> String {
 fn alarm_lines(report: &Value) -> Vec<String> {
     let alarms = report["alarms"].as_array().into_iter().flatten();
     let lines = alarms.map(|alarm| {
-        let (resource, node) = (plain(&alarm["resource"]), plain(&alarm["node"]));
+        let resource = plain(&alarm["resource"]);
+        let node = plain(&alarm["node"]);
         format!("{resource} alarm on node {node}")
     });
     lines.collect()

@@ -283,7 +283,9 @@ fn clear_limits(node: &Node, user: &str, limit: &str) -> Result<(), CommandError
 
 impl TopicPermissions {
     fn set(&self, node: &Node) -> Result<(), CommandError> {
-        let (vhost, user, exchange) = (node.vhost(), &self.user, &self.exchange);
+        let vhost = node.vhost();
+        let user = &self.user;
+        let exchange = &self.exchange;
         node.introduce(&format!(
             "Setting topic permissions on \"{exchange}\" for user \"{user}\" in vhost \"{vhost}\" ..."
         ))?;

@@ -175,7 +175,8 @@ impl<'e> Converter<'e> {
 
     /// Adds a setting. Returns false if Warren does not have it, or a description of valid values.
     fn add(&mut self, entry: &Entry) -> Result<bool, String> {
-        let (key, value) = (entry.key.as_str(), entry.value.as_str());
+        let key = entry.key.as_str();
+        let value = entry.value.as_str();
         if FIXED_VALUES.contains(&(key, value)) || key == "plugins" {
             return Ok(true);
         }

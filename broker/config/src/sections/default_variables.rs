@@ -141,7 +141,8 @@ impl DefaultVariables {
                 let variable = set.map_or_else(String::new, |set| set.name.clone());
                 let value =
                     |set: Option<Variable>| set.map_or_else(|| GUEST.to_owned(), |set| set.value);
-                let (name, password) = (value(name), value(password));
+                let name = value(name);
+                let password = value(password);
                 Some(DefaultCredentials::new(&name, &password, &variable))
             }
         };

@@ -246,7 +246,8 @@ mod tests {
 
     fn publish(names: (&[u8], &[u8]), header: &[u8], body: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
-        let (exchange_len, key_len) = (names.0.len() as u8, names.1.len() as u16);
+        let exchange_len = names.0.len() as u8;
+        let key_len = names.1.len() as u16;
         let queues = [QueueId(1), QueueId(2)].into_iter();
         PublishHead {
             exchange_len,
@@ -280,7 +281,8 @@ mod tests {
 
     #[test]
     fn long_routing_key_is_kept_and_cut_for_amqp_0_9_1() {
-        let (ascii, accented) = ("k".repeat(65_535), "é".repeat(200));
+        let ascii = "k".repeat(65_535);
+        let accented = "é".repeat(200);
         for (key, short_len) in [
             (&ascii.as_bytes()[..255], 255),
             (&ascii.as_bytes()[..256], 255),

@@ -183,7 +183,8 @@ fn version_error_names_the_right_program() {
     let versions = |version| {
         std::format!("entry has machine version {version}, this binary applies {MACHINE_VERSION}")
     };
-    let (older, newer) = (MACHINE_VERSION - 1, MACHINE_VERSION + 1);
+    let older = MACHINE_VERSION - 1;
+    let newer = MACHINE_VERSION + 1;
     assert_eq!(
         version_error(older),
         versions(older) + "; run the older warren-broker that wrote it"
@@ -228,7 +229,8 @@ fn truncated_commands_are_errors() {
 
 #[test]
 fn compaction_round_trips_with_references_and_locations() {
-    let (first, second) = (publish(&[7, 9], b"one"), publish(&[7], b"two"));
+    let first = publish(&[7, 9], b"one");
+    let second = publish(&[7], b"two");
     let references = [(7, 5), (9, u64::MAX), (7, 6)].map(|(queue, sequence)| Reference {
         queue: QueueId(queue),
         sequence,

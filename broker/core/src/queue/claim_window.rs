@@ -87,7 +87,8 @@ mod tests {
 
     /// Delivers `count` messages, one in each `interval_micros`. Returns the number of bounds and the last distance.
     fn deliver(window: &mut ClaimWindow, count: u64, interval_micros: u64) -> (usize, u64) {
-        let (first, began_ms) = (window.wanted, window.extended_at);
+        let first = window.wanted;
+        let began_ms = window.extended_at;
         let mut bounds = 0;
         for index in 0..count {
             window.want(first + index);

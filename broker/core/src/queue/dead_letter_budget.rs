@@ -119,7 +119,8 @@ mod tests {
             .encode([queue].into_iter(), &mut commands);
             commands.resize(commands.len() + BODY_BYTES, 0);
         }
-        let (count, commands) = (MESSAGES as u32, Bytes::from(commands));
+        let count = MESSAGES as u32;
+        let commands = Bytes::from(commands);
         world.handle(ShardInput::Publish(PublishBatch {
             logged: false,
             commands,
@@ -247,7 +248,8 @@ mod tests {
             );
             arrived.extend(out.into_iter().filter(|(queue, _)| *queue != QUEUE));
         }
-        let (mut now, mut tries) = (NOW + 10, 0);
+        let mut now = NOW + 10;
+        let mut tries = 0;
         while tries < MESSAGES {
             now += DEAD_LETTER_RETRY_MILLIS;
             world.tick(now);

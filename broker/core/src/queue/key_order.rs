@@ -382,7 +382,8 @@ impl Queue {
                 .sequence_of(position)
                 .is_some_and(|it| it < below)
         };
-        let (mut first, mut bytes) = (BTreeMap::new(), 0);
+        let mut first = BTreeMap::new();
+        let mut bytes = 0;
         let ready = self.store.peek(0).take(CLAIM_SCAN_MESSAGES);
         for found in ready.filter(|found| is_held_back(found.position)) {
             // An unreadable message can have any key.

@@ -82,7 +82,8 @@ impl Queue {
         if let Some(stream) = &self.stream {
             return STREAM_INDEX_COPIES * stream.messages.index_bytes();
         }
-        let (messages, growth) = (self.messages(), self.growth_of_message());
+        let messages = self.messages();
+        let growth = self.growth_of_message();
         let delivered = messages.unacked + messages.delayed;
         messages.ready * growth + delivered * (growth - OPEN_SLOT_BYTES)
     }

@@ -89,7 +89,8 @@ mod tests {
     /// A batch of `count` publishes whose bodies are their numbers, with the offsets of the
     /// publishes.
     fn batch(count: u8) -> (Bytes, Vec<u32>) {
-        let (mut commands, mut starts) = (vec![], vec![]);
+        let mut commands = vec![];
+        let mut starts = vec![];
         for number in 0..count {
             starts.push(commands.len() as u32);
             PublishHead {

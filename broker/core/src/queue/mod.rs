@@ -484,7 +484,8 @@ impl Queue {
         }
         // A claimant ends when it holds no message, which also happens between the steps of this search.
         let is_claimant = self.consumers.is_claimant(holder);
-        let (timeout, now_ms) = (self.settings.consumer_timeout, context.now_ms);
+        let timeout = self.settings.consumer_timeout;
+        let now_ms = context.now_ms;
         let search = is_claimant.then(|| self.consumers.record_get(holder, timeout, now_ms));
         let mut got = None;
         if self.settings.kind != QueueKind::Delayed && !self.is_stopped() {

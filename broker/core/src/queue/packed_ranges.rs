@@ -20,7 +20,8 @@ pub(super) struct PackedRanges(Box<[u8]>);
 impl PackedRanges {
     pub(super) fn of_failed(ranges: impl IntoIterator<Item = FailedRange>) -> Self {
         let mut bytes = Vec::new();
-        let (mut first, mut ready_at) = (0, 0);
+        let mut first = 0;
+        let mut ready_at = 0;
         for failed in ranges {
             put_varint(failed.range.first - first, &mut bytes);
             put_varint(failed.range.len, &mut bytes);
@@ -42,7 +43,8 @@ impl PackedRanges {
 
     fn iter(&self) -> impl Iterator<Item = FailedRange> {
         let mut bytes = &*self.0;
-        let (mut first, mut ready_at) = (0, 0_u64);
+        let mut first = 0;
+        let mut ready_at = 0_u64;
         core::iter::from_fn(move || {
             first += take_varint(&mut bytes)?;
             let len = take_varint(&mut bytes)?;

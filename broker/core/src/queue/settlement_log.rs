@@ -222,7 +222,8 @@ mod tests {
             assert!(!log.is_empty());
             assert!(log.failed.len().max(log.settlements.len()) <= SETTLE_RANGES);
 
-            let (mut failed, mut settled) = (Vec::new(), Vec::new());
+            let mut failed = Vec::new();
+            let mut settled = Vec::new();
             log.drain_failed(|ranges| failed.push(ranges.to_vec()));
             log.drain_settled(|ranges| settled.push(ranges.to_vec()));
             assert_eq!(failed.len(), len.div_ceil(SETTLE_RANGES));

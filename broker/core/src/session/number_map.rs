@@ -118,7 +118,8 @@ mod tests {
     proptest! {
         #[test]
         fn it_behaves_like_a_sorted_map(steps in prop::collection::vec((0..40_u16, 0..4_u8), 0..400)) {
-            let (mut map, mut model) = (NumberMap::new(), BTreeMap::new());
+            let mut map = NumberMap::new();
+            let mut model = BTreeMap::new();
             for (step, (number, action)) in steps.into_iter().enumerate() {
                 match action {
                     0 => {

@@ -541,7 +541,9 @@ mod tests {
             turn in 0..80_u64,
         ) {
             let held = |tag| if turn == 0 { held(tag) } else { in_turn(tag, turn) };
-            let (mut unacked, mut model, mut last) = (Unacked::default(), BTreeMap::new(), 0);
+            let mut unacked = Unacked::default();
+            let mut model = BTreeMap::new();
+            let mut last = 0;
             let mut later = BTreeMap::new();
             for (action, tag) in steps {
                 match action {
@@ -661,7 +663,8 @@ mod tests {
 
     #[test]
     fn old_unacknowledged_message_does_not_slow_later_ones() {
-        let (mut unacked, mut out) = (Unacked::default(), SessionOutput::default());
+        let mut unacked = Unacked::default();
+        let mut out = SessionOutput::default();
         unacked.push(1, held(1));
         for tag in 2..100_000 {
             unacked.push(tag, held(tag));

@@ -181,7 +181,8 @@ mod tests {
     fn logarithm_is_accurate_to_nine_digits() {
         for step in 1..100_000 {
             let number = f64::from(step) / 100_000.0;
-            let (ours, theirs) = (logarithm(number), number.ln());
+            let ours = logarithm(number);
+            let theirs = number.ln();
             assert!(
                 (ours - theirs).abs() <= 1e-9 * theirs.abs().max(1.0),
                 "{number}: {ours} is not {theirs}"

@@ -676,7 +676,8 @@ mod tests {
 
     #[test]
     fn placeholders_are_replaced_literally() {
-        let (user, vhost) = (Arc::from("b.o|b"), Arc::from("/"));
+        let user = Arc::from("b.o|b");
+        let vhost = Arc::from("/");
         let pattern =
             Pattern::of_topic("^{username}-{vhost}-[{username}]", &user, &vhost).expect("valid");
         for (key, matches) in [

@@ -324,7 +324,8 @@ mod tests {
 
     #[test]
     fn hashes_that_differ_in_the_last_bits_are_distinguished() {
-        let (one, other) = (1 << 60, 2 << 60);
+        let one = 1 << 60;
+        let other = 2 << 60;
         let mut node = Node::empty();
         node.insert(one, 10, Child::Leaf(Arc::<str>::from("one"), 1));
         node.insert(other, 10, Child::Leaf(Arc::from("other"), 2));

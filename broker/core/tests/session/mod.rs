@@ -37,7 +37,8 @@ pub(crate) fn open(meter: Meter) -> Broker {
 
 /// Returns the number of deliveries and the tag of the last confirm since the previous call.
 pub(crate) fn sent(broker: &mut Broker) -> (u64, u64) {
-    let (mut deliveries, mut confirmed) = (0, 0);
+    let mut deliveries = 0;
+    let mut confirmed = 0;
     let mut rest = &broker.output.frames[..];
     while let Some((frame, len)) = decode_frame(rest, FRAME_MAX).expect("good frames") {
         if let Frame::Method { payload, .. } = frame {

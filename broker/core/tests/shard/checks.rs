@@ -7,7 +7,9 @@ impl World {
     pub(super) fn check_events(&mut self, mut output: ShardOutput, leaving: Option<u64>) {
         let mut batch = output.take_events();
         batch.sort_by_key(|(connection, _)| Some(connection.0) != leaving);
-        let (mut received, mut check_purge, mut got_nothing) = (Vec::new(), Vec::new(), Vec::new());
+        let mut received = Vec::new();
+        let mut check_purge = Vec::new();
+        let mut got_nothing = Vec::new();
         for (connection, events) in batch {
             for event in events {
                 match event {

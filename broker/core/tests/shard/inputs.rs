@@ -169,7 +169,8 @@ impl World {
         };
         let holders: Vec<ChannelKey> = messages.iter().filter_map(holder_of).collect();
         let holder = pick(&holders, first);
-        let (mut ranges, mut others) = (Vec::new(), Vec::new());
+        let mut ranges = Vec::new();
+        let mut others = Vec::new();
         for message in messages
             .iter_mut()
             .filter(|message| holder_of(message).is_some())

@@ -125,7 +125,8 @@ impl World {
     }
 
     fn publish(&mut self) {
-        let (logged, first) = (!self.dice.once_in(4), self.last_id + 1);
+        let logged = !self.dice.once_in(4);
+        let first = self.last_id + 1;
         self.last_id += 1 + self.dice.below(2);
         for id in first..=self.last_id {
             let key = self.dice.maybe(KEYS);

@@ -207,11 +207,14 @@ impl World {
     }
 
     fn step(&mut self, mut dice: Dice) {
-        let (connection, queue) = (1 + dice.below(CONNECTIONS), dice.pick(&QUEUES));
-        let (which, is_rare) = (dice.roll() as usize, dice.once_in(4));
+        let connection = 1 + dice.below(CONNECTIONS);
+        let queue = dice.pick(&QUEUES);
+        let which = dice.roll() as usize;
+        let is_rare = dice.once_in(4);
         match dice.below(96) {
             0..20 => {
-                let (queues, count) = (1 + dice.below(3) as u8, 1 + dice.below(3) as u8);
+                let queues = 1 + dice.below(3) as u8;
+                let count = 1 + dice.below(3) as u8;
                 self.publish(dice.once_in(2), queues, !is_rare, count);
             }
             20..23 => self.repeat(dice.below(10) as usize),

@@ -49,7 +49,8 @@ impl World {
         if self.exact {
             self.commit_all();
         }
-        let (mut contents, mut ids) = (BTreeSet::new(), BTreeSet::new());
+        let mut contents = BTreeSet::new();
+        let mut ids = BTreeSet::new();
         for (queue, messages) in &self.queues {
             let published =
                 |message: &&Message| self.durable_published.contains(&(*queue, message.id));

@@ -145,7 +145,8 @@ impl World {
         let which = dice.roll() as usize;
         match dice.below(81) {
             0..20 => {
-                let (count, value) = (1 + dice.below(39) as u8, dice.below(4) as u8);
+                let count = 1 + dice.below(39) as u8;
+                let value = dice.below(4) as u8;
                 self.publish(count, value, dice.once_in(10));
             }
             20..25 => self.subscribe_anywhere(dice),
@@ -522,7 +523,8 @@ impl World {
         let kept = &self.messages[self.first as usize..];
         let bytes: u64 = kept.iter().map(|message| message.len).sum();
         let dropped = self.messages[..self.first as usize].last();
-        let (max_bytes, max_age) = (self.settings.max_length_bytes, self.settings.max_age);
+        let max_bytes = self.settings.max_length_bytes;
+        let max_age = self.settings.max_age;
         if let Some(max) = max_bytes {
             assert!(
                 bytes <= max || kept.len() == 1,

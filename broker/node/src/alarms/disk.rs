@@ -274,7 +274,8 @@ mod tests {
     fn accepted_messages_leave_space_for_dead_letters() {
         for volume in (26..42).flat_map(|power| [1 << power, 3 << (power - 1)]) {
             let bounds = LogSizes::new(&LogConfig::default(), volume, u64::MAX);
-            let (reserve, segment) = (bounds.reserve_bytes, u64::from(bounds.segment_bytes));
+            let reserve = bounds.reserve_bytes;
+            let segment = u64::from(bounds.segment_bytes);
             let left = reserve - accepted_bytes(&bounds) - segment;
             assert!(
                 dead_letter_allowance(left, reserve) >= segment / 8,

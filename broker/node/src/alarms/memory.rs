@@ -110,7 +110,8 @@ impl MemoryMonitor {
     /// Measures at regular intervals, and calls `measured` each time. Before each pause, it calls `limit_output` with the
     /// memory limit in bytes. Never returns.
     pub(crate) async fn run(mut self, mut limit_output: impl FnMut(u64), measured: impl Fn()) {
-        let (mut measurements, mut has_failed) = (0_u32, false);
+        let mut measurements = 0_u32;
+        let mut has_failed = false;
         loop {
             limit_output(self.limit);
             let level = self.alarms.memory();

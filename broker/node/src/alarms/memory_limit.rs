@@ -258,7 +258,8 @@ impl<'m> Mount<'m> {
     fn read(line: &'m str) -> Option<Self> {
         let (before, behind) = line.split_once(" - ")?;
         let mut before = before.split(' ').skip(3);
-        let (root, at) = (Path::new(before.next()?), Path::new(before.next()?));
+        let root = Path::new(before.next()?);
+        let at = Path::new(before.next()?);
         let mut behind = behind.split(' ');
         let version = match (behind.next()?, behind.nth(1)?) {
             ("cgroup2", _) => Version::Two,
@@ -292,7 +293,8 @@ fn read_number(file: &Path) -> Option<u64> {
 /// Returns the hierarchy of a line `number:controllers:group`, if it limits memory.
 fn hierarchy(line: &str, mounts: &str) -> Option<Hierarchy> {
     let mut fields = line.splitn(3, ':').skip(1);
-    let (controllers, group) = (fields.next()?, fields.next()?);
+    let controllers = fields.next()?;
+    let group = fields.next()?;
     let version = if controllers.is_empty() {
         Version::Two
     } else if controllers.split(',').any(|name| name == "memory") {

@@ -61,7 +61,8 @@ impl ExpectedPassword {
                     | (constant_time_eq(expected, password)
                         & Choice::from(u8::from(!expected.is_empty())))
             });
-        let (is_plain, is_hashed) = (bool::from(is_plain), bool::from(is_hashed));
+        let is_plain = bool::from(is_plain);
+        let is_hashed = bool::from(is_hashed);
         let is_previous =
             !is_plain && !is_hashed && compare_hash(self.previous.as_ref(), password).0.into();
         let argon2id = PasswordHash {

@@ -165,7 +165,8 @@ mod tests {
 
     #[test]
     fn http_logins_are_logged_once_an_interval_and_amqp_logins_each_time() {
-        let (audit, now) = (LoginAudit::new(), Instant::now());
+        let audit = LoginAudit::new();
+        let now = Instant::now();
         let http =
             |user, from, at| audit.should_log_login(LoginProtocol::Http, user, peer(from), at);
         assert!(http("alice", 0, now) && !http("alice", 0, now));

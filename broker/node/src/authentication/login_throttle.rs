@@ -172,7 +172,8 @@ mod tests {
 
     #[test]
     fn sixth_failure_and_later_ones_wait_longer_each_time() {
-        let (throttle, now) = (LoginThrottle::new(), Instant::now());
+        let throttle = LoginThrottle::new();
+        let now = Instant::now();
         let waited = waits(&throttle, "bob", PEER, now);
         let millis: Vec<_> = waited.iter().map(Duration::as_millis).collect();
         assert_eq!(millis, [0, 0, 0, 0, 0, 500, 1_500, 3_500]);
@@ -194,7 +195,8 @@ mod tests {
 
     #[test]
     fn source_address_has_ten_times_the_free_failures_of_a_user() {
-        let (throttle, now) = (LoginThrottle::new(), Instant::now());
+        let throttle = LoginThrottle::new();
+        let now = Instant::now();
         let free = usize::try_from(FAILURES_PER_MINUTE_AND_SOURCE).expect("a few");
         for user in 0..free {
             assert_eq!(
@@ -220,7 +222,8 @@ mod tests {
 
     #[test]
     fn simultaneous_attempts_wait_one_behind_the_other() {
-        let (throttle, now) = (LoginThrottle::new(), Instant::now());
+        let throttle = LoginThrottle::new();
+        let now = Instant::now();
         (0..FAILURES_PER_MINUTE).for_each(|_| throttle.record_failure("bob", PEER, now));
         let turns: Vec<_> = std::iter::from_fn(|| throttle.reserve_turn("bob", PEER, Unknown, now))
             .take(1_000)
@@ -238,7 +241,8 @@ mod tests {
 
     #[test]
     fn addresses_of_one_ipv6_network_are_one_source() {
-        let (throttle, now) = (LoginThrottle::new(), Instant::now());
+        let throttle = LoginThrottle::new();
+        let now = Instant::now();
         let address = |text: &str| text.parse::<IpAddr>().expect("an address");
         waits(&throttle, "bob", address("2001:db8:1:2::1"), now);
         assert_eq!(

@@ -298,7 +298,8 @@ mod tests {
     /// Runs `course` for `duration` beside a wall clock that begins at `wall_ms`. Returns the milliseconds by which the time
     /// has advanced.
     fn run(course: &mut Course, wall_ms: u64, has_just_booted: bool, duration: Duration) -> u64 {
-        let (begin, before) = (course.since, course.time);
+        let begin = course.since;
+        let before = course.time;
         let mut elapsed = Duration::ZERO;
         while elapsed <= duration {
             *course = course.compare(begin + elapsed, wall_ms + millis(elapsed), has_just_booted);

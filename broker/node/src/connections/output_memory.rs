@@ -245,7 +245,8 @@ mod tests {
 
     #[test]
     fn clients_that_do_not_read_cannot_use_all_memory() {
-        let (memory, meter) = (OutputMemory::default(), Meter::default());
+        let memory = OutputMemory::default();
+        let meter = Meter::default();
         assert!(memory.accepts(UNSENT_BYTES - 1) && !memory.accepts(UNSENT_BYTES));
         memory.update_limit(128 * MIB, 0);
         assert!(memory.accepts(UNSENT_BYTES - 1), "with free memory");
@@ -264,7 +265,8 @@ mod tests {
 
     #[test]
     fn answers_that_thousands_of_clients_do_not_read_cannot_use_all_memory() {
-        let (memory, meter) = (OutputMemory::default(), Meter::default());
+        let memory = OutputMemory::default();
+        let meter = Meter::default();
         memory.update_limit(128 * MIB, 0);
         for _ in 0..10_000 {
             let mut unsent = 0;
@@ -279,7 +281,8 @@ mod tests {
 
     #[test]
     fn limit_shrinks_with_the_free_memory_but_not_with_output() {
-        let (memory, meter) = (OutputMemory::default(), Meter::default());
+        let memory = OutputMemory::default();
+        let meter = Meter::default();
         let limit_at = |resident| {
             memory.update_limit(128 * MIB, resident * MIB);
             memory.limit() / MIB

@@ -93,7 +93,8 @@ impl ConfigWatcher {
 
     /// Returns the settings if the file has changed.
     async fn read_if_changed(&mut self, path: PathBuf) -> Option<Result<Config, ConfigError>> {
-        let (sources, seen) = (Arc::clone(&self.sources), self.seen.take());
+        let sources = Arc::clone(&self.sources);
+        let seen = self.seen.take();
         // The volume may be slow.
         let looked = blocking::run(move || {
             let found = std::fs::read(path).map_err(|error| error.to_string());
@@ -199,7 +200,8 @@ impl ConfigWatcher {
 
 /// Returns the sections and top-level keys that differ.
 fn sections_that_differ(one: &Config, other: &Config) -> Vec<String> {
-    let (one, other) = (restart_settings(one), restart_settings(other));
+    let one = restart_settings(one);
+    let other = restart_settings(other);
     let mut keys: Vec<_> = one.keys().chain(other.keys()).collect();
     keys.sort();
     keys.dedup();

@@ -177,7 +177,8 @@ mod tests {
     #[tokio::test]
     async fn totals_are_computed_once_a_second_for_all_requests() {
         pause();
-        let (sums, made) = (CachedPage::default(), AtomicUsize::new(0));
+        let sums = CachedPage::default();
+        let made = AtomicUsize::new(0);
         let make = || async {
             made.fetch_add(1, Ordering::Relaxed);
             sleep(Duration::from_millis(10)).await;

@@ -110,7 +110,8 @@ impl TextWriter {
         sum: f64,
     ) {
         self.family(family);
-        let (mut total, name) = (0, format!("{}_bucket", family.name));
+        let mut total = 0;
+        let name = format!("{}_bucket", family.name);
         for (index, count) in counts.iter().enumerate() {
             total += count;
             let bound = bounds

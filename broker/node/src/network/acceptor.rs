@@ -275,7 +275,8 @@ mod tests {
 
     #[test]
     fn source_is_limited_to_its_burst_and_then_to_its_rate() {
-        let (mut limits, start) = (limits(20), Instant::now());
+        let mut limits = limits(20);
+        let start = Instant::now();
         let burst = ACCEPT_BURST_OF_SOURCE;
         assert_eq!(admitted(&mut limits, "192.0.2.1", burst, start), burst);
         assert_eq!(admitted(&mut limits, "192.0.2.1", 1, start), 0);
@@ -301,7 +302,8 @@ mod tests {
         };
         let metrics = Metrics::new().expect("names differ");
         let mut acceptor = Acceptor::new(listener, &config, metrics);
-        let (minute, begin) = (Duration::from_secs(60), Instant::now());
+        let minute = Duration::from_secs(60);
+        let begin = Instant::now();
         let limits = acceptor.listener.limits.as_mut().expect("limited");
         limits.used_until = begin + minute;
         let first = TcpStream::connect(server).await.expect("connected");
@@ -326,10 +328,8 @@ mod tests {
             .with_proxies(&["127.0.0.1".parse().expect("a network")])
             .listener;
         let limits = listener.limits.as_mut().expect("limited");
-        let (used_until, later) = (
-            limits.used_until,
-            Instant::now() + Duration::from_secs(3_600),
-        );
+        let used_until = limits.used_until;
+        let later = Instant::now() + Duration::from_secs(3_600);
         while limits.sources.admit(address("192.0.2.1"), later) {}
 
         let mut proxy = TcpStream::connect(server).await.expect("connected");
@@ -344,7 +344,8 @@ mod tests {
 
     #[test]
     fn source_is_an_ipv4_address_or_an_ipv6_network_of_64_bits() {
-        let (mut limits, start) = (limits(1), Instant::now());
+        let mut limits = limits(1);
+        let start = Instant::now();
         for (peers, others) in [
             (["192.0.2.1", "::ffff:192.0.2.1"], "192.0.2.2"),
             (
@@ -363,7 +364,8 @@ mod tests {
 
     #[test]
     fn loopback_addresses_are_not_limited_by_default() {
-        let (mut limits, start) = (limits(1), Instant::now());
+        let mut limits = limits(1);
+        let start = Instant::now();
         for peer in ["127.0.0.1", "127.1.2.3", "::1", "::ffff:127.0.0.1"] {
             assert_eq!(admitted(&mut limits, peer, 5_000, start), 5_000, "{peer}");
         }
@@ -379,7 +381,8 @@ mod tests {
 
     #[test]
     fn remembered_sources_are_bounded_and_the_oldest_is_evicted() {
-        let (mut limits, start) = (limits(1), Instant::now());
+        let mut limits = limits(1);
+        let start = Instant::now();
         assert_eq!(
             admitted(&mut limits, "192.0.2.1", 2_000, start),
             ACCEPT_BURST_OF_SOURCE

@@ -375,7 +375,8 @@ mod tests {
 
     /// Returns a full set of handshakes with the ids from 0.
     async fn full() -> (Handshakes, Metrics, Vec<Arc<Handshake>>) {
-        let (handshakes, metrics) = (Handshakes::default(), Metrics::new().expect("metrics"));
+        let handshakes = Handshakes::default();
+        let metrics = Metrics::new().expect("metrics");
         let mut all = Vec::new();
         for id in 0..HANDSHAKES as u64 {
             all.push(handshakes.begin(ConnectionId(id), PEER, &metrics).await);
@@ -446,7 +447,8 @@ mod tests {
 
     /// Accepts a connection from each of `peers`, and returns the indexes of those that stay open.
     async fn survivors(peers: impl Iterator<Item = Peer>, room: u64) -> Vec<usize> {
-        let (handshakes, metrics) = (Handshakes::default(), Metrics::new().expect("metrics"));
+        let handshakes = Handshakes::default();
+        let metrics = Metrics::new().expect("metrics");
         let mut all = Vec::new();
         for (id, peer) in (0..).zip(peers) {
             all.push(handshakes.begin(ConnectionId(id), peer, &metrics).await);

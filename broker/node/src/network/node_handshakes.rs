@@ -97,7 +97,8 @@ mod tests {
     #[tokio::test]
     async fn source_with_the_most_connections_loses_its_oldest() {
         let all = NodeHandshakes::default();
-        let (node, stranger) = ([192, 0, 2, 1].into(), [192, 0, 2, 2].into());
+        let node = [192, 0, 2, 1].into();
+        let stranger = [192, 0, 2, 2].into();
         let mut of_node = all.add(node);
         let mut others: Vec<_> = (1..NODE_HANDSHAKES).map(|_| all.add(stranger)).collect();
         let mut next = pin!(all.wait_for_place());

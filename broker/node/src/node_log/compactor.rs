@@ -59,7 +59,8 @@ impl Compactor {
                 );
                 continue;
             };
-            let (compactor, applied) = (self.clone(), applied.clone());
+            let compactor = self.clone();
+            let applied = applied.clone();
             let write = move || compactor.write(&messages, applied, permit, memory);
             match blocking::run(write).await {
                 Ok(Ok(())) => {}

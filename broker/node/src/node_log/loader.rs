@@ -41,7 +41,8 @@ impl Loader {
 
     /// Starts to read these messages, and returns at once.
     pub(crate) fn read_ahead(&self, messages: Vec<Location>) {
-        let (reader, metrics) = (self.reader.clone(), self.metrics.clone());
+        let reader = self.reader.clone();
+        let metrics = self.metrics.clone();
         spawn(&self.read_aheads, move || {
             metrics.log_read_ahead(start_reads(&reader, messages));
         });

@@ -209,7 +209,8 @@ fn recovered(
             stamp,
             payload,
         } => {
-            let (shard, place) = (ShardId(tag.shard), location(position).stamped(stamp));
+            let shard = ShardId(tag.shard);
+            let place = location(position).stamped(stamp);
             let applied = match tag.kind {
                 Kind::Entry => replay_entry(id, last.entry(shard).or_default(), || {
                     replay.entry(shard, place, &payload)
@@ -442,7 +443,8 @@ impl NodeLog {
         let begins_term = log.last().term < consensus.view().borrow().term;
         // The log thread reports to the consensus, which then has to know the shards.
         consensus.serve(signals.clone(), log.end());
-        let (retention, synced) = (log.retention(), SyncedEnd::default());
+        let retention = log.retention();
+        let synced = SyncedEnd::default();
         synced.set(log.end().point);
         let shared_reads = SharedReads::new(alarms.memory().limit);
         let loader = Loader::new(repair.reader().clone(), metrics.clone());

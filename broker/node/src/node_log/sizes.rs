@@ -82,7 +82,8 @@ mod tests {
     #[test]
     fn waiting_messages_fit_into_a_small_memory_limit() {
         for power in 27..40 {
-            let (config, memory_limit) = (LogConfig::default(), 1 << power);
+            let config = LogConfig::default();
+            let memory_limit = 1 << power;
             let sizes = LogSizes::new(&config, 1 << 40, memory_limit);
             let shards = usize::from(SHARDS.get()) * sizes.waiting_bytes;
             let waiting = (sizes.queue_bytes + shards) as u64;

@@ -123,10 +123,8 @@ impl Tracer {
                     let queue = message.queue.and_then(|queue| topology.queue_by_id(queue));
                     let queue = queue.map(|record| Arc::clone(&record.name));
                     // An id of zeros is invalid in OpenTelemetry.
-                    let (id, outcome) = (
-                        (random() as u64).max(1).to_be_bytes(),
-                        TraceOutcome::Abandoned,
-                    );
+                    let id = (random() as u64).max(1).to_be_bytes();
+                    let outcome = TraceOutcome::Abandoned;
                     self.open.insert(
                         span,
                         Box::new(Span {
@@ -341,7 +339,8 @@ mod tests {
             state: String::new(),
         };
         let queue = queue.map(Arc::from);
-        let (exchange, routing_key) = (String::from("ex"), String::from("k\"\n"));
+        let exchange = String::from("ex");
+        let routing_key = String::from("k\"\n");
         let id = queue.as_ref().map(|_| QueueId(1));
         let message = TracedMessage {
             context,

@@ -270,7 +270,8 @@ mod tests {
     #[test]
     fn parts_of_frames_cannot_use_all_memory() {
         const LIMIT: u64 = 40 << 20;
-        let (memory, connections) = (InputMemory::default(), Connections::default());
+        let memory = InputMemory::default();
+        let connections = Connections::default();
         assert_eq!(memory.read_bytes(LIMIT), READ_BYTES);
         for number in 0..5_000 {
             let bytes = memory.read_bytes(LIMIT) as u64;
@@ -316,7 +317,8 @@ mod tests {
 
     #[test]
     fn largest_connection_is_closed_and_others_wait() {
-        let (memory, connections) = (InputMemory::default(), Connections::default());
+        let memory = InputMemory::default();
+        let connections = Connections::default();
         let all = [connection(1, "bob", 0), connection(2, "bob", 0)];
         let _inboxes = all
             .each_ref()

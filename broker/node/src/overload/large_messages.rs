@@ -81,7 +81,8 @@ impl Reservations {
             bytes
         };
         let is_reserved = add_if(&self.all.deliveries, bytes, |reserved| {
-            let (taken, limit) = (reserved + output.used(), output.limit());
+            let taken = reserved + output.used();
+            let limit = output.limit();
             if is_small {
                 // Small messages continue beyond the limit, and those of other virtual hosts even longer.
                 return taken / 2 <= limit

@@ -130,7 +130,8 @@ mod tests {
 
     #[test]
     fn user_who_fills_the_memory_is_not_light_after_a_reconnect() {
-        let (volumes, begin) = (PublishVolumes::new(), Instant::now());
+        let volumes = PublishVolumes::new();
+        let begin = Instant::now();
         volumes
             .of_user("bob", begin)
             .add(&publishes(1_000, 60_000), begin);

@@ -103,7 +103,8 @@ mod tests {
 
     #[test]
     fn expensive_routes_of_a_user_wait_for_each_other() {
-        let (budget, now) = (RoutingBudget::new(), Instant::now());
+        let budget = RoutingBudget::new();
+        let now = Instant::now();
         let [bob, carol] = ["bob", "carol"].map(Arc::<str>::from);
         let turn = RoutingTurn {
             time: Duration::from_millis(5),
@@ -119,7 +120,8 @@ mod tests {
 
     #[test]
     fn user_whose_connections_route_at_once_is_in_debt_for_a_while() {
-        let (budget, now) = (RoutingBudget::new(), Instant::now());
+        let budget = RoutingBudget::new();
+        let now = Instant::now();
         let [bob, carol] = ["bob", "carol"].map(Arc::<str>::from);
         let turn = RoutingTurn {
             time: Duration::from_millis(100),
@@ -135,7 +137,9 @@ mod tests {
 
     #[test]
     fn queues_count_if_there_are_many() {
-        let (budget, now, bob) = (RoutingBudget::new(), Instant::now(), Arc::from("bob"));
+        let budget = RoutingBudget::new();
+        let now = Instant::now();
+        let bob = Arc::from("bob");
         let spend = |copies| {
             let time = Duration::from_micros(200);
             budget.spend(&bob, RoutingTurn { time, copies }, now)

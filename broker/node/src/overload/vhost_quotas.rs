@@ -140,7 +140,8 @@ impl VhostQuotas {
     /// Applies the limits of the topology, and notifies the connections whose limits have changed.
     pub(crate) fn configure(&self, topology: &Topology, connections: &Connections) {
         let mut before = self.all();
-        let (mut quotas, mut changed) = (BTreeMap::new(), Vec::new());
+        let mut quotas = BTreeMap::new();
+        let mut changed = Vec::new();
         for record in topology.vhosts().map(Vhost::record) {
             if !record.limits.limits_bytes() {
                 continue;
@@ -404,7 +405,8 @@ impl QuotaMeter {
 }
 
 fn log_change(vhost: &str, quota: &VhostQuota) {
-    let (stored_bytes, limit) = (quota.stored_bytes(), quota.limits.max_stored_bytes);
+    let stored_bytes = quota.stored_bytes();
+    let limit = quota.limits.max_stored_bytes;
     if quota.is_full() {
         warn!(
             vhost,

@@ -129,7 +129,8 @@ impl PageFiles {
 fn write_messages(file: &File, mut start: u64, messages: &[Message]) -> io::Result<()> {
     let mut buffer = Vec::new();
     for message in messages {
-        let (layout, bytes) = (message.layout(), message.as_bytes());
+        let layout = message.layout();
+        let bytes = message.as_bytes();
         let offset = start + buffer.len() as u64;
         buffer.extend_from_slice(&checksum(offset, layout, bytes).to_le_bytes());
         buffer.extend_from_slice(&layout);

@@ -122,7 +122,8 @@ impl Upkeep {
 }
 
 fn run(work: &Receiver<Work>, unsynced: &AtomicU64) {
-    let (mut written, mut bytes) = (Vec::<Weak<PageFile>>::new(), 0);
+    let mut written = Vec::<Weak<PageFile>>::new();
+    let mut bytes = 0;
     while let Ok(first) = work.recv() {
         let mut released: Vec<(Arc<PageFile>, Range<u64>)> = Vec::new();
         for work in [first].into_iter().chain(work.try_iter()) {

@@ -265,7 +265,8 @@ impl DeadLetterTask {
         let quota = source.and_then(|queue| self.handles.quotas.get(&queue.vhost));
         let allowance = self.handles.alarms.dead_letter_allowance();
         let mut reserve = |growth: &Growth<'_>| {
-            let (free, now) = (self.handles.alarms.free_memory(), Instant::now());
+            let free = self.handles.alarms.free_memory();
+            let now = Instant::now();
             if !self.memory.allows(growth, allowance, now) || !self.memory.fits(growth, free, now) {
                 return false;
             }
@@ -382,7 +383,8 @@ mod tests {
             is_repeated: false,
             number: 1,
         };
-        let (free, later) = (15 << 20, now + 1_000 * MEMORY_INTERVAL);
+        let free = 15 << 20;
+        let later = now + 1_000 * MEMORY_INTERVAL;
         assert!(budget.fits(&growth, free, now));
         budget.spend(&growth);
         assert!(!budget.fits(&growth, free, later), "it is on its way");

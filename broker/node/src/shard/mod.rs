@@ -365,7 +365,8 @@ impl ShardTask {
             }
             ShardSignal::Checkpointed(last) => self.snapshot = last.index,
             ShardSignal::Checkpoint(reply) => {
-                let (state, last) = (self.shard.snapshot(), self.entries.committed());
+                let state = self.shard.snapshot();
+                let last = self.entries.committed();
                 let contribution = Contribution {
                     shard: self.id,
                     last,

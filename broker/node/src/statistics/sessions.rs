@@ -73,8 +73,10 @@ impl SessionCache {
         &self,
         ids: impl IntoIterator<Item = ConnectionId>,
     ) -> (Descriptions, Vec<ConnectionId>) {
-        let (now, cache) = (Instant::now(), self.cache());
-        let (mut all, mut due) = (Descriptions::new(), Vec::new());
+        let now = Instant::now();
+        let cache = self.cache();
+        let mut all = Descriptions::new();
+        let mut due = Vec::new();
         for id in ids {
             let cached = cache.get(&id);
             if let Some(statistics) = cached.and_then(|cached| cached.statistics.as_ref()) {

@@ -72,7 +72,8 @@ mod tests {
     #[test]
     fn watcher_is_notified_once_and_removed_after_its_drop() {
         let watchers = Watchers::new(3);
-        let (one, other) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+        let one = Arc::new(Notify::new());
+        let other = Arc::new(Notify::new());
         for shard in [1, 1, 7] {
             watchers.watch(shard, &one);
         }

@@ -135,7 +135,8 @@ mod tests {
 
     #[test]
     fn port_accepts_its_burst_and_then_its_rate() {
-        let (rate, start) = (Rate::new(200, 2_000), Instant::now());
+        let rate = Rate::new(200, 2_000);
+        let start = Instant::now();
         let mut used_until = start;
         for _ in 0..2_000 {
             assert!(rate.next_event_at(used_until) <= start);

@@ -76,7 +76,8 @@ where
             }
         }
         let metadata = event.metadata();
-        let (level, target) = (*metadata.level(), metadata.target());
+        let level = *metadata.level();
+        let target = metadata.target();
         let line = match self.style {
             Style::Json => fields.json(level, target),
             Style::Text => fields.text(level.as_str(), target),

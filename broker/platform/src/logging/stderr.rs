@@ -67,10 +67,8 @@ impl LineQueue {
                 .wait_while(self.lock(), |waiting| waiting.lines.is_empty());
             let mut waiting = waiting.unwrap_or_else(std::sync::PoisonError::into_inner);
             waiting.is_writing = true;
-            let (lines, dropped) = (
-                std::mem::take(&mut waiting.lines),
-                std::mem::take(&mut waiting.dropped),
-            );
+            let lines = std::mem::take(&mut waiting.lines);
+            let dropped = std::mem::take(&mut waiting.dropped);
             drop(waiting);
             let lost = write_lines(&mut stream, &lines);
             if lost > 0 {
@@ -155,7 +153,8 @@ mod tests {
         let (open, opened) = mpsc::channel();
         let (written, lines) = mpsc::channel();
         let queue = Arc::new(LineQueue::new());
-        let (of_thread, of_layer) = (Arc::clone(&queue), Arc::clone(&queue));
+        let of_thread = Arc::clone(&queue);
+        let of_layer = Arc::clone(&queue);
         thread::spawn(move || {
             let layer = LineLayer::new(Style::Text, move |line: &str| of_layer.push(line));
             tracing::subscriber::with_default(Registry::default().with(layer), || {
@@ -218,8 +217,10 @@ mod tests {
     #[test]
     fn dropped_lines_are_reported_after_the_next_successful_write() {
         let (written, lines) = mpsc::channel();
-        let (queue, opened) = (Arc::new(LineQueue::new()), Arc::new(AtomicBool::new(false)));
-        let (of_thread, of_layer) = (Arc::clone(&queue), Arc::clone(&queue));
+        let queue = Arc::new(LineQueue::new());
+        let opened = Arc::new(AtomicBool::new(false));
+        let of_thread = Arc::clone(&queue);
+        let of_layer = Arc::clone(&queue);
         let stream = Full {
             opened: Arc::clone(&opened),
             room: 5,

@@ -275,7 +275,8 @@ mod tests {
     /// Returns how long a client stays connected that reads `bytes` bytes after each `pause`.
     /// `None`: longer than an hour.
     fn time_until_disconnect(bytes: usize, pause: Duration) -> Option<Duration> {
-        let (begin, mut read_deadline) = (Instant::now(), ReadDeadline::default());
+        let begin = Instant::now();
+        let mut read_deadline = ReadDeadline::default();
         read_deadline.begin(begin);
         let mut now = begin;
         while now < begin + Duration::from_secs(3_600) {

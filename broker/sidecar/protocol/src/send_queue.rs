@@ -102,7 +102,8 @@ mod tests {
     #[test]
     fn frames_keep_their_order() {
         let mut queue = SendQueue::default();
-        let (mut expected, mut sent) = (Vec::new(), Vec::new());
+        let mut expected = Vec::new();
+        let mut sent = Vec::new();
         for (number, len) in [5, SHARED_BYTES, SHARED_BYTES, 3, 70_000, 1]
             .into_iter()
             .enumerate()

@@ -23,7 +23,8 @@ struct Opened {
 }
 
 fn open_with(disk: &FaultyDisk, options: Options) -> Result<Opened, OpenError> {
-    let (mut snapshots, mut records) = (Vec::new(), Vec::new());
+    let mut snapshots = Vec::new();
+    let mut records = Vec::new();
     let log = Log::open(disk.clone(), options, |recovered| match recovered {
         Recovered::Snapshot(snapshot) => snapshots.push(snapshot),
         Recovered::Record { tag, payload, .. } => records.push((tag, payload)),

@@ -123,7 +123,8 @@ impl Cluster {
         let reader = self.nodes[self.leader].log.reader();
         let mut pieces = reader.pieces_after(common).unwrap().unwrap();
         let follower = &mut self.nodes[number];
-        let (begun, mut synced) = (follower.disk.changes(), vec![(0, follower.synced)]);
+        let begun = follower.disk.changes();
+        let mut synced = vec![(0, follower.synced)];
         for _ in 0..self.random.below(8) {
             let Some(piece) = pieces.next(self.random.below(9000) as u32).unwrap() else {
                 break;
@@ -152,7 +153,8 @@ impl Cluster {
     fn cut(&mut self, number: usize, last: RecordId) {
         let node = &mut self.nodes[number];
         node.log.write().unwrap();
-        let (before, begun) = (content(&node.disk), node.disk.changes());
+        let before = content(&node.disk);
+        let begun = node.disk.changes();
         node.log.cut(last).unwrap();
         let synced = std::mem::replace(&mut node.synced, last);
         let done = node.disk.changes();
@@ -271,7 +273,8 @@ impl Cluster {
         let node = &self.nodes[number];
         let terms = node.log.terms();
         let is_ready = node.synced.index >= self.committed.index && terms.contains(self.committed);
-        let (before, begun) = (content(&node.disk), node.disk.changes());
+        let before = content(&node.disk);
+        let begun = node.disk.changes();
         let retention = node.log.retention();
         let installed = retention.install(bytes.as_slice(), bytes.len() as u64, self.committed);
         let installed = match installed {

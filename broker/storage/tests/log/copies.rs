@@ -82,7 +82,8 @@ fn damaged_long_record_is_not_sent() {
 fn pieces_end_before_another_term_and_after_members() {
     let (_, leader) = leader();
     let mut pieces = pieces_after(&leader, id(0, 0));
-    let (mut previous, mut found) = (id(0, 0), Vec::new());
+    let mut previous = id(0, 0);
+    let mut found = Vec::new();
     while let Some(piece) = pieces.next(u32::MAX).unwrap() {
         assert_eq!(piece.previous, previous);
         assert!(leader.terms().contains(piece.last));

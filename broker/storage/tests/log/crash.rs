@@ -142,7 +142,9 @@ impl Outcomes {
 /// tested crashes.
 fn test_every_crash(block_len: usize, segment_len: u32, steps: &[Step]) -> usize {
     let history = History::new(FaultyDisk::new(block_len), segment_len, 1, &[], steps);
-    let (mut crashes, mut lost, mut kept_unsynced) = (0, 0, 0);
+    let mut crashes = 0;
+    let mut lost = 0;
+    let mut kept_unsynced = 0;
     for changes in 0..=history.disk.changes() {
         let then = history.disk.at(changes);
         let mut outcomes = Outcomes::default();

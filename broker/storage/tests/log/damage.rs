@@ -20,7 +20,8 @@ struct ValidLog {
 fn valid_log() -> ValidLog {
     let disk = FaultyDisk::new(512);
     let (mut log, _) = open(disk.clone(), small(SEGMENT_LEN, 1)).unwrap();
-    let (mut items, mut offsets) = (Vec::new(), Vec::new());
+    let mut items = Vec::new();
+    let mut offsets = Vec::new();
     for batch in 0..5 {
         for number in 0..3 {
             let next = item(batch * 3 + number, 10 + 37 * number as usize);
@@ -189,7 +190,8 @@ fn damage_in_a_finished_segment_is_rejected() {
     // The segment contains eleven records of 1040 bytes and the seal.
     let used = 8192 + 11 * 1040 + 40;
     for _ in 0..300 {
-        let (offset, bit) = (8192 + random.below(used - 8192), random.below(8));
+        let offset = 8192 + random.below(used - 8192);
+        let bit = random.below(8);
         let mut bytes = valid_log.clone();
         bytes[offset] ^= 1 << bit;
         disk.set_contents(&file_name(1), &bytes);
@@ -254,7 +256,8 @@ fn payload_may_contain_encoded_records() {
 fn damaged_log_ends_where_recovery_would_end_it() {
     let log = valid_log();
     let mark = last_readable_record(&log.disk).unwrap().unwrap();
-    let (synced, unsynced) = (log.offsets[4], log.offsets[13]);
+    let synced = log.offsets[4];
+    let unsynced = log.offsets[13];
     let last_after = |damaged: &[usize]| {
         let disk = log.with(|bytes| {
             // Without the mark, no record shows that the last batch was synced.
@@ -281,7 +284,8 @@ fn damaged_log_ends_where_recovery_would_end_it() {
 fn end_of_a_log_without_its_last_segment_is_unknown() {
     let (disk, mut leader) = leader();
     leader.sync().unwrap();
-    let (last, segment) = (leader.last(), leader.end().point.segment);
+    let last = leader.last();
+    let segment = leader.end().point.segment;
     drop(leader);
     let disk = disk.restart();
     assert_eq!(last_readable_record(&disk).unwrap(), Some(last));
@@ -300,7 +304,8 @@ fn end_of_a_log_without_its_last_segment_is_unknown() {
 fn records_behind_a_damaged_one_are_found() {
     let (disk, mut leader) = leader();
     leader.sync().unwrap();
-    let (last, end) = (leader.last(), leader.end());
+    let last = leader.last();
+    let end = leader.end();
     let reader = leader.reader();
     assert!(reader.pieces_after(last).unwrap().is_some());
     let name = file_name(end.point.segment);

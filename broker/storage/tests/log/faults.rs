@@ -11,7 +11,8 @@ use crate::world::{Item, item, open, record, small};
 /// records, all appended records, and the error.
 fn run_until_failure(disk: &FaultyDisk) -> (usize, Vec<Item>, LogError) {
     let (mut log, _) = open(disk.clone(), small(12_288, 1)).unwrap();
-    let (mut appended, mut synced) = (Vec::new(), 0);
+    let mut appended = Vec::new();
+    let mut synced = 0;
     let error = loop {
         let next = item(appended.len() as u64, 300);
         appended.push(next.clone());

@@ -299,7 +299,8 @@ fn log_opens_after_random_damage() {
     for_each_seed(300, "log_opens_after_random_damage", |seed| {
         let mut random = Random(seed);
         let disk = FaultyDisk::new(512);
-        let (mut places, mut number) = (BTreeMap::new(), 0);
+        let mut places = BTreeMap::new();
+        let mut number = 0;
         let mut lost = BTreeSet::new();
         for start in 0..5 {
             let (mut log, found) = open(&disk, 1_000 * seed + start);
@@ -320,7 +321,8 @@ fn log_opens_after_random_damage() {
                 .filter(|name| name.starts_with("wal-"))
                 .collect();
             let file = &files[random.below(files.len())];
-            let (offset, len) = (8_192 + random.below(12_000), 1 + random.below(700));
+            let offset = 8_192 + random.below(12_000);
+            let len = 1 + random.below(700);
             damage(&disk, file, offset, len);
             for (number, place) in &places {
                 let record = place.offset as usize - 40..(place.offset + place.len) as usize;

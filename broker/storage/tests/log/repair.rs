@@ -35,7 +35,8 @@ fn damage(disk: &FaultyDisk, segment: u32, offset: usize, len: usize) {
 #[test]
 fn two_nodes_repair_each_other() {
     let [(disk, log), (other_disk, other_log)] = two_nodes();
-    let (reader, other) = (log.reader(), other_log.reader());
+    let reader = log.reader();
+    let other = other_log.reader();
     let before = disk.contents(&file_name(1)).unwrap();
     for (disk, offset, len) in [
         (&disk, 9_096, 10),
@@ -85,7 +86,8 @@ fn end_of_a_segment_is_repaired_with_its_seal() {
         }
         let before = disk.contents(&file_name(1)).unwrap();
         damage(&disk, 1, 18_096, before.len() - 18_096);
-        let (reader, other) = (log.reader(), other_log.reader());
+        let reader = log.reader();
+        let other = other_log.reader();
         let parts = reader.damaged_parts(1).unwrap();
         assert_eq!(parts.len(), 1);
         let records = other.intact_records(&parts[0]).unwrap();
@@ -99,7 +101,8 @@ fn end_of_a_segment_is_repaired_with_its_seal() {
 #[test]
 fn end_of_a_segment_is_not_repaired_with_records_of_a_former_leader() {
     let [(disk, mut log), (_, other_log)] = two_nodes();
-    let (reader, other) = (log.reader(), other_log.reader());
+    let reader = log.reader();
+    let other = other_log.reader();
     // The next leader has only the first records of segment 1, and writes others behind them.
     let index = reader.end_of_segment(0).unwrap().index + 3;
     log.cut(RecordId { term: 3, index }).unwrap();
@@ -124,7 +127,8 @@ fn end_of_the_log_is_repaired_before_and_after_a_new_term() {
         if is_leader {
             lead(&mut log, 9);
         }
-        let (segment, offset) = (end.point.segment, end.point.offset as usize);
+        let segment = end.point.segment;
+        let offset = end.point.offset as usize;
         let before = disk.contents(&file_name(segment)).unwrap();
         damage(&disk, segment, 9_096, offset - 9_096);
         let reader = log.reader();
@@ -193,7 +197,8 @@ fn log_that_cannot_be_opened_has_records_for_others() {
 
 /// Repairs segment 1 of `log` as far as `other` has the records. Returns the answers for the remaining parts.
 fn repair_from(log: &Log<FaultyDisk>, other: &Log<FaultyDisk>) -> Vec<Missing> {
-    let (reader, other) = (log.reader(), other.reader());
+    let reader = log.reader();
+    let other = other.reader();
     for part in reader.damaged_parts(1).unwrap() {
         if let Ok(records) = other.offer(&part).unwrap() {
             assert!(reader.replace(&part, &records).unwrap());

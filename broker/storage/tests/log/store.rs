@@ -95,7 +95,9 @@ fn restored(snapshots: &[Snapshot]) -> State {
     for mut payload in snapshots.iter().map(|snapshot| snapshot.payload.clone()) {
         while payload.has_remaining() {
             let id = payload.get_u64();
-            let (segment, offset, len) = (payload.get_u32(), payload.get_u32(), payload.get_u32());
+            let segment = payload.get_u32();
+            let offset = payload.get_u32();
+            let len = payload.get_u32();
             state.insert(
                 id,
                 Position {
@@ -268,7 +270,8 @@ impl Store {
     }
 
     fn synced_point(&mut self, log: &Log<FaultyDisk>) {
-        let (changes, records) = (self.disk.changes(), self.logged.len());
+        let changes = self.disk.changes();
+        let records = self.logged.len();
         self.synced_points.push(SyncedPoint {
             changes,
             records,

@@ -19,7 +19,9 @@ fn copy_of_all_files_opens_with_the_same_records() {
     remove_log(&copy).unwrap();
     assert_eq!(copy.list().unwrap(), Vec::<String>::new());
     for file in log.retention().files().unwrap() {
-        let (name, len, used) = (file.name().to_owned(), file.file_len(), file.used_len());
+        let name = file.name().to_owned();
+        let len = file.file_len();
+        let used = file.used_len();
         receive_file(&copy, &name, len, used, file).unwrap();
     }
     let lost_power = copy.crash(&mut |_| 0);

@@ -518,7 +518,8 @@ fn concurrent_checkpoints_keep_later_records() {
     let (log, _) = open(disk.clone(), small(20 << 10, 1)).unwrap();
     let (sender, events) = channel();
     let ends = Arc::new(Mutex::new(Vec::new()));
-    let (retention, reader) = (log.retention(), log.reader());
+    let retention = log.retention();
+    let reader = log.reader();
     let writer = LogWriter::spawn(
         log,
         EndRecorder {
@@ -533,7 +534,8 @@ fn concurrent_checkpoints_keep_later_records() {
             handle.append(record(&item(index, 700))).unwrap();
         }
     });
-    let (mut next, mut kept) = (0, None);
+    let mut next = 0;
+    let mut kept = None;
     while next < 2000 {
         let Event::Synced(records) = events.recv().unwrap() else {
             panic!("the log failed")

@@ -111,7 +111,8 @@ impl Sync<'_> {
         {
             return Some(hash);
         }
-        let (candidate, secret) = (hash.clone(), password.clone());
+        let candidate = hash.clone();
+        let secret = password.clone();
         let is_match =
             password::run_exclusively(move || password::is_hash_of(&candidate, &secret)).await?;
         if !is_match {

@@ -89,7 +89,8 @@ mod tests {
 
     #[test]
     fn an_applied_object_is_current_until_the_object_or_its_manifest_changes() {
-        let (applied, queue) = (AppliedObjects::default(), QueueRef::new("a", "hello"));
+        let applied = AppliedObjects::default();
+        let queue = QueueRef::new("a", "hello");
         let manifest = json!({"spec": {"image": "ours"}});
         let stored = |image: &str, version: &str| json!({"metadata": {"resourceVersion": version}, "spec": {"image": image}, "status": {"seen": version}});
         let is_current = |object: &str, manifest: &Value, found: &Value| {

@@ -547,7 +547,8 @@ pub async fn write_status(
     if queue.status.as_ref() == Some(status) {
         return Ok(());
     }
-    let (kind, name) = (MessageQueue::kind(&()), queue.name_any());
+    let kind = MessageQueue::kind(&());
+    let name = queue.name_any();
     let api: Api<MessageQueue> =
         Api::namespaced(client.clone(), &queue.namespace().unwrap_or_default());
     let mut manifest = json!({

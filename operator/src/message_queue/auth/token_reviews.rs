@@ -294,7 +294,8 @@ mod tests {
     use super::*;
 
     fn subject(namespace: &str, name: &str) -> Subject {
-        let (kind, namespace) = ("ServiceAccount".into(), Some(namespace.into()));
+        let kind = "ServiceAccount".into();
+        let namespace = Some(namespace.into());
         Subject {
             kind,
             name: name.into(),

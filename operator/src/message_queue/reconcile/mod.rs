@@ -202,7 +202,8 @@ async fn report_other_operator(context: &Context, observed: &Observed, other: &O
     if !other.is_asked {
         return;
     }
-    let (other, own) = (&other.name, &context.settings.operator_name);
+    let other = &other.name;
+    let own = &context.settings.operator_name;
     warn!(object = %QueueRef::of(&observed.queue), operator = other, "another operator manages the MessageQueue");
     let event = events::managed_by_other(other, own);
     let regarding = events::regarding(&observed.queue.metadata);
@@ -268,7 +269,8 @@ async fn apply_objects(
     result: &mut ApplyResult,
 ) -> Result<(), ReconcileError> {
     let found = &observed.objects;
-    let (mut desired, mut current) = (Objects::build(plan), found.clone());
+    let mut desired = Objects::build(plan);
+    let mut current = found.clone();
     // Certificates expire, so they come before all steps that can fail.
     writer
         .apply(Stage::Credentials, &desired, &mut current)
@@ -432,7 +434,8 @@ async fn apply_running(
     result: &mut ApplyResult,
 ) {
     context.scale_consumers(plan, observed);
-    let (desired, mut current) = (Objects::build(plan), observed.objects.clone());
+    let desired = Objects::build(plan);
+    let mut current = observed.objects.clone();
     if check_credential_owners(&desired, &current).is_err() {
         return;
     }
@@ -593,7 +596,8 @@ async fn publish(
     status: &MessageQueueStatus,
     changes: &Changes,
 ) -> Result<(), ReconcileError> {
-    let (client, metrics) = (&context.client, &context.metrics);
+    let client = &context.client;
+    let metrics = &context.metrics;
     let mut status = Cow::Borrowed(status);
     let mut written = write_status(client, metrics, queue, &status, &[]).await;
     // The definition in the cluster can be older and lack new fields. The other fields are still

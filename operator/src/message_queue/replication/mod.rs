@@ -136,7 +136,8 @@ async fn accept_or_remove_members(
     observed: &mut Observed,
 ) -> Option<Problem> {
     let members = observed.replication.as_ref()?.members.clone();
-    let (requested, pods) = (plan.spec.replicas, plan.pods());
+    let requested = plan.spec.replicas;
+    let pods = plan.pods();
     if let (Some(broker), Some(members)) = (broker, &members) {
         accept_new_members(broker, members, requested).await;
     }

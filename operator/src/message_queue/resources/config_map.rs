@@ -143,7 +143,8 @@ pub(crate) fn keep_restart_part(desired: &mut ConfigMap, plan: &Plan, current: &
 pub(super) fn restart_configuration(plan: &Plan) -> String {
     let data = paths::DATA;
     let user = format!("{}/{}", paths::CONFIG_FOLDER, paths::DEFAULT_USER_FOLDER);
-    let (settings, address) = (Settings::new(plan), plan.listen_address());
+    let settings = Settings::new(plan);
+    let address = plan.listen_address();
     let (listeners, tls) = if plan.tls.is_enabled() {
         (tls_listeners(plan, address), tls_section(&settings.tls))
     } else {
@@ -183,7 +184,8 @@ fn cluster_section(plan: &Plan, settings: &str) -> String {
     let Some(replication) = &plan.replication else {
         return String::new();
     };
-    let (address, folder) = (plan.listen_address(), paths::NODES_FOLDER);
+    let address = plan.listen_address();
+    let folder = paths::NODES_FOLDER;
     let nodes: Vec<String> = (0..replication.replicas)
         .map(|ordinal| format!("\"{}:{NODES_PORT}\"", plan.queue.node_host(ordinal)))
         .collect();
@@ -260,7 +262,8 @@ impl Settings {
             section[file.setting] = json!(format!("{}/{}", paths::CONFIG_FOLDER, file.path));
         }
         let mut section = |name| settings.remove(name).unwrap_or_else(|| json!({}));
-        let (cluster, tls) = (section("cluster"), section("tls"));
+        let cluster = section("cluster");
+        let tls = section("tls");
         let is_section = |value: &Value| value.is_object();
         let (sections, top): (Map<_, _>, Map<_, _>) = settings
             .into_iter()

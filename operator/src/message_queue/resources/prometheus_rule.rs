@@ -63,7 +63,8 @@ fn groups(plan: &Plan) -> Vec<RuleGroup> {
 /// Limits an alert to the brokers of one MessageQueue. Each alert has the label `instance`, which
 /// joins it with `up`.
 fn scoped(plan: &Plan, alert: Alert) -> Alert {
-    let (namespace, service) = (&plan.queue.namespace, NodesService::name(&plan.queue));
+    let namespace = &plan.queue.namespace;
+    let service = NodesService::name(&plan.queue);
     let brokers = format!(r#"{{namespace="{namespace}", service="{service}"}}"#);
     let mut expr = match alert.alert.as_str() {
         NO_POD => format!("absent(up{brokers})"),

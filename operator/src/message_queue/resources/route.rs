@@ -104,10 +104,8 @@ impl OwnedResource for ManagementHttpRoute {
         let mut gateway = json!(route.gateway);
         gateway["group"] = json!("gateway.networking.k8s.io");
         gateway["kind"] = json!("Gateway");
-        let (name, port) = (
-            ManagementService::name(&plan.queue),
-            service::management_port(plan).port,
-        );
+        let name = ManagementService::name(&plan.queue);
+        let port = service::management_port(plan).port;
         let rule = json!({
             "matches": [{"path": {"type": "PathPrefix", "value": "/"}}],
             "backendRefs": [{"group": "", "kind": "Service", "name": name, "port": port, "weight": 1}],

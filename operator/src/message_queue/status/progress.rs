@@ -149,7 +149,8 @@ fn rollout(desired: i32, set: Option<&StatefulSet>) -> Rollout {
         observed_generation,
         ..
     } = status;
-    let (ready, updated) = (ready_replicas.unwrap_or(0), updated_replicas.unwrap_or(0));
+    let ready = ready_replicas.unwrap_or(0);
+    let updated = updated_replicas.unwrap_or(0);
     // Otherwise the status describes an earlier specification.
     let is_current = set.is_some_and(|set| observed_generation >= set.metadata.generation);
     match (is_current, desired) {

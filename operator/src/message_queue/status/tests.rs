@@ -505,7 +505,8 @@ fn cert_manager_has_a_minute_to_issue_a_certificate() {
 #[test]
 fn a_missed_renewal_is_reported_before_the_certificate_expires() {
     for (late, expected) in [(99, "TTFF Ready"), (100, "TTFT Ready"), (500, "TTFT Ready")] {
-        let (renewal_time, not_after) = (seconds_ago(late), seconds_ago(late - 400));
+        let renewal_time = seconds_ago(late);
+        let not_after = seconds_ago(late - 400);
         let status = with_issuance(&Issuance {
             is_issued: true,
             not_after,

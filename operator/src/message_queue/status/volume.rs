@@ -27,7 +27,8 @@ pub(super) fn problem(queue: &MessageQueue, expansion: &VolumeExpansion) -> Opti
         });
     }
     let storage = &queue.spec.storage;
-    let (size, desired_size) = (&requested_size(claim)?.0, &storage.size.0);
+    let size = &requested_size(claim)?.0;
+    let desired_size = &storage.size.0;
     if let Some(rejection) = &expansion.rejection {
         return Some(Problem {
             reason: Reason::VolumeCannotGrow,

@@ -204,7 +204,8 @@ fn image_pull_secrets(spec: &MessageQueueSpec, settings: &Settings) -> Vec<Local
 /// Release for a broker with the default image. Another image or other credentials count as another
 /// release, so that they restart no running broker.
 fn default_release(settings: &Settings) -> String {
-    let (version, image) = (env!("CARGO_PKG_VERSION"), &settings.broker_image);
+    let version = env!("CARGO_PKG_VERSION");
+    let image = &settings.broker_image;
     match settings.broker_image_pull_secrets.as_slice() {
         [] => format!("{version} with {image}"),
         secrets => format!(
@@ -497,7 +498,8 @@ fn check_certificate(observed: &Observed, tls: &PlannedTls) -> Result<(), Refusa
     else {
         return Ok(());
     };
-    let (secret, name) = (secret.as_deref(), name.clone());
+    let secret = secret.as_deref();
+    let name = name.clone();
     let Some(issuance) = issuance else {
         return match missing_entry(secret) {
             Some(entry) => Err(Refusal::NoCertificate { name, entry }),

@@ -43,7 +43,8 @@ pub(crate) async fn retain_volume(
     if owners == claim.owner_references() {
         return Ok(());
     }
-    let (kind, name) = (PersistentVolumeClaim::kind(&()), claim.name_any());
+    let kind = PersistentVolumeClaim::kind(&());
+    let name = claim.name_any();
     let api: Api<PersistentVolumeClaim> = Api::namespaced(writer.client.clone(), writer.namespace);
     // With the resource version, an owner that another client added meanwhile causes a conflict and
     // is not lost.

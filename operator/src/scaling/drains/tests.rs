@@ -147,7 +147,8 @@ impl State {
         };
         for number in missing.into_iter().take(self.room.saturating_sub(count)) {
             self.made += 1;
-            let (ready_at, told_at) = (now + 2_000, now + 3_000);
+            let ready_at = now + 2_000;
+            let told_at = now + 3_000;
             self.workers.push(Worker {
                 number,
                 ready_at,
@@ -430,7 +431,8 @@ fn client_of(state: &Arc<Mutex<State>>) -> Client {
     let service = service_fn(move |request: Request<Body>| {
         let state = Arc::clone(&state);
         async move {
-            let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+            let method = request.method().clone();
+            let path = request.uri().path().to_owned();
             let octets = request
                 .into_body()
                 .collect_bytes()

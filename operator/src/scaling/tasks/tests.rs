@@ -86,7 +86,8 @@ async fn broker(waiting: &Numbers, interval: Duration) -> Endpoint {
             return Err(StatusCode::SERVICE_UNAVAILABLE);
         };
         let lines = stream::unfold((1_u128, permit), move |(number, permit)| {
-            let (names, waiting) = (names.clone(), Arc::clone(&waiting));
+            let names = names.clone();
+            let waiting = Arc::clone(&waiting);
             async move {
                 if number > 1 {
                     sleep(interval).await;
@@ -193,7 +194,8 @@ async fn a_new_target_or_queue_starts_a_new_scaler() {
 
 #[tokio::test]
 async fn consumers_of_330_namespaces_scale_with_one_broker() {
-    let (sizes, waiting) = (Numbers::default(), Numbers::default());
+    let sizes = Numbers::default();
+    let waiting = Numbers::default();
     let endpoint = broker(&waiting, Duration::from_secs(1)).await;
     let streams = FigureStreams::default();
     let metrics = ConsumerMetrics::new().unwrap();
@@ -268,11 +270,13 @@ async fn growing_does_not_wait_for_drains() {
 
 #[tokio::test]
 async fn sets_with_shared_claims_do_not_scale_the_same_target() {
-    let (first, mut second) = (World::new().await, World::new().await);
+    let first = World::new().await;
+    let mut second = World::new().await;
     second.tasks = second.tasks.with_claims(first.tasks.context.claims.clone());
     first.scale("few", "one");
     timeout(HANG, first.until("one", 3)).await.unwrap();
-    let (queue, consumer) = (QueueRef::new("shop", "other"), consumer("many", "one"));
+    let queue = QueueRef::new("shop", "other");
+    let consumer = consumer("many", "one");
     let spec = ScalingSpec {
         endpoint: second.endpoint.clone(),
         is_ready: true,

@@ -290,7 +290,8 @@ impl TeamPlan {
         broker: &BrokerSettings,
         accesses: Vec<&'a QueueAccess>,
     ) -> Vec<&'a QueueAccess> {
-        let (mut accepted, mut reserved) = (Vec::new(), BTreeSet::new());
+        let mut accepted = Vec::new();
+        let mut reserved = BTreeSet::new();
         for access in accesses {
             let user = self.user(access);
             let refusal = if broker.own_users.contains(&user) {

@@ -85,7 +85,8 @@ impl BothBrokers {
             fill_queue(old.address, &name, *kind, (BACKLOG, 100))?;
             queues.push((name, kind.0));
         }
-        let (publishers, consumers) = (Switch::new(old.address)?, Switch::new(old.address)?);
+        let publishers = Switch::new(old.address)?;
+        let consumers = Switch::new(old.address)?;
         let mut programs = Vec::new();
         for (language, kind) in &LANGUAGES[..sample_size(1, 3) as usize] {
             fill_queue(
@@ -204,7 +205,8 @@ impl BothBrokers {
                 "a program has got all {confirmed} messages, and {repeated} flagged repetitions"
             );
         }
-        let (broker, mut repeated) = (self.leader()?, 0);
+        let broker = self.leader()?;
+        let mut repeated = 0;
         for (queue, kind) in &self.queues {
             let state = broker.api(&format!("/api/queues/%2F/{queue}"))?;
             ensure!(state["type"] == *kind, "{state}");

@@ -34,7 +34,8 @@ fn measure(name: &str, source: SocketAddr, kind: &str) -> Result<()> {
     };
     let per_second = |begin: Instant| (MESSAGES as f64 / begin.elapsed().as_secs_f64()) as u64;
     fill()?;
-    let (mut consumer, begin) = (Connection::with_channel(source)?, Instant::now());
+    let mut consumer = Connection::with_channel(source)?;
+    let begin = Instant::now();
     consumer.consume(kind, false, 1_000)?;
     for tag in 1..=MESSAGES {
         consumer.receive_message()?;
@@ -46,7 +47,8 @@ fn measure(name: &str, source: SocketAddr, kind: &str) -> Result<()> {
     let consumed = per_second(begin);
     fill()?;
     let folder = DataFolder::new()?;
-    let (broker, begin) = (Broker::start(&folder)?, Instant::now());
+    let broker = Broker::start(&folder)?;
+    let begin = Instant::now();
     let shovel = json!({"src-uri": format!("amqp://{source}"), "src-queue": kind, "dest-uri": "amqp://", "dest-queue": "to"});
     broker.put(
         "/api/parameters/shovel/%2F/speed",

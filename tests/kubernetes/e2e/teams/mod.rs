@@ -215,7 +215,8 @@ impl Team<'_> {
         config["users"][0]["user"]["as"] = self.name.into();
         config["contexts"][0]["context"]["namespace"] = self.name.into();
         let folder = tempfile::tempdir()?;
-        let (kubeconfig, body) = (folder.path().join("kubeconfig"), folder.path().join("body"));
+        let kubeconfig = folder.path().join("kubeconfig");
+        let body = folder.path().join("body");
         std::fs::write(&kubeconfig, config.to_string())?;
         std::fs::write(&body, input)?;
         let mut plugin = crate::plugin::plugin(self.kubernetes)?;
@@ -545,7 +546,8 @@ fn new_namespace_inherits_no_messages(team: Team<'_>) -> Result<()> {
     team.wait_until_no_user_is_left()?;
     team.wait_for_queues(&["invoices 2", "invoices.dead-letters 0"])?;
     let tag = message.rsplit(' ').next().unwrap_or_default();
-    let (name, tags) = (format!("name={}", team.name), format!("tags={tag}"));
+    let name = format!("name={}", team.name);
+    let tags = format!("tags={tag}");
     rabbitmqadmin(team.kubernetes, &["declare", "vhost", &name, &tags])?;
     // Without a change, the operator would find the tag at its next check.
     team.patch("queue/invoices", &json!({"policy": {"max-length": 10}}))?;

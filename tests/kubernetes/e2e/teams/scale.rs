@@ -35,7 +35,8 @@ pub(crate) fn measure(kubernetes: &Kubernetes) -> Result<()> {
         .map(|it| change(kubernetes, it))
         .collect::<Result<_>>()?;
     times.sort_by(f64::total_cmp);
-    let (median, most) = (times[NAMESPACES / 2], times[NAMESPACES - 1]);
+    let median = times[NAMESPACES / 2];
+    let most = times[NAMESPACES - 1];
     eprintln!(
         "a changed Queue is ready after p50 {median:.2} s, max {most:.2} s, including two runs of kubectl"
     );
@@ -76,7 +77,8 @@ fn new_operator_catches_up(kubernetes: &Kubernetes) -> Result<()> {
         "configmap/shared.platform-ca",
         TIMEOUT,
     ])?;
-    let (before, start) = (versions(kubernetes)?, Instant::now());
+    let before = versions(kubernetes)?;
+    let start = Instant::now();
     operator(&["scale", "deployment/warren", "--replicas=2"])?;
     wait_for_rows(kubernetes, &["list_vhosts"], "team-0", &[])?;
     eprintln!(

@@ -66,11 +66,9 @@ pub(crate) fn check_shops(kubernetes: &Kubernetes) -> Result<()> {
     start_storefronts([east, west], 0)?;
     retry(KUBERNETES_HANG, || {
         for (publisher, subscriber) in [(east, west), (west, east)] {
-            let (events, copies, dropped) = (
-                length(publisher, "audit")?,
-                length(subscriber, "copies")?,
-                dropped(subscriber)?,
-            );
+            let events = length(publisher, "audit")?;
+            let copies = length(subscriber, "copies")?;
+            let dropped = dropped(subscriber)?;
             eprintln!(
                 "{} has {copies} of {events} events, and {dropped} were dropped",
                 subscriber.name

@@ -86,7 +86,8 @@ fn set_subscribers(owner: Team<'_>, subscribers: &Value) -> Result<()> {
 }
 
 fn publish(owner: Team<'_>, exchange: &str, body: &str) -> Result<()> {
-    let (exchange, payload) = (format!("exchange={exchange}"), format!("payload={body}"));
+    let exchange = format!("exchange={exchange}");
+    let payload = format!("payload={body}");
     rabbitmqadmin(
         owner.kubernetes,
         &[

@@ -150,7 +150,8 @@ fn log_in_and_look(
 
 impl Traefik {
     fn start(kubernetes: &Kubernetes) -> Result<Self> {
-        let (port, log) = (ReservedPort::new()?, NamedTempFile::new()?);
+        let port = ReservedPort::new()?;
+        let log = NamedTempFile::new()?;
         let process = Command::new(TRAEFIK.install()?)
             .arg(format!("--entrypoints.https.address={}", port.address))
             .args([

@@ -53,7 +53,8 @@ pub fn build(folder: &Path) -> Result<PathBuf> {
 /// This machine is no Debian, or [`build`] fails.
 pub fn write_image(archive: &Path) -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let (root, source) = (folder.path().join("root"), folder.path().join("source"));
+    let root = folder.path().join("root");
+    let source = folder.path().join("source");
     let python = build(&source)?;
     unpack_packages(&["default-jre-headless", "python3", "tzdata"], &root)?;
     let shop = root.join("shop");

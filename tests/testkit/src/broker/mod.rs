@@ -198,10 +198,8 @@ impl DataFolder {
     /// # Errors
     /// The file cannot be written.
     pub fn configure(&self, config: &str) -> Result<PathBuf> {
-        let (next, file) = (
-            self.path().join("next.toml"),
-            self.path().join("warren.toml"),
-        );
+        let next = self.path().join("next.toml");
+        let file = self.path().join("warren.toml");
         fs::write(&next, config).with_context(|| format!("write {}", next.display()))?;
         fs::rename(next, &file)?;
         Ok(file)
@@ -483,7 +481,8 @@ impl Broker {
     /// # Errors
     /// The broker hangs.
     pub fn wait_for_exit_and_log(mut self) -> Result<(ExitStatus, String)> {
-        let (log, reader) = (self.log.clone(), self.reader.take());
+        let log = self.log.clone();
+        let reader = self.reader.take();
         let status = self.wait()?;
         if reader.is_some_and(|reader| reader.join().is_err()) {
             bail!("the thread that reads the broker's log panicked");

@@ -41,7 +41,8 @@ impl PodFiles {
 
     /// Returns the settings of a broker that accepts sidecars at `address`. They end in the section `[tls]`.
     pub fn broker_config(&self, address: SocketAddr) -> String {
-        let (certificate, key) = (self.path("server.crt"), self.path("server.key"));
+        let certificate = self.path("server.crt");
+        let key = self.path("server.key");
         format!(
             "listeners.amqps = [\"{address}\"]\n[tls]\ncertificate = {certificate:?}\nkey = {key:?}\n"
         )

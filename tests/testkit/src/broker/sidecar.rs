@@ -32,7 +32,8 @@ impl Sidecar {
         scratch: &Path,
         arguments: &[&str],
     ) -> Result<Self> {
-        let (password, log) = (scratch.join("password"), scratch.join("sidecar.log"));
+        let password = scratch.join("password");
+        let log = scratch.join("sidecar.log");
         std::fs::write(&password, "guest").context("write the password")?;
         let output = File::create(&log).context("make the sidecar's log")?;
         let process = Command::new(broker.with_file_name(SIDECAR))

@@ -385,7 +385,8 @@ impl Node {
 /// The configuration of a member. `addresses` are those under which it reaches all nodes; its own one is at index `node`.
 /// The first node can create the cluster.
 fn member_config(node: usize, addresses: &[SocketAddr], config: &str, keys: &str) -> String {
-    let (listen, bootstrap) = (addresses[node].to_string(), node == 0);
+    let listen = addresses[node].to_string();
+    let bootstrap = node == 0;
     let nodes: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
     let secret = secret_setting(keys);
     format!(

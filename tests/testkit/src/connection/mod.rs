@@ -499,10 +499,8 @@ fn announced(channel: u16, payload: &[u8]) -> Result<Option<Message>> {
         ToClient::BasicReturn(method) => (0, false, method.routing_key),
         _ => return Ok(None),
     };
-    let (method, routing_key) = (
-        payload.to_vec(),
-        String::from_utf8_lossy(routing_key).into_owned(),
-    );
+    let method = payload.to_vec();
+    let routing_key = String::from_utf8_lossy(routing_key).into_owned();
     Ok(Some(Message {
         channel,
         delivery_tag,

@@ -34,7 +34,8 @@ const BUILD_ANNOTATION: &str = "warrenmq.dev/build";
 pub fn install(kubernetes: &Kubernetes, release: &Release) -> Result<bool> {
     kubernetes.load_image(&release.broker.archive)?;
     kubernetes.load_image(&release.operator.archive)?;
-    let (build, installed) = (release.fingerprint(), installed_build(kubernetes)?);
+    let build = release.fingerprint();
+    let installed = installed_build(kubernetes)?;
     let chart = workspace().join("charts/warren").display().to_string();
     let annotation = format!(
         "podAnnotations.{}={build}",

@@ -111,7 +111,8 @@ fn missing_controllers(offered: &str) -> Vec<&'static str> {
 /// Version 1: copies the allowed CPUs and memory nodes, because a new group has none.
 fn copy_cpuset(parent: &Path, group: &Path) -> Result<()> {
     for file in ["cpuset.cpus", "cpuset.mems"] {
-        let (from, to) = (parent.join(file), group.join(file));
+        let from = parent.join(file);
+        let to = group.join(file);
         let is_version_1 = from.exists() && !group.join("cgroup.controllers").exists();
         if is_version_1 && std::fs::read_to_string(&to).is_ok_and(|value| value.trim().is_empty()) {
             std::fs::copy(&from, &to).with_context(|| format!("set {}", to.display()))?;

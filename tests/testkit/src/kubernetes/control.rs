@@ -108,7 +108,8 @@ impl ControlPlane<'_> {
     /// etcd uses plain HTTP on the loopback interface of this namespace, where only the API server
     /// runs. It does not wait for the disk, because its data is temporary.
     fn etcd_flags(&self) -> Vec<String> {
-        let (clients, peers) = ("http://127.0.0.1:2379", "http://127.0.0.1:2380");
+        let clients = "http://127.0.0.1:2379";
+        let peers = "http://127.0.0.1:2380";
         vec![
             flag("data-dir", self.folder.join("etcd").display()),
             flag("listen-client-urls", clients),

@@ -379,7 +379,8 @@ impl State {
 
     /// Replaces the file atomically, so that readers never see a partial state.
     fn write(&self, folder: &Path) -> Result<()> {
-        let (unfinished, path) = (folder.join("local.json.new"), folder.join(STATE));
+        let unfinished = folder.join("local.json.new");
+        let path = folder.join(STATE);
         std::fs::write(&unfinished, serde_json::to_string(self)?)
             .context("write the state of the cluster")?;
         std::fs::rename(&unfinished, &path).with_context(|| format!("write {}", path.display()))

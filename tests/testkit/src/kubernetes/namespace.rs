@@ -30,7 +30,8 @@ impl Namespace {
         const SCRIPT: &str = r#"read -r stat < /proc/$$/stat && echo "$stat" > "$0" &&
             exec unshare --mount --uts --ipc --net --pid --fork --kill-child --mount-proc -- "$@""#;
         std::fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
-        let (record, log) = (folder.join("holder"), folder.join("holder.log"));
+        let record = folder.join("holder");
+        let log = folder.join("holder.log");
         let output = File::create(&log).with_context(|| format!("create {}", log.display()))?;
         detached("setsid")
             .args(["sh", "-c", SCRIPT])
@@ -118,10 +119,8 @@ impl Namespace {
         const SCRIPT: &str = r#"log=$1 record=$2; shift 2
             GOGC=400 PATH="${1%/*}:$PATH" "$@" > "$log" 2>&1 < /dev/null & echo $! > "$record""#;
         let name = program.file_name().context("a binary has a name")?;
-        let (log, record) = (
-            self.folder.join(name).with_extension("log"),
-            self.record_of(Path::new(name)),
-        );
+        let log = self.folder.join(name).with_extension("log");
+        let record = self.record_of(Path::new(name));
         output_of(
             self.command()
                 .args(["sh", "-c", SCRIPT, "sh"])

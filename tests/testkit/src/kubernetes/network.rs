@@ -163,11 +163,9 @@ pub(super) fn connect_node(
     number: u8,
     nodes: u8,
 ) -> Result<()> {
-    let (address, name, peer) = (
-        plan.node(number).to_string(),
-        format!("node-{number}"),
-        node.pid().to_string(),
-    );
+    let address = plan.node(number).to_string();
+    let name = format!("node-{number}");
+    let peer = node.pid().to_string();
     control.ip(&[
         "link", "add", &name, "type", "veth", "peer", "name", "eth0", "netns", &peer,
     ])?;

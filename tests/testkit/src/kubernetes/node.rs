@@ -100,7 +100,8 @@ impl Node<'_> {
 
     /// Starts kubelet and kube-proxy.
     pub(super) fn start_kubelet(&self) -> Result<()> {
-        let (node, address) = (name(self.number), self.plan.node(self.number));
+        let node = name(self.number);
+        let address = self.plan.node(self.number);
         self.pki
             .server(&format!("{node}-kubelet"), &[&node], &[address])?;
         let user = format!("system:node:{node}");

@@ -331,7 +331,8 @@ impl Programs {
     }
 
     fn build(module: &Module, programs: &[Program]) -> Result<Self> {
-        let (version, bin) = (module.version()?, module.bin()?);
+        let version = module.version()?;
+        let bin = module.bin()?;
         let is_missing = |program: &&Program| !bin.join(program.name).is_file();
         if programs.iter().any(|program| is_missing(&program)) {
             std::fs::create_dir_all(&bin).with_context(|| format!("create {}", bin.display()))?;
@@ -395,7 +396,8 @@ impl Module {
 
     /// The folder of the programs in the cache.
     fn bin(&self) -> Result<PathBuf> {
-        let (version, digest) = (self.version()?, self.digest()?);
+        let version = self.version()?;
+        let digest = self.digest()?;
         let name = last_name(self.principal);
         let folder = format!("{name}-{version}-{}", &digest[..12]);
         Ok(cache_folder()?.join(folder).join("bin"))
@@ -458,10 +460,8 @@ fn go_build(module: &Module, version: &str, bin: &Path, programs: &[Program]) ->
             "Go is needed to build {names} and is not installed: see https://go.dev/dl, 1.26 or later"
         );
     }
-    let (log, unfinished) = (
-        bin.with_file_name("build.log"),
-        bin.with_file_name("unfinished"),
-    );
+    let log = bin.with_file_name("build.log");
+    let unfinished = bin.with_file_name("unfinished");
     std::fs::create_dir_all(&unfinished)
         .with_context(|| format!("create {}", unfinished.display()))?;
     let output = File::create(&log).with_context(|| format!("create {}", log.display()))?;

@@ -310,7 +310,8 @@ impl Key {
         }
         // An RSA public key is a sequence of two integers (RFC 8017 A.1.1). It takes 270 bytes for
         // a modulus of 2048 bits and the exponent 65537.
-        let (modulus, exponent) = (&bytes[9..9 + 256], &bytes[bytes.len() - 3..]);
+        let modulus = &bytes[9..9 + 256];
+        let exponent = &bytes[bytes.len() - 3..];
         json!({"kty": "RSA", "use": "sig", "kid": self.id, "n": base64(modulus), "e": base64(exponent)})
     }
 

@@ -61,7 +61,8 @@ impl S3Proxy {
     /// No port is free.
     pub fn start(server: &SeaweedFs, ip: IpAddr) -> Result<Self> {
         let listener = TcpListener::bind((ip, 0))?;
-        let (address, target) = (listener.local_addr()?, server.address());
+        let address = listener.local_addr()?;
+        let target = server.address();
         let state = Arc::new(State::default());
         let shared = Arc::clone(&state);
         thread::spawn(move || {

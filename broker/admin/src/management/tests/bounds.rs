@@ -202,7 +202,8 @@ async fn unread_large_responses_are_limited_and_small_ones_are_not() {
         world.put("/permissions/%2F/other", rights).await,
         StatusCode::CREATED
     );
-    let (guest, other) = (("guest", "guest"), ("other", "secret"));
+    let guest = ("guest", "guest");
+    let other = ("other", "secret");
     let ask = |login| {
         world.router.clone().oneshot(world.request(
             login,

@@ -70,7 +70,8 @@ async fn fill(world: &World) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn export_and_import_preserve_all_definitions() {
-    let (one, other) = (World::start().await, World::start().await);
+    let one = World::start().await;
+    let other = World::start().await;
     fill(&one).await;
     let exported = one.get("/definitions").await;
     for list in [

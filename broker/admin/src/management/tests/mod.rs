@@ -184,7 +184,8 @@ impl World {
             .oneshot(request)
             .await
             .expect("it cannot fail");
-        let (status, headers) = (response.status(), response.headers().clone());
+        let status = response.status();
+        let headers = response.headers().clone();
         let body = to_bytes(response.into_body(), usize::MAX)
             .await
             .expect("a body");

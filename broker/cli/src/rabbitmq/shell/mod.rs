@@ -105,7 +105,8 @@ impl<'a> Shell<'a> {
     }
 
     fn run(&mut self, steps: &[Step]) -> u8 {
-        let (mut code, mut has_run) = (0, false);
+        let mut code = 0;
+        let mut has_run = false;
         for (index, step) in steps.iter().enumerate() {
             has_run = match step.condition {
                 Condition::Always if self.ends_on_failure && has_run && code != 0 => return code,

@@ -112,7 +112,8 @@ impl<V: Fn(&str) -> Option<String>> Reader<'_, V> {
     fn steps(&mut self) -> Result<Vec<Step>, String> {
         let mut steps = Vec::new();
         while self.peek().is_some_and(|next| next != ')') {
-            let (start, exported) = (self.position(), self.exported.len());
+            let start = self.position();
+            let exported = self.exported.len();
             let list = self.list()?;
             let script = self.script[start..self.position()].to_owned();
             if self.take("&") {
@@ -136,7 +137,8 @@ impl<V: Fn(&str) -> Option<String>> Reader<'_, V> {
 
     /// Reads commands with `&&` and `||` between them.
     fn list(&mut self) -> Result<Vec<Step>, String> {
-        let (mut steps, mut condition) = (Vec::new(), Condition::Always);
+        let mut steps = Vec::new();
+        let mut condition = Condition::Always;
         loop {
             let step = self.step(condition)?;
             if !step.is_empty() {
@@ -221,7 +223,8 @@ impl<V: Fn(&str) -> Option<String>> Reader<'_, V> {
         if self.depth > DEPTH {
             return Err(format!("more than {DEPTH} nested `(` are not supported"));
         }
-        let (start, exported) = (self.position(), self.exported.len());
+        let start = self.position();
+        let exported = self.exported.len();
         self.steps()?;
         self.exported.truncate(exported);
         let script = self.script[start..self.position()].to_owned();
@@ -280,7 +283,8 @@ impl<V: Fn(&str) -> Option<String>> Reader<'_, V> {
 
     /// Reads text up to the next space or sign. Also returns whether a part of it has quotes.
     fn text(&mut self) -> Result<(String, bool), String> {
-        let (mut text, mut has_quotes) = (String::new(), false);
+        let mut text = String::new();
+        let mut has_quotes = false;
         let ends =
             |next: &char| next.is_whitespace() || matches!(next, ';' | '&' | '|' | '>' | ')');
         while let Some(next) = self.next_if(|next| !ends(next)) {

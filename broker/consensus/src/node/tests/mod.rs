@@ -350,7 +350,8 @@ fn follower_that_has_lost_records_is_reported() {
 #[test]
 fn delayed_request_for_a_link_excludes_no_follower() {
     let mut node = leader(&[1, 2, 3]);
-    let (old, mut log) = (LogTerms::default(), LogTerms::default());
+    let old = LogTerms::default();
+    let mut log = LogTerms::default();
     log.extend(id(1, 1));
     connect(&mut node, 1, &log).expect("it is a member");
     let acknowledge = |link| Body::Acknowledge { link, index: 1 };

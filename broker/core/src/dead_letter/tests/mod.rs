@@ -171,7 +171,9 @@ impl Node {
     }
 
     pub(super) fn answer(&mut self, sent: &Sent, confirmed: bool) {
-        let (channel, first, len) = (0, sent.number, 1);
+        let channel = 0;
+        let first = sent.number;
+        let len = 1;
         let event = if confirmed {
             Event::Confirmed {
                 channel,

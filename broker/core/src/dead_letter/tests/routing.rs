@@ -112,10 +112,8 @@ fn possible_duplicate_is_flagged_once_and_keeps_the_flag_in_later_queues() {
 fn delayed_message_keeps_its_expiration_and_gets_no_x_death() {
     let mut node = Node::new();
     node.exchange("later", ExchangeKind::Direct);
-    let (store, target) = (
-        node.queue("amq.delayed.later", &[]),
-        node.queue("target", &[]),
-    );
+    let store = node.queue("amq.delayed.later", &[]);
+    let target = node.queue("target", &[]);
     let other = node.queue("other", &[]);
     node.bind("later", target, "k");
     node.bind("later", other, "bcc");
@@ -164,10 +162,8 @@ fn delayed_message_keeps_its_expiration_and_gets_no_x_death() {
 fn delay_may_be_a_string_of_digits() {
     let mut node = Node::new();
     node.exchange("later", ExchangeKind::Direct);
-    let (store, target) = (
-        node.queue("amq.delayed.later", &[]),
-        node.queue("target", &[]),
-    );
+    let store = node.queue("amq.delayed.later", &[]);
+    let target = node.queue("target", &[]);
     node.bind("later", target, "k");
     let headers_table = TableBuilder::build(|table| {
         table.put("x-delay", "5000");
@@ -206,10 +202,8 @@ fn dead_letter_is_settled_after_the_last_confirm() {
         usize::from(SHARDS),
         "one publish per shard"
     );
-    let (size, published) = (
-        output.sent[0].message.size() as u64,
-        node.router.take_published(),
-    );
+    let size = output.sent[0].message.size() as u64;
+    let published = node.router.take_published();
     assert!(
         (size..2 * size).contains(&published),
         "it counts once: {published} for {size}"

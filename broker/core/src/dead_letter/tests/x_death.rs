@@ -6,10 +6,8 @@ use super::*;
 fn dead_letter_has_x_death_headers() {
     let mut node = Node::new();
     node.exchange("dlx", ExchangeKind::Fanout);
-    let (work, dead) = (
-        node.queue("work", &[("x-dead-letter-exchange", "dlx")]),
-        node.queue("dead", &[]),
-    );
+    let work = node.queue("work", &[("x-dead-letter-exchange", "dlx")]);
+    let dead = node.queue("dead", &[]);
     node.bind("dlx", dead, "");
     let properties = BasicProperties {
         expiration: Some("60000"),

@@ -22,7 +22,9 @@ fn snapshot(queues: &[(u32, Messages<'_>)]) -> Snapshot {
     let queue = |(id, messages): &(u32, Messages<'_>)| {
         let mut store = PriorityStore::restored(1_000_000, 3);
         for (sequence, location, shared) in *messages {
-            let (sequence, location, shared) = (*sequence, *location, *shared);
+            let sequence = *sequence;
+            let location = *location;
+            let shared = *shared;
             store.restore(
                 0,
                 LoggedMessage {
@@ -34,13 +36,16 @@ fn snapshot(queues: &[(u32, Messages<'_>)]) -> Snapshot {
                 },
             );
         }
-        let (levels, keys) = (store.share(), vec![]);
+        let levels = store.share();
+        let keys = vec![];
         let settings = QueueSettings {
             logged: true,
             ..QueueSettings::default()
         };
-        let (id, next_sequence) = (QueueId(*id), 1_000_000);
-        let (redelivered_below, stream) = (3, None);
+        let id = QueueId(*id);
+        let next_sequence = 1_000_000;
+        let redelivered_below = 3;
+        let stream = None;
         QueueSnapshot {
             id,
             attached: true,

@@ -53,7 +53,8 @@ impl SnapshotChunk {
         if !chunk.had_unready || chunk.slots.is_packed() {
             return Self::Shared(shared);
         }
-        let (mut base, mut bytes) = (DeltaBase::default(), Vec::new());
+        let mut base = DeltaBase::default();
+        let mut bytes = Vec::new();
         for message in shared.logged() {
             base.encode(message, &mut bytes);
         }

@@ -104,7 +104,8 @@ fn settle(
     len: u64,
     settlement: Settlement,
 ) -> Vec<SequenceRange> {
-    let (mut settlements, range) = (SettlementLog::default(), PositionRange { first, len });
+    let mut settlements = SettlementLog::default();
+    let range = PositionRange { first, len };
     match settlement {
         Settlement::Ack => store.finish(range, &mut settlements, |_, _| true),
         _ => store.requeue(range, true, |_| true),
@@ -538,7 +539,8 @@ fn many_remaining_messages_are_not_copied() {
 fn new_message_does_not_copy_the_slots_of_a_snapshot() {
     let mut store = PriorityStore::default();
     push_logged(&mut store, 256);
-    let (before, snapshot) = (store.memory_bytes(), store.share());
+    let before = store.memory_bytes();
+    let snapshot = store.share();
     push_logged(&mut store, 1);
     let added = store.memory_bytes() - before;
     assert!(added < 1_000, "{added} bytes");

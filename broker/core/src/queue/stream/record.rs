@@ -178,10 +178,12 @@ mod tests {
             record((0, u32::MAX, u32::MAX), u64::MAX, Some(u32::MAX)),
             record((u32::MAX, 0, 0), u64::MAX, None),
         ];
-        let (mut bytes, mut base) = (Vec::new(), DeltaBase::default());
+        let mut bytes = Vec::new();
+        let mut base = DeltaBase::default();
         all.iter()
             .for_each(|record| base.encode(record, &mut bytes));
-        let (mut rest, mut base) = (&bytes[..], DeltaBase::default());
+        let mut rest = &bytes[..];
+        let mut base = DeltaBase::default();
         for record in &all {
             let before = (rest, base);
             assert_eq!(base.decode(&mut rest), Some(*record));
@@ -220,7 +222,8 @@ mod tests {
 
     #[test]
     fn similar_messages_of_one_batch_take_one_byte() {
-        let (mut bytes, mut base) = (Vec::new(), DeltaBase::default());
+        let mut bytes = Vec::new();
+        let mut base = DeltaBase::default();
         for number in 0..1_000 {
             base.encode(
                 &record((7, 100 * number, 100), 1_800_000_000_000, None),

@@ -417,7 +417,8 @@ fn at_least_once_dead_letters_count_towards_max_length() {
 #[test]
 fn waiting_dead_letters_count_towards_max_length() {
     let most = DEAD_LETTERS_IN_FLIGHT as u64 + 51;
-    let (max_length, overflow) = (Some(most), Overflow::RejectPublish);
+    let max_length = Some(most);
+    let overflow = Overflow::RejectPublish;
     let mut world = with_undeliverable_dead_letters(
         QueueSettings {
             max_length,

@@ -82,7 +82,8 @@ fn rejected_message_can_be_published_again() {
         cache_size: 10,
         cache_millis: None,
     });
-    let (max_length, overflow) = (Some(1), Overflow::RejectPublish);
+    let max_length = Some(1);
+    let overflow = Overflow::RejectPublish;
     let mut world = World::with(QueueSettings {
         deduplication,
         max_length,

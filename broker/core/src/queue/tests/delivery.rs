@@ -45,7 +45,8 @@ fn higher_prefetch_limit_resumes_deliveries() {
 #[test]
 fn paused_consumer_is_skipped_until_it_resumes() {
     let mut world = World::with_queue(false, false);
-    let (queue, key) = (QUEUE, consumer(1));
+    let queue = QUEUE;
+    let key = consumer(1);
     world.subscribe(key, false, 0);
     world.handle(ShardInput::PauseConsumer {
         queue,
@@ -275,7 +276,8 @@ fn fresh_messages_are_delivered_without_reading_the_log() {
             first: 2 * round,
             len: 2,
         };
-        let (holder, settlement) = (consumer(1).on_channel(), Settlement::Ack);
+        let holder = consumer(1).on_channel();
+        let settlement = Settlement::Ack;
         let input = ShardInput::Settle {
             queue: QUEUE,
             holder,

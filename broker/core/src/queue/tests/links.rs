@@ -109,10 +109,8 @@ fn entry_of_another_shard(message: &SharedMessage) -> Entry {
 #[test]
 fn first_entry_that_the_log_accepts_stores_a_shared_message() {
     let message = shared_message();
-    let (taken_first, taken_second) = (
-        entry_of_another_shard(&message),
-        entry_of_another_shard(&message),
-    );
+    let taken_first = entry_of_another_shard(&message);
+    let taken_second = entry_of_another_shard(&message);
     let with_message = taken_first.max_len();
     assert_eq!(taken_second.seal().len(), with_message);
     assert_eq!(taken_first.max_len(), with_message - message.size());
@@ -157,7 +155,8 @@ fn transient_link_shares_the_buffer_and_does_not_depend_on_the_log() {
 #[test]
 fn stored_message_is_live_until_the_last_shard_has_applied_its_link() {
     let mut world = World::with(logged());
-    let (message, mut pending) = (shared_message(), PendingLinks::default());
+    let message = shared_message();
+    let mut pending = PendingLinks::default();
     let late = link_to(&message, true);
     let entry = entry_of_another_shard(&message).seal();
     pending.add(&entry);

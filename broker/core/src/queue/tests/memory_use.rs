@@ -25,7 +25,8 @@ fn store_bytes(world: &World) -> u64 {
 #[test]
 fn failed_deliveries_need_no_more_than_the_reserve() {
     let mut world = with_backlog(quorum());
-    let (before, reserve) = (store_bytes(&world), world.shard.backlog_reserve());
+    let before = store_bytes(&world);
+    let reserve = world.shard.backlog_reserve();
     world.subscribe(consumer(1), false, 0);
     world.handle(detach(1));
     world.commit();

@@ -18,7 +18,8 @@ pub(super) fn publish_keyed(world: &mut World, bodies: &[impl AsRef<str>]) {
     let logged = world.shard.queues[&QUEUE].settings.logged;
     let mut commands = Vec::new();
     for body in bodies {
-        let (start, body) = (commands.len(), body.as_ref());
+        let start = commands.len();
+        let body = body.as_ref();
         PublishHead {
             exchange_len: 0,
             routing_key_len: 1,
@@ -384,7 +385,8 @@ proptest! {
     fn random_runs_keep_the_order_of_each_key(steps in steps(), is_quorum in any::<bool>()) {
         let kind = if is_quorum { quorum() } else { logged() };
         let mut world = World::with(ordered(kind));
-        let (mut seen, mut published) = (Seen::default(), 0);
+        let mut seen = Seen::default();
+        let mut published = 0;
         let finish = [Step::Consume { connection: 9, prefetch_count: 0 }];
         for step in steps.into_iter().chain(finish) {
             match step {

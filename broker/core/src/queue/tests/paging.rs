@@ -75,7 +75,8 @@ fn counts(world: &World) -> (u64, u64) {
 
 #[test]
 fn paged_messages_keep_their_order_among_logged_ones() {
-    let (mut world, mut pager) = (World::with(logged()), FakePager::default());
+    let mut world = World::with(logged());
+    let mut pager = FakePager::default();
     publish_transient(&mut world, &["a", "b"]);
     world.publish_bodies(&["c"]);
     publish_transient(&mut world, &["d", "e"]);
@@ -92,7 +93,8 @@ fn paged_messages_keep_their_order_among_logged_ones() {
 
 #[test]
 fn short_queues_and_the_next_messages_stay_in_memory() {
-    let (mut world, mut pager) = (World::with_queue(false, false), FakePager::default());
+    let mut world = World::with_queue(false, false);
+    let mut pager = FakePager::default();
     let short = QueueId(QUEUE.0 + 1);
     world.handle(ShardInput::Create {
         queue: short,
@@ -112,7 +114,8 @@ fn short_queues_and_the_next_messages_stay_in_memory() {
 
 #[test]
 fn paged_backlog_needs_little_memory() {
-    let (mut world, mut pager) = (World::with_queue(false, false), FakePager::default());
+    let mut world = World::with_queue(false, false);
+    let mut pager = FakePager::default();
     publish_transient(&mut world, &["body"; 10_240]);
     let before = world.shard.summary().store_bytes;
     assert!(world.shard.page_out(0, &mut pager));
@@ -139,7 +142,8 @@ fn messages_stay_in_memory_if_the_disk_is_full() {
 
 #[test]
 fn message_that_the_disk_has_lost_is_reported_and_skipped() {
-    let (mut world, mut pager) = (World::with_queue(false, false), FakePager::default());
+    let mut world = World::with_queue(false, false);
+    let mut pager = FakePager::default();
     publish_transient(&mut world, &["a", "lost", "c"]);
     assert!(world.shard.page_out(0, &mut pager));
     assert_eq!(world.drain_bodies(), ["a", "c"]);
@@ -148,7 +152,8 @@ fn message_that_the_disk_has_lost_is_reported_and_skipped() {
 
 #[test]
 fn message_that_keeps_its_page_counts_with_the_size_of_the_page() {
-    let (mut world, mut pager) = (World::with_queue(false, false), FakePager::default());
+    let mut world = World::with_queue(false, false);
+    let mut pager = FakePager::default();
     let large = "x".repeat(1_000);
     publish_transient(&mut world, &[&large, &large, "small"]);
     assert!(world.shard.page_out(0, &mut pager));
@@ -169,7 +174,8 @@ fn message_that_keeps_its_page_counts_with_the_size_of_the_page() {
 
 #[test]
 fn deleted_queue_frees_its_memory_and_its_pages() {
-    let (mut world, mut pager) = (World::with_queue(false, false), FakePager::default());
+    let mut world = World::with_queue(false, false);
+    let mut pager = FakePager::default();
     publish_transient(&mut world, &["paged"]);
     assert!(world.shard.page_out(0, &mut pager));
     publish_transient(&mut world, &["in memory"]);
@@ -223,7 +229,8 @@ fn events_of(steps: &[Step], mut pager: Option<&mut FakePager>) -> Vec<(Connecti
         message_ttl: Some(100),
         ..QueueSettings::default()
     });
-    let (mut now_ms, mut connection) = (NOW, 1);
+    let mut now_ms = NOW;
+    let mut connection = 1;
     for (number, step) in steps.iter().enumerate() {
         match *step {
             Step::Publish { count, priority } => {

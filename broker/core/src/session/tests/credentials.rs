@@ -267,7 +267,8 @@ fn connections_close_with_their_user_or_virtual_host() {
         write,
         read,
     });
-    let (bob, alice) = (broker.connect(), broker.connect());
+    let bob = broker.connect();
+    let alice = broker.connect();
     broker.log_in_as(bob, "bob");
     broker.log_in_by_token(alice, "alice", 100_000, ALL);
     for client in [bob, alice, ME] {

@@ -199,7 +199,8 @@ fn guessed_reply_key_reaches_no_consumer() {
 fn replies_stay_in_their_virtual_host() {
     let mut broker = with_reply_consumer();
     let address = address(&mut broker);
-    let (description, tags) = (String::new(), Vec::new());
+    let description = String::new();
+    let tags = Vec::new();
     broker.administer_in(
         "other",
         Administration::PutVhost {

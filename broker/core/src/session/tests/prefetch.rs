@@ -317,7 +317,8 @@ fn qos_extends_the_ack_timeout() {
     broker.get(ME, "r");
     broker.take_shard_inputs();
     broker.call(ME, 1, qos(1, false));
-    let (q, r) = (broker.record("q").id, broker.record("r").id);
+    let q = broker.record("q").id;
+    let r = broker.record("r").id;
     let channel = broker.key(ME, 1).on_channel();
     let mut extended = broker.take_shard_inputs();
     extended.sort_by_key(

@@ -254,7 +254,9 @@ fn rehash_replaces_only_its_original() {
     let new = hash(HashingAlgorithm::Argon2id, 48);
     fixture.execute_in("v", put_user("bob", Some(old.clone())));
     let rehash = |user: &str, old: &PasswordHash, new: &PasswordHash| {
-        let (user, old, new) = (String::from(user), old.clone(), new.clone());
+        let user = String::from(user);
+        let old = old.clone();
+        let new = new.clone();
         Action::Administer(Administration::RehashPassword { user, old, new })
     };
     assert_eq!(
@@ -596,7 +598,8 @@ proptest! {
         (snapshot_at, log_from) in (0..80_usize, 0..80_usize),
     ) {
         let mut fixture = Fixture::new();
-        let (mut log, mut from) = (Vec::new(), 0);
+        let mut log = Vec::new();
+        let mut from = 0;
         let mut snapshot = (fixture.topology.snapshot(), 0);
         for (index, (vhost, action)) in steps.into_iter().enumerate() {
             if index == snapshot_at {

@@ -25,7 +25,8 @@ fn binding(queue: u32, key: &str, arguments: &Bytes) -> Arc<Binding> {
         arguments: Bytes::new(),
     };
     let target = BindingTarget::Queue(route_to(&record));
-    let (source, key) = (Arc::from("x"), Arc::from(key));
+    let source = Arc::from("x");
+    let key = Arc::from(key);
     Arc::new(Binding::new(target, source, key, arguments.clone(), false))
 }
 

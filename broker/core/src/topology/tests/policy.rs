@@ -292,10 +292,8 @@ fn definitions_are_checked() {
         &[("stream-filter-size-bytes", number(256))],
         &alloc::format!("256 {size}"),
     );
-    let (least, most) = (
-        ("delayed-retry-min", number(9)),
-        ("delayed-retry-max", number(5)),
-    );
+    let least = ("delayed-retry-min", number(9));
+    let most = ("delayed-retry-max", number(5));
     refused(
         false,
         &[least, most],
@@ -382,7 +380,8 @@ proptest! {
         }
         let mut policies: Vec<PolicyDeclaration> = Vec::new();
         for (asked, operation) in steps {
-            let (operator, name) = (asked.operator, asked.name.clone());
+            let operator = asked.operator;
+            let name = asked.name.clone();
             policies.retain(|policy| (policy.operator, &policy.name) != (operator, &name));
             if operation == 0 {
                 fixture.administer("/", Administration::DeletePolicy { operator, name });

@@ -70,7 +70,9 @@ fn refused(name: &str, types: &[&str], value: Value<'_>, reason: &str) {
 #[test]
 fn arguments_are_limited_to_their_queue_types() {
     let ten_years = Value::I64(limits::EXPIRATION_MILLIS as i64);
-    let (one, zero, many) = (Value::I8(1), Value::I32(0), Value::I64(1 << 40));
+    let one = Value::I8(1);
+    let zero = Value::I32(0);
+    let many = Value::I64(1 << 40);
     accepted("x-expires", QUEUES, &[one, ten_years]);
     accepted("x-message-ttl", QUEUES, &[zero, one, ten_years]);
     accepted(
@@ -177,7 +179,8 @@ fn arguments_are_limited_to_their_queue_types() {
 
 #[test]
 fn argument_values_are_checked() {
-    let (negative, zero) = (Value::I32(-1), Value::I32(0));
+    let negative = Value::I32(-1);
+    let zero = Value::I32(0);
     for name in [
         "x-expires",
         "x-message-ttl",

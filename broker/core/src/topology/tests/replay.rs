@@ -327,7 +327,8 @@ fn snapshot_contains_global_parameters_and_pauses_of_logged_queues() {
         );
     }
     assert_eq!(fixture.topology.snapshot(), empty);
-    let (name, value) = (String::from("name"), String::from("[1]"));
+    let name = String::from("name");
+    let value = String::from("[1]");
     fixture.administer(
         "/",
         Administration::PutGlobalParameter {
@@ -380,7 +381,8 @@ fn queue_of_an_unused_shard_is_kept() {
 #[test]
 fn only_pause_changes_reconfigure_paused_queues() {
     let mut fixture = Fixture::new();
-    let (paused, other) = (fixture.queue("paused"), fixture.queue("other"));
+    let paused = fixture.queue("paused");
+    let other = fixture.queue("other");
     let pause = |paused| Administration::PauseQueue {
         name: String::from("paused"),
         paused,

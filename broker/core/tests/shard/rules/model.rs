@@ -228,7 +228,9 @@ impl Model {
         };
         let size = incoming.body;
         let time_ms = wait.map(|wait| time + wait);
-        let (count, redelivered, old) = (0, false, false);
+        let count = 0;
+        let redelivered = false;
+        let old = false;
         Message {
             id,
             logged,
@@ -494,7 +496,8 @@ impl Model {
             Settlement::Fail => message.count += u32::from(quorum),
         }
         message.redelivered = true;
-        let (count, id) = (message.count, message.id);
+        let count = message.count;
+        let id = message.id;
         let returned = if settlement == Settlement::Fail {
             RetryType::Failed
         } else {

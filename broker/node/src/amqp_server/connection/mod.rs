@@ -492,8 +492,9 @@ impl<S: ClientStream> Connection<S> {
         if self.accounting.waits_for_publishes() {
             self.pause(INPUT_MEMORY_PAUSE);
         }
-        let (has_room, max_bytes, handles_stop) =
-            (self.has_room(), self.read_bytes(), !self.is_shut_down);
+        let has_room = self.has_room();
+        let max_bytes = self.read_bytes();
+        let handles_stop = !self.is_shut_down;
         self.schedule_check(max_bytes.is_some());
         let deadline = self.deadline();
         let Self {

@@ -250,7 +250,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn new_key_is_accepted_at_each_moment_of_a_flood() {
-        let (old, new) = (signer(), signer());
+        let old = signer();
+        let new = signer();
         let token = new.token("new", &json!({}));
         for response_time in [SECOND / 100, SECOND * 4, SECOND * 9] {
             for step in 0..20 {
@@ -295,7 +296,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn new_key_may_have_the_id_of_the_old_one_or_none() {
         for header in [json!({"alg": "EdDSA", "kid": "k"}), json!({"alg": "EdDSA"})] {
-            let (old, new) = (signer(), signer());
+            let old = signer();
+            let new = signer();
             let [old_token, new_token] =
                 [&old, &new].map(|key| key.token_with(&header, &json!({})));
             let fixture = Fixture::start(&[old.public("k")], SECOND);
@@ -315,7 +317,8 @@ mod tests {
 
     #[test]
     fn late_response_does_not_replace_newer_keys() {
-        let (old, new) = (signer(), signer());
+        let old = signer();
+        let new = signer();
         let cache = KeyCache::default();
         for (number, key) in [(2, &new), (1, &old)] {
             cache.end_request(

@@ -150,10 +150,8 @@ fn token_may_be_30_seconds_early() {
 
 #[test]
 fn user_name_is_the_first_existing_claim() {
-    let (usual, own) = (
-        issuer(""),
-        issuer("username_claims = ['preferred_username', 'sub', 'account.name']"),
-    );
+    let usual = issuer("");
+    let own = issuer("username_claims = ['preferred_username', 'sub', 'account.name']");
     let name = |issuer, changes| identity(issuer, changes).name().to_string();
     assert_eq!(name(&usual, json!({"preferred_username": "al"})), "alice");
     assert_eq!(

@@ -141,8 +141,10 @@ fn check(token: &str, keys: &VerificationKeys) -> Result<(), JwtError> {
 #[test]
 fn each_algorithm_is_verified() {
     for algorithm in SignatureAlgorithm::ALL {
-        let (signer, other) = (Signer::new(algorithm), Signer::new(algorithm));
-        let (own, others) = (keys(&[signer.public("k")]), keys(&[other.public("k")]));
+        let signer = Signer::new(algorithm);
+        let other = Signer::new(algorithm);
+        let own = keys(&[signer.public("k")]);
+        let others = keys(&[other.public("k")]);
         let token = signer.token("k", &json!({"sub": "alice"}));
         assert_eq!(check(&token, &own), Ok(()), "{algorithm:?}");
         assert_eq!(
@@ -246,10 +248,8 @@ fn a_key_is_used_for_its_own_algorithm_only() {
 
 #[test]
 fn keys_in_the_token_header_are_ignored() {
-    let (signer, mallory) = (
-        Signer::new(SignatureAlgorithm::ES256),
-        Signer::new(SignatureAlgorithm::ES256),
-    );
+    let signer = Signer::new(SignatureAlgorithm::ES256);
+    let mallory = Signer::new(SignatureAlgorithm::ES256);
     let keys = keys(&[
         signer.public("k"),
         Signer::new(SignatureAlgorithm::ES256).public("other"),

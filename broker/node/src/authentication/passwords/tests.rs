@@ -95,7 +95,8 @@ fn files(name_file: &Path) -> DefaultUserConfig {
 
 #[tokio::test]
 async fn guest_logs_in_from_this_host_only() {
-    let (users, topology) = (new_passwords(&Config::default()), topology([]));
+    let users = new_passwords(&Config::default());
+    let topology = topology([]);
     let check = async |user, password, peer| {
         users
             .check(
@@ -177,10 +178,8 @@ async fn user_from_variables_is_the_node_user() {
 #[tokio::test]
 async fn configured_user_replaces_guest() {
     let folder = tempfile::tempdir().expect("a directory for the secrets");
-    let (name_file, password_file) = (
-        folder.path().join("username"),
-        folder.path().join("password"),
-    );
+    let name_file = folder.path().join("username");
+    let password_file = folder.path().join("password");
     std::fs::write(&name_file, "app\n").expect("written");
     std::fs::write(&password_file, "first").expect("written");
     let users = new_passwords(&with_default_user(DefaultUserConfig {
@@ -236,10 +235,8 @@ async fn next_and_previous_password_of_the_configured_user_are_valid() {
         |name: &str, text: &str| std::fs::write(folder.path().join(name), text).expect("written");
     write("username", "app");
     write("password", "now");
-    let (users, topology) = (
-        new_passwords(&with_default_user(files(&folder.path().join("username")))),
-        topology([]),
-    );
+    let users = new_passwords(&with_default_user(files(&folder.path().join("username"))));
+    let topology = topology([]);
     let check = async |password| {
         identity(&users, &topology, login("app", password))
             .await
@@ -267,7 +264,8 @@ async fn next_and_previous_password_of_the_configured_user_are_valid() {
 
 #[tokio::test]
 async fn previous_password_is_valid_until_its_end() {
-    let (users, mut topology) = (new_passwords(&Config::default()), topology([]));
+    let users = new_passwords(&Config::default());
+    let mut topology = topology([]);
     let [old, new] = ["old", "new"].map(|password| hashing::hash(password.as_bytes()));
     let now = wall_clock_ms();
     for (until_ms, is_in) in [(now + 60_000, true), (now, false), (now + 60_000, true)] {
@@ -410,10 +408,8 @@ async fn returning_client_costs_no_hash() {
 
 #[tokio::test]
 async fn repeated_wrong_password_does_not_delay_others_at_its_address() {
-    let (users, throttle) = (
-        new_passwords(&Config::default()),
-        Arc::new(LoginThrottle::new()),
-    );
+    let users = new_passwords(&Config::default());
+    let throttle = Arc::new(LoginThrottle::new());
     let topology = topology([("bob", Some(hash(HashingAlgorithm::Sha512)))]);
     let check = async |password| {
         let login = login("bob", password);
@@ -429,10 +425,8 @@ async fn repeated_wrong_password_does_not_delay_others_at_its_address() {
 
 #[tokio::test]
 async fn known_user_can_log_in_while_others_at_its_address_guess_names() {
-    let (users, throttle) = (
-        new_passwords(&Config::default()),
-        Arc::new(LoginThrottle::new()),
-    );
+    let users = new_passwords(&Config::default());
+    let throttle = Arc::new(LoginThrottle::new());
     let topology = topology([("bob", Some(hash(HashingAlgorithm::Sha512)))]);
     let bob = login("bob", "secret");
     let first = users.check(&topology, &bob, FAR, &throttle).await;
@@ -465,10 +459,8 @@ async fn passwords_hashed_at_once_are_limited() {
 
 #[test]
 fn simultaneous_logins_with_one_password_share_a_hash() {
-    let (users, topology) = (
-        new_passwords(&Config::default()),
-        topology([("bob", Some(hash(HashingAlgorithm::Sha512)))]),
-    );
+    let users = new_passwords(&Config::default());
+    let topology = topology([("bob", Some(hash(HashingAlgorithm::Sha512)))]);
     with_one_hashing_thread(async {
         let logins = (0..1_000).map(|_| identity(&users, &topology, login("bob", "secret")));
         let results = futures::future::join_all(logins).await;
@@ -484,10 +476,8 @@ fn simultaneous_logins_with_one_password_share_a_hash() {
 #[tokio::test]
 async fn configured_guest_can_log_in_from_other_hosts() {
     let folder = tempfile::tempdir().expect("a directory for the secrets");
-    let (name_file, password_file) = (
-        folder.path().join("username"),
-        folder.path().join("password"),
-    );
+    let name_file = folder.path().join("username");
+    let password_file = folder.path().join("password");
     std::fs::write(&password_file, "first").expect("written");
     let topology = topology([("guest", Some(hash(HashingAlgorithm::Sha256)))]);
     for (name, password, is_match) in [("app", "secret", false), ("guest", "first", true)] {
@@ -509,7 +499,8 @@ async fn configured_guest_can_log_in_from_other_hosts() {
 
 #[tokio::test]
 async fn built_in_guest_ends_with_the_first_user() {
-    let (users, mut topology) = (new_passwords(&Config::default()), topology([("bob", None)]));
+    let users = new_passwords(&Config::default());
+    let mut topology = topology([("bob", None)]);
     let check = async |topology: &Topology| {
         users
             .check(
@@ -536,10 +527,8 @@ async fn built_in_guest_ends_with_the_first_user() {
 
 #[tokio::test]
 async fn guest_of_the_topology_replaces_the_built_in_one() {
-    let (users, topology) = (
-        new_passwords(&Config::default()),
-        topology([("guest", Some(hash(HashingAlgorithm::Sha256)))]),
-    );
+    let users = new_passwords(&Config::default());
+    let topology = topology([("guest", Some(hash(HashingAlgorithm::Sha256)))]);
     let check = async |password, peer| {
         users
             .check(
@@ -599,11 +588,9 @@ async fn failed_logins_are_delayed_but_returning_clients_are_not() {
 /// A client that disconnects drops the future of its login. The hash it started continues.
 #[tokio::test(start_paused = true)]
 async fn abandoned_login_keeps_its_permit_and_counts_as_a_failure() {
-    let (users, topology, throttle) = (
-        new_passwords(&Config::default()),
-        topology([]),
-        Arc::new(LoginThrottle::new()),
-    );
+    let users = new_passwords(&Config::default());
+    let topology = topology([]);
+    let throttle = Arc::new(LoginThrottle::new());
     let all_permits = async || drop([users.acquire_permit().await, users.acquire_permit().await]);
     for number in 0..FAILURES_PER_MINUTE {
         let wrong = login("bob", &format!("wrong{number}"));

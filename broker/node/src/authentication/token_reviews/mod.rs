@@ -150,7 +150,8 @@ impl TokenReviews {
         let review = CachedReview(receiver);
         cache.insert(key, review.clone());
         drop(cache);
-        let (reviews, token) = (Arc::clone(self), Secret::from(encoded));
+        let reviews = Arc::clone(self);
+        let token = Secret::from(encoded);
         tokio::spawn(async move {
             let result = reviews.client.review(token.expose()).await;
             if let (Err(ReviewError::Unauthenticated), Some(login)) = (&result, login) {

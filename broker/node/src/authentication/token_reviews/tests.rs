@@ -36,11 +36,10 @@ impl ApiServer {
             .await
             .expect("a port");
         let server = Self::at(listener.local_addr().expect("an address"));
-        let (asked, at_once) = (Arc::clone(&server.asked), Arc::clone(&server.at_once));
-        let (barrier, under_way) = (
-            Arc::new(Barrier::new(together)),
-            Arc::<AtomicUsize>::default(),
-        );
+        let asked = Arc::clone(&server.asked);
+        let at_once = Arc::clone(&server.at_once);
+        let barrier = Arc::new(Barrier::new(together));
+        let under_way = Arc::<AtomicUsize>::default();
         let answer = async move |question: String| {
             asked.fetch_add(1, Ordering::SeqCst);
             at_once.fetch_max(

@@ -267,7 +267,8 @@ mod tests {
     fn new_connection_replaces_the_one_that_waited_longest() {
         let slots = Arc::new(ConnectionSlots::new(2));
         let enter = || ConnectionSlots::enter(&slots);
-        let (first, second) = (enter().expect("empty"), enter().expect("half empty"));
+        let first = enter().expect("empty");
+        let second = enter().expect("half empty");
         let third = enter().expect("others wait");
         assert!(first.shed().is_cancelled() && !second.shed().is_cancelled());
         // The second connection ends a request and now waits behind the third.

@@ -226,7 +226,8 @@ impl Connection {
         let Some(channel) = self.channels.get(&number) else {
             return;
         };
-        let (state, is_restoring) = (channel.state, channel.is_restoring());
+        let state = channel.state;
+        let is_restoring = channel.is_restoring();
         if state == ChannelState::Closing && channel.is_close_requested {
             return self.both_close_channel(number, out);
         }

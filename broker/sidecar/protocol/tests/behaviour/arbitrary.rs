@@ -140,7 +140,8 @@ fn broker_methods() -> Vec<ToClient<'static>> {
 
 fn step() -> impl Strategy<Value = Step> {
     let bytes = || prop::collection::vec(any::<u8>(), 0..40);
-    let (program, broker) = (program_methods().len(), broker_methods().len());
+    let program = program_methods().len();
+    let broker = broker_methods().len();
     prop_oneof![
         30 => (1..4_u16, 0..program).prop_map(|(channel, method)| Step::Program(channel, method)),
         30 => (1..4_u16, 0..broker).prop_map(|(channel, method)| Step::Broker(channel, method)),
@@ -168,7 +169,8 @@ fn frames(encode: impl FnOnce(&mut Vec<u8>), has_content: bool, channel: u16) ->
 
 impl Script {
     fn run(&mut self, step: Step) {
-        let (now, out) = (self.now, &mut self.output);
+        let now = self.now;
+        let out = &mut self.output;
         match step {
             Step::Program(channel, index) => {
                 let method = program_methods()[index];

@@ -159,7 +159,8 @@ impl Broker {
             ToServer::BasicQos(_) => ToClient::BasicQosOk(basic::QosOk),
             ToServer::BasicConsume(consume) => {
                 assert!(self.queues.contains_key(consume.queue), "{}", consume.queue);
-                let (tag, queue) = (consume.consumer_tag, consume.queue);
+                let tag = consume.consumer_tag;
+                let queue = consume.queue;
                 self.channel(number)
                     .consumers
                     .insert(tag.to_owned(), queue.to_owned());
@@ -192,7 +193,8 @@ impl Broker {
 
     fn publish(&mut self, number: u16, queue: &[u8], body: &[u8]) {
         let channel = self.channel(number);
-        let (publisher, next) = (channel.publisher.clone(), channel.next);
+        let publisher = channel.publisher.clone();
+        let next = channel.next;
         channel.next += 1;
         channel.confirmed += 1;
         let delivery_tag = channel.confirmed;

@@ -244,7 +244,8 @@ fn only_the_first_broker_creates_the_cluster_and_only_once() {
         founders.map(|(name, _)| name).collect()
     };
     assert_eq!(founders(&plan), ["orders-0.toml"]);
-    let (set, before) = (stateful_set_spec(&plan), config_files(&plan));
+    let set = stateful_set_spec(&plan);
+    let before = config_files(&plan);
     assert_eq!(before.len(), 3, "a file for each pod");
     plan.replication.as_mut().unwrap().creates_cluster = false;
     assert_eq!(founders(&plan), [""; 0]);
@@ -369,7 +370,8 @@ fn pods_do_not_restart_for_another_certificate() {
         tls: PlannedTls::Managed(Box::new(renewed)),
         ..before.clone()
     };
-    let (before, after) = (Objects::build(&before), Objects::build(&after));
+    let before = Objects::build(&before);
+    let after = Objects::build(&after);
     assert_ne!(before.tls_secret, after.tls_secret);
     assert_eq!(before.stateful_set, after.stateful_set);
 }
@@ -472,7 +474,8 @@ fn pods_do_not_restart_for_other_issuers_or_their_ca_certificates() {
         let issuer = json!({"issuer": name, "audience": "orders", "caConfigMapRef": {"name": "corporate-ca"}});
         serde_json::from_value(issuer).unwrap()
     };
-    let (none, one) = (issued_by(Vec::new()), issued_by(vec![issuer("https://a")]));
+    let none = issued_by(Vec::new());
+    let one = issued_by(vec![issuer("https://a")]);
     let without_ca = Plan {
         issuer_config_maps: ConfigMaps::new(),
         ..one.clone()

@@ -18,7 +18,8 @@ fn monitoring_follows_the_specification_if_the_cluster_has_its_apis() {
         enabled: false,
         ..usual.clone()
     };
-    let (all, none) = (InstalledApis::all(), InstalledApis::default());
+    let all = InstalledApis::all();
+    let none = InstalledApis::default();
     // Endpoints of the ServiceMonitor, and whether there are alerts.
     for (monitoring, apis, expected) in [
         (&usual, &all, (Some(2), true)),

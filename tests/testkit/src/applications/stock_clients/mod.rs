@@ -53,7 +53,8 @@ const GO_PROGRAM: &str = include_str!("client.go");
 /// This machine is no Debian, or a package cannot be fetched.
 pub fn archive() -> Result<PathBuf> {
     let folder = cache_folder()?.join("clients-image");
-    let (archive, marker) = (folder.join("clients.tar"), folder.join("recipe"));
+    let archive = folder.join("clients.tar");
+    let marker = folder.join("recipe");
     let _lock = Lock::of(&folder.join("lock"), "another run makes the clients' image")?;
     let recipe = [
         NODE_PACKAGE,

@@ -31,7 +31,8 @@ impl Interruption {
     /// # Errors
     /// The change or the publisher fails.
     pub fn observe(publisher: Client<'_>, change: impl FnOnce() -> Result<()>) -> Result<Self> {
-        let (mut lines, mut longest_wait) = (Vec::new(), Duration::ZERO);
+        let mut lines = Vec::new();
+        let mut longest_wait = Duration::ZERO;
         loop {
             let line = publisher.next_line()?;
             let line = line.context("the publisher ended before the change")?;

@@ -43,7 +43,8 @@ impl Workers<'_> {
     /// The API server rejects the Deployment.
     pub fn apply(&self, binding: &str, work: Work) -> Result<()> {
         let results = self.results_queue();
-        let (seconds, prefetch) = (work.seconds.to_string(), work.prefetch.to_string());
+        let seconds = work.seconds.to_string();
+        let prefetch = work.prefetch.to_string();
         let arguments = [self.name, &seconds, &prefetch, &results];
         let labels = json!({"app": self.name});
         let deployment = json!({
@@ -258,7 +259,9 @@ impl Results {
 
 impl std::fmt::Display for Results {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (done, twice, again) = (self.received(), self.duplicates(), self.redelivered);
+        let done = self.received();
+        let twice = self.duplicates();
+        let again = self.redelivered;
         write!(
             formatter,
             "{done} done by {} pods, {twice} done twice, {again} redelivered",

@@ -106,7 +106,8 @@ impl TestBroker {
         let id = ConnectionId(self.clients.len() as u64 + 1);
         let session = Session::new(id, self.now);
         let output = SessionOutput::default();
-        let (unread, events) = (vec![], VecDeque::new());
+        let unread = vec![];
+        let events = VecDeque::new();
         self.clients.push(Client {
             id,
             session,
@@ -326,7 +327,8 @@ impl TestBroker {
     pub(super) fn received(&mut self, client: usize) -> Vec<SentFrame> {
         let bytes = core::mem::take(&mut self.clients[client].output.frames);
         self.flushed(client);
-        let (mut rest, mut received) = (&bytes[..], vec![]);
+        let mut rest = &bytes[..];
+        let mut received = vec![];
         while !rest.is_empty() {
             let (frame, len) = decode_frame(rest, FRAME_MAX + FRAME_OVERHEAD)
                 .expect("the broker sends valid frames")

@@ -123,7 +123,8 @@ impl TestBroker {
     }
 
     fn step_log(&mut self) -> bool {
-        let (mut outputs, mut moved) = (vec![], false);
+        let mut outputs = vec![];
+        let mut moved = false;
         for (id, shard) in &mut self.shards {
             let mut output = ShardOutput::default();
             while let Some(entry) = shard.take_entry(0) {
@@ -306,7 +307,8 @@ fn logged_in(user: &str, password: &[u8]) -> Option<AuthenticatedUser> {
     let password = std::str::from_utf8(password).ok()?;
     if let Some(token) = password.strip_prefix("token ") {
         let mut words = token.split(' ');
-        let (name, expires) = (words.next()?, words.next()?.parse().ok()?);
+        let name = words.next()?;
+        let expires = words.next()?.parse().ok()?;
         let identity = Identity::Token(Arc::new(TokenIdentity::new(name, words).ok()?));
         return Some(AuthenticatedUser {
             identity,

@@ -111,7 +111,8 @@ fn settings(queue: u32, dice: &mut Dice) -> QueueSettings {
 
 impl World {
     pub(super) fn new(mut dice: Dice) -> Self {
-        let (now, is_crowded) = (1_000, dice.once_in(20));
+        let now = 1_000;
+        let is_crowded = dice.once_in(20);
         let models = QUEUES.map(|queue| (queue, Model::new(settings(queue, &mut dice), now)));
         let mut world = Self {
             dice,
@@ -231,7 +232,8 @@ impl World {
             .pick(&[&[1], &[1], &[2], &[2], &[1, 2], &[3], &[3], &[4]]);
         let logged = queues != [3] && !self.dice.once_in(4);
         let count = 1 + self.dice.below(most);
-        let (mut commands, mut incoming) = (Vec::new(), Vec::new());
+        let mut commands = Vec::new();
+        let mut incoming = Vec::new();
         for _ in 0..count {
             incoming.push(self.incoming(queues, logged, &mut commands));
         }
@@ -334,11 +336,9 @@ impl World {
     }
 
     fn get(&mut self, output: &mut ShardOutput) -> String {
-        let (queue, no_ack, holder) = (
-            self.dice.pick(&QUEUES),
-            self.dice.once_in(4),
-            self.connect(0),
-        );
+        let queue = self.dice.pick(&QUEUES);
+        let no_ack = self.dice.once_in(4);
+        let holder = self.connect(0);
         self.put(
             ShardInput::Get {
                 queue: QueueId(queue),
@@ -363,8 +363,8 @@ impl World {
     }
 
     fn subscribe(&mut self, output: &mut ShardOutput) -> String {
-        let (queue, prefetch_count) =
-            (1 + self.dice.below(3) as u32, 1 + self.dice.below(3) as u32);
+        let queue = 1 + self.dice.below(3) as u32;
+        let prefetch_count = 1 + self.dice.below(3) as u32;
         if self.models[&queue].consumers.len() == 2 {
             return String::from("nothing");
         }
@@ -441,10 +441,8 @@ impl World {
         if leaving.is_empty() {
             return String::from("nothing");
         }
-        let (first, done) = (
-            self.dice.below(leaving.len() as u64) as usize,
-            !self.dice.once_in(4),
-        );
+        let first = self.dice.below(leaving.len() as u64) as usize;
+        let done = !self.dice.once_in(4);
         let settlement = if done {
             Settlement::Ack
         } else {
@@ -551,7 +549,8 @@ impl World {
     }
 
     fn purge(&mut self, output: &mut ShardOutput) -> String {
-        let (queue, connection) = (self.dice.pick(&QUEUES), ConnectionId(800));
+        let queue = self.dice.pick(&QUEUES);
+        let connection = ConnectionId(800);
         self.put(
             ShardInput::Purge {
                 queue: QueueId(queue),
@@ -614,7 +613,8 @@ impl World {
 
     /// Takes a snapshot. It omits settled messages even if their settlement is not committed.
     fn write_snapshot(&mut self) -> String {
-        let (snapshot, end) = (self.process.shard.snapshot(), self.process.log.end());
+        let snapshot = self.process.shard.snapshot();
+        let end = self.process.log.end();
         self.process.write_checkpoint(&snapshot, end);
         self.note_durable();
         String::from("snapshot")

@@ -170,11 +170,9 @@ async fn new_connection_replaces_the_longest_idle_one_but_no_running_request() {
 async fn stopping_server_finishes_running_requests_within_a_time_limit() {
     let gate = Arc::new(Gate::default());
     let (server, address) = server(Arc::clone(&gate)).await;
-    let (mut ends, mut hangs, mut idle) = (
-        connect(address).await,
-        connect(address).await,
-        connect(address).await,
-    );
+    let mut ends = connect(address).await;
+    let mut hangs = connect(address).await;
+    let mut idle = connect(address).await;
     ends.write_all(get_of("/wait").as_bytes())
         .await
         .expect("sent");

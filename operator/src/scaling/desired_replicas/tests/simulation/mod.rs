@@ -47,7 +47,9 @@ impl Pod {
     /// Completes messages until `now` and takes the next ones. Returns the number of completed
     /// messages and the total time of work.
     fn work(&mut self, ready: &mut u64, job_ms: f64, now: f64) -> (u64, f64) {
-        let (mut done, mut held_ms, mut since) = (0, 0.0, now - STEP_MS as f64);
+        let mut done = 0;
+        let mut held_ms = 0.0;
+        let mut since = now - STEP_MS as f64;
         while self.unacked > 0 && self.done_at <= now {
             held_ms += self.unacked as f64 * (self.done_at - since);
             since = self.done_at;
@@ -180,7 +182,8 @@ impl World {
 
     /// Removes pods that have no messages.
     fn scale(&mut self, wanted: u32) {
-        let (now_ms, wanted) = (self.now_ms, wanted as usize);
+        let now_ms = self.now_ms;
+        let wanted = wanted as usize;
         let ready_at = now_ms + self.start_ms;
         self.pods.resize(
             self.pods.len().max(wanted),
@@ -603,7 +606,8 @@ proptest! {
 
     #[test]
     fn a_steady_load_does_not_change_the_number(jobs in Jobs::any(), pods in 0.1_f64..20.0) {
-        let (mut world, arrivals) = (jobs.world(), pods * jobs.rate());
+        let mut world = jobs.world();
+        let arrivals = pods * jobs.rate();
         world.rule.min_replicas = 1;
         world.run(arrivals, 300 + 6 * jobs.within);
         let settled = world.patches.len();

@@ -89,11 +89,13 @@ async fn work_queues(connection: &Connection, channel: &Channel) -> Outcome {
         worker.basic_qos(1, BasicQosOptions::default()).await?;
         Ok(worker)
     };
-    let (one, two) = (worker().await?, worker().await?);
+    let one = worker().await?;
+    let two = worker().await?;
     let consume = async |channel: &Channel| {
         channel.basic_consume("tasks".into(), "".into(), BasicConsumeOptions::default(), FieldTable::default()).await
     };
-    let (mut first, mut second) = (consume(&one).await?, consume(&two).await?);
+    let mut first = consume(&one).await?;
+    let mut second = consume(&two).await?;
     for _ in 0..5 {
         for consumer in [&mut first, &mut second] {
             let delivery = tokio::time::timeout(PATIENCE, consumer.next()).await.map_err(|_| "nothing came")?;
