@@ -1,7 +1,8 @@
 //! Counts the committed entries independently of the consensus algorithm, from the durable index of
 //! each voter.
 
-use std::collections::BTreeMap;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 
 use crate::node_id::NodeId;
 

@@ -4,7 +4,7 @@
 //! to a random term of a later era. The term is then unlike any earlier one, and the era is the *mark* of the
 //! specification: if two records belong to different eras, such an election may have happened between them.
 
-use std::time::Duration;
+use core::time::Duration;
 
 /// Number of terms in an era.
 const TERMS: u64 = 1_000_000;

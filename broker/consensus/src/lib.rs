@@ -31,6 +31,10 @@
 //! | `log_terms`, `era` | the ids of records and the comparison of two logs; the terms that mark an election without all nodes |
 //! | `node_id`, `timing` | [`NodeId`]; the durations of heartbeats, leases and waits |
 
+#![cfg_attr(not(test), no_std)]
+
+extern crate alloc;
+
 mod auditor;
 mod era;
 mod event;

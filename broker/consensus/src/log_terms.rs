@@ -1,6 +1,8 @@
 //! The terms of a log's records. They are sufficient to compare two logs.
 
-use std::fmt;
+use alloc::vec;
+use alloc::vec::Vec;
+use core::fmt;
 
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! The messages between the nodes of a cluster.
 
-use std::time::Duration;
+use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 

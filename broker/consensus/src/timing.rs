@@ -1,6 +1,6 @@
 //! The durations of the consensus.
 
-use std::time::Duration;
+use core::time::Duration;
 
 /// Interval between the heartbeats of a leader.
 pub const HEARTBEAT: Duration = Duration::from_millis(200);

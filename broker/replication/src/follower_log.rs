@@ -1,5 +1,9 @@
 //! The log of a follower, which becomes equal to the leader's.
 
+use alloc::borrow::ToOwned;
+use alloc::format;
+use alloc::string::{String, ToString};
+
 use warren_consensus::{Accepted, Batch, History, NodeId, OldRecords};
 use warren_storage::{CopyError, Disk, Log, LogError, Piece};
 

@@ -29,6 +29,10 @@
 //! | `member` | [`Member`]: the role of the node, commits, changes of the members, twins and slow leaders |
 //! | `slots`, `log_at_start` | the member file and the log, as a starting process finds them |
 
+#![cfg_attr(not(test), no_std)]
+
+extern crate alloc;
+
 mod first_record;
 mod follower_log;
 mod log_at_start;

@@ -1,5 +1,7 @@
 //! The leader's end of the link on which a follower receives records.
 
+use alloc::boxed::Box;
+
 use bytes::Bytes;
 
 use warren_consensus::{ConnectError, LogTerms, NodeId, ProcessId, RecordId};
@@ -282,8 +284,8 @@ fn empty_piece(last: RecordId) -> Piece {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::RefCell;
-    use std::collections::BTreeMap;
+    use alloc::collections::BTreeMap;
+    use core::cell::RefCell;
 
     use warren_storage::{CheckpointPlan, FaultyDisk, Log, Options, Record};
 

@@ -1,6 +1,8 @@
 //! Repairs damaged records of the log with those of other nodes, which have the same bytes at the same places.
 
-use std::collections::BTreeSet;
+use alloc::collections::BTreeSet;
+use alloc::vec;
+use alloc::vec::Vec;
 
 use bytes::Bytes;
 use warren_consensus::{Listed, Node, NodeId, RecordId};
@@ -388,7 +390,7 @@ impl<D: Disk> DamagedLog<D> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use core::time::Duration;
 
     use Missing::{Absent, Behind, Checkpointed, Damaged};
     use warren_consensus::{Damage, LogTerms, MemberFile, ProcessId, Start};

@@ -1,5 +1,7 @@
 //! The two slots of the member file. A write always replaces the older one, so that a power cut leaves a complete slot.
 
+use alloc::vec::Vec;
+
 use warren_consensus::{MemberFile, MemberFileError, SLOT_LEN};
 
 /// The content of the member file on the disk. [`MemberFile`] describes its format.

@@ -9,7 +9,7 @@
 //! - No module imports an item that the crate root defines, because the root is above all rows.
 //! - Code under `#[cfg(test)]` and links in documentation are exempt.
 //!
-//! Cargo rejects only circles between crates, so [`walls`] also limits the dependencies of some crates.
+//! Cargo rejects only circles between crates, so [`walls`] also limits the dependencies of each crate.
 //!
 //! # Modules
 //!
@@ -41,6 +41,7 @@ fn main() -> Result<ExitCode> {
     std::env::set_current_dir(&workspace.root).context("enter the workspace")?;
 
     let mut violations = walls::check(walls::WALLS, &workspace.packages);
+    violations.extend(walls::check_completeness(walls::WALLS, &workspace.packages));
     let mut crates = 0;
     for package in &workspace.packages {
         for root_file in &package.crate_roots {

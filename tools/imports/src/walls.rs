@@ -1,4 +1,4 @@
-//! Crates that must build without most others.
+//! The crates of the workspace that each crate may import.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +13,98 @@ pub(crate) struct Wall {
     reason: &'static str,
 }
 
-/// All walls of the workspace.
+/// The wall of each package, from the lowest to the highest.
 pub(crate) const WALLS: &[Wall] = &[
+    Wall {
+        package: "warren-amqp",
+        allowed: &[],
+        reason: "the codec is the same for broker, sidecar and tests",
+    },
+    Wall {
+        package: "warren-contract",
+        allowed: &[],
+        reason: "a node and its command line both import these names",
+    },
+    Wall {
+        package: "warren-platform",
+        allowed: &[],
+        reason: "threads, time and sockets know nothing of a broker",
+    },
+    Wall {
+        package: "warren-config",
+        allowed: &["warren-platform"],
+        reason: "the command line reads the settings without the server",
+    },
+    Wall {
+        package: "warren-core",
+        allowed: &["warren-amqp"],
+        reason: "the rules of the broker do no IO",
+    },
+    Wall {
+        package: "warren-consensus",
+        allowed: &[],
+        reason: "elections and commits do no IO, and do not know the log",
+    },
+    Wall {
+        package: "warren-storage",
+        allowed: &["warren-consensus"],
+        reason: "the log stores bytes, and knows neither AMQP nor queues",
+    },
+    Wall {
+        package: "warren-replication",
+        allowed: &["warren-consensus", "warren-storage"],
+        reason: "a member copies records, and knows neither queues nor sockets",
+    },
+    Wall {
+        package: "warren-node",
+        allowed: &[
+            "warren-amqp",
+            "warren-config",
+            "warren-consensus",
+            "warren-contract",
+            "warren-core",
+            "warren-platform",
+            "warren-replication",
+            "warren-storage",
+        ],
+        reason: "a node knows neither the management API nor backups",
+    },
+    Wall {
+        package: "warren-backup",
+        allowed: &[
+            "warren-amqp",
+            "warren-config",
+            "warren-consensus",
+            "warren-contract",
+            "warren-core",
+            "warren-node",
+            "warren-platform",
+            "warren-replication",
+            "warren-storage",
+        ],
+        reason: "a backup does not know the management API",
+    },
+    Wall {
+        package: "warren-admin",
+        allowed: &[
+            "warren-amqp",
+            "warren-backup",
+            "warren-config",
+            "warren-consensus",
+            "warren-contract",
+            "warren-core",
+            "warren-node",
+            "warren-platform",
+            "warren-replication",
+            "warren-storage",
+        ],
+        reason: "the management API does not know its clients",
+    },
+    Wall {
+        package: "warren-sidecar-protocol",
+        allowed: &["warren-amqp"],
+        reason: "the rules of the sidecar do no IO",
+    },
     Wall {
         package: "warren-sidecar",
         allowed: &["warren-amqp", "warren-platform", "warren-sidecar-protocol"],
@@ -26,9 +116,44 @@ pub(crate) const WALLS: &[Wall] = &[
         reason: "the command line uses the management API, and contains no code of the server",
     },
     Wall {
+        package: "warren-broker",
+        allowed: &[
+            "warren-admin",
+            "warren-amqp",
+            "warren-backup",
+            "warren-cli",
+            "warren-config",
+            "warren-consensus",
+            "warren-contract",
+            "warren-core",
+            "warren-node",
+            "warren-platform",
+            "warren-replication",
+            "warren-sidecar",
+            "warren-sidecar-protocol",
+            "warren-storage",
+        ],
+        reason: "the broker runs without Kubernetes, and contains no code of tests",
+    },
+    Wall {
         package: "warren-operator",
         allowed: &[],
         reason: "operator and broker share only the management API and the configuration file",
+    },
+    Wall {
+        package: "warren-host",
+        allowed: &[],
+        reason: "the test runner imports it, and must compile in seconds",
+    },
+    Wall {
+        package: "warren-images",
+        allowed: &[],
+        reason: "the test runner imports it, and must compile in seconds",
+    },
+    Wall {
+        package: "warren-imports",
+        allowed: &[],
+        reason: "it checks the product without compiling it",
     },
     Wall {
         package: "warren-testkit",
@@ -40,7 +165,42 @@ pub(crate) const WALLS: &[Wall] = &[
         allowed: &["warren-host", "warren-images"],
         reason: "`make test` compiles the runner before it can print its plan",
     },
+    Wall {
+        package: "warren-tests",
+        allowed: &[
+            "warren-amqp",
+            "warren-host",
+            "warren-images",
+            "warren-testkit",
+        ],
+        reason: "its binaries run suites against a broker process; tests use `[dev-dependencies]`",
+    },
+    Wall {
+        package: "warren-tools",
+        allowed: &[
+            "warren-amqp",
+            "warren-host",
+            "warren-images",
+            "warren-testkit",
+        ],
+        reason: "the tools start the product as a process",
+    },
 ];
+
+/// Returns a message for each package without a wall.
+pub(crate) fn check_completeness(walls: &[Wall], packages: &[Package]) -> Vec<String> {
+    let mut violations = Vec::new();
+    for package in packages {
+        if !walls.iter().any(|wall| wall.package == package.name) {
+            violations.push(format!(
+                "{}: `{}` has no wall. Add one with the packages that it may import.",
+                file!(),
+                package.name
+            ));
+        }
+    }
+    violations
+}
 
 /// Returns a message for each dependency that crosses a wall, and for each name that is no package.
 pub(crate) fn check(walls: &[Wall], packages: &[Package]) -> Vec<String> {
@@ -120,6 +280,20 @@ mod tests {
             [
                 "`cli` must build without `node`: it is small. Remove it from the dependencies of `config`."
             ]
+        );
+    }
+
+    #[test]
+    fn package_without_a_wall_fails() {
+        let packages = ["warren-core", "warren-new"].map(|name| Package {
+            name: name.to_owned(),
+            crate_roots: Vec::new(),
+            dependencies: Vec::new(),
+        });
+        let found = check_completeness(WALLS, &packages);
+        assert!(
+            matches!(&found[..], [only] if only.contains("`warren-new` has no wall")),
+            "{found:?}"
         );
     }
 

@@ -1,6 +1,7 @@
 //! Events of the consensus for the log of the node.
 
-use std::time::Duration;
+use alloc::vec::Vec;
+use core::time::Duration;
 
 use crate::log_terms::RecordId;
 use crate::message::Ballot;

@@ -1,6 +1,8 @@
 //! Explains why a node has no leader, and what a person can do.
 
-use std::fmt;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
 
 use super::Stop;
 use crate::timing::WAIT;

@@ -27,8 +27,10 @@
 //!   4092  crc          u32      crc32c of the 4092 bytes before
 //! ```
 
-use std::num::NonZeroU64;
-use std::{iter, mem};
+use alloc::vec;
+use alloc::vec::Vec;
+use core::num::NonZeroU64;
+use core::{iter, mem};
 
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! Elections: timeouts, candidates and voters (Raft §5.2, thesis §9.6).
 
-use std::time::Duration;
+use core::time::Duration;
 
 use super::quorum::Candidacy;
 use super::{NewestLog, Node, Output, Role};

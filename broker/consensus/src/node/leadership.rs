@@ -1,6 +1,7 @@
 //! The methods of a leader: records, commits, heartbeats, hand-over and changes of the members.
 
-use std::time::Duration;
+use alloc::vec::Vec;
+use core::time::Duration;
 
 use super::lease::LastLease;
 use super::quorum::Candidacy;

@@ -4,7 +4,7 @@
 //! term renews the lease. Only processes that count for commits belong to that majority (rule 2), because another one may have
 //! forgotten a later election. So a renewal proves as much as the commit of a new record, and does not wait for a disk.
 
-use std::time::Duration;
+use core::time::Duration;
 
 use super::{Node, Role};
 use crate::event::Event;

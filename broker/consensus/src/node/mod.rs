@@ -27,9 +27,12 @@
 //! - `replica`: the followers, as their leader knows them.
 //! - `records`: the log of a follower.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::num::NonZeroU64;
-use std::time::Duration;
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::num::NonZeroU64;
+use core::time::Duration;
 
 use crate::event::{Event, Resignation, Stop};
 use crate::log_terms::{LogTerms, RecordId};

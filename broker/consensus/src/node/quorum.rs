@@ -4,8 +4,10 @@
 //! 2. All voters and all listed nodes have voted for it. Then each confirmed record is on a node that has compared its log.
 //! 3. A majority without detected damage has waited [`WAIT`] for the others. Only this can lose confirmed records.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use alloc::borrow::ToOwned;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use core::time::Duration;
 
 use super::{Node, Role};
 use crate::message::{Ballot, ProcessId, Support};

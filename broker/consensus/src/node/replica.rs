@@ -3,7 +3,7 @@
 //! A process that is not proven may have forgotten a later leader. Its answers and acknowledgements therefore count neither
 //! for the lease nor for commits, unless the election of this leader needed its vote.
 
-use std::time::Duration;
+use core::time::Duration;
 
 use crate::message::{ProcessId, Standing};
 use crate::node_id::NodeId;

@@ -3,7 +3,7 @@
 //! A process that stands still receives no messages. So it measures the silence of others in *running time*, which omits its
 //! own stalls. Leases and the promise not to vote use the real time, because the other nodes may have continued.
 
-use std::time::Duration;
+use core::time::Duration;
 
 use super::Node;
 use crate::event::Event;

@@ -1,5 +1,7 @@
 //! Finds the rule that keeps a node from electing a leader.
 
+use alloc::vec::Vec;
+
 use super::{Listed, Node, Role};
 use crate::event::{Wait, WaitReason};
 

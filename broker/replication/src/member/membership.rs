@@ -4,8 +4,13 @@
 //! asks the others for membership. The leader adds it as a learner, which copies the log and does not count for majorities.
 //! When the learner is proven and has nearly all records, it becomes a voter. The only voter adds two voters in one record.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use alloc::borrow::ToOwned;
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec;
+use alloc::vec::Vec;
+use core::time::Duration;
 
 use warren_consensus::{ChangeError, Members, NodeId};
 use warren_storage::{Kind, Record, Tag};

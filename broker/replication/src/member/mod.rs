@@ -1,7 +1,9 @@
 //! The role of a node in its cluster, and the records that are committed.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::time::Duration;
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::time::Duration;
 
 use warren_consensus::{
     Body, ChangeError, CommitAuditor, ConnectError, Event, History, Listed, LogTerms, MemberFile,
@@ -635,7 +637,7 @@ pub(crate) mod tests {
     }
 
     pub(crate) fn save(member: &mut Member) {
-        let Ok(()) = member.save_with(|_| Ok::<_, std::convert::Infallible>(()));
+        let Ok(()) = member.save_with(|_| Ok::<_, core::convert::Infallible>(()));
     }
 
     /// Passes a message of the current term to the member.

@@ -3,7 +3,7 @@
 //! A change of the leader disconnects all clients. So one slow moment is no reason for it, and neither is a fault that the
 //! next leader would have, too.
 
-use std::time::Duration;
+use core::time::Duration;
 
 use warren_consensus::NodeId;
 

@@ -3,7 +3,7 @@
 //! Each of them could vote in the same term. So a damaged one, or else the one with fewer records, gives up the id and joins
 //! as a new node. With equal logs, the copy does.
 
-use std::cmp::Reverse;
+use core::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
 use warren_consensus::{NodeId, OldRecords, ProcessId, RecordId, Stop, is_later_era};
@@ -131,7 +131,7 @@ mod tests {
             let mut files = Vec::new();
             let Ok(()) = member.save_with(|file| {
                 files.push(file.with_new_id(NodeId(4)));
-                Ok::<_, std::convert::Infallible>(())
+                Ok::<_, core::convert::Infallible>(())
             });
             let mut file = files.pop().expect("it saves the decision");
             file.join(1, 0, Membership::default());

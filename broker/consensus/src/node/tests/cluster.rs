@@ -1,8 +1,8 @@
 //! A cluster of three nodes for tests. Messages arrive at once, and disks need no time.
 
-use std::collections::BTreeMap;
-use std::num::NonZeroU64;
-use std::time::Duration;
+use alloc::collections::BTreeMap;
+use core::num::NonZeroU64;
+use core::time::Duration;
 
 use super::{members, ms};
 use crate::{

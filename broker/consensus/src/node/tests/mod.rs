@@ -1,7 +1,7 @@
 //! Tests of the consensus state machine.
 
-use std::iter;
-use std::time::Duration;
+use core::iter;
+use core::time::Duration;
 
 use super::*;
 use crate::message::{Standing, Support};

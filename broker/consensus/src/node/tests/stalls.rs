@@ -1,7 +1,7 @@
 //! Clusters of three nodes, some of which stand still.
 
-use std::iter;
-use std::time::Duration;
+use core::iter;
+use core::time::Duration;
 
 use super::cluster::{A, B, C, Cluster, LONG, SOON};
 use super::ms;

@@ -1,6 +1,6 @@
 //! Clusters of three nodes with old, damaged and lost volumes.
 
-use std::time::Duration;
+use core::time::Duration;
 
 use super::cluster::{A, B, C, Cluster, LONG, SOON};
 use super::{id, members, ms, proven_start};
