@@ -7,10 +7,10 @@ use std::process::Stdio;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use warren_amqp::ToClient;
-use warren_testkit::{Broker, Connection, DataFolder, Settings, to_queue};
+use warren_testkit::{Broker, Connection, DataFolder, Settings, http_request, to_queue};
 
 use super::definitions::with_definitions;
-use super::identity::{administer, basic, http_request};
+use super::identity::{administer, basic};
 
 /// Bob has only read permission. His password is `secret`.
 const DEFINITIONS: &str = r#"{

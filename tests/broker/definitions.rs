@@ -7,9 +7,11 @@ use std::thread;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use warren_amqp::{ToClient, basic};
-use warren_testkit::{Broker, Connection, DataFolder, HANG, Settings, to_queue, wait_until};
+use warren_testkit::{
+    Broker, Connection, DataFolder, HANG, Settings, http_request, to_queue, wait_until,
+};
 
-use super::identity::{basic as basic_login, http_request};
+use super::identity::basic as basic_login;
 use super::{bystander, is_served};
 
 /// Bob's password is `secret`. His permissions cover names that begin with `a`. A policy limits

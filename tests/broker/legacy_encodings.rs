@@ -5,11 +5,11 @@ use serde_json::json;
 use warren_amqp::{
     BasicProperties, Header, Table, TableBuilder, ToClient, ToServer, Value, basic, content, queue,
 };
-use warren_testkit::{Broker, Connection, HANG, Message, to_exchange, wait_until};
+use warren_testkit::{Broker, Connection, HANG, Message, http_request, to_exchange, wait_until};
 
 use super::broker;
 use super::dead_letters::{confirmed, publish};
-use super::identity::{administer, basic as basic_login, http_request};
+use super::identity::{administer, basic as basic_login};
 
 const KEY: &[u8] = b"menu.caf\xe9";
 

@@ -3,9 +3,9 @@
 use anyhow::{Result, ensure};
 use warren_amqp::ToClient;
 use warren_amqp::frame::PROTOCOL_HEADER;
-use warren_testkit::{Broker, Connection, DataFolder, HANG, wait_until};
+use warren_testkit::{Broker, Connection, DataFolder, HANG, http_request, wait_until};
 
-use super::identity::{basic, http_request};
+use super::identity::basic;
 
 const VERSION_1: &[u8] = b"PROXY TCP4 192.0.2.7 192.0.2.1 4711 5672\r\n";
 

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use warren_amqp::{ToServer, basic};
-use warren_testkit::{Broker, Connection, DataFolder, HANG, to_queue, wait_until};
+use warren_testkit::{Broker, Connection, DataFolder, HANG, http_request, to_queue, wait_until};
 
 use crate::MIB;
-use crate::identity::secrets::{basic, http_request};
+use crate::identity::secrets::basic;
 
 /// Messages of 4 MiB. Together they exceed all buffers between the broker and a client.
 const MESSAGES: u32 = 8;

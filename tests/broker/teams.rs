@@ -4,9 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use warren_testkit::{Broker, Connection, DataFolder, HTTP_OK, request_as};
-
-use crate::identity::http_request;
+use warren_testkit::{Broker, Connection, DataFolder, HTTP_OK, http_request, request_as};
 
 /// A part of all names of the other team, and the name of its virtual host.
 const HIDDEN: &str = "hidden";

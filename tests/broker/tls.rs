@@ -7,10 +7,10 @@ use rcgen::{DnType, DnValue, SanType};
 use serde_json::json;
 use warren_amqp::frame::PROTOCOL_HEADER;
 use warren_testkit::pki::{self, Authority, Identity, TlsStream, Volume, client_config};
-use warren_testkit::{Broker, Connection, DataFolder, HANG, wait_until};
+use warren_testkit::{Broker, Connection, DataFolder, HANG, http_request, wait_until};
 
 use super::definitions::with_guest;
-use super::identity::{basic, http_request};
+use super::identity::basic;
 
 /// A CA with certificates of a server and a client.
 struct Pki {

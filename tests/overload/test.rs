@@ -7,8 +7,6 @@
 mod load;
 mod neighbour;
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -16,7 +14,7 @@ use load::{Load, Tenant};
 use neighbour::Neighbour;
 use warren_storage::Random;
 use warren_testkit::sample::{first_seed, sample_size};
-use warren_testkit::{Broker, DataFolder, HANG, MemoryGroup, Settings, wait_until};
+use warren_testkit::{Broker, DataFolder, HANG, MemoryGroup, Settings, request_as, wait_until};
 
 const MIB: u64 = 1 << 20;
 
@@ -48,19 +46,11 @@ const DEFINITIONS: &str = r#"{
 
 /// Deletes an object as an administrator, such as `vhosts/tenant` with its queues.
 fn delete(broker: &Broker, object: &str) -> Result<()> {
-    let mut stream = TcpStream::connect(broker.management)?;
-    stream.set_read_timeout(Some(HANG))?;
-    // The credentials are `admin:admin`.
-    write!(
-        stream,
-        "DELETE /api/{object} HTTP/1.1\r\nHost: broker\r\nConnection: close\r\n\
-         Authorization: Basic YWRtaW46YWRtaW4=\r\n\r\n"
-    )?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
+    let path = format!("/api/{object}");
+    let (status, answer) = request_as("admin:admin", broker.management, "DELETE", &path, None)?;
     ensure!(
-        answer.starts_with("HTTP/1.1 204"),
-        "the broker did not delete {object}; its answer: {answer:?}"
+        status == 204,
+        "the broker did not delete {object}; its answer: {status} {answer}"
     );
     Ok(())
 }

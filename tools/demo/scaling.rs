@@ -118,11 +118,8 @@ fn declare(workers: Workers<'_>, queue: &str, binding: &str) -> Result<Sizes> {
         &format!("kubectl patch mq {queue} --type=merge -p '{patch}'"),
         || {
             workers.apply(binding, WORK)?;
-            let kubectl = |arguments: &[&str]| {
-                workers
-                    .kubernetes
-                    .kubectl(&[&["-n", workers.namespace], arguments].concat())
-            };
+            let kubectl =
+                |arguments: &[&str]| workers.kubernetes.kubectl_in(workers.namespace, arguments);
             kubectl(&["patch", "mq", queue, "--type=merge", "-p", &patch])?;
             let is_idle = "--for=jsonpath={.status.consumers[0].reason}=Idle";
             kubectl(&["wait", is_idle, &format!("mq/{queue}"), TIMEOUT])?;

@@ -9,12 +9,12 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
-pub(super) use secrets::{administer, basic, http_request};
+pub(super) use secrets::{administer, basic};
 use serde_json::{Value, json};
 use warren_amqp::{ToClient, ToServer, basic, connection};
 use warren_testkit::{
-    Broker, Connection, DataFolder, Event, HANG, IdentityProvider, Key, Settings, to_queue,
-    wait_until,
+    Broker, Connection, DataFolder, Event, HANG, IdentityProvider, Key, Settings, http_request,
+    to_queue, wait_until,
 };
 
 const ALL: &str = "rabbitmq.read:*/* rabbitmq.write:*/* rabbitmq.configure:*/*";

@@ -1,42 +1,20 @@
 //! Passwords, tokens and keys appear in no log, metric or HTTP response.
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use warren_amqp::ToClient;
-use warren_testkit::{Broker, Connection, DataFolder, HANG, IdentityProvider, Key, Settings};
+use warren_testkit::{
+    Broker, Connection, DataFolder, IdentityProvider, Key, Settings, http_request,
+};
 
 use super::{ALL, HOUR, update_secret};
 
 /// Part of every password in these tests. The test also searches for its Base64 form, as in HTTP
 /// headers.
 const CANARY: &str = "canary-7f3a-canary-7f3a";
-
-/// Sends an HTTP request and returns the response with its head.
-pub(crate) fn http_request(
-    address: SocketAddr,
-    request: &str,
-    authorization: &str,
-    body: &str,
-) -> Result<String> {
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(HANG))?;
-    let head = format!(
-        "{request} HTTP/1.1\r\nHost: broker\r\nConnection: close\r\nAuthorization: {authorization}\r\n"
-    );
-    write!(
-        stream,
-        "{head}Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    )?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer)
-}
 
 /// Sends a management request as `guest`, which must succeed.
 pub(crate) fn administer(broker: &Broker, request: &str, body: &str) -> Result<()> {

@@ -259,8 +259,7 @@ impl Queue<'_> {
     }
 
     fn kubectl(self, arguments: &[&str]) -> Result<String> {
-        let arguments = [&["-n", NAMESPACE], arguments].concat();
-        self.kubernetes.kubectl(&arguments)
+        self.kubernetes.kubectl_in(NAMESPACE, arguments)
     }
 
     fn wait_until_ready(self) -> Result<()> {

@@ -118,8 +118,7 @@ impl<'a> Jobs<'a> {
     }
 
     fn kubectl(&self, arguments: &[&str]) -> Result<String> {
-        self.kubernetes
-            .kubectl(&[&["-n", NAMESPACE], arguments].concat())
+        self.kubernetes.kubectl_in(NAMESPACE, arguments)
     }
 
     /// Replaces the consumers of the MessageQueue and their rules.

@@ -37,7 +37,7 @@ impl<'a> Orders<'a> {
     }
 
     pub(crate) fn kubectl(self, arguments: &[&str]) -> Result<String> {
-        self.0.kubectl(&[&["-n", NAMESPACE], arguments].concat())
+        self.0.kubectl_in(NAMESPACE, arguments)
     }
 
     pub(crate) fn patch(self, spec: &Value) -> Result<String> {

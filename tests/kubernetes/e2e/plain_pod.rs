@@ -78,5 +78,5 @@ fn field(kubernetes: &Kubernetes, path: &str) -> Result<String> {
 }
 
 fn kubectl(kubernetes: &Kubernetes, arguments: &[&str]) -> Result<String> {
-    kubernetes.kubectl(&[&["-n", NAMESPACE], arguments].concat())
+    kubernetes.kubectl_in(NAMESPACE, arguments)
 }

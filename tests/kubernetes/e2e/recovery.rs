@@ -198,5 +198,5 @@ fn replicas(kubernetes: &Kubernetes) -> Replicas<'_> {
 }
 
 fn kubectl(kubernetes: &Kubernetes, arguments: &[&str]) -> Result<String> {
-    kubernetes.kubectl(&[&["-n", NAMESPACE], arguments].concat())
+    kubernetes.kubectl_in(NAMESPACE, arguments)
 }

@@ -113,5 +113,5 @@ fn get(kubernetes: &Kubernetes, object: &str, path: &str) -> Result<String> {
 }
 
 fn kubectl(kubernetes: &Kubernetes, arguments: &[&str]) -> Result<String> {
-    kubernetes.kubectl(&[&["-n", NAMESPACE], arguments].concat())
+    kubernetes.kubectl_in(NAMESPACE, arguments)
 }

@@ -181,6 +181,6 @@ impl Shop<'_> {
 
     fn kubectl(self, arguments: &[&str]) -> Result<String> {
         let kubernetes = self.0.kubernetes;
-        kubernetes.kubectl(&[&["-n", NAMESPACE], arguments].concat())
+        kubernetes.kubectl_in(NAMESPACE, arguments)
     }
 }

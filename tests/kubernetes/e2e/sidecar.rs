@@ -269,5 +269,5 @@ fn connecting_program<'a>(name: &'a str, arguments: &'a [&'a str]) -> Program<'a
 }
 
 fn kubectl(kubernetes: &Kubernetes, arguments: &[&str]) -> Result<String> {
-    kubernetes.kubectl(&[&["-n", NAMESPACE], arguments].concat())
+    kubernetes.kubectl_in(NAMESPACE, arguments)
 }

@@ -177,7 +177,7 @@ fn run(
 }
 
 fn kubectl(kubernetes: &Kubernetes, arguments: &[&str]) -> Result<String> {
-    kubernetes.kubectl(&[&["-n", NAMESPACE], arguments].concat())
+    kubernetes.kubectl_in(NAMESPACE, arguments)
 }
 
 impl Display for Outcome {

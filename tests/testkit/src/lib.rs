@@ -17,7 +17,7 @@
 //! | [`kubernetes`], [`cluster`] | a real Kubernetes; several broker processes with one log |
 //! | [`broker`], [`services`] | a broker process and its sidecar; RabbitMQ, S3, an identity provider and a browser |
 //! | [`pki`], `history` | certificates and TLS clients; the checker of delivery guarantees |
-//! | [`connection`] | an AMQP client that sends any method, valid or not |
+//! | [`connection`], `http` | an AMQP client that sends any method, valid or not; an HTTP client |
 //! | [`machine`] | processes, ports, namespaces and installed binaries |
 
 pub mod applications;
@@ -25,6 +25,7 @@ pub mod broker;
 pub mod cluster;
 pub mod connection;
 mod history;
+mod http;
 pub mod installation;
 pub mod kubernetes;
 pub mod machine;
@@ -32,12 +33,11 @@ pub mod pki;
 pub mod services;
 pub mod third_party;
 
-pub use broker::{
-    Broker, DataFolder, DiskFault, HTTP_OK, PodFiles, PodSidecar, Settings, request_as,
-};
+pub use broker::{Broker, DataFolder, DiskFault, HTTP_OK, PodFiles, PodSidecar, Settings};
 pub use cluster::{Cluster, Network, Service};
 pub use connection::{Connection, Event, Message, to_exchange, to_queue};
 pub use history::{History, Verdict};
+pub use http::{http_request, request_as};
 pub use machine::MemoryGroup;
 pub use machine::process::{HANG, wait_until};
 pub use services::{AUDIENCE, Browser, IdentityProvider, Key, S3Fault, S3Proxy, Screen};

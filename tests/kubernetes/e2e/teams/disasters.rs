@@ -241,7 +241,6 @@ impl Region<'_> {
     }
 
     fn kubectl(self, arguments: &[&str]) -> Result<String> {
-        self.kubernetes
-            .kubectl(&[&["-n", self.namespace], arguments].concat())
+        self.kubernetes.kubectl_in(self.namespace, arguments)
     }
 }

@@ -1,12 +1,13 @@
 //! A `warren-broker` process on this machine.
 
+mod data_folder;
 mod pod_files;
 pub mod sidecar;
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::mpsc::{Receiver, channel};
@@ -15,32 +16,20 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
 use serde_json::Value;
-use tempfile::{NamedTempFile, TempDir};
 use warren_host::test_logs;
 
-use crate::command::output_of;
+use crate::http::{self, request_as};
 use crate::machine::MemoryGroup;
 use crate::machine::packages::install_missing;
 use crate::machine::process::{HANG, raise_file_limit, wait_until};
 use crate::release::{Profile, Release};
+pub use data_folder::DataFolder;
 pub use pod_files::{PodFiles, PodSidecar};
 
 /// Status line of a successful request to [`Broker::http`].
 pub const HTTP_OK: &str = "HTTP/1.1 200 OK";
-
-/// A data directory that is removed with the value. Several brokers may use it in turn.
-#[derive(Debug)]
-pub struct DataFolder {
-    folder: TempDir,
-    /// Whether a separate volume is mounted there.
-    is_volume: bool,
-    /// The file with the content of a volume on the disk.
-    image: Option<NamedTempFile>,
-}
 
 /// Settings of a broker that differ from the defaults.
 #[derive(Debug, Clone, Copy, Default)]
@@ -93,153 +82,6 @@ impl Drop for DiskFault {
     fn drop(&mut self) {
         self.0.kill().ok();
         self.0.wait().ok();
-    }
-}
-
-impl DataFolder {
-    /// Keeps a broker from writing transient messages to disk, so that they fill its memory.
-    ///
-    /// # Errors
-    /// The directory is not writable.
-    pub fn prevent_paging(&self) -> Result<()> {
-        // The broker cannot create its file with this name.
-        Ok(fs::create_dir_all(self.path().join("pages"))?)
-    }
-
-    /// An empty directory.
-    ///
-    /// # Errors
-    /// The directory cannot be created.
-    pub fn new() -> Result<Self> {
-        let folder = TempDir::with_prefix("warren-").context("make a data directory")?;
-        Ok(Self {
-            folder,
-            is_volume: false,
-            image: None,
-        })
-    }
-
-    /// An empty volume of this size in memory.
-    ///
-    /// # Errors
-    /// The volume cannot be mounted. Mounting needs root.
-    pub fn on_volume(mebibytes: u32) -> Result<Self> {
-        let size = format!("size={mebibytes}m");
-        let mut folder = Self::new()?;
-        folder.mount(&["-t", "tmpfs", "-o", &size, "tmpfs"].map(OsStr::new))?;
-        folder.is_volume = true;
-        Ok(folder)
-    }
-
-    /// An empty volume of this size on the disk, with the file system ext4.
-    ///
-    /// # Errors
-    /// The volume cannot be mounted. Mounting needs root and a loop device.
-    pub fn on_disk(mebibytes: u32) -> Result<Self> {
-        install_missing(&[("mkfs.ext4", "e2fsprogs"), ("mount", "mount")])?;
-        let image = NamedTempFile::with_prefix("warren-").context("create the file of a volume")?;
-        image.as_file().set_len(u64::from(mebibytes) << 20)?;
-        output_of(Command::new("mkfs.ext4").arg("-qF").arg(image.path()))?;
-        Self::with_image(image)
-    }
-
-    /// Returns the volume as a power cut leaves it, without the writes that were not synced. The broker on this
-    /// [volume](Self::on_disk) must have been killed.
-    ///
-    /// # Errors
-    /// The directory is not a volume on the disk.
-    pub fn after_power_cut(&self) -> Result<Self> {
-        install_missing(&[("xfs_io", "xfsprogs")])?;
-        let image = self.image.as_ref().context("the directory has no image")?;
-        // Without a volume, the next command would stop the file system of this machine.
-        output_of(Command::new("mountpoint").arg(self.path()))?;
-        let request = ["-x", "-c", "shutdown"];
-        output_of(Command::new("xfs_io").args(request).arg(self.path()))?;
-        // Containers of other tests can keep the stopped file system mounted, so that the image cannot be mounted again.
-        let copy = NamedTempFile::with_prefix("warren-").context("create the copy of a volume")?;
-        fs::copy(image.path(), copy.path()).context("copy a volume")?;
-        Self::with_image(copy)
-    }
-
-    /// Mounts a file with a file system.
-    fn with_image(image: NamedTempFile) -> Result<Self> {
-        let mut folder = Self::new()?;
-        let options = ["-o", "loop"].map(OsStr::new);
-        folder.mount(&[&options[..], &[image.path().as_os_str()]].concat())?;
-        folder.is_volume = true;
-        folder.image = Some(image);
-        Ok(folder)
-    }
-
-    fn mount(&self, arguments: &[&OsStr]) -> Result<()> {
-        output_of(Command::new("mount").args(arguments).arg(self.path()))
-            .context("a volume cannot be mounted: are you root?")
-            .map(drop)
-    }
-
-    /// Copies the directory of a stopped broker, like a snapshot of its volume.
-    ///
-    /// # Errors
-    /// The files cannot be copied.
-    pub fn copy(&self) -> Result<Self> {
-        let copy = Self::new()?;
-        let content = self.path().join(".");
-        output_of(Command::new("cp").arg("-a").arg(content).arg(copy.path()))?;
-        Ok(copy)
-    }
-
-    /// Path of the directory.
-    pub fn path(&self) -> &Path {
-        self.folder.path()
-    }
-
-    /// Replaces the configuration file of the directory's broker atomically, as Kubernetes does. Returns its path.
-    ///
-    /// # Errors
-    /// The file cannot be written.
-    pub fn configure(&self, config: &str) -> Result<PathBuf> {
-        let next = self.path().join("next.toml");
-        let file = self.path().join("warren.toml");
-        fs::write(&next, config).with_context(|| format!("write {}", next.display()))?;
-        fs::rename(next, &file)?;
-        Ok(file)
-    }
-
-    /// Bytes that the directory's files occupy on disk.
-    ///
-    /// # Errors
-    /// The directory cannot be read.
-    pub fn occupied_bytes(&self) -> Result<u64> {
-        fn of(folder: &Path) -> std::io::Result<u64> {
-            fs::read_dir(folder)?.try_fold(0, |sum, entry| {
-                let entry = entry?;
-                // The broker may remove a file after it was listed.
-                let bytes = if entry.file_type()?.is_dir() {
-                    of(&entry.path())?
-                } else {
-                    occupied(&entry.path())
-                };
-                Ok(sum + bytes)
-            })
-        }
-        fn occupied(file: &Path) -> u64 {
-            use std::os::unix::fs::MetadataExt;
-            fs::metadata(file).map_or(0, |metadata| metadata.blocks() * 512)
-        }
-        of(self.path()).context("measure the data directory")
-    }
-}
-
-impl Drop for DataFolder {
-    fn drop(&mut self) {
-        if self.is_volume {
-            // `umount` fails only if the volume is not mounted any more.
-            Command::new("umount")
-                .arg("--lazy")
-                .arg(self.path())
-                .status()
-                .ok();
-        }
     }
 }
 
@@ -596,7 +438,8 @@ impl Broker {
     /// # Errors
     /// The broker does not answer.
     pub fn http(&self, path: &str) -> Result<(String, String)> {
-        send_http(self.metrics, &format!("GET {path}"), "", "")
+        let response = http::http_request(self.metrics, &format!("GET {path}"), "", "")?;
+        http::status_and_body(&response)
     }
 
     /// Sends a GET request of the user `guest` to the management API.
@@ -681,70 +524,6 @@ impl Drop for Broker {
         }
         if std::thread::panicking() && test_logs::current_directory().is_none() {
             eprintln!("log of the broker:\n{}", lock(&self.log).join("\n"));
-        }
-    }
-}
-
-/// Sends a request to a management API. `user` is a name with its password, such as `guest:guest`. Returns the status and the
-/// body, or `null` if that is no JSON.
-///
-/// # Errors
-/// There is no answer.
-pub fn request_as(
-    user: &str,
-    management: SocketAddr,
-    method: &str,
-    path: &str,
-    body: Option<&Value>,
-) -> Result<(u16, Value)> {
-    let body = body.map(Value::to_string).unwrap_or_default();
-    let login = BASE64_STANDARD.encode(user);
-    let headers = format!(
-        "Authorization: Basic {login}\r\nContent-Type: application/json\r\nContent-Length: {}\r\n",
-        body.len()
-    );
-    let (status, answer) = send_http(management, &format!("{method} {path}"), &headers, &body)?;
-    let status = status.split(' ').nth(1).context("a status line")?.parse()?;
-    Ok((status, serde_json::from_str(&answer).unwrap_or_default()))
-}
-
-/// Sends an HTTP request with these additional header lines. Returns status line and body.
-fn send_http(
-    address: SocketAddr,
-    request: &str,
-    headers: &str,
-    body: &str,
-) -> Result<(String, String)> {
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(HANG))?;
-    write!(
-        stream,
-        "{request} HTTP/1.1\r\nHost: broker\r\n{headers}Connection: close\r\n\r\n{body}"
-    )?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    let (head, body) = answer.split_once("\r\n\r\n").context("half an answer")?;
-    let is_chunked = head
-        .to_ascii_lowercase()
-        .contains("\r\ntransfer-encoding: chunked");
-    let body = if is_chunked {
-        join_chunks(body)?
-    } else {
-        body.to_owned()
-    };
-    Ok((head.lines().next().unwrap_or_default().to_owned(), body))
-}
-
-/// Decodes a body in chunks (RFC 9112, section 7.1).
-fn join_chunks(mut rest: &str) -> Result<String> {
-    let mut body = String::new();
-    loop {
-        let (len, data) = rest.split_once("\r\n").context("half a chunk")?;
-        let len = usize::from_str_radix(len, 16).context("the length of a chunk")?;
-        body += data.get(..len).context("half a chunk")?;
-        rest = data.get(len + 2..).unwrap_or_default();
-        if len == 0 {
-            return Ok(body);
         }
     }
 }

@@ -115,7 +115,7 @@ pub fn wait_until_ready(kubernetes: &Kubernetes, namespace: &str, object: &str) 
 /// brokers and of the operator.
 pub fn state_of(kubernetes: &Kubernetes, namespace: &str, object: &str) -> String {
     let show = |namespace: &str, arguments: &[&str]| {
-        let output = kubernetes.kubectl(&[&["-n", namespace], arguments].concat());
+        let output = kubernetes.kubectl_in(namespace, arguments);
         output.unwrap_or_else(|error| error.to_string())
     };
     let name = object.rsplit('/').next().unwrap_or_default();

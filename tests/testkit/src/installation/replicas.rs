@@ -150,7 +150,6 @@ impl Replicas<'_> {
     }
 
     fn kubectl(&self, arguments: &[&str]) -> Result<String> {
-        self.kubernetes
-            .kubectl(&[&["-n", self.namespace], arguments].concat())
+        self.kubernetes.kubectl_in(self.namespace, arguments)
     }
 }

@@ -283,6 +283,18 @@ impl Kubernetes {
         output_of(self.client("kubectl").args(arguments))
     }
 
+    /// Runs kubectl as an administrator in a namespace, and returns its output.
+    ///
+    /// # Errors
+    /// kubectl fails. The error contains its output.
+    pub fn kubectl_in(&self, namespace: &str, arguments: &[&str]) -> Result<String> {
+        output_of(
+            self.client("kubectl")
+                .args(["-n", namespace])
+                .args(arguments),
+        )
+    }
+
     /// Runs helm as an administrator and returns its output.
     ///
     /// # Errors
