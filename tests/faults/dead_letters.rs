@@ -95,7 +95,8 @@ fn dead_letters_wait_for_space_on_the_volume() -> Result<()> {
     while last == 0 || since.elapsed() < Duration::from_secs(3) {
         let now = copies(&mut connection)?;
         if now != last {
-            (last, since) = (now, Instant::now());
+            last = now;
+            since = Instant::now();
         }
         ensure!(begin.elapsed() < HANG, "routing does not stop: {last}");
         std::thread::sleep(Duration::from_millis(20));

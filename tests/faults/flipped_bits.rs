@@ -162,7 +162,8 @@ fn heavy_damage_costs_a_single_broker_only_damaged_messages() -> Result<()> {
         connection.declare_queue("damaged", true, true)?;
         while let Some(message) = connection.get_to_acknowledge("damaged")? {
             while message.body != body(round, next) {
-                (next, missing) = (next + 1, missing + 1);
+                next += 1;
+                missing += 1;
                 ensure!(next < MESSAGES, "a message has changed");
             }
             next += 1;

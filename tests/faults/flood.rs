@@ -79,7 +79,8 @@ impl Flood {
         wait_until("the publisher is blocked", || {
             let sent = self.sent.load(Ordering::Relaxed);
             if sent != last {
-                (last, since) = (sent, Instant::now());
+                last = sent;
+                since = Instant::now();
             }
             // On a busy machine this can be early, which does not affect the check below.
             Ok(since.elapsed() > Duration::from_secs(1))

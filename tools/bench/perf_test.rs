@@ -142,11 +142,10 @@ fn outcome(printed: &str, warm_up: f64) -> Result<Outcome> {
     let mut received = 0.0;
     for interval in &measured {
         let length = interval.time - time;
-        (time, seconds) = (interval.time, seconds + length);
-        (sent, received) = (
-            sent + interval.sent * length,
-            received + interval.received * length,
-        );
+        time = interval.time;
+        seconds += length;
+        sent += interval.sent * length;
+        received += interval.received * length;
     }
     let latency = |of: fn(&Interval) -> Option<(f64, f64)>| {
         let (mut p50, mut p99): (Vec<f64>, Vec<f64>) =

@@ -193,7 +193,8 @@ pub(crate) fn smoke_test() -> Vec<Scenario> {
             | Work::LatencyOnSameCpus(load)
             | Work::SidecarThroughput(load)
             | Work::SidecarLatency(load, _) => {
-                (load.warm_up, load.seconds) = (0.25, 1.0);
+                load.warm_up = 0.25;
+                load.seconds = 1.0;
             }
             Work::Backlog(load) | Work::Stored(load) => {
                 load.count = SMOKE_TEST_COUNT;
@@ -204,7 +205,8 @@ pub(crate) fn smoke_test() -> Vec<Scenario> {
                 other.count = SMOKE_TEST_COUNT;
             }
             Work::Connections { warren, peer } | Work::Queues { warren, peer } => {
-                (*warren, *peer) = (SMOKE_TEST_COUNT, SMOKE_TEST_COUNT);
+                *warren = SMOKE_TEST_COUNT;
+                *peer = SMOKE_TEST_COUNT;
             }
             Work::SidecarConnections(count) => *count = SMOKE_TEST_COUNT,
         }

@@ -351,9 +351,10 @@ impl Archiver {
 
     /// Returns the token of a manifest that ends the current demotion.
     fn token(&self, manifest: &Manifest) -> Option<String> {
-        manifest
-            .token()
-            .filter(|_| manifest.demotion == self.demotion)
+        if manifest.demotion != self.demotion {
+            return None;
+        }
+        manifest.token()
     }
 
     /// Writes the next manifest if there are new records. Returns false if the bucket ends with another manifest than expected.
@@ -362,7 +363,9 @@ impl Archiver {
         bucket: &Bucket,
         progress: &mut Progress,
     ) -> anyhow::Result<bool> {
-        if let Some(last) = progress.last.as_ref().filter(|_| !progress.has_gap) {
+        if !progress.has_gap
+            && let Some(last) = &progress.last
+        {
             let is_idle = self.backup.note_moment().index <= last.end.index;
             if self.token(last).is_some()
                 || (is_idle && self.demotion.is_none() && !progress.needs_base)
@@ -417,7 +420,9 @@ impl Archiver {
             end,
             concurrency: self.concurrency,
         };
-        if let Some(last) = progress.last.as_ref().filter(|_| !progress.has_gap) {
+        if !progress.has_gap
+            && let Some(last) = &progress.last
+        {
             let segments = last.end.segment..=end.segment;
             let uploaded = upload.segments(&mut progress.staged, segments).await;
             progress.has_gap = uploaded.as_ref().is_err_and(is_deleted);
@@ -452,7 +457,7 @@ impl Archiver {
             time = time.max(moment.time);
             moment.time = time;
         }
-        let shared = last.filter(|_| progress.shares_parts);
+        let shared = if progress.shares_parts { last } else { None };
         let copied = match (progress.copy, shared) {
             (Some(copy), _) if copy.has_segments => copy.began,
             (_, Some(last)) => last.copied,
@@ -518,7 +523,9 @@ impl Progress {
         }
         self.copy.take_if(|copy| copy.has_segments);
         self.last = Some(manifest);
-        (self.has_gap, self.shares_parts, self.needs_base) = (false, true, false);
+        self.has_gap = false;
+        self.shares_parts = true;
+        self.needs_base = false;
     }
 }
 

@@ -113,7 +113,10 @@ impl Bucket {
         let objects = objects.inspect_ok(move |_| reads.notify_one());
         let listed = objects.try_filter_map(|object| async move {
             let is_direct = object.location.parts_count() == 2;
-            let name = object.location.filename().filter(|_| is_direct);
+            if !is_direct {
+                return Ok(None);
+            }
+            let name = object.location.filename();
             Ok(name.and_then(|name| Listed::new(name, object.size)))
         });
         listed.map_err(Into::into).boxed()
@@ -303,7 +306,8 @@ impl Bucket {
         options.extensions.insert(ObjectLimit(limit));
         let bytes = match self.store.get_opts(&path(folder, name), options).await {
             Ok(object) if object.meta.size > limit => {
-                let (object, bytes) = (format!("{folder}/{name}"), object.meta.size);
+                let bytes = object.meta.size;
+                let object = format!("{folder}/{name}");
                 if folder == MANIFESTS && bytes <= MANIFEST_BYTES {
                     bail!(TooLarge {
                         object,
@@ -362,14 +366,16 @@ fn path(folder: &str, name: &str) -> Path {
 
 /// Returns the compressed bytes if that saves a tenth.
 fn compress(bytes: &[u8]) -> Option<Vec<u8>> {
-    let smaller = |bytes: &[u8]| {
-        let compressed = lz4_flex::block::compress(bytes);
-        (compressed.len() < bytes.len() / 10 * 9).then_some(compressed)
-    };
+    // A sample avoids the cost of compressing a large object that does not shrink.
     if bytes.len() > SAMPLE_BYTES {
-        smaller(&bytes[..SAMPLE_BYTES])?;
+        compress_if_smaller(&bytes[..SAMPLE_BYTES])?;
     }
-    smaller(bytes)
+    compress_if_smaller(bytes)
+}
+
+fn compress_if_smaller(bytes: &[u8]) -> Option<Vec<u8>> {
+    let compressed = lz4_flex::block::compress(bytes);
+    (compressed.len() < bytes.len() / 10 * 9).then_some(compressed)
 }
 
 #[cfg(test)]

@@ -51,7 +51,8 @@ pub(crate) async fn last_number(bucket: &Bucket) -> anyhow::Result<Option<u64>> 
     let mut last = any.number;
     let mut step = 1_u64;
     while bucket.has_manifest(last.saturating_add(step)).await? {
-        (last, step) = (last.saturating_add(step), step.saturating_mul(2));
+        last = last.saturating_add(step);
+        step = step.saturating_mul(2);
     }
     while step > 1 {
         step /= 2;
@@ -215,7 +216,8 @@ impl Catalog {
             }
             candidates = earlier;
             if let Some(manifest) = middle.filter(|manifest| manifest.end.time <= time) {
-                (candidates, found) = (later, Some(manifest));
+                candidates = later;
+                found = Some(manifest);
             }
         }
         Ok(found)
@@ -294,7 +296,8 @@ impl RestorePoint {
     /// Moves from the end of a manifest to the end of the next one.
     pub(crate) fn advance(&mut self, bucket: &Bucket, next: Manifest) -> anyhow::Result<()> {
         apply(bucket, &next, &mut self.contents, &mut self.contents_bytes)?;
-        (self.moment, self.manifest) = (next.end, next);
+        self.moment = next.end;
+        self.manifest = next;
         Ok(())
     }
 
@@ -304,7 +307,8 @@ impl RestorePoint {
         if let Some(moment) = moments.rfind(|moment| moment.time <= time) {
             self.contents.append(&next.appended);
             self.contents.cut(&moment);
-            (self.moment, self.manifest) = (moment, next);
+            self.moment = moment;
+            self.manifest = next;
             return Ok(());
         }
         let cause = if next.follows_gap {

@@ -170,8 +170,10 @@ impl Service {
             return Ok(HttpResponse::from_parts(head, Bytes::new().into()));
         }
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        let body = Limited::new(body, limit).collect().await;
-        let body = body.map_err(|error| failure(HttpErrorKind::Request, error.to_string()))?;
+        let body = Limited::new(body, limit)
+            .collect()
+            .await
+            .map_err(|error| failure(HttpErrorKind::Request, error.to_string()))?;
         Ok(HttpResponse::from_parts(head, body.to_bytes().into()))
     }
 }

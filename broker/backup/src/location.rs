@@ -224,8 +224,11 @@ impl Location {
             }
         }
         if let Some(endpoint) = ENDPOINTS.iter().find(|name| settings.contains_key(**name)) {
-            let keys = KEYS.iter().map(|(names, _)| names.join(" with "));
-            let keys: Vec<_> = keys.filter(|names| names.starts_with(prefix)).collect();
+            let keys: Vec<_> = KEYS
+                .iter()
+                .map(|(names, _)| names.join(" with "))
+                .filter(|names| names.starts_with(prefix))
+                .collect();
             ensure!(
                 find_key(&settings).is_some(),
                 "the credentials have {endpoint} but no key, so this server would receive the token of the pod or its \

@@ -112,7 +112,10 @@ async fn delete_old_objects(backup: &Backup, bucket: &Bucket) -> anyhow::Result<
     let keep = backup.config.keep_seconds * 1_000;
     let window = Window::find(bucket, &catalog, wall_clock_ms(), keep).await?;
     // The destination may have been emptied and used by another cluster since the last manifest of this one.
-    let Some(base) = window.base.filter(|_| window.cluster == backup.cluster) else {
+    if window.cluster != backup.cluster {
+        return Ok(window.problem);
+    }
+    let Some(base) = window.base else {
         return Ok(window.problem);
     };
     backup.set_oldest_kept(base.end.time);
@@ -148,8 +151,10 @@ impl Window {
     /// `now` and `keep` are in milliseconds.
     async fn find(bucket: &Bucket, catalog: &Catalog, now: u64, keep: u64) -> anyhow::Result<Self> {
         let last = bucket.manifest(catalog.last()).await?;
-        let stored = bucket.manifest_time(last.number).await?;
-        let stored = stored.context("the last manifest was deleted")?;
+        let stored = bucket
+            .manifest_time(last.number)
+            .await?
+            .context("the last manifest was deleted")?;
         // A leader whose clock is ahead would otherwise delete the whole window.
         let start = now.min(stored).saturating_sub(keep);
         let base = catalog.base_for(start).await;
@@ -266,8 +271,11 @@ async fn mark_damaged_parts(bucket: &Bucket, parts: &BTreeSet<String>) -> anyhow
         bucket.put(DAMAGED, name, Vec::new()).await?;
     }
     let marks = bucket.list(DAMAGED).map_ok(|mark| mark.name);
-    let outdated = marks.try_filter(|name| std::future::ready(!parts.contains(name)));
-    let outdated: Vec<String> = outdated.take(DELETED_AT_ONCE).try_collect().await?;
+    let outdated: Vec<String> = marks
+        .try_filter(|name| std::future::ready(!parts.contains(name)))
+        .take(DELETED_AT_ONCE)
+        .try_collect()
+        .await?;
     bucket.delete(DAMAGED, &outdated).await
 }
 

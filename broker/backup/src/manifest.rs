@@ -260,8 +260,11 @@ impl Contents {
 
     /// Returns the parts from `point` on, which is the start of a part or of a segment.
     pub(crate) fn after(&self, point: LogPoint) -> Segments {
-        let later = self.segments.range(point.segment..);
-        let mut later: Segments = later.map(|(seq, file)| (*seq, file.clone())).collect();
+        let mut later: Segments = self
+            .segments
+            .range(point.segment..)
+            .map(|(seq, file)| (*seq, file.clone()))
+            .collect();
         if let Some(file) = later.get_mut(&point.segment) {
             file.parts.retain(|part| part.offset >= point.offset.into());
         }

@@ -164,9 +164,9 @@ impl Parameters {
 
     /// Returns whether this cluster began with the end of this manifest, and may write the next one.
     pub(crate) fn is_successor_of(&self, manifest: &Manifest) -> bool {
-        let restored = find(&self.topology.load(), RESTORED, self.cluster_id);
-        let restored = restored.and_then(|value| serde_json::from_value::<Restored>(value).ok());
-        let predecessor = restored.and_then(|restored| restored.predecessor);
+        let predecessor = find(&self.topology.load(), RESTORED, self.cluster_id)
+            .and_then(|value| serde_json::from_value::<Restored>(value).ok())
+            .and_then(|restored| restored.predecessor);
         predecessor
             .is_some_and(|it| it.cluster == manifest.cluster && it.index == manifest.end.index)
     }
@@ -235,8 +235,11 @@ impl Parameters {
             vhost: Arc::from("/"),
             action: Action::Administer(change),
         };
-        let answer = self.metadata.request(MetadataRequest::Topology(request));
-        let answer = answer.await.context("the node stops")?;
+        let answer = self
+            .metadata
+            .request(MetadataRequest::Topology(request))
+            .await
+            .context("the node stops")?;
         answer.map_err(|refusal| {
             anyhow!("cannot store a global parameter of the backup: {refusal:?}")
         })?;

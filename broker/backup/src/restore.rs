@@ -236,10 +236,17 @@ impl RestoredFolder {
         }
         let mut missing = Vec::new();
         for (name, stored) in files {
-            let known = self.state.as_ref().and_then(|state| state.used.get(&name));
-            let known = known.copied().unwrap_or_default();
-            let parts = stored.parts.iter().filter(|part| part.end() > known);
-            let mut parts = parts.peekable();
+            let known = self
+                .state
+                .as_ref()
+                .and_then(|state| state.used.get(&name))
+                .copied()
+                .unwrap_or_default();
+            let mut parts = stored
+                .parts
+                .iter()
+                .filter(|part| part.end() > known)
+                .peekable();
             if parts.peek().is_some() {
                 let file = self.open_file(&name, stored.len)?;
                 missing.extend(parts.map(|part| Download::new(&file, part, known)));
@@ -301,8 +308,10 @@ impl RestoredFolder {
     pub(crate) fn finish(mut self, source: &Location, takeover: Takeover) -> anyhow::Result<u128> {
         self.adopt_replacement()?;
         self.remove_replacement()?;
-        let state = self.state.as_ref();
-        let state = state.context("no moment of the backup is downloaded yet")?;
+        let state = self
+            .state
+            .as_ref()
+            .context("no moment of the backup is downloaded yet")?;
         self.remove_other_files()?;
         self.erase_after(&state.moment)?;
         let staging = self.disk.path();

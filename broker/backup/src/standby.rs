@@ -113,7 +113,9 @@ impl Standby {
         let is_standby = restore.is_some_and(|it| {
             it.is_waiting() || (it.standby && is_download_from(data_dir, &it.source))
         });
-        if let Some(backup) = config.backup.as_ref().filter(|_| founds && !is_standby)
+        if founds
+            && !is_standby
+            && let Some(backup) = &config.backup
             && let mut destination = Destination::new(backup, restore)
             && destination.examine().await != Finding::Empty
         {

@@ -112,8 +112,8 @@ impl Backup {
         let is_archived = |state: &State| {
             state.archived.is_some_and(|last| last.index >= end.index) || state.token.is_some()
         };
-        let mut state = self.state.subscribe();
-        let state = state
+        let mut updates = self.state.subscribe();
+        let state = updates
             .wait_for(|state| is_archived(state) || state.failing.is_some())
             .await;
         state.is_ok_and(|state| is_archived(&state))
@@ -249,7 +249,8 @@ impl Backup {
                 self.metrics.backup.gaps.inc();
                 warn!("the destination of the backup was emptied, so earlier moments are lost; beginning a new backup");
             }
-            (state.earliest, state.damaged) = (None, None);
+            state.earliest = None;
+            state.damaged = None;
         });
     }
 
@@ -328,7 +329,8 @@ impl Backup {
             if state.failing.take().is_some() {
                 info!("the backup continues");
             }
-            (state.last_success, state.is_refused) = (Some(wall_clock_ms()), false);
+            state.last_success = Some(wall_clock_ms());
+            state.is_refused = false;
         });
     }
 
@@ -426,8 +428,10 @@ pub(crate) async fn catch_panic<T>(
 ) -> anyhow::Result<T> {
     let result = AssertUnwindSafe(work).catch_unwind().await;
     result.unwrap_or_else(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
+        let text = panic
+            .downcast_ref::<String>()
+            .map(String::as_str)
+            .or_else(|| panic.downcast_ref::<&str>().copied());
         Err(anyhow!(
             "a request to the store has panicked ({}). Check the endpoint, the region and the keys",
             text.unwrap_or("no message")

@@ -324,8 +324,11 @@ struct Server {
 impl Server {
     /// Returns the URL of a path. The default ports are those of RabbitMQ.
     fn url_of(&self, call: &Call<'_>) -> Result<String, CommandError> {
-        let host = self.url.host().filter(|host| !host.is_empty());
-        let host = host.ok_or_else(|| url_error(call, "--url contains no host"))?;
+        let host = self
+            .url
+            .host()
+            .filter(|host| !host.is_empty())
+            .ok_or_else(|| url_error(call, "--url contains no host"))?;
         let scheme = self.url.scheme_str().unwrap_or("http");
         let default = if scheme == "https" { 15671 } else { 15672 };
         let port = self.url.port_u16().unwrap_or(default);
@@ -373,8 +376,9 @@ fn basic(user: &str, password: &str) -> String {
 
 /// Parses a URL without printing it, because messages and logs must not contain a password.
 fn parse_url(call: &Call<'_>, text: &str) -> Result<Uri, CommandError> {
-    let url = text.parse::<Uri>();
-    let url = url.map_err(|error| url_error(call, &format!("--url is invalid: {error}")))?;
+    let url = text
+        .parse::<Uri>()
+        .map_err(|error| url_error(call, &format!("--url is invalid: {error}")))?;
     let has_credentials = url
         .authority()
         .is_some_and(|authority| authority.as_str().contains('@'));

@@ -214,7 +214,8 @@ impl World {
         while let Some(entry) = self.shard.take_entry(0) {
             let len = entry.max_len() as u32;
             if self.offset > 64 << 20 {
-                (self.segment, self.offset) = (self.segment + 1, 0);
+                self.segment += 1;
+                self.offset = 0;
             }
             let at = Location {
                 segment: self.segment,

@@ -238,8 +238,12 @@ impl HttpsClient {
             .path_and_query()
             .map_or("/", |path| path.as_str());
         *request.uri_mut() = path.parse().unwrap_or_default();
-        let host = target.uri.authority().map_or("", |host| host.as_str());
-        let host = host.parse().map_err(|_| UrlError::Malformed)?;
+        let host = target
+            .uri
+            .authority()
+            .map_or("", |host| host.as_str())
+            .parse()
+            .map_err(|_| UrlError::Malformed)?;
         request.headers_mut().insert(header::HOST, host);
         let json = header::HeaderValue::from_static("application/json");
         request.headers_mut().insert(header::ACCEPT, json);
@@ -277,8 +281,10 @@ impl HttpsClient {
             .await?;
         let response = async {
             let (head, body) = sender.send_request(request).await?.into_parts();
-            let body = Limited::new(body, self.max_response_bytes).collect().await;
-            let body = body.map_err(|_| HttpsError::Body(self.max_response_bytes))?;
+            let body = Limited::new(body, self.max_response_bytes)
+                .collect()
+                .await
+                .map_err(|_| HttpsError::Body(self.max_response_bytes))?;
             Ok(Response::from_parts(head, body.to_bytes()))
         };
         tokio::pin!(response);
@@ -306,8 +312,9 @@ pub async fn start_tls(
     let name = ServerName::try_from(host.to_owned()).map_err(|_| UrlError::Malformed)?;
     // The file may be large and its volume slow.
     let permit = AUTHORITY_READS.acquire().await;
-    let config = blocking::run_with_permit(permit, move || tls_config(&authorities)).await;
-    let config = config.map_err(|error| HttpsError::Connect(io::Error::other(error)))??;
+    let config = blocking::run_with_permit(permit, move || tls_config(&authorities))
+        .await
+        .map_err(|error| HttpsError::Connect(io::Error::other(error)))??;
     TlsConnector::from(config)
         .connect(name, stream)
         .await

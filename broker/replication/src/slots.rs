@@ -90,7 +90,8 @@ mod tests {
         let mut file = content.encode().repeat(2);
         let (mut slots, _) = Slots::read(&file).expect("it is new");
         for term in 1..4 {
-            (content.term, content.revision) = (term, term);
+            content.term = term;
+            content.revision = term;
             apply(&slots.save(&content), &mut file);
             for damaged in [0, SLOT_LEN] {
                 let mut copied = check(file.clone(), &content);

@@ -155,8 +155,10 @@ impl Relay {
         let program_reads = self.connection.reads_program(&self.output).then_some(most);
         let broker_reads = self.connection.reads_broker(&self.output).then_some(most);
         let needs_turn = self.connection.needs_turn(&self.output);
-        let deadline = self.connection.next_deadline();
-        let deadline = deadline.map(|at| self.shared.started + Duration::from_millis(at));
+        let deadline = self
+            .connection
+            .next_deadline()
+            .map(|at| self.shared.started + Duration::from_millis(at));
         let Self {
             program,
             broker,

@@ -74,7 +74,12 @@ impl Token {
     pub(crate) fn login_refused(&self, upstream: &str) -> String {
         let mut labels = upstream.split('.');
         let queue = labels.next().unwrap_or(upstream);
-        let home = labels.next().filter(|_| upstream.contains(".svc"));
+        // Only a name such as `queue.namespace.svc` is known to contain the namespace.
+        let home = if upstream.contains(".svc") {
+            labels.next()
+        } else {
+            None
+        };
         match service_account(&self.current.borrow()) {
             Some((namespace, name)) if home.is_some_and(|home| home != namespace) => format!(
                 "the MessageQueue {queue} does not admit the ServiceAccount {name} of the namespace {namespace}; check its QueueAccess"

@@ -99,8 +99,7 @@ impl Upstream {
         let address = &self.address;
         let host = address
             .rsplit_once(':')
-            .map_or(&**address, |(host, _)| host);
-        let host = host
+            .map_or(&**address, |(host, _)| host)
             .trim_start_matches('[')
             .trim_end_matches(']')
             .to_owned();

@@ -73,7 +73,7 @@ impl SettingsFlags {
             log,
             set,
         } = self;
-        let named = [
+        let options = [
             ("--data-dir", "data_dir", data_dir.clone()),
             ("--definitions", "definitions", definitions.clone()),
             ("--amqp", "listeners.amqp", list(amqp)),
@@ -91,7 +91,7 @@ impl SettingsFlags {
             ("--log-format", "logging.format", log_format.clone()),
             ("--log", "logging.filter", log.clone()),
         ];
-        let named = named.into_iter().filter_map(|(name, key, value)| {
+        let named = options.into_iter().filter_map(|(name, key, value)| {
             Some(Flag {
                 name,
                 key: key.to_owned(),

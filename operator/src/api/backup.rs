@@ -94,8 +94,9 @@ impl Backup {
             ("verify_seconds", &self.verify_interval),
             ("full_copy_seconds", &self.full_copy_interval),
         ];
-        let periods = periods.into_iter();
-        periods.filter_map(|(name, period)| Some((name, seconds(period.as_ref()?)?)))
+        periods
+            .into_iter()
+            .filter_map(|(name, period)| Some((name, seconds(period.as_ref()?)?)))
     }
 }
 

@@ -90,8 +90,7 @@ fn parse_suffix(suffix: &str) -> Option<Unit> {
 }
 
 fn parse_exponent(suffix: &str) -> Option<Unit> {
-    let exponent = suffix.strip_prefix(['e', 'E'])?;
-    let exponent: i32 = exponent.parse().ok()?;
+    let exponent: i32 = suffix.strip_prefix(['e', 'E'])?.parse().ok()?;
     let power = 10_i128.checked_pow(exponent.unsigned_abs())?;
     if exponent < 0 {
         return Some(Unit::Fraction(power));

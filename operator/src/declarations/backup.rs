@@ -135,6 +135,12 @@ async fn running(api: &BrokerApi, spec: &BackupSpec) -> Result<BackupReport, Bro
     }
     let backup = &state["backup"];
     let restored = &state["restored"];
+    // `state` was read before the call that ends a demotion, so it can still contain the token.
+    let demotion_token = if spec.demoted == Some(false) {
+        None
+    } else {
+        text(&backup["demotion_token"])
+    };
     let status = BackupStatus {
         earliest: text(&backup["earliest"]),
         latest: text(&backup["latest"]),
@@ -143,7 +149,7 @@ async fn running(api: &BrokerApi, spec: &BackupSpec) -> Result<BackupReport, Bro
         last_failure_reason: text(&backup["last_failure_reason"]),
         damage: text(&backup["damage"]),
         last_verified: text(&backup["last_verified"]),
-        demotion_token: text(&backup["demotion_token"]).filter(|_| spec.demoted != Some(false)),
+        demotion_token,
     };
     Ok(BackupReport::Running {
         backup: text(&backup["state"]).map(|state| (state, status)),

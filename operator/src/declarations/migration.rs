@@ -48,25 +48,28 @@ impl MigrationReport {
 pub(super) fn settings(from: &MigrateFrom, secret: Option<&Secret>) -> Result<Value, String> {
     let name = &from.management_secret_ref.name;
     let secret = secret.ok_or_else(|| format!("Secret {name} does not exist"))?;
-    let entry = |key: &str| {
-        let bytes = secret.data.as_ref()?.get(key)?;
-        let text = String::from_utf8(bytes.0.clone()).ok()?;
-        Some(text.trim_end_matches('\n').to_owned())
-    };
-    let required = |key: &str| {
-        let missing = || format!("Secret {name} has no entry {key}");
-        entry(key)
-            .filter(|text| !text.is_empty())
-            .ok_or_else(missing)
-    };
     Ok(json!({
-        "management_uri": required("uri")?,
-        "username": required("username")?,
-        "password": required("password")?,
-        "ca_certificates": entry("ca.crt"),
+        "management_uri": required_entry(secret, name, "uri")?,
+        "username": required_entry(secret, name, "username")?,
+        "password": required_entry(secret, name, "password")?,
+        "ca_certificates": secret_entry(secret, "ca.crt"),
         "amqp_uri": from.amqp_uri,
         "managed_by": MANAGER,
     }))
+}
+
+/// Returns an entry without trailing newlines, or `None` if the entry is missing or not UTF-8.
+fn secret_entry(secret: &Secret, key: &str) -> Option<String> {
+    let bytes = secret.data.as_ref()?.get(key)?;
+    let text = String::from_utf8(bytes.0.clone()).ok()?;
+    Some(text.trim_end_matches('\n').to_owned())
+}
+
+fn required_entry(secret: &Secret, secret_name: &str, key: &str) -> Result<String, String> {
+    match secret_entry(secret, key) {
+        Some(text) if !text.is_empty() => Ok(text),
+        _ => Err(format!("Secret {secret_name} has no entry {key}")),
+    }
 }
 
 /// Begins the migration unless it runs, and returns its state.

@@ -167,9 +167,11 @@ impl Worker {
             };
             let spec = specs.borrow_and_update().clone();
             if is_new {
-                (self.synced_version, self.is_empty) = (None, false);
+                self.synced_version = None;
+                self.is_empty = false;
                 self.has_no_migration = false;
-                (self.next_read, self.next_alarm_check) = (Instant::now(), Instant::now());
+                self.next_read = Instant::now();
+                self.next_alarm_check = Instant::now();
             }
             self.check_backup(&spec).await;
             let Some(endpoint) = spec.endpoint.clone() else {
@@ -223,7 +225,8 @@ impl Worker {
     fn handle_failure(&mut self, spec: &DeclarationSpec, error: &BrokerError) {
         warn!(object = %self.queue, %error, "cannot synchronize users and topology with the broker; trying again");
         // The next attempt uses a new connection.
-        (self.broker, self.synced_version) = (None, None);
+        self.broker = None;
+        self.synced_version = None;
         if !std::mem::replace(&mut self.has_failed, true) {
             return;
         }
@@ -507,7 +510,8 @@ impl Worker {
         let report =
             synchronize(&api, &spec.uid, &desired, &mut self.cache, Instant::now()).await?;
         let is_synced = report.users.is_empty() && report.topology.is_empty();
-        self.synced_version = version.filter(|_| is_synced);
+        // Without a stored version, the next call synchronizes again.
+        self.synced_version = if is_synced { version } else { None };
         self.is_empty = is_synced && desired.objects().is_empty();
         // The connection can close, because no call follows until the declaration changes.
         if self.is_empty {

@@ -296,9 +296,10 @@ pub(crate) async fn observe_pod_refusal(client: &Client, set: &StatefulSet) -> O
                 )
             });
             let last = creations.max_by_key(last_occurrence)?;
-            let note = last
-                .note
-                .filter(|_| last.reason.as_deref() == Some("FailedCreate"))?;
+            if last.reason.as_deref() != Some("FailedCreate") {
+                return None;
+            }
+            let note = last.note?;
             // The controller puts its own words before the error of the API server.
             let (_, error) = note.split_once(" failed error: ").unwrap_or(("", &note));
             Some(error.to_owned())

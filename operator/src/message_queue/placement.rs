@@ -41,8 +41,8 @@ fn selectors(spec: &MessageQueueSpec) -> impl Iterator<Item = (&'static str, &La
     let terms = rules.flat_map(|rules| {
         let required = &rules.required_during_scheduling_ignored_during_execution;
         let preferred = &rules.preferred_during_scheduling_ignored_during_execution;
-        let preferred = preferred.iter().flatten().map(|it| &it.pod_affinity_term);
-        required.iter().flatten().chain(preferred)
+        let preferred_terms = preferred.iter().flatten().map(|it| &it.pod_affinity_term);
+        required.iter().flatten().chain(preferred_terms)
     });
     let apart = terms.flat_map(|term| &term.label_selector);
     let constraints = spec.topology_spread_constraints.iter();

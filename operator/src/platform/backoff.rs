@@ -83,7 +83,8 @@ impl Retry {
 
     /// Resets the failures.
     pub(crate) fn succeeded(&mut self) {
-        (self.failures, self.due) = (0, None);
+        self.failures = 0;
+        self.due = None;
     }
 }
 

@@ -102,8 +102,8 @@ impl ConsumerScaler {
     /// Runs until the sender of its input is dropped. Then it stops at once, and ends all drains and protections.
     /// The target never changes.
     pub(super) async fn run(mut self, mut inputs: watch::Receiver<ScalerInput>) {
-        let target = inputs.borrow().workload.target.clone();
-        let mut target = target.map(|target| {
+        let target_ref = inputs.borrow().workload.target.clone();
+        let mut target = target_ref.map(|target| {
             let namespace = self.consumer.queue.namespace.clone();
             ScaledTarget {
                 scale: TargetScale::new(self.context.client.clone(), namespace, target),
@@ -118,9 +118,12 @@ impl ConsumerScaler {
             () = self.scale_repeatedly(&latest, target.as_mut()) => {}
         }
         let ScalerInput { workload, broker } = latest.borrow().clone();
-        let (Some(mut target), true) = (target, self.claim.is_some()) else {
+        let Some(mut target) = target else {
             return;
         };
+        if self.claim.is_none() {
+            return;
+        }
         if let Some(broker) = broker {
             let queues = &workload.selectors;
             target.drains.end(&target.scale, &broker, queues).await;

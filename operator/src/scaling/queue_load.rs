@@ -119,10 +119,13 @@ impl QueueLoad {
         };
         self.lacks_consumers = self.absence.update(&figures, replicas, now_ms);
         self.record_job(now_ms);
-        self.record_settlements(
-            &last.filter(|_| !has_restarted).unwrap_or_default(),
-            &figures,
-        );
+        // The counters of a restarted broker begin at zero.
+        let baseline = if has_restarted {
+            Figures::default()
+        } else {
+            last.unwrap_or_default()
+        };
+        self.record_settlements(&baseline, &figures);
         self.figures = Some(figures);
         self.reported = Some(reported);
         has_restarted

@@ -18,8 +18,10 @@ const TOO_LONG: &str = "too-long";
 /// Removes the metadata whose length a user chooses.
 pub(super) fn shrink_metadata(object: &mut impl Resource) {
     let metadata = object.meta_mut();
-    (metadata.managed_fields, metadata.owner_references) = (None, None);
-    (metadata.annotations, metadata.labels) = (None, None);
+    metadata.managed_fields = None;
+    metadata.owner_references = None;
+    metadata.annotations = None;
+    metadata.labels = None;
     metadata.finalizers = None;
 }
 

@@ -431,7 +431,11 @@ impl Worker {
                 sync.revoke().await?;
                 sync.lock_out().await?;
                 let is_gone = sync.release(&plan.desired.protected).await?;
-                (!is_gone).then_some("it has queues of an earlier namespace with this name")
+                if is_gone {
+                    None
+                } else {
+                    Some("it has queues of an earlier namespace with this name")
+                }
             }
             VhostOwner::None | VhostOwner::Namespace(_) => None,
         };
@@ -449,14 +453,18 @@ impl Worker {
             return Ok(Err(Verdict::refused(Reason::VirtualHostTaken, message)));
         }
         self.report_inherited(broker, &report.inherited).await;
-        self.synced = synced.filter(|_| report.users.is_empty() && report.topology.is_empty());
+        // Without a stored state, the next call retries the objects that have a problem.
+        let is_synced = report.users.is_empty() && report.topology.is_empty();
+        self.synced = if is_synced { synced } else { None };
         Ok(Ok(report))
     }
 
     /// Copies the CA certificates if the team has a QueueAccess. Returns the problem.
     async fn copy_ca(&mut self, broker: &SharedBroker, input: &TeamInput) -> Option<String> {
-        let certificates = broker.settings.ca_certificates.as_ref();
-        let certificates = certificates.filter(|_| !input.accesses.is_empty())?;
+        if input.accesses.is_empty() {
+            return None;
+        }
+        let certificates = broker.settings.ca_certificates.as_ref()?;
         let copied = ca::copy(
             &self.options,
             &self.team,

@@ -577,7 +577,8 @@ impl Player {
             let queues = self.inspect_queues()?;
             self.synchronize_channels()?;
             if queues != last {
-                (last, since) = (queues, Instant::now());
+                last = queues;
+                since = Instant::now();
             } else if !self.has_dead_letters || since.elapsed() >= self.settle_time {
                 return Ok(last);
             }

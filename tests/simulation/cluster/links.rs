@@ -275,7 +275,8 @@ impl Process {
         match env.network.receive(connection, self.endpoint) {
             Some(Frame::Checkpoint(last, bytes)) => {
                 // The leader can have a newer checkpoint by now.
-                (installation.last, installation.received) = (last, Some(bytes));
+                installation.last = last;
+                installation.received = Some(bytes);
                 Some(installation)
             }
             None if env.network.is_open(connection) => Some(installation),

@@ -573,7 +573,8 @@ impl LoadThreads {
             std::thread::sleep(Duration::from_millis(1));
             let count = Counter::sum(counters);
             if count > seen {
-                (seen, progress) = (count, Instant::now());
+                seen = count;
+                progress = Instant::now();
             } else if progress.elapsed() > TIMEOUT || self.has_stopped() {
                 return Ok(());
             }

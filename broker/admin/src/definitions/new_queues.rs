@@ -16,17 +16,10 @@ impl Definitions {
         queues: &BTreeSet<(String, String)>,
         topology: &Topology,
     ) {
-        let key = |request: &Request, name: &str| (request.vhost.to_string(), name.to_owned());
-        let bound = |request: &Request| match &request.action {
-            Action::BindQueue(bind) if queues.contains(&key(request, &bind.destination)) => {
-                Some(key(request, &bind.source))
-            }
-            _ => None,
-        };
         let exchanges: BTreeSet<_> = self
             .list
             .iter()
-            .filter_map(|it| bound(&it.request))
+            .filter_map(|it| bound_exchange(&it.request, queues))
             .collect();
         self.list.retain(|definition| {
             let request = &definition.request;
@@ -36,10 +29,27 @@ impl Definitions {
                 Action::DeclareExchange(exchange) => {
                     exchanges.contains(&key(request, &exchange.name))
                 }
-                _ => bound(request).is_some(),
+                _ => bound_exchange(request, queues).is_some(),
             }
         });
     }
+}
+
+/// Returns the virtual host and the name of the exchange, if the request binds one of `queues`.
+fn bound_exchange(
+    request: &Request,
+    queues: &BTreeSet<(String, String)>,
+) -> Option<(String, String)> {
+    match &request.action {
+        Action::BindQueue(bind) if queues.contains(&key(request, &bind.destination)) => {
+            Some(key(request, &bind.source))
+        }
+        _ => None,
+    }
+}
+
+fn key(request: &Request, name: &str) -> (String, String) {
+    (request.vhost.to_string(), name.to_owned())
 }
 
 #[cfg(test)]

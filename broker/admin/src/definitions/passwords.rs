@@ -15,10 +15,10 @@ pub(crate) fn password_hash(hash: &str, algorithm: Option<&str>) -> Result<Passw
     // The command `base64` wraps its lines, and RabbitMQ accepts that.
     let hash: String = hash.split_ascii_whitespace().collect();
     let bytes = BASE64_STANDARD.decode(hash).map_err(|error| {
-        let error = error.to_string();
-        let error = error.trim_end_matches('.');
+        let sentence = error.to_string();
+        let reason = sentence.trim_end_matches('.');
         format!(
-            "password_hash is not Base64 ({error}); `warren-broker hash-password` writes a valid hash"
+            "password_hash is not Base64 ({reason}); `warren-broker hash-password` writes a valid hash"
         )
     })?;
     let named = match algorithm {

@@ -257,8 +257,8 @@ impl RequestBuilder {
             ("name", name.into()),
             ("metadata", metadata),
             ("limits", limits),
-        ];
-        let fields = fields.map(|(name, value)| (name.to_owned(), value));
+        ]
+        .map(|(name, value)| (name.to_owned(), value));
         let entry = fields::read(Map::from_iter(fields)).map_err(Refusal::from);
         if let Err(refusal) = entry.and_then(|entry| self.vhost(entry)) {
             self.skip(refusal, None);

@@ -49,8 +49,11 @@ fn show(request: &ApiRequest) -> ApiResult {
 }
 
 fn request_full_copy(request: &ApiRequest) -> ApiResult {
-    let backup = request.handles.backup.as_ref();
-    let backup = backup.ok_or_else(|| ApiError::bad_request("this broker has no backup"))?;
+    let backup = request
+        .handles
+        .backup
+        .as_ref()
+        .ok_or_else(|| ApiError::bad_request("this broker has no backup"))?;
     Ok(ApiResponse::Json(
         json!({"time": backup.request_full_copy()}),
     ))

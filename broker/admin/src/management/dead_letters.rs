@@ -55,8 +55,9 @@ pub(super) fn collectors(topology: &Topology, vhost: &Vhost) -> BTreeSet<QueueId
         }
     }
     if !exchanges.is_empty() {
-        let bindings = vhost.bindings();
-        let bindings = bindings.filter(|binding| exchanges.contains(&binding.source));
+        let bindings = vhost
+            .bindings()
+            .filter(|binding| exchanges.contains(&binding.source));
         found.extend(bindings.filter_map(|binding| match binding.destination {
             Destination::Queue(queue) => Some(queue),
             Destination::Exchange(_) => None,
@@ -93,7 +94,10 @@ async fn replay(request: ApiRequest) -> ApiResult {
         // Another client may have taken the expected message.
         let back = |at: usize, got: &FetchedMessage| {
             let expected = letters.get(at)?;
-            (expected.digest == digest(&got.header, &got.body)).then(|| expected.source.clone())
+            if expected.digest != digest(&got.header, &got.body) {
+                return None;
+            }
+            Some(expected.source.clone())
         };
         move_first(
             client,

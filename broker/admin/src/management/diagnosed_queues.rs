@@ -198,13 +198,17 @@ fn list_all<'a>(
     let kind = request.query.get("type");
     let only_collectors = request.query.flag("dead_letters");
     let rates = request.handles.statistics.rates();
-    let reports = in_use.iter().map(|report| (report.record.id, report));
-    let reports: HashMap<QueueId, &QueueReport> = reports.collect();
-    let records = vhosts.iter().flat_map(|vhost| vhost.queues());
-    let records = records.filter(|record| {
-        kind.is_none_or(|kind| kind == record.queue_type())
-            && (!only_collectors || collectors.contains(&record.id))
-    });
+    let reports: HashMap<QueueId, &QueueReport> = in_use
+        .iter()
+        .map(|report| (report.record.id, report))
+        .collect();
+    let records = vhosts
+        .iter()
+        .flat_map(|vhost| vhost.queues())
+        .filter(|record| {
+            kind.is_none_or(|kind| kind == record.queue_type())
+                && (!only_collectors || collectors.contains(&record.id))
+        });
     let listed = records.map(|record| {
         let report = reports.get(&record.id).copied();
         let diagnosis = report.map(|of| condition(request, of, &rates, collectors).diagnosis());

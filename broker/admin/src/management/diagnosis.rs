@@ -484,9 +484,11 @@ mod tests {
             queue.explanation(),
             "6,000 messages wait, because 3 consumers are at the prefetch limit with 30 messages."
         );
-        (queue.published, queue.settled) = (120.0, 80.0);
+        queue.published = 120.0;
+        queue.settled = 80.0;
         assert_eq!(queue.diagnosis(), Diagnosis::Grows);
-        (queue.published, queue.settled) = (80.0, 120.0);
+        queue.published = 80.0;
+        queue.settled = 120.0;
         assert_eq!(queue.diagnosis().severity(), Severity::Notice);
         assert_eq!(
             queue.explanation(),

@@ -230,8 +230,11 @@ async fn charge_body(route: &Route, request: &ApiRequest) -> Result<(), ApiError
 
 impl RequestRates {
     fn new(per_second: u32) -> Option<Self> {
+        if per_second == 0 {
+            return None;
+        }
         let rate = Rate::new(per_second, per_second);
-        (per_second > 0).then(|| Self {
+        Some(Self {
             per_second,
             limiter: Mutex::new(KeyedRateLimiter::new(rate, REQUEST_RATES)),
         })
@@ -260,8 +263,9 @@ fn header(headers: &HeaderMap, name: &str) -> Option<String> {
 }
 
 async fn path_parameters(parts: &mut Parts) -> Result<PathParameters, ApiError> {
-    let path = RawPathParams::from_request_parts(parts, &()).await;
-    let path = path.map_err(|_| ApiError::bad_request("the path is not UTF-8"))?;
+    let path = RawPathParams::from_request_parts(parts, &())
+        .await
+        .map_err(|_| ApiError::bad_request("the path is not UTF-8"))?;
     Ok(path
         .iter()
         .map(|(name, value)| (name.to_owned(), value.to_owned()))

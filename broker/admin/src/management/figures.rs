@@ -362,11 +362,13 @@ impl FigureWriter {
             .queues
             .keys()
             .filter_map(|(vhost, name)| topology.queue(vhost, name));
-        let ids = records
-            .inspect(|record| self.handles.statistics.watch(record.shard, &self.woken))
-            .map(|record| record.id);
+        let mut ids = BTreeSet::new();
+        for record in records {
+            self.handles.statistics.watch(record.shard, &self.woken);
+            ids.insert(record.id);
+        }
         let filter = QueueFilter {
-            queues: Some(ids.collect()),
+            queues: Some(ids),
             consumers: true,
             ..QueueFilter::default()
         };

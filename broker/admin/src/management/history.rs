@@ -19,10 +19,10 @@ pub(super) const ROUTES: &[Route] = &[get(
 
 /// Each field is a list with one value for each sample, which is a third of the size of a list of objects.
 fn history(request: &ApiRequest) -> ApiResult {
-    let since = request.query.get("since").unwrap_or("0");
-    let since = since.parse().map_err(|_| {
+    let text = request.query.get("since").unwrap_or("0");
+    let since = text.parse().map_err(|_| {
         ApiError::bad_request(format!(
-            "since={since} must be a time in milliseconds since the Unix epoch"
+            "since={text} must be a time in milliseconds since the Unix epoch"
         ))
     })?;
     let samples = request.handles.statistics.history.since(since);

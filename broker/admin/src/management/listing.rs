@@ -177,8 +177,8 @@ impl Page {
             ("page_count", pages),
             ("page_size", self.size),
             ("total_count", total),
-        ];
-        let counts = counts.map(|(name, count)| (name.to_owned(), count.into()));
+        ]
+        .map(|(name, count)| (name.to_owned(), count.into()));
         Ok((items, Map::from_iter(counts)))
     }
 }

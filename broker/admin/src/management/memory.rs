@@ -73,8 +73,10 @@ impl RequestMemory {
         let charged = account.charged + bytes;
         if charged > account.covered {
             let missing = (charged - account.covered).next_multiple_of(STEP_BYTES);
-            let reservation = self.alarms.try_reserve_response(missing);
-            let reservation = reservation.ok_or_else(|| no_memory(charged))?;
+            let reservation = self
+                .alarms
+                .try_reserve_response(missing)
+                .ok_or_else(|| no_memory(charged))?;
             account.reservations.push(reservation);
             account.covered += missing;
         }

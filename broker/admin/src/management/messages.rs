@@ -353,8 +353,9 @@ pub(super) fn to_json_with_body(got: &FetchedMessage, body: &[u8], format: Paylo
 
 /// Returns the properties that the message has.
 fn properties(header: &[u8]) -> Json {
-    let encoded = Header::decode(header).and_then(|header| header.properties.to_utf8_lossy());
-    let encoded = encoded.unwrap_or_default();
+    let encoded = Header::decode(header)
+        .and_then(|header| header.properties.to_utf8_lossy())
+        .unwrap_or_default();
     let of = BasicProperties::decode(warren_amqp::Properties::new(&encoded)).unwrap_or_default();
     let fields = [
         ("content_type", of.content_type.map(Json::from)),

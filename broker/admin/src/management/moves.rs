@@ -237,8 +237,8 @@ async fn publish_again(
     message: &FetchedMessage,
     removed_headers: &[&str],
 ) -> Result<bool, ApiError> {
-    let header = header_without(&message.header, removed_headers);
-    let header = header.map_err(|_| ApiError::defect())?;
+    let header =
+        header_without(&message.header, removed_headers).map_err(|_| ApiError::defect())?;
     let published = client.publish_with_header("", queue, &header, &message.body);
     Ok(published.await?)
 }

@@ -62,8 +62,10 @@ async fn list(request: ApiRequest) -> ApiResult {
 
 /// Describes a follower. As in RabbitMQ, a node that does not run has no statistics.
 fn other_to_json(member: &MemberReport) -> Json {
-    let resources = member.resources.filter(|_| member.answers);
-    let mut node = resources.map_or_else(|| json!({}), resources_to_json);
+    let mut node = match member.resources {
+        Some(resources) if member.answers => resources_to_json(resources),
+        _ => json!({}),
+    };
     node["name"] = member.name().into();
     node["type"] = "disc".into();
     node["running"] = member.answers.into();
@@ -73,9 +75,11 @@ fn other_to_json(member: &MemberReport) -> Json {
 
 async fn one(request: ApiRequest) -> ApiResult {
     let others = request.handles.cluster.other_members();
-    let mut others = others.iter();
     let name = request.parameter("node");
-    if let Some(member) = others.find(|member| is_name_of(name, &member.name())) {
+    if let Some(member) = others
+        .iter()
+        .find(|member| is_name_of(name, &member.name()))
+    {
         return Ok(ApiResponse::Json(other_to_json(member)));
     }
     check_name(&request)?;

@@ -87,8 +87,8 @@ struct Selection {
 }
 
 fn show(request: &ApiRequest) -> ApiResult {
-    let report = request.handles.queue_restore.lock();
-    let report = report.as_ref().ok_or_else(ApiError::not_found)?;
+    let last_restore = request.handles.queue_restore.lock();
+    let report = last_restore.as_ref().ok_or_else(ApiError::not_found)?;
     Ok(ApiResponse::Json(json!(report)))
 }
 

@@ -407,6 +407,11 @@ struct Declared {
     node: Option<String>,
 }
 
+/// Returns whether `key` is an unknown `x-` argument, or a known argument without its `x-`.
+fn is_unknown_argument(key: &str) -> bool {
+    (key.starts_with("x-") && !is_queue_argument(key)) || is_queue_argument(&format!("x-{key}"))
+}
+
 async fn declare(request: ApiRequest) -> ApiResult {
     let Declared {
         durable,
@@ -425,11 +430,8 @@ async fn declare(request: ApiRequest) -> ApiResult {
     if name.is_empty() {
         return Err(ApiError::bad_request("the queue has no name"));
     }
-    let is_unknown = |key: &&String| {
-        key.starts_with("x-") && !is_queue_argument(key) || is_queue_argument(&format!("x-{key}"))
-    };
     if request.query.flag("strict")
-        && let Some(key) = arguments.keys().find(is_unknown)
+        && let Some(key) = arguments.keys().find(|key| is_unknown_argument(key))
     {
         return Err(ApiError::bad_request(format!(
             "the argument {key} is unknown and would have no effect; compare it with docs/queue-arguments.md"

@@ -107,7 +107,10 @@ async fn collect(mut body: Body, limit: usize) -> Result<Option<Bytes>, axum::Er
             bytes = Vec::new();
         }
     }
-    Ok((size <= limit).then(|| bytes.into()))
+    if size > limit {
+        return Ok(None);
+    }
+    Ok(Some(bytes.into()))
 }
 
 /// Returns the response to a body of more than `limit` bytes. `is_memory_low`: the limit depends on the

@@ -232,7 +232,10 @@ pub(super) async fn acquire_permit(
 pub(super) fn hold_permit(response: Response, permit: Option<Arc<KeyedPermit>>) -> Response {
     let size = response.body().size_hint().exact();
     let is_long = size.is_none_or(|bytes| bytes > RESPONSE_CHUNK as u64);
-    let Some(permit) = permit.filter(|_| is_long) else {
+    if !is_long {
+        return response;
+    }
+    let Some(permit) = permit else {
         return response;
     };
     response.map(|body| {

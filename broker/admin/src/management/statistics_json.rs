@@ -195,8 +195,10 @@ pub(super) fn put_queue(out: &mut Fields, report: &QueueReport, rates: &Rates) {
     ];
     out.extend(fields.map(|(name, value)| (name.to_owned(), value)));
     if let Some(keys) = &of.keys {
-        let busiest = keys.busiest.iter();
-        let busiest = busiest.map(|(key, messages)| json!({ "key": key, "messages": messages }));
+        let busiest = keys
+            .busiest
+            .iter()
+            .map(|(key, messages)| json!({ "key": key, "messages": messages }));
         let shown = json!({
             "busy": keys.busy,
             "messages": keys.behind,

@@ -105,8 +105,10 @@ async fn unlimit_vhost(request: ApiRequest) -> ApiResult {
 async fn set_vhost(request: &ApiRequest, value: Option<u64>) -> ApiResult {
     let vhost = request.target_vhost()?;
     let name = request.parameter("limit");
-    let index = VhostLimits::NAMES.iter().position(|known| *known == name);
-    let index = index.ok_or_else(|| unknown(name, &VhostLimits::NAMES))?;
+    let index = VhostLimits::NAMES
+        .iter()
+        .position(|known| *known == name)
+        .ok_or_else(|| unknown(name, &VhostLimits::NAMES))?;
     let mut values = vhost.record().limits.values();
     values[index] = value;
     let limits = VhostLimits::from_values(values);

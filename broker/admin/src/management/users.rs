@@ -339,10 +339,11 @@ async fn hash(request: &ApiRequest, password: String) -> Result<PasswordHash, Ap
 async fn remove(mut request: ApiRequest) -> ApiResult {
     let name = request.parameter("user").to_owned();
     check_unprotected(&request, &name)?;
-    delete_one(&mut request, name)
-        .await?
-        .then_some(ApiResponse::Done)
-        .ok_or_else(ApiError::not_found)
+    if delete_one(&mut request, name).await? {
+        Ok(ApiResponse::Done)
+    } else {
+        Err(ApiError::not_found())
+    }
 }
 
 /// Deletes a user and returns whether it existed. The built-in user is stored first, so that its deletion lasts.

@@ -136,8 +136,8 @@ fn identity(shovel: &Shovel, vhost: &str) -> Result<Identity, String> {
         format!("write:{vhost}/*/*"),
         format!("read:{vhost}/*/*"),
     ];
-    let token = TokenIdentity::new(&connection_name(shovel), scopes.iter().map(String::as_str));
-    let token = token.map_err(|error| error.to_string())?;
+    let token = TokenIdentity::new(&connection_name(shovel), scopes.iter().map(String::as_str))
+        .map_err(|error| error.to_string())?;
     Ok(Identity::Token(Arc::new(token)))
 }
 

@@ -230,17 +230,22 @@ impl Link {
             self.source.heard_at = now;
             self.has_stalled = true;
         }
-        let source = Some(&mut self.source).filter(|_| !transfer.source_is_closed);
-        let destination = self.destination.as_mut();
-        let destination = destination.filter(|_| !transfer.destination_is_closed);
+        let mut source = if transfer.source_is_closed {
+            None
+        } else {
+            Some(&mut self.source)
+        };
+        let mut destination = if transfer.destination_is_closed {
+            None
+        } else {
+            self.destination.as_mut()
+        };
         let beats = [&source, &destination].map(|side| side.as_ref()?.beat_at());
         let wake_at = beats
             .into_iter()
             .chain([self.resume_at, check_at])
             .flatten()
             .min();
-        let mut source = source;
-        let mut destination = destination;
         let sockets = poll_fn(|context| {
             if let Some(Side { peer, .. }) = &mut destination {
                 let reads = Some((&*peer.partial, SHOVEL_READ_BYTES));
@@ -318,11 +323,15 @@ impl Side {
 
     /// Sends a heartbeat if one is due and nothing else waits, and checks that the other end is alive.
     fn beat(&mut self, now: Instant, output: &mut Vec<u8>) -> Result<(), String> {
-        let Some(half) = self.heartbeat.filter(|_| self.next_beat <= now) else {
+        let Some(half) = self.heartbeat else {
             return Ok(());
         };
+        if now < self.next_beat {
+            return Ok(());
+        }
         self.next_beat = now + half;
         let name = self.name;
+        // The peer may be silent for two whole heartbeat intervals.
         let limit = half * 4;
         if now.saturating_duration_since(self.heard_at) > limit {
             return Err(format!("the {name} has sent no heartbeat for {limit:?}"));

@@ -112,16 +112,6 @@ impl MessageChanges {
 
 /// Returns the entry of a shovel in the header [`SHOVELLED`], with RabbitMQ's names.
 fn describe(definition: &Definition, names: ShovelNames<'_>) -> Vec<u8> {
-    let place = |side: &str, place: &Place| match place {
-        Place::Queue { name, .. } => vec![(format!("{side}-queue"), name.clone())],
-        Place::Exchange { name, key } => {
-            let name = name.iter().map(|name| (format!("{side}-exchange"), name));
-            let key = key.iter().map(|key| (format!("{side}-exchange-key"), key));
-            name.chain(key)
-                .map(|(field, value)| (field, value.clone()))
-                .collect()
-        }
-    };
     let [source, destination] = names.uris;
     TableBuilder::build(|table| {
         table.put("shovelled-by", names.cluster);
@@ -130,10 +120,24 @@ fn describe(definition: &Definition, names: ShovelNames<'_>) -> Vec<u8> {
         table.put("shovel-vhost", names.vhost);
         table.put("src-uri", source);
         table.put("dest-uri", destination);
-        let from = place("src", &definition.source.place);
-        let to = place("dest", &definition.destination.place);
+        let from = place_fields("src", &definition.source.place);
+        let to = place_fields("dest", &definition.destination.place);
         for (field, value) in from.iter().chain(&to) {
             table.put(field, value.as_str());
         }
     })
+}
+
+/// Returns the header fields that name a queue or an exchange. `side` is `src` or `dest`.
+fn place_fields(side: &str, place: &Place) -> Vec<(String, String)> {
+    match place {
+        Place::Queue { name, .. } => vec![(format!("{side}-queue"), name.clone())],
+        Place::Exchange { name, key } => {
+            let name = name.iter().map(|name| (format!("{side}-exchange"), name));
+            let key = key.iter().map(|key| (format!("{side}-exchange-key"), key));
+            name.chain(key)
+                .map(|(field, value)| (field, value.clone()))
+                .collect()
+        }
+    }
 }

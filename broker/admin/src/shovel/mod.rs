@@ -136,8 +136,8 @@ impl Shovels {
 
     /// Returns the status of a shovel. `None`: it has not started yet.
     pub(crate) fn status(&self, shovel: &Shovel) -> Option<Arc<Status>> {
-        let running = self.running.lock();
-        let running = running.get(&key(shovel))?;
+        let shovels = self.running.lock();
+        let running = shovels.get(&key(shovel))?;
         Some(Arc::clone(&running.status))
     }
 

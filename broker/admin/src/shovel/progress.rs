@@ -77,9 +77,9 @@ impl Progress {
         let next = self.stream.and_then(|place| place.next);
         TableBuilder::build(|table| {
             for (name, value) in Table::new(&source.consumer_arguments).into_iter().flatten() {
-                match next.filter(|_| name == STREAM_OFFSET) {
-                    Some(next) => table.put(name, next),
-                    None => table.put(name, value),
+                match next {
+                    Some(next) if name == STREAM_OFFSET => table.put(name, next),
+                    _ => table.put(name, value),
                 };
             }
         })

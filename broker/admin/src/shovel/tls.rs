@@ -88,8 +88,9 @@ impl Tls {
             .map_err(|_| format!("'{}' is not a valid host name", self.name))?;
         let permit = AUTHORITY_READS.acquire().await;
         let tls = self.clone();
-        let config = blocking::run_with_permit(permit, move || tls.config()).await;
-        let config = config.map_err(|error| error.to_string())??;
+        let config = blocking::run_with_permit(permit, move || tls.config())
+            .await
+            .map_err(|error| error.to_string())??;
         let handshake = TlsConnector::from(Arc::new(config)).connect(name, stream);
         handshake
             .await

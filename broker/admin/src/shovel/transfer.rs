@@ -224,7 +224,11 @@ impl Transfer {
 
     /// Returns the size of the next message in bytes, if it exceeds the limit and all earlier ones are confirmed.
     pub(super) fn oversized(&self) -> Option<u64> {
-        self.oversized.filter(|_| self.pending() == 0)
+        let bytes = self.oversized?;
+        if self.pending() > 0 {
+            return None;
+        }
+        Some(bytes)
     }
 
     /// Returns whether all messages have arrived that the shovel had to move.
@@ -234,7 +238,9 @@ impl Transfer {
 
     /// Goes on without the source, until the destination has confirmed the messages that have arrived.
     pub(super) fn lose_source(&mut self) {
-        (self.incoming, self.oversized, self.shortage) = (None, None, None);
+        self.incoming = None;
+        self.oversized = None;
+        self.shortage = None;
         self.limits.messages = Some(0);
         self.source_is_closed = true;
     }
@@ -251,7 +257,9 @@ impl Transfer {
         self.encode_acks();
         close.encode(0, &mut self.to_source);
         self.waiting.clear();
-        (self.incoming, self.oversized, self.complete_bytes) = (None, None, 0);
+        self.incoming = None;
+        self.oversized = None;
+        self.complete_bytes = 0;
         self.limits.messages = Some(0);
     }
 }
@@ -319,7 +327,8 @@ impl Transfer {
     fn header(&mut self, payload: &[u8]) -> Result<(), ClientError> {
         let header = Header::decode(payload)?;
         if header.body_size > self.limits.body_bytes {
-            (self.incoming, self.oversized) = (None, Some(header.body_size));
+            self.incoming = None;
+            self.oversized = Some(header.body_size);
             return Ok(());
         }
         let body = usize::try_from(header.body_size).map_err(|_| ClientError::Malformed)?;
@@ -393,8 +402,10 @@ impl Transfer {
             self.publish_again(message);
         }
         self.to_destination.clear();
-        (self.destination_frame_max, self.answered) = (frame_max, 0);
-        (self.is_blocked, self.is_paused) = (false, false);
+        self.destination_frame_max = frame_max;
+        self.answered = 0;
+        self.is_blocked = false;
+        self.is_paused = false;
     }
 
     /// Continues after the destination has refused a message.
@@ -496,10 +507,14 @@ impl Transfer {
 
     /// Records the answer to a publish, or to all up to it.
     fn answer(&mut self, number: u64, multiple: bool, answer: Answer) -> Result<(), ClientError> {
-        let last = number.checked_sub(self.answered + 1);
-        let last = last.and_then(|last| usize::try_from(last).ok());
-        let last = last.filter(|last| *last < self.in_flight.len());
-        let last = last.ok_or(ClientError::Malformed)?;
+        // Publish numbers start at 1, so `in_flight` starts with the number `answered + 1`.
+        let last = number
+            .checked_sub(self.answered + 1)
+            .and_then(|index| usize::try_from(index).ok())
+            .ok_or(ClientError::Malformed)?;
+        if last >= self.in_flight.len() {
+            return Err(ClientError::Malformed);
+        }
         let first = if multiple { 0 } else { last };
         for (_, known) in self.in_flight.range_mut(first..=last) {
             known.get_or_insert(answer);

@@ -73,11 +73,13 @@ impl BrokerUri {
             Some((login, place)) => (Some(login), place),
             None => (None, authority),
         };
-        let vhost = decode(path).filter(|_| !path.contains(['/', '@']));
+        let unencoded =
+            "the virtual host and the password must be percent-encoded, such as %2F for /";
         // With `@`, the path is probably the rest of a password, which must not be shown.
-        let vhost = vhost.ok_or(
-            "the virtual host and the password must be percent-encoded, such as %2F for /",
-        )?;
+        if path.contains(['/', '@']) {
+            return Err(unencoded.into());
+        }
+        let vhost = decode(path).ok_or(unencoded)?;
         let vhost = if vhost.is_empty() {
             String::from("/")
         } else {

@@ -87,7 +87,8 @@ impl QueueRestore {
                 .call(&Call::get(purpose, QUEUE_RESTORE, ADMINISTRATOR));
             match answer.map(|response| response_json(&response)) {
                 Ok(next) if next["id"] == report["id"] => {
-                    (report, answered) = (next, Instant::now())
+                    report = next;
+                    answered = Instant::now();
                 }
                 Err(error) if error.code != NOT_FOUND => {
                     if answered.elapsed() > PATIENCE {
@@ -232,8 +233,11 @@ fn problem(client: &ManagementClient, kinds: &[&str]) -> Result<Option<String>, 
         MANAGEMENT,
     );
     let problems = response_json(&client.call(&call)?);
-    let mut problems = problems.as_array().into_iter().flatten();
-    let found = problems.find(|problem| kinds.iter().any(|kind| problem["kind"] == *kind));
+    let found = problems
+        .as_array()
+        .into_iter()
+        .flatten()
+        .find(|problem| kinds.iter().any(|kind| problem["kind"] == *kind));
     Ok(found.and_then(|problem| problem["message"].as_str().map(String::from)))
 }
 
@@ -272,8 +276,8 @@ impl Demote {
         let deadline = Instant::now() + Duration::from_secs(self.seconds);
         while Instant::now() < deadline {
             // The node starts again meanwhile.
-            let answer = self.client.call(&Call::get(purpose, PATH, MANAGEMENT));
-            let answer = answer.as_ref().map(response_json).unwrap_or_default();
+            let response = self.client.call(&Call::get(purpose, PATH, MANAGEMENT));
+            let answer = response.as_ref().map(response_json).unwrap_or_default();
             if let Some(token) = answer["backup"]["demotion_token"].as_str() {
                 return Ok(stdout::print(format!("{token}\n").as_bytes())?);
             }
@@ -288,12 +292,13 @@ impl Demote {
     fn check_backup(&self, purpose: &str) -> Result<(), CommandError> {
         let answer = response_json(&self.client.call(&Call::get(purpose, PATH, MANAGEMENT))?);
         let backup = &answer["backup"];
-        let refusal = backup["last_failure_reason"].as_str();
-        let refusal = refusal.filter(|_| backup["state"] == "refused");
-        match refusal
-            .map(String::from)
-            .or(problem(&self.client, &[UNVERIFIED])?)
-        {
+        let refusal = if backup["state"] == "refused" {
+            backup["last_failure_reason"].as_str().map(String::from)
+        } else {
+            None
+        };
+        let unverified = problem(&self.client, &[UNVERIFIED])?;
+        match refusal.or(unverified) {
             Some(reason) => Err(CommandError::new(purpose, 1, reason, ERRORS)),
             None => Ok(()),
         }

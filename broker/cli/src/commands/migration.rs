@@ -98,10 +98,14 @@ impl Begin {
             let text = String::from_utf8_lossy(&bytes);
             Ok(text.trim_end_matches(['\n', '\r']).to_owned())
         };
-        let password = self.source_password_file.as_ref();
-        let password = password.map(|file| read(file, "only the password"));
-        let ca = self.source_ca.as_ref();
-        let ca = ca.map(|file| read(file, "certificates in PEM"));
+        let password = self
+            .source_password_file
+            .as_ref()
+            .map(|file| read(file, "only the password"));
+        let ca = self
+            .source_ca
+            .as_ref()
+            .map(|file| read(file, "certificates in PEM"));
         let body = json!({
             "management_uri": self.source,
             "amqp_uri": self.amqp_uri,

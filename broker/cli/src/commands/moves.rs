@@ -90,8 +90,10 @@ impl Move {
                 uri => uri.to_owned(),
             }
             .into();
-            let ca = self.to_ca.clone();
-            let ca = ca.map(|file| read_text(file, "certificates in PEM"));
+            let ca = self
+                .to_ca
+                .clone()
+                .map(|file| read_text(file, "certificates in PEM"));
             destination["dest-ca-certificates"] = ca.transpose()?.into();
         } else {
             destination["dest-keep-addresses"] = true.into();
@@ -253,8 +255,8 @@ impl Move {
         let path = format!("/api/shovels/{vhost}?columns=name,state,reason");
         let mut was_blocked = false;
         loop {
-            let shovels = response_json(&self.client.call(&Call::get(PURPOSE, &path, TAGS))?);
-            let mut shovels = shovels.as_array().into_iter().flatten();
+            let answer = response_json(&self.client.call(&Call::get(PURPOSE, &path, TAGS))?);
+            let mut shovels = answer.as_array().into_iter().flatten();
             let Some(shovel) = shovels.find(|it| it["name"] == format!("move {queue}")) else {
                 return Ok(None);
             };

@@ -66,8 +66,8 @@ impl Relay {
     }
 
     async fn relay(self, mut client: TcpStream) -> anyhow::Result<()> {
-        let stream = TcpStream::connect((self.address.as_str(), UPSTREAM_PORT)).await;
-        let stream = stream
+        let stream = TcpStream::connect((self.address.as_str(), UPSTREAM_PORT))
+            .await
             .with_context(|| format!("cannot connect to {}:{UPSTREAM_PORT}", self.address))?;
         let mut broker = start_tls(stream, &self.host, Authorities::File(self.ca)).await?;
         // Browsers reset connections that they no longer need.

@@ -256,8 +256,8 @@ impl Kubectl {
             .process()
             .args(["get", kind, name, "--output=json"])
             .stderr(Stdio::inherit())
-            .output();
-        let output = output.context(MISSING)?;
+            .output()
+            .context(MISSING)?;
         if !output.status.success() {
             return Ok(exit_code(output.status));
         }

@@ -29,8 +29,11 @@ pub(super) fn describe(queue: &Value) -> String {
         let message = consumer["message"]
             .as_str()
             .or_else(|| explanation(reason?));
-        let warnings = consumer["warnings"].as_array().into_iter().flatten();
-        let warnings = warnings.filter_map(|warning| warning["message"].as_str());
+        let warnings = consumer["warnings"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(|warning| warning["message"].as_str());
         for message in message.into_iter().chain(warnings) {
             let name = name.unwrap_or_default();
             text += &format!("{name}: {}\n", escape_control_characters(message));

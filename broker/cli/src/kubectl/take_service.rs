@@ -37,16 +37,16 @@ impl TakeService {
             "--ignore-not-found",
             "--output=json",
         ];
-        let old = kubectl
+        let output = kubectl
             .process()
             .args(get)
             .stderr(Stdio::inherit())
-            .output();
-        let old = old.context(MISSING)?;
-        if !old.status.success() {
-            return Ok(exit_code(old.status));
+            .output()
+            .context(MISSING)?;
+        if !output.status.success() {
+            return Ok(exit_code(output.status));
         }
-        let old: Option<Value> = serde_json::from_slice(&old.stdout).ok();
+        let old: Option<Value> = serde_json::from_slice(&output.stdout).ok();
         let verb = if old.is_some() { "replace" } else { "create" };
         let new = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": self.service}, "spec": {}});
         let service = redirected(old.unwrap_or(new), own)?;

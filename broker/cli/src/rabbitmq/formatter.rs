@@ -75,8 +75,9 @@ impl Table<'_> {
             }
         }
         let lines = rows.iter().map(|row| {
-            let cells = row.iter().zip(&widths);
-            let cells: Vec<_> = cells
+            let cells: Vec<_> = row
+                .iter()
+                .zip(&widths)
                 .map(|(cell, width)| format!(" {cell:<width$} "))
                 .collect();
             format!("│{}│\n", cells.join("│"))

@@ -126,16 +126,17 @@ impl Listing {
     fn print(&self, node: &Node, scope: &str, columns: &[String]) -> Result<(), CommandError> {
         let columns = self.columns(columns)?;
         node.introduce(&self.introduction.replace("{}", scope))?;
-        let objects = node.get(&path(self.path, &[scope]));
-        let objects = objects.map_err(|error| match error.code {
-            NOT_FOUND => {
-                let reason = format!("'{scope}' does not exist");
-                let hint = "`list_vhosts` and `list_users` print the names";
-                failure(reason, hint)
-            }
-            _ => error,
-        })?;
-        let objects = objects.as_array().into_iter().flatten();
+        let answer = node
+            .get(&path(self.path, &[scope]))
+            .map_err(|error| match error.code {
+                NOT_FOUND => {
+                    let reason = format!("'{scope}' does not exist");
+                    let hint = "`list_vhosts` and `list_users` print the names";
+                    failure(reason, hint)
+                }
+                _ => error,
+            })?;
+        let objects = answer.as_array().into_iter().flatten();
         let rows = objects.map(|object| {
             let columns = columns.iter();
             columns.map(|column| self.value(object, column)).collect()

@@ -89,18 +89,6 @@ enum ControlCommand {
 /// Returns the arguments behind the name of the program, if a container runs another program than the image's own. As
 /// `command: rabbitmqctl status`, Compose starts `warren-broker rabbitmqctl status`. The shell runs a file named `*.sh`.
 pub fn without_entrypoint(mut arguments: Vec<OsString>) -> Vec<OsString> {
-    let is_program = |name: &str| {
-        [PLUGINS, SERVER, admin::NAME, ENTRYPOINT].contains(&name)
-            || CONTROL.contains(&name)
-            || shell::NAMES.contains(&name)
-    };
-    let starts_program = |arguments: &[OsString]| {
-        let command = arguments.get(1).and_then(|command| file_name(command));
-        // The programs of the image are links. A file with such a name is the user's own script.
-        let is_file = |path: &OsString| Path::new(path).is_file() && !Path::new(path).is_symlink();
-        command
-            .is_some_and(|name| is_program(name) && !(name == ENTRYPOINT && is_file(&arguments[1])))
-    };
     while starts_program(&arguments) {
         arguments.remove(0);
     }
@@ -110,6 +98,25 @@ pub fn without_entrypoint(mut arguments: Vec<OsString>) -> Vec<OsString> {
         arguments[0] = "sh".into();
     }
     arguments
+}
+
+/// Returns whether the first argument after the binary's name is another command of the image.
+fn starts_program(arguments: &[OsString]) -> bool {
+    let Some(command) = arguments.get(1) else {
+        return false;
+    };
+    let Some(name) = file_name(command) else {
+        return false;
+    };
+    if name == ENTRYPOINT {
+        // The commands of the image are links. A file with this name is the user's own script.
+        let path = Path::new(command);
+        let is_user_script = path.is_file() && !path.is_symlink();
+        return !is_user_script;
+    }
+    [PLUGINS, SERVER, admin::NAME].contains(&name)
+        || CONTROL.contains(&name)
+        || shell::NAMES.contains(&name)
 }
 
 /// Returns the arguments of `warren-broker serve` if the program is called `rabbitmq-server`.

@@ -161,8 +161,10 @@ impl Node {
     /// Returns the response to a health check if the check fails.
     pub(super) fn failed_check(&self, name: &str) -> Result<Option<Value>, CommandError> {
         let path = format!("/api/health/checks/{name}");
-        let response = self.client.send(&call(Method::GET, &path, None));
-        let response = response.map_err(explain)?;
+        let response = self
+            .client
+            .send(&call(Method::GET, &path, None))
+            .map_err(explain)?;
         match response.status() {
             StatusCode::OK => Ok(None),
             StatusCode::SERVICE_UNAVAILABLE => Ok(Some(json(&response))),

@@ -126,9 +126,9 @@ fn stop(node: &Node) -> Result<(), CommandError> {
     }
     let process = nodes[0]["os_pid"]
         .as_str()
-        .and_then(|text| text.parse().ok());
-    let process = process.and_then(Pid::from_raw);
-    let process = process.ok_or_else(|| refused("the number of its process is unknown"))?;
+        .and_then(|text| text.parse().ok())
+        .and_then(Pid::from_raw)
+        .ok_or_else(|| refused("the number of its process is unknown"))?;
     let seconds = node.timeout().unwrap_or(STOP_SECONDS);
     match terminate(process, seconds) {
         Ok(true) => Ok(()),

@@ -113,8 +113,10 @@ fn cluster_status(node: &Node) -> Result<Value, CommandError> {
     let nodes = node.get("/api/nodes")?;
     let nodes = || nodes.as_array().into_iter().flatten();
     let names: Vec<_> = nodes().map(|node| &node["name"]).collect();
-    let running = nodes().filter(|node| node["running"] == true);
-    let running: Vec<_> = running.map(|node| &node["name"]).collect();
+    let running: Vec<_> = nodes()
+        .filter(|node| node["running"] == true)
+        .map(|node| &node["name"])
+        .collect();
     let alarms: Vec<_> = nodes().flat_map(alarms).collect();
     Ok(json!({
         "cluster_name": overview["cluster_name"],
@@ -298,9 +300,13 @@ fn listener_lines(report: &Value) -> Vec<String> {
 
 /// Returns a line for each category that uses memory, the largest one first.
 fn memory_lines(memory: &Value, unit: &str) -> Vec<String> {
-    let categories = memory.as_object().into_iter().flatten();
-    let categories = categories.filter_map(|(name, bytes)| Some((name, bytes.as_u64()?)));
-    let mut categories: Vec<_> = categories.filter(|(_, bytes)| *bytes > 0).collect();
+    let mut categories: Vec<_> = memory
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter_map(|(name, bytes)| Some((name, bytes.as_u64()?)))
+        .filter(|(_, bytes)| *bytes > 0)
+        .collect();
     categories.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
     let total: u64 = categories.iter().map(|(_, bytes)| bytes).sum();
     let lines = categories.iter().map(|(name, bytes)| {

@@ -69,8 +69,9 @@ fn expand(value: &str, variables: &[(OsString, OsString)]) -> Result<String, Str
         .and_then(|(before, rest)| Some((before, rest.split_once(')')?)))
     {
         let variable = variables.iter().find(|(other, _)| *other == *name);
-        let text = variable.and_then(|(_, value)| value.to_str());
-        let text = text.ok_or_else(|| format!("needs the environment variable {name}"))?;
+        let text = variable
+            .and_then(|(_, value)| value.to_str())
+            .ok_or_else(|| format!("needs the environment variable {name}"))?;
         expanded = expanded + before + text;
         rest = after;
     }

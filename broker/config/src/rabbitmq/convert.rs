@@ -270,9 +270,10 @@ fn bytes(text: &str) -> Result<i64, String> {
         "gb" => Some(1_000_000_000),
         _ => None,
     };
-    let bytes = factor.zip(number.parse::<i64>().ok());
-    let bytes = bytes.and_then(|(factor, number)| number.checked_mul(factor));
-    bytes.ok_or_else(|| "a number of bytes such as 536870912 or 512MiB".to_owned())
+    factor
+        .zip(number.parse::<i64>().ok())
+        .and_then(|(factor, number)| number.checked_mul(factor))
+        .ok_or_else(|| "a number of bytes such as 536870912 or 512MiB".to_owned())
 }
 
 /// Parses a timeout in milliseconds. Returns 0 for the words that disable it.

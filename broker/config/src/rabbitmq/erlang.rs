@@ -284,8 +284,11 @@ impl<'t> Parser<'t> {
             '.' => self.rest[index + 1..].starts_with(|next: char| next.is_ascii_digit()),
             character => character.is_alphanumeric() || "_@-+".contains(character),
         };
-        let end = self.rest.char_indices().find(|part| !is_part(*part));
-        let end = end.map_or(self.rest.len(), |(index, _)| index);
+        let end = self
+            .rest
+            .char_indices()
+            .find(|part| !is_part(*part))
+            .map_or(self.rest.len(), |(index, _)| index);
         let text = self.rest[..end].to_owned();
         self.rest = &self.rest[end..];
         self.skip_comments();

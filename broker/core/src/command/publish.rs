@@ -146,7 +146,9 @@ impl<'a> Attributes<'a> {
             out.push(filter.len() as u8);
             out.extend_from_slice(filter);
         }
-        out.extend((self.doublings > 0).then_some(self.doublings));
+        if self.doublings > 0 {
+            out.push(self.doublings);
+        }
         // The number is last, so that the shard finds it without decoding the other attributes.
         if let Some(number) = self.number {
             number.encode(out);

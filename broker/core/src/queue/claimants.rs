@@ -259,8 +259,10 @@ impl Claimants {
     /// Returns the time at which the next claimant times out.
     pub(super) fn deadline(&self) -> Option<u64> {
         let disconnected = self.disconnected.first().map(|(until, _)| *until);
-        let lost = self.lost_until.filter(|_| self.has_lost());
-        disconnected.into_iter().chain(lost).min()
+        if !self.has_lost() {
+            return disconnected;
+        }
+        disconnected.into_iter().chain(self.lost_until).min()
     }
 
     /// Returns the claimants that have not returned in time.

@@ -37,7 +37,8 @@ impl CompletionRate {
         }
         let rate = (completed - self.before) * 1_000 / elapsed;
         self.per_second = [self.per_second[1], rate];
-        (self.since_ms, self.before) = (now_ms, completed);
+        self.since_ms = now_ms;
+        self.before = completed;
     }
 
     /// Returns the lower rate of two intervals. Slow consumers that acknowledge many messages at once are fast in one

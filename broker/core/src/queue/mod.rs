@@ -486,7 +486,11 @@ impl Queue {
         let is_claimant = self.consumers.is_claimant(holder);
         let timeout = self.settings.consumer_timeout;
         let now_ms = context.now_ms;
-        let search = is_claimant.then(|| self.consumers.record_get(holder, timeout, now_ms));
+        let search = if is_claimant {
+            Some(self.consumers.record_get(holder, timeout, now_ms))
+        } else {
+            None
+        };
         let mut got = None;
         if self.settings.kind != QueueKind::Delayed && !self.is_stopped() {
             let mut scanned = 0;
@@ -529,8 +533,11 @@ impl Queue {
         let now_ms = context.now_ms;
         // A message without acknowledgement must not overtake others with its key, either.
         let has_order = self.settings.ordering_key.is_some();
-        let token =
-            (!no_ack || has_order).then(|| self.consumers.record_get(holder, timeout, now_ms));
+        let token = if !no_ack || has_order {
+            Some(self.consumers.record_get(holder, timeout, now_ms))
+        } else {
+            None
+        };
         let ack_mode = token.map_or(AckMode::Automatic, AckMode::Hold);
         let mut getter = GetRecipient {
             queue: self.id,

@@ -28,7 +28,8 @@ impl PackedRanges {
             put_varint(failed.count.into(), &mut bytes);
             let later = failed.ready_at.wrapping_sub(ready_at);
             put_signed(later.cast_signed(), &mut bytes);
-            (first, ready_at) = (failed.range.first, failed.ready_at);
+            first = failed.range.first;
+            ready_at = failed.ready_at;
         }
         Self(bytes.as_slice().into())
     }

@@ -34,8 +34,11 @@ impl Stream {
 
     /// Returns the time at which retention or a paused scan must continue.
     pub(super) fn deadline(&self, settings: &QueueSettings) -> Option<u64> {
-        let resumes = self.readers.has_paused().then_some(0);
-        resumes.or_else(|| self.messages.expires(Retention::of(settings)))
+        if self.readers.has_paused() {
+            // Time 0 is always due, so the scan continues without a delay.
+            return Some(0);
+        }
+        self.messages.expires(Retention::of(settings))
     }
 }
 

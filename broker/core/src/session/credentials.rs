@@ -93,7 +93,8 @@ impl Session {
             ));
         }
         topology.check_vhost_access(&identity, &self.vhost)?;
-        (self.identity, self.expires) = (identity, expires);
+        self.identity = identity;
+        self.expires = expires;
         self.routes = RouteCache::new();
         let mut revoked = Vec::new();
         for (serial, consumer) in self.consumers.iter() {

@@ -264,7 +264,9 @@ pub(super) fn send_replies<'k>(
             addresses.push(address);
         }
     }
-    if let Some(message) = (!addresses.is_empty()).then(|| message(parts)).flatten() {
+    if !addresses.is_empty()
+        && let Some(message) = message(parts)
+    {
         out.replies
             .extend(addresses.into_iter().map(|address| DirectReply {
                 address,

@@ -173,7 +173,8 @@ impl Session {
         let Some(AuthenticatedUser { identity, expires }) = login else {
             return self.reject_login(out);
         };
-        (self.identity, self.expires) = (identity, expires);
+        self.identity = identity;
+        self.expires = expires;
         self.state = State::Opening(Handshake::TuneOk);
         let tune = connection::Tune {
             channel_max: CHANNEL_MAX,

@@ -280,7 +280,8 @@ impl RouteCache {
         self.collect_counts();
         self.version = version;
         self.known.clear();
-        (self.last, self.oldest) = (0, 0);
+        self.last = 0;
+        self.oldest = 0;
     }
 
     #[inline(never)]

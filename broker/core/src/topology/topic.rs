@@ -229,7 +229,8 @@ impl TopicTree {
         let mut cost = child.cost;
         if child.is_unused() {
             self.words.remove(word);
-            (nodes, cost) = (0, 0);
+            nodes = 0;
+            cost = 0;
         }
         self.nodes -= before.0 - nodes;
         if before.1 == self.word_cost && cost < before.1 {

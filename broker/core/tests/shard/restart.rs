@@ -111,7 +111,8 @@ impl World {
                 self.durable_published.contains(&copy) && !self.durable_settled.contains(&copy)
             });
             for message in messages {
-                (message.state, message.old) = (State::Waiting, true);
+                message.state = State::Waiting;
+                message.old = true;
             }
         }
         let expected: usize = self.queues.values().map(Vec::len).sum();

@@ -102,13 +102,13 @@ impl DiskMonitor {
             full_follower = Some(follower.node);
         }
         let low = level.is_low(raised) || log_waits;
-        let allowed = low.then(|| {
-            if log_waits {
-                0
-            } else {
-                dead_letter_allowance(level.free, level.reserve)
-            }
-        });
+        let allowed = if log_waits {
+            Some(0)
+        } else if low {
+            Some(dead_letter_allowance(level.free, level.reserve))
+        } else {
+            None
+        };
         self.allow_dead_letters(allowed, renew);
         levels.full_follower.lock().clone_from(&full_follower);
         if low == raised {

@@ -60,8 +60,10 @@ pub fn process_memory_limit() -> std::io::Result<u64> {
 /// Like [`process_memory_limit`], with the origin of the limit.
 pub(super) fn find_memory_limit() -> std::io::Result<MemoryLimit> {
     let root = Path::new("/");
-    let request = env::var(REQUEST_VARIABLE).ok();
-    let request = request.and_then(|bytes| bytes.parse().ok()).unwrap_or(0);
+    let request = env::var(REQUEST_VARIABLE)
+        .ok()
+        .and_then(|bytes| bytes.parse().ok())
+        .unwrap_or(0);
     let environment = Environment {
         host: host_memory(root)?,
         group: group_limit(root),

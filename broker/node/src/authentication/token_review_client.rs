@@ -97,11 +97,12 @@ impl TokenReviewClient {
 
     /// Returns the name of the account that a token belongs to, within [`REVIEW_TIMEOUT`].
     pub(super) async fn review(&self, token: &[u8]) -> Result<Arc<str>, ReviewError> {
-        let response = timeout(REVIEW_TIMEOUT, self.request_review(token)).await;
-        let response = response.unwrap_or_else(|_| {
-            let seconds = REVIEW_TIMEOUT.as_secs();
-            Err(format!("it did not answer within {seconds} s"))
-        });
+        let response = timeout(REVIEW_TIMEOUT, self.request_review(token))
+            .await
+            .unwrap_or_else(|_| {
+                let seconds = REVIEW_TIMEOUT.as_secs();
+                Err(format!("it did not answer within {seconds} s"))
+            });
         match response {
             Ok(review) => self.account_name(review),
             Err(reason) => {
@@ -115,9 +116,13 @@ impl TokenReviewClient {
     }
 
     async fn request_review(&self, token: &[u8]) -> Result<TokenReview, String> {
-        let own_token = self.own_token.read().await;
-        let own_token = own_token.map_err(|error| error.to_string())?.concat();
-        let own_token = String::from_utf8(own_token).map_err(|_| "our own token is not text")?;
+        let file_content = self
+            .own_token
+            .read()
+            .await
+            .map_err(|error| error.to_string())?
+            .concat();
+        let own_token = String::from_utf8(file_content).map_err(|_| "our own token is not text")?;
         // The token was parsed before, so it consists of base64 and dots.
         let token = String::from_utf8_lossy(token);
         let request = json!({

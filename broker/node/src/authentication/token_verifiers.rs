@@ -53,8 +53,11 @@ impl TokenVerifiers {
                 metrics.forget_issuer(&old.issuer);
             }
         }
-        let issuers = config.issuers.iter();
-        let issuers = issuers.map(|config| self.issuer(config, metrics)).collect();
+        let issuers = config
+            .issuers
+            .iter()
+            .map(|config| self.issuer(config, metrics))
+            .collect();
         let service_accounts = if config.kubernetes == self.config.kubernetes {
             self.service_accounts.clone()
         } else {

@@ -86,8 +86,12 @@ impl Forwarder {
         });
         let patience = self.settings.borrow().election_timeout() + FAILOVER_MARGIN;
         let connect = async {
-            let node = self.node.wait_for(Option::is_some).await?.clone();
-            let node = node.expect("the condition of `wait_for`");
+            let node = self
+                .node
+                .wait_for(Option::is_some)
+                .await?
+                .clone()
+                .expect("the condition of `wait_for`");
             let connection = node.open_to_leader(&purpose).await;
             anyhow::Ok((node, connection))
         };

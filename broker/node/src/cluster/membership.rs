@@ -35,8 +35,11 @@ impl LocalNode {
         let mut stuck = self.peers.problems.lock().clone();
         stuck.retain(|_, problems| problems.iter().any(|problem| problem.lacks_messages));
         let change = Change::Remove(node, stuck.into_keys().collect());
-        let is_removed = self.request(change).await?.then_some(());
-        is_removed.ok_or_else(|| format!("node {} is not a member of this cluster", node.0))
+        let is_removed = self.request(change).await?;
+        if !is_removed {
+            return Err(format!("node {} is not a member of this cluster", node.0));
+        }
+        Ok(())
     }
 
     /// Sets the maximum number of members, which replaces the number of configured nodes. 0: no limit.

@@ -262,8 +262,8 @@ impl LocalNode {
         &self,
         retention: &Retention<FileDisk>,
     ) -> anyhow::Result<()> {
-        let leader = self.consensus.view().borrow().followed();
-        let leader = leader.context("there is no leader")?;
+        let followed = self.consensus.view().borrow().followed();
+        let leader = followed.context("there is no leader")?;
         self.install_checkpoint(leader, retention.clone(), RecordId::default())
             .await
     }

@@ -80,8 +80,7 @@ impl ClusterPorts {
         if let Some(listener) = self.listener.get() {
             return Ok(Arc::clone(listener));
         }
-        let socket = self.socket.lock().take();
-        let socket = socket.ok_or(io::ErrorKind::AddrInUse)?;
+        let socket = self.socket.lock().take().ok_or(io::ErrorKind::AddrInUse)?;
         let listener = Arc::new(socket.listen(LISTEN_BACKLOG)?);
         Ok(Arc::clone(self.listener.get_or_init(|| listener)))
     }

@@ -76,8 +76,11 @@ impl NodeTls {
     ) -> anyhow::Result<NodeStream> {
         match self.credentials().await? {
             Credentials::Certificate(tls) => {
-                let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-                let host = host.trim_start_matches('[').trim_end_matches(']');
+                let host = address
+                    .rsplit_once(':')
+                    .map_or(address, |(host, _)| host)
+                    .trim_start_matches('[')
+                    .trim_end_matches(']');
                 let name = ServerName::try_from(host.to_owned())?;
                 let socket = LimitedSocket::new(stream);
                 Ok(Box::pin(

@@ -109,7 +109,7 @@ impl ConfigWatcher {
                 // The file was readable only the first time. The next poll tries again.
                 let is_half_read =
                     found.is_ok() && matches!(loaded, Some(Err(ConfigError::Read { .. })));
-                self.seen = Some(found).filter(|_| !is_half_read);
+                self.seen = if is_half_read { None } else { Some(found) };
                 loaded
             }
             Err(error) => {
@@ -229,8 +229,8 @@ fn authentication_changes(
     let removed = before
         .issuers
         .iter()
-        .filter(|issuer| !after.has_issuer(&issuer.issuer));
-    let removed = removed.map(|issuer| format!("issuer {} removed", issuer.issuer));
+        .filter(|issuer| !after.has_issuer(&issuer.issuer))
+        .map(|issuer| format!("issuer {} removed", issuer.issuer));
     let changed = after
         .issuers
         .iter()

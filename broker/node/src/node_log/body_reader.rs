@@ -286,7 +286,9 @@ impl LogBodyReader {
             Bytes::copy_from_slice(&bytes[..at.len as usize])
         };
         match continued {
-            Some(index) => _ = self.reads.remove(index),
+            Some(index) => {
+                self.reads.remove(index);
+            }
             None if self.shared_reads.is_full() => self.reads.clear(),
             None => self.reads.truncate(READ_AHEADS - 1),
         }

@@ -86,8 +86,9 @@ impl LostMessages {
         if self.parts > 0 {
             text += &format!("{} parts of the log are unreadable. ", self.parts);
         }
-        let queues = self.queues.iter();
-        let queues: Vec<String> = queues
+        let queues: Vec<String> = self
+            .queues
+            .iter()
             .map(|(queue, messages)| format!("{messages} of {queue}"))
             .collect();
         if !queues.is_empty() {

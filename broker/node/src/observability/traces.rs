@@ -120,8 +120,10 @@ impl Tracer {
         for event in events.drain(..) {
             match event {
                 TraceEvent::Begun { span, message } => {
-                    let queue = message.queue.and_then(|queue| topology.queue_by_id(queue));
-                    let queue = queue.map(|record| Arc::clone(&record.name));
+                    let queue = message
+                        .queue
+                        .and_then(|queue| topology.queue_by_id(queue))
+                        .map(|record| Arc::clone(&record.name));
                     // An id of zeros is invalid in OpenTelemetry.
                     let id = (random() as u64).max(1).to_be_bytes();
                     let outcome = TraceOutcome::Abandoned;
@@ -139,7 +141,8 @@ impl Tracer {
                 }
                 TraceEvent::Ended { span, outcome } => {
                     if let Some(mut span) = self.open.remove(&span) {
-                        (span.ended, span.outcome) = (now, outcome);
+                        span.ended = now;
+                        span.outcome = outcome;
                         self.traces.finished(span);
                     }
                 }

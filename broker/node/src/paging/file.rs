@@ -67,17 +67,18 @@ impl PageFiles {
             write_messages(file, start, messages)
         })?;
         let page: Arc<dyn Page> = Arc::new(page);
+        let mut places = Vec::with_capacity(messages.len());
         let mut offset = 0;
-        let place = |message: &Message| {
-            let paged = PagedMessage {
+        for message in messages {
+            let size = message.size() as u32;
+            places.push(PagedMessage {
                 page: Arc::clone(&page),
                 offset,
-                size: message.size() as u32,
-            };
-            offset += HEAD_LEN as u32 + paged.size;
-            paged
-        };
-        Ok(messages.iter().map(place).collect())
+                size,
+            });
+            offset += HEAD_LEN as u32 + size;
+        }
+        Ok(places)
     }
 
     /// Writes `bytes` as one page without a format. Does not sync.
@@ -111,7 +112,9 @@ impl PageFiles {
 
     /// Returns the file for the next page.
     fn file(&mut self) -> io::Result<Arc<PageFile>> {
-        if let Some(file) = self.newest.upgrade().filter(|_| self.end < FILE_BYTES) {
+        if let Some(file) = self.newest.upgrade()
+            && self.end < FILE_BYTES
+        {
             return Ok(file);
         }
         let path = self.directory.join(FILE_NAME);
@@ -120,7 +123,8 @@ impl PageFiles {
         let file = File::from(rustix::fs::open(&path, flags, Mode::RUSR | Mode::WUSR)?);
         fs::remove_file(&path)?;
         let file = Arc::new(PageFile::new(file));
-        (self.newest, self.end) = (Arc::downgrade(&file), 0);
+        self.newest = Arc::downgrade(&file);
+        self.end = 0;
         Ok(file)
     }
 }

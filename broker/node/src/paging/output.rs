@@ -102,8 +102,11 @@ impl Paging {
             return Err(PageOutError::DiskIsBehind);
         }
         block_in_place(|| {
-            let page = self.writer.lock().attempt(|it| it.files.write_bytes(bytes));
-            let page = page.ok_or(PageOutError::WriteFailed)?;
+            let page = self
+                .writer
+                .lock()
+                .attempt(|it| it.files.write_bytes(bytes))
+                .ok_or(PageOutError::WriteFailed)?;
             Ok(OutputPage::new(page, bytes, space))
         })
     }

@@ -79,7 +79,8 @@ impl Statistics {
         if !rates.queues.is_empty() || last.at_ms == 0 {
             let shards = self.shards().await;
             let totals = super::sum(&shards).totals;
-            (sample.ready, sample.unacked) = (totals.messages.ready, totals.messages.unacked);
+            sample.ready = totals.messages.ready;
+            sample.unacked = totals.messages.unacked;
             let latencies = shards.iter().map(|shard| shard.raft.commit_latency);
             sample.commit_latency = latencies.max().unwrap_or_default();
         }

@@ -349,8 +349,11 @@ impl Statistics {
         let ids: BTreeSet<_> = consumers.iter().map(|key| key.connection).collect();
         let mut sessions = self.sessions.recent(ids).await;
         let known = subscribers(&sessions);
-        let unknown = consumers.iter().filter(|key| !known.contains_key(key));
-        let unknown: BTreeSet<_> = unknown.map(|key| key.connection).collect();
+        let unknown: BTreeSet<_> = consumers
+            .iter()
+            .filter(|key| !known.contains_key(key))
+            .map(|key| key.connection)
+            .collect();
         sessions.extend(self.sessions.ask(unknown).await);
         sessions
     }

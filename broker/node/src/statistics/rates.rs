@@ -55,9 +55,12 @@ impl PreviousSample {
     /// Stores the counts of a connection and returns their growth. `None`: the connection is idle.
     fn advance(&mut self, id: ConnectionId, now: MeterReading) -> Option<MeterReading> {
         let last = self.meters.insert(id, now);
+        if last == Some(now) {
+            return None;
+        }
         // As in RabbitMQ, rates begin at a connection's first sample. Its login would exceed the
         // thresholds that monitoring checks have for idle connections.
-        (last != Some(now)).then(|| now.since(&last.unwrap_or(now)))
+        Some(now.since(&last.unwrap_or(now)))
     }
 }
 

@@ -112,7 +112,8 @@ impl SessionCache {
                 has_replied: false,
                 statistics: None,
             });
-            (cached.requested_at, cached.has_replied) = (begin, statistics.is_some());
+            cached.requested_at = begin;
+            cached.has_replied = statistics.is_some();
             if let Some(statistics) = statistics {
                 cached.statistics = Some(Arc::clone(&statistics));
                 all.insert(id, statistics);

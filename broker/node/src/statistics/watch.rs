@@ -39,10 +39,11 @@ impl Watchers {
         };
         let mut watchers = shard.watchers.lock();
         watchers.retain(|watcher| {
-            watcher
-                .upgrade()
-                .inspect(|watcher| watcher.notify_one())
-                .is_some()
+            let Some(watcher) = watcher.upgrade() else {
+                return false;
+            };
+            watcher.notify_one();
+            true
         });
         shard.any.store(!watchers.is_empty(), Ordering::Release);
     }

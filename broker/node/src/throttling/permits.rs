@@ -105,7 +105,8 @@ mod tests {
             for (number, slot) in waiting.iter_mut().enumerate() {
                 let permit = slot.as_mut().and_then(|caller| caller.now_or_never());
                 if permit.is_some() {
-                    (held, *slot) = (permit, None);
+                    held = permit;
+                    *slot = None;
                     order.push(number);
                 }
             }

@@ -62,10 +62,10 @@ impl LineQueue {
     /// The stream may be closed, or another process may have made it non-blocking.
     pub(super) fn write_to(&self, mut stream: impl Write) -> ! {
         loop {
-            let waiting = self
+            let mut waiting = self
                 .changed
-                .wait_while(self.lock(), |waiting| waiting.lines.is_empty());
-            let mut waiting = waiting.unwrap_or_else(std::sync::PoisonError::into_inner);
+                .wait_while(self.lock(), |waiting| waiting.lines.is_empty())
+                .unwrap_or_else(std::sync::PoisonError::into_inner);
             waiting.is_writing = true;
             let lines = std::mem::take(&mut waiting.lines);
             let dropped = std::mem::take(&mut waiting.dropped);

@@ -211,7 +211,10 @@ impl Channel {
     /// Returns the last declared queue. While another declaration has no answer, only the broker
     /// knows the name that an empty one means.
     pub(crate) fn known_last_queue(&self) -> Option<String> {
-        self.last_queue.clone().filter(|_| self.declaring == 0)
+        if self.declaring != 0 {
+            return None;
+        }
+        self.last_queue.clone()
     }
 
     /// Number of the next publish.
@@ -290,7 +293,8 @@ impl Channel {
     pub(crate) fn clear(&mut self) -> usize {
         self.consumers.clear();
         self.claims = Claims::default();
-        (self.publish, self.delivery) = (None, None);
+        self.publish = None;
+        self.delivery = None;
         let publishes: usize = self.publishes.drain(..).map(|publish| publish.size()).sum();
         publishes + self.drop_requests()
     }

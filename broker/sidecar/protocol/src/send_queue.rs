@@ -63,7 +63,8 @@ impl SendQueue {
     /// Removes all bytes.
     pub fn clear(&mut self) {
         self.parts.clear();
-        (self.parts_len, self.removed) = (0, 0);
+        self.parts_len = 0;
+        self.removed = 0;
         self.end.clear();
         if self.end.capacity() > KEPT_BYTES {
             self.end = Vec::new();

@@ -85,9 +85,10 @@ impl TokenReviews {
         scopes: Vec<Scope>,
     ) -> Self {
         let denied = "the operator was installed without the right to grant it: set rbac.tokenReviews of the chart to always";
-        let permission = binding
-            .is_none()
-            .then(|| Permission::Denied(denied.to_owned()));
+        let permission = match &binding {
+            Some(_) => None,
+            None => Some(Permission::Denied(denied.to_owned())),
+        };
         Self {
             client,
             metrics,
@@ -110,10 +111,13 @@ impl TokenReviews {
             .unwrap_or_else(PoisonError::into_inner);
         match permission.as_ref()? {
             Permission::Denied(reason) => Some(Err(reason.clone())),
-            Permission::Granted(reviewers) => reviewers
-                .iter()
-                .any(|reviewer| reviewer.queue == queue)
-                .then_some(Ok(())),
+            Permission::Granted(reviewers) => {
+                if reviewers.iter().any(|reviewer| reviewer.queue == queue) {
+                    Some(Ok(()))
+                } else {
+                    None
+                }
+            }
         }
     }
 
@@ -141,9 +145,11 @@ impl TokenReviews {
                 *before != reviewers || (!reviewers.is_empty() && at.elapsed() >= READ_PERIOD)
             });
             if is_due && let Some(is_new) = self.update(binding, scope, &reviewers).await {
-                for reviewer in reviewers.iter().filter(|_| is_new) {
-                    // The receiver is gone when the controller has ended.
-                    let _ = changed.send(reviewer.queue.object_ref());
+                if is_new {
+                    for reviewer in &reviewers {
+                        // The receiver is gone when the controller has ended.
+                        let _ = changed.send(reviewer.queue.object_ref());
+                    }
                 }
                 last = Some((Instant::now(), reviewers));
             }

@@ -727,5 +727,8 @@ fn overdue_certificate(observed: &Observed) -> Option<i64> {
     };
     let secret = observed.objects.tls_secret.as_ref()?.name_any();
     let used = tls_secret_of(observed.objects.stateful_set.as_ref()?)?;
-    certificates.overdue.filter(|_| used == secret)
+    if used != secret {
+        return None;
+    }
+    certificates.overdue
 }

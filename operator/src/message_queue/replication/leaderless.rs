@@ -46,8 +46,10 @@ pub(crate) enum LeaderProblem {
 pub(crate) async fn read(queue: &QueueRef, pods: &[Pod]) -> Option<Leaderless> {
     let running = pods.iter().filter(|pod| is_running(pod));
     let reports = join_all(running.map(|pod| read_pod(queue, ordinal(pod)))).await;
-    let reports = reports.into_iter().flatten();
-    reports.max_by_key(|report| report.problem)
+    reports
+        .into_iter()
+        .flatten()
+        .max_by_key(|report| report.problem)
 }
 
 async fn read_pod(queue: &QueueRef, ordinal: i32) -> Option<Leaderless> {

@@ -97,8 +97,10 @@ pub(crate) fn restart_settings(spec: &MessageQueueSpec) -> Option<String> {
 /// The Secrets with credentials, by the section that uses them.
 fn secrets(spec: &MessageQueueSpec) -> impl Iterator<Item = (&'static str, &SecretRef)> {
     let backup = spec.backup.as_ref().map(|it| &it.credentials_secret_ref);
-    let standby = spec.standby_of.as_ref();
-    let standby = standby.map(|it| &it.credentials_secret_ref);
+    let standby = spec
+        .standby_of
+        .as_ref()
+        .map(|it| &it.credentials_secret_ref);
     let restore = spec.restore.as_ref().map(|it| &it.credentials_secret_ref);
     let all = [(BACKUP, backup), (RESTORE, standby.or(restore))].into_iter();
     all.filter_map(|(name, secret)| Some((name, secret?.as_ref()?)))

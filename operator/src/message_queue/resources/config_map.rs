@@ -345,7 +345,7 @@ pub(super) fn user_files(config: &BrokerConfig) -> Vec<UserFile<'_>> {
             traces.and_then(|traces| traces.ca_config_map_ref.as_ref()),
         ),
     ];
-    let files = files
+    files
         .into_iter()
         .filter_map(|(section, setting, path, source)| {
             Some(UserFile {
@@ -354,8 +354,8 @@ pub(super) fn user_files(config: &BrokerConfig) -> Vec<UserFile<'_>> {
                 path,
                 source: source?,
             })
-        });
-    files.collect()
+        })
+        .collect()
 }
 
 /// The sections that brokers reload.

@@ -159,8 +159,10 @@ impl<R: Field> AnyResource for R {
 
 /// Builds the object of `R` if `plan` needs it and the cluster has its API.
 pub(super) fn build<R: OwnedResource>(plan: &Plan) -> Option<R::Object> {
-    let has_api = !R::HAS_OPTIONAL_API || plan.apis.has::<R::Object>();
-    has_api.then(|| R::build(plan)).flatten()
+    if R::HAS_OPTIONAL_API && !plan.apis.has::<R::Object>() {
+        return None;
+    }
+    R::build(plan)
 }
 
 /// Reads the object of `R`, if it exists.

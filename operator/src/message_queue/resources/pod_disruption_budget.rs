@@ -23,21 +23,22 @@ impl OwnedResource for BrokerDisruptionBudget {
     }
 
     fn build(plan: &Plan) -> Option<PodDisruptionBudget> {
-        plan.spec
-            .has_disruption_budget()
-            .then(|| PodDisruptionBudget {
-                metadata: metadata::<Self>(plan),
-                spec: Some(PodDisruptionBudgetSpec {
-                    max_unavailable: Some(IntOrString::Int(1)),
-                    selector: Some(LabelSelector {
-                        match_labels: Some(plan.queue.selector()),
-                        ..LabelSelector::default()
-                    }),
-                    unhealthy_pod_eviction_policy: Some(unhealthy_eviction(plan).into()),
-                    ..PodDisruptionBudgetSpec::default()
+        if !plan.spec.has_disruption_budget() {
+            return None;
+        }
+        Some(PodDisruptionBudget {
+            metadata: metadata::<Self>(plan),
+            spec: Some(PodDisruptionBudgetSpec {
+                max_unavailable: Some(IntOrString::Int(1)),
+                selector: Some(LabelSelector {
+                    match_labels: Some(plan.queue.selector()),
+                    ..LabelSelector::default()
                 }),
-                status: None,
-            })
+                unhealthy_pod_eviction_policy: Some(unhealthy_eviction(plan).into()),
+                ..PodDisruptionBudgetSpec::default()
+            }),
+            status: None,
+        })
     }
 }
 

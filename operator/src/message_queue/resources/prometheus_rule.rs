@@ -33,7 +33,10 @@ impl OwnedResource for BrokerPrometheusRule {
 
     fn build(plan: &Plan) -> Option<PrometheusRule> {
         let monitoring = &plan.spec.monitoring;
-        (monitoring.enabled && monitoring.alerts).then(|| PrometheusRule {
+        if !monitoring.enabled || !monitoring.alerts {
+            return None;
+        }
+        Some(PrometheusRule {
             metadata: monitoring_metadata::<Self>(plan),
             spec: PrometheusRuleSpec {
                 groups: groups(plan),

@@ -60,9 +60,9 @@ impl OwnedResource for ManagementTlsPolicy {
     }
 
     fn build(plan: &Plan) -> Option<BackendTLSPolicy> {
-        plan.spec
-            .management_route()
-            .filter(|_| plan.tls.is_enabled())?;
+        if plan.spec.management_route().is_none() || !plan.tls.is_enabled() {
+            return None;
+        }
         let mut validation = json!({"hostname": plan.queue.client_host()});
         if plan.tls.trust_bundle().is_some() {
             let name = CaConfigMap::name(&plan.queue);
@@ -100,7 +100,10 @@ impl OwnedResource for ManagementHttpRoute {
     }
 
     fn build(plan: &Plan) -> Option<HTTPRoute> {
-        let route = plan.spec.management_route().filter(|_| has_apis(plan))?;
+        let route = plan.spec.management_route()?;
+        if !has_apis(plan) {
+            return None;
+        }
         let mut gateway = json!(route.gateway);
         gateway["group"] = json!("gateway.networking.k8s.io");
         gateway["kind"] = json!("Gateway");
@@ -127,7 +130,9 @@ impl OwnedResource for ManagementHttpRoute {
 
 /// The problem of a route in a cluster without the necessary kinds.
 pub(crate) fn missing_api(plan: &Plan) -> Option<Problem> {
-    plan.spec.management_route().filter(|_| !has_apis(plan))?;
+    if plan.spec.management_route().is_none() || has_apis(plan) {
+        return None;
+    }
     Some(Problem {
         reason: Reason::GatewayApiMissing,
         message: "spec.management.route needs HTTPRoute and BackendTLSPolicy in gateway.networking.k8s.io/v1: install the Gateway API \

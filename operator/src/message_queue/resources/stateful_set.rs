@@ -590,10 +590,13 @@ fn probe(path: &str, period_secs: i32, failures: i32) -> Probe {
 /// The resources of the specification, with a default request for each resource that has neither
 /// request nor limit. Kubernetes uses a limit as the default of its request.
 fn resource_requirements(resources: Option<&Resources>) -> ResourceRequirements {
-    let requests = resources.and_then(|resources| resources.requests.as_ref());
-    let mut requests = requests.map(amounts).unwrap_or_default();
-    let limits = resources.and_then(|resources| resources.limits.as_ref());
-    let limits = limits.map(amounts);
+    let mut requests = resources
+        .and_then(|resources| resources.requests.as_ref())
+        .map(amounts)
+        .unwrap_or_default();
+    let limits = resources
+        .and_then(|resources| resources.limits.as_ref())
+        .map(amounts);
     for (name, amount) in DEFAULT_REQUESTS {
         let has_limit = limits
             .as_ref()

@@ -43,11 +43,13 @@ fn backup_ready(input: &StatusInput<'_>) -> Option<Condition> {
     }) = &input.backup
     else {
         // A broker that has lost its volume does not continue the backup.
-        let previous = input.previous_condition(BACKUP_READY).cloned();
-        let previous = previous.filter(|_| !is_downloading(input));
+        if !is_downloading(input)
+            && let Some(previous) = input.previous_condition(BACKUP_READY)
+        {
+            return Some(previous.clone());
+        }
         let message = "no broker writes the backup yet";
-        return previous
-            .or_else(|| Some(input.condition(BACKUP_READY, false, Reason::Starting, message)));
+        return Some(input.condition(BACKUP_READY, false, Reason::Starting, message));
     };
     let failure = status.last_failure_reason.as_deref().unwrap_or_default();
     let (is_ready, reason, message) = match state.as_str() {
@@ -71,9 +73,10 @@ fn restored(input: &StatusInput<'_>) -> Option<Condition> {
     let source = input.queue.spec.restore_source();
     let restored = match &input.backup {
         None => {
-            let spec = &input.queue.spec;
-            let previous = input.previous_condition(RESTORED).cloned();
-            return previous.filter(|_| source.is_some() || spec.backup.is_some());
+            if source.is_none() && input.queue.spec.backup.is_none() {
+                return None;
+            }
+            return input.previous_condition(RESTORED).cloned();
         }
         Some(BackupReport::Downloading { .. }) => {
             let Problem { reason, message } = problem(input).or_else(|| state(input))?;
@@ -132,7 +135,10 @@ pub(super) fn problem(input: &StatusInput<'_>) -> Option<Problem> {
 
 /// The reason why a running broker serves no clients.
 pub(super) fn state(input: &StatusInput<'_>) -> Option<Problem> {
-    let (reason, message) = match input.backup.as_ref().filter(|_| input.replicas > 0)? {
+    if input.replicas <= 0 {
+        return None;
+    }
+    let (reason, message) = match input.backup.as_ref()? {
         BackupReport::Running { is_demoted, .. } if !is_demoted => return None,
         BackupReport::Running { .. } => (
             Reason::Demoted,

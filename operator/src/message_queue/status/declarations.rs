@@ -107,8 +107,12 @@ fn user_problems(input: &StatusInput<'_>) -> Option<Vec<ObjectProblem>> {
     };
     let mut problems: Vec<_> = input.issuers.iter().cloned().chain(forbidden).collect();
     if problems.is_empty() {
-        // Otherwise it is unknown whether ServiceAccounts can log in.
-        return users.filter(|_| input.token_reviews.is_some());
+        // Until the TokenReview permission is known, ServiceAccounts may be unable to log in.
+        return if input.token_reviews.is_some() {
+            users
+        } else {
+            None
+        };
     }
     problems.extend(users.unwrap_or_default());
     Some(problems)

@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::SignedDuration;
 use kube::ResourceExt;
 
-use super::{Problem, Reason, StatusInput, pods};
+use super::{Problem, Reason, StatusInput, backup, pods};
 use crate::api::Member;
 use crate::message_queue::replication::restart::ordinal;
 
@@ -27,6 +27,10 @@ const CONNECTION_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
 /// A broker that runs without the others, for example because its certificate has expired or most brokers are lost. The
 /// leader cannot report the reason, because it does not reach this broker.
 pub(super) fn disconnected(input: &StatusInput<'_>) -> Option<Problem> {
+    // While the first broker downloads a backup, the others wait for it.
+    if backup::is_downloading(input) {
+        return None;
+    }
     let members = input.members?;
     let is_disconnected = |pod: &&Pod| {
         let mut members = members.iter();

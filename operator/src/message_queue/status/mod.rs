@@ -226,8 +226,8 @@ fn with_degradation(
     let previous = queue
         .status
         .as_ref()
-        .and_then(|status| find(status, DEGRADED));
-    let previous = previous.filter(|degraded| degraded.status == "True");
+        .and_then(|status| find(status, DEGRADED))
+        .filter(|degraded| degraded.status == "True");
     let degraded = Condition {
         type_: DEGRADED.into(),
         status: "True".into(),
@@ -361,7 +361,7 @@ fn degraded(
         .or_else(|| progress.blocker.clone())
         .or_else(|| alarms::problem(input))
         .or_else(|| broker_problem(input))
-        .or_else(|| members::disconnected(input).filter(|_| !backup::is_downloading(input)))
+        .or_else(|| members::disconnected(input))
         .or_else(|| volume::problem(input.queue, input.expansion))
         .or_else(|| tls::problem(input))
         .or_else(|| input.omission.clone())

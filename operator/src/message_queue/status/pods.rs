@@ -28,9 +28,10 @@ pub(crate) fn has_failed_start(pod: &Pod) -> bool {
 
 /// Returns whether clients can use the pod.
 pub(crate) fn is_ready(pod: &Pod) -> bool {
-    let conditions = pod.status.as_ref().and_then(|it| it.conditions.as_ref());
-    let mut conditions = conditions.into_iter().flatten();
-    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    pod.status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten())
+        .any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
 /// Returns whether the pod was ready and is not ready now.
@@ -83,8 +84,11 @@ fn node_lost(pod: &Pod) -> Option<Problem> {
         return None;
     }
     let name = pod.name_any();
-    let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
-    let node = node.unwrap_or("unknown");
+    let node = pod
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.node_name.as_deref())
+        .unwrap_or("unknown");
     Some(Problem {
         reason: Reason::NodeLost,
         message: format!(
@@ -96,8 +100,10 @@ fn node_lost(pod: &Pod) -> Option<Problem> {
 
 fn unschedulable(pod: &Pod, now: Timestamp) -> Option<Problem> {
     let scheduled = false_condition(pod, "PodScheduled", now, SCHEDULING_TIMEOUT)?;
-    let message = scheduled.message.as_deref();
-    let message = message.unwrap_or("the scheduler reports no reason");
+    let message = scheduled
+        .message
+        .as_deref()
+        .unwrap_or("the scheduler reports no reason");
     Some(Problem {
         reason: Reason::Unschedulable,
         message: format!("no node can run pod {}: {message}", pod.name_any()),

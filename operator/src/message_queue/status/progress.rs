@@ -133,11 +133,13 @@ impl Progress {
 /// Number of brokers that the StatefulSet must have. While the operator is paused, that is the
 /// number that was applied last.
 fn desired_replicas(input: &StatusInput<'_>) -> i32 {
-    let applied = input
+    if !input.queue.is_paused() {
+        return input.replicas;
+    }
+    input
         .stateful_set
         .and_then(|set| set.spec.as_ref()?.replicas)
-        .filter(|_| input.queue.is_paused());
-    applied.unwrap_or(input.replicas)
+        .unwrap_or(input.replicas)
 }
 
 fn rollout(desired: i32, set: Option<&StatefulSet>) -> Rollout {

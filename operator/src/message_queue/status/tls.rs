@@ -12,7 +12,11 @@ const ISSUANCE_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
 
 /// The condition. It keeps its value while TLS settings are unknown.
 pub(super) fn condition(input: &StatusInput<'_>) -> Condition {
-    let unknown = input.problem.clone().filter(|_| input.tls.is_none());
+    let unknown = if input.tls.is_none() {
+        input.problem.clone()
+    } else {
+        None
+    };
     let problem = overdue(input)
         .or(unknown)
         .or_else(|| not_issued(input.issuance?));
@@ -79,7 +83,11 @@ fn missed_renewal(issuance: &Issuance, now: Timestamp) -> Option<Timestamp> {
     }
     let Time(renewal) = issuance.renewal_time.as_ref()?;
     let Time(expiry) = issuance.not_after.as_ref()?;
-    (now.duration_since(*renewal) >= expiry.duration_since(*renewal) / 4).then_some(*expiry)
+    let renewal_window = expiry.duration_since(*renewal);
+    if now.duration_since(*renewal) < renewal_window / 4 {
+        return None;
+    }
+    Some(*expiry)
 }
 
 /// The certificate that the broker needs to start, while cert-manager has not issued it.
@@ -95,7 +103,10 @@ pub(super) fn problem(input: &StatusInput<'_>) -> Option<Problem> {
     let is_timeout = since
         .as_ref()
         .is_none_or(|Time(since)| input.now.duration_since(*since) >= ISSUANCE_TIMEOUT);
-    not_issued(issuance).filter(|_| is_timeout)
+    if !is_timeout {
+        return None;
+    }
+    not_issued(issuance)
 }
 
 /// Reason why the certificate is not ready.

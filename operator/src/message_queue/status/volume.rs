@@ -74,8 +74,10 @@ pub(super) fn problem(queue: &MessageQueue, expansion: &VolumeExpansion) -> Opti
 
 /// Adds the StorageClass to the problem of an unschedulable pod whose claim has no volume.
 pub(super) fn explain(problem: Problem, expansion: &VolumeExpansion) -> Problem {
-    let claim = expansion.claim.as_ref().filter(|claim| !is_bound(claim));
-    let Some(claim) = claim.filter(|_| problem.reason == Reason::Unschedulable) else {
+    if problem.reason != Reason::Unschedulable {
+        return problem;
+    }
+    let Some(claim) = expansion.claim.as_ref().filter(|claim| !is_bound(claim)) else {
         return problem;
     };
     let class = claim

@@ -454,7 +454,8 @@ impl World {
             Event::NewestKeyLost => ca.key = ca.key.replacen("PRIVATE", "PUBLIC", 1),
             Event::NewestAuthorityDamaged => ca.certificate = ca.certificate.replacen("MII", "", 1),
             Event::CertificateSecretDeleted => {
-                (*leaf, *trust_bundle) = (PemPair::default(), String::new())
+                *leaf = PemPair::default();
+                *trust_bundle = String::new();
             }
             Event::CertificateDamaged => leaf.certificate.truncate(300),
         }

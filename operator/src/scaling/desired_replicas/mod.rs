@@ -274,8 +274,11 @@ impl Demand {
             return self.grow(need, figures, rule, now_ms);
         }
         let queues = self.queues.selected(&workload.selectors);
-        let with_messages = queues.values().map(|load| load.pods_with_messages());
-        let with_messages = with_messages.max().unwrap_or(0);
+        let with_messages = queues
+            .values()
+            .map(|load| load.pods_with_messages())
+            .max()
+            .unwrap_or(0);
         if with_messages >= current {
             return DesiredReplicas::new(current, Reason::Unacked);
         }
@@ -313,7 +316,7 @@ impl Demand {
             of_entry.limit(entry.rule.max_replicas, Reason::MaxReplicas);
             need.add(of_entry);
         }
-        if let Some(total) = self.total.as_ref().filter(|_| is_starving) {
+        if is_starving && let Some(total) = &self.total {
             need.raise(total.busy_peers() as f64 + 1.0, Reason::Backlog);
         }
         let rule = workload.rule();

@@ -182,7 +182,10 @@ impl Drains {
         broker: &BrokerApi,
         selectors: &[QueueSelector],
     ) {
-        let Some(pods) = scale.pods().filter(|_| self.clients.is_some()) else {
+        if self.clients.is_none() {
+            return;
+        }
+        let Some(pods) = scale.pods() else {
             return;
         };
         let resize = Resize {

@@ -156,8 +156,10 @@ impl TeamPlan {
 
     /// Verdicts by UID, after a synchronization with this result.
     pub(super) fn verdicts(&self, report: &SyncReport) -> HashMap<String, Verdict> {
-        let problems = report.users.iter().chain(&report.topology);
-        let problems: HashMap<&str, &ObjectProblem> = problems
+        let problems: HashMap<&str, &ObjectProblem> = report
+            .users
+            .iter()
+            .chain(&report.topology)
             .map(|problem| (problem.object.as_str(), problem))
             .collect();
         let vhost = BrokerObject::Vhost(self.vhost.clone());

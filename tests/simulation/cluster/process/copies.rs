@@ -31,7 +31,8 @@ impl Process {
             Some(Frame::BeginOfFiles) => {
                 let is_saved = self.saved.pending_copy == Some(OldRecords::Delete);
                 assert!(is_saved, "a log is deleted before that decision is saved");
-                (self.offered_log, self.durable) = (OfferedLog::Replaced, LogTerms::default());
+                self.offered_log = OfferedLog::Replaced;
+                self.durable = LogTerms::default();
                 remove_log(&self.disk).expect("the disk works");
             }
             Some(Frame::File(name, len, used))
@@ -55,7 +56,8 @@ impl Process {
             return false;
         }
         if old_records == OldRecords::SetAside {
-            (self.offered_log, self.durable) = (OfferedLog::Replaced, LogTerms::default());
+            self.offered_log = OfferedLog::Replaced;
+            self.durable = LogTerms::default();
             set_aside_log(&self.disk).expect("the disk works");
             self.consensus.step(Member::old_log_is_set_aside);
         }
@@ -68,7 +70,8 @@ impl Process {
         mut membership: Membership,
         lost_parts: Vec<DamagedPart>,
     ) {
-        (self.stage, self.offered_log) = (Stage::Copies(None), OfferedLog::Closed);
+        self.stage = Stage::Copies(None);
+        self.offered_log = OfferedLog::Closed;
         let options = Options {
             lost_parts,
             ..self.options.clone()

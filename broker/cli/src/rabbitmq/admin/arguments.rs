@@ -78,8 +78,8 @@ impl Arguments {
                 parsed.options.insert(switch, String::new());
                 continue;
             }
-            let value = value.or_else(|| rest.next().map(String::as_str));
             let value = value
+                .or_else(|| rest.next().map(String::as_str))
                 .ok_or_else(|| format!("{argument} needs a value"))?
                 .to_owned();
             match parsed.known(&OPTIONS, &name) {

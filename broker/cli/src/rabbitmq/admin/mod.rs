@@ -386,10 +386,12 @@ fn value(name: &str, text: &str) -> Value {
         "tracing",
         "value",
     ];
-    let json = JSON
-        .contains(&name)
-        .then(|| serde_json::from_str(text).ok());
-    json.flatten().unwrap_or_else(|| text.into())
+    if JSON.contains(&name)
+        && let Ok(json) = serde_json::from_str(text)
+    {
+        return json;
+    }
+    text.into()
 }
 
 /// Returns the fields as the body of a request.

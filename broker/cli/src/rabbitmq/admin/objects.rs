@@ -146,8 +146,7 @@ impl Kind {
             let key = arguments
                 .fields
                 .get("properties_key")
-                .or_else(|| arguments.fields.get("routing_key"));
-            let key = key
+                .or_else(|| arguments.fields.get("routing_key"))
                 .filter(|key| !key.is_empty())
                 .map_or("~", String::as_str);
             return Ok(format!("{}/{}", bindings(arguments)?, path("{}", &[key])));

@@ -82,7 +82,10 @@ impl Shard {
             }
             QueueKind::Stream => 0,
         };
-        (conditions.empty && remaining > 0).then_some(DeleteError::NotEmpty)
+        if conditions.empty && remaining > 0 {
+            return Some(DeleteError::NotEmpty);
+        }
+        None
     }
 
     /// Deletes a queue and returns the number of its ready and assigned messages.

@@ -24,11 +24,15 @@ impl Shard {
     pub fn stored_messages(&self, queue: QueueId) -> impl Iterator<Item = StoredMessage> {
         self.queues.get(&queue).into_iter().flat_map(|queue| {
             // A queue has messages in its stream or in its store.
-            let streamed = queue.stream.iter().flat_map(|stream| stream.peek(0));
-            let streamed = streamed.map(|found| (found.body, 0));
-            let stored = queue.store.peek(0);
-            let stored =
-                stored.map(|found| (found.body, queue.store.extra(found.position).time_ms));
+            let streamed = queue
+                .stream
+                .iter()
+                .flat_map(|stream| stream.peek(0))
+                .map(|found| (found.body, 0));
+            let stored = queue
+                .store
+                .peek(0)
+                .map(|found| (found.body, queue.store.extra(found.position).time_ms));
             streamed
                 .chain(stored)
                 .filter_map(|(body, time_ms)| match body {

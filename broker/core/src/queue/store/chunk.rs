@@ -179,7 +179,8 @@ impl Chunk {
         }
         self.transient.clear();
         self.had_unready = false;
-        (self.position, self.sequence) = (position, sequence);
+        self.position = position;
+        self.sequence = sequence;
     }
 
     /// Returns true if the chunk has a free slot and can store the sequence number as a difference

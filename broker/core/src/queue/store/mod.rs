@@ -428,7 +428,10 @@ impl Store {
     pub(super) fn ready_body(&self, position: u64) -> Option<Body> {
         let chunk = self.chunks.get(self.chunk_at(position))?;
         let index = position.checked_sub(chunk.position)? as usize;
-        chunk.is_ready(index).then(|| chunk.body(index))?
+        if !chunk.is_ready(index) {
+            return None;
+        }
+        chunk.body(index)
     }
 
     /// Moves the cursor back to a message that is ready again.

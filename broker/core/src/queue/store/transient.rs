@@ -114,7 +114,8 @@ impl TransientMessages {
         self.paged.add(slot.body_len);
         self.paged_size += u64::from(slot.location.len);
         slot.flags |= PAGED;
-        (slot.location.segment, slot.location.offset) = (0, paged.offset);
+        slot.location.segment = 0;
+        slot.location.offset = paged.offset;
     }
 
     /// Returns the messages in memory from that of `slot` on, unless several queues share them.

@@ -296,7 +296,8 @@ impl Cursor {
 
     /// Moves the cursor to the chunk after `chunk`.
     fn skip_chunk(&mut self, chunk: &Chunk) {
-        (self.chunk, self.offset) = (self.chunk + 1, chunk.end());
+        self.chunk += 1;
+        self.offset = chunk.end();
         self.record = RecordCursor::default();
     }
 }

@@ -64,7 +64,9 @@ impl SharedStream {
         let count = chunks.iter().map(|(count, _)| u64::from(*count)).sum();
         let mut messages = Messages::restored(next_offset.checked_sub(count)?);
         for (count, records) in chunks {
-            messages.restore(count, records).then_some(())?;
+            if !messages.restore(count, records) {
+                return None;
+            }
         }
         let settled = first_offset.checked_sub(messages.first_offset())?;
         messages.forget(SequenceRange {

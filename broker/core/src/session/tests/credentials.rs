@@ -52,7 +52,8 @@ fn late_login_does_not_open_a_closed_connection() {
     let client = broker.connect();
     let topology = broker.topology.clone();
     let session = broker.session(client);
-    (session.state, session.waiting) = (State::Opening(Handshake::StartOk), Some(Waiting::Login));
+    session.state = State::Opening(Handshake::StartOk);
+    session.waiting = Some(Waiting::Login);
     let mut out = SessionOutput::default();
     session.shut_down(ReplyCode::ConnectionForced, "the node stops", &mut out);
     let login = AuthenticatedUser {

@@ -475,8 +475,9 @@ impl Topology {
 
     /// Deletes a user with its shovels. They would run again for a new user with the same name.
     fn delete_user(&self, name: &str) -> Prepared {
-        let shovels = self.vhosts().flat_map(Vhost::shovels);
-        let shovels = shovels
+        let shovels = self
+            .vhosts()
+            .flat_map(Vhost::shovels)
             .filter(|shovel| shovel.user.as_deref() == Some(name))
             .map(|shovel| AdministrationChange::DeleteShovel {
                 vhost: Arc::clone(&shovel.vhost),
@@ -485,8 +486,9 @@ impl Topology {
         let user = AdministrationChange::DeleteUser {
             name: Arc::from(name),
         };
-        let changes = shovels.chain([user]);
-        let changes = changes.filter(|change| !self.has_no_effect(change));
+        let changes = shovels
+            .chain([user])
+            .filter(|change| !self.has_no_effect(change));
         Prepared {
             changes: changes.map(Change::Administration).collect(),
             outcome: Outcome::Done,

@@ -97,7 +97,8 @@ fn user_who_may_declare_repeats_only_managed_objects_with_other_arguments() {
     let mut fixture = declared("predeclared");
     let managed = table(|table| _ = table.put("x-managed-by", "operator"));
     fixture.execute(declare_queue("managed", |it| {
-        (it.durable, it.arguments) = (true, managed.clone())
+        it.durable = true;
+        it.arguments = managed.clone();
     }));
     fixture.execute(declare_exchange("managed", "topic", |it| {
         it.arguments = managed.clone()

@@ -657,7 +657,8 @@ fn queue_keeps_its_type_when_the_default_changes() {
     let arguments = table(|table| _ = table.put("x-queue-type", "").put("mine", 1));
     let none = || {
         declare_queue("q", |it| {
-            (it.durable, it.arguments) = (true, arguments.clone())
+            it.durable = true;
+            it.arguments = arguments.clone();
         })
     };
     let text = |received: &str, current: &str| {

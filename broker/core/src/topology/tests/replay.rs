@@ -254,13 +254,15 @@ fn snapshot_contains_exactly_the_logged_objects() {
     assert_eq!(empty, b"\x07\x01\x00\x00\x00");
     fixture.queue("transient");
     fixture.queue_with("exclusive", |declaration| {
-        (declaration.durable, declaration.exclusive) = (true, true)
+        declaration.durable = true;
+        declaration.exclusive = true;
     });
     fixture.bind("amq.fanout", "transient", "");
     fixture.bind("amq.fanout", "exclusive", "");
     assert_eq!(fixture.topology.snapshot(), empty);
     let kept = fixture.queue_with("kept", |declaration| {
-        (declaration.durable, declaration.auto_delete) = (true, true)
+        declaration.durable = true;
+        declaration.auto_delete = true;
     });
     fixture.bind("amq.fanout", "kept", "");
     let again = replayed(&[&fixture.topology.snapshot()]);

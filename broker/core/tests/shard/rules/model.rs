@@ -117,7 +117,8 @@ impl Model {
     }
 
     pub(crate) fn used(&mut self) {
-        (self.used_at, self.expired) = (self.now, false);
+        self.used_at = self.now;
+        self.expired = false;
     }
 
     pub(crate) fn ready(&self) -> usize {

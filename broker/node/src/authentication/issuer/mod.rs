@@ -241,8 +241,8 @@ impl Issuer {
         let identity = match self.config.rights {
             RightsFrom::User => Identity::User(Arc::from(name)),
             RightsFrom::Scopes => {
-                let scopes = scopes::scopes_of(claims, &self.config);
-                let scopes = scopes.iter().map(String::as_str);
+                let granted = scopes::scopes_of(claims, &self.config);
+                let scopes = granted.iter().map(String::as_str);
                 let claim = |variable: &str| claims.top_level(variable)?.as_str();
                 Identity::Token(Arc::new(TokenIdentity::with_claims(name, scopes, claim)?))
             }

@@ -94,8 +94,10 @@ impl TokenReviews {
         login: TokenLogin<'_>,
         throttling: Throttling,
     ) -> Result<CachedReview, LoginError> {
-        let account = login.token.unverified_claims().get("sub");
-        let account = account
+        let account = login
+            .token
+            .unverified_claims()
+            .get("sub")
             .and_then(serde_json::Value::as_str)
             .unwrap_or_default();
         let mut permit = self.acquire_permit(login.peer).await?;

@@ -203,7 +203,9 @@ impl Connection {
     /// Handles bytes from the program. Returns the number of consumed bytes; the caller passes the
     /// others again, together with later ones.
     pub fn read_program(&mut self, bytes: &[u8], now: u64, out: &mut Output) -> usize {
-        (self.now, self.program_read, self.turn_progress) = (now, now, now);
+        self.now = now;
+        self.program_read = now;
+        self.turn_progress = now;
         let mut consumed = 0;
         while self.reads_program(out) {
             match self.program_input(&bytes[consumed..], out) {
@@ -306,7 +308,8 @@ impl Connection {
     /// Starts the handshake on a new connection to the broker. `password` may be a token.
     pub fn broker_connected(&mut self, password: &[u8], now: u64, out: &mut Output) {
         out.broker.clear();
-        (self.broker_read, self.broker_heartbeat) = (now, now);
+        self.broker_read = now;
+        self.broker_heartbeat = now;
         self.begin_broker_handshake(password, out);
     }
 
@@ -398,7 +401,8 @@ impl Connection {
     /// Ends the outage when the broker has answered all requests of the restoration.
     fn check_restored(&mut self, out: &mut Output) {
         if self.waiting_since.is_some() && !self.channels.values().any(Channel::is_restoring) {
-            (self.waiting_since, self.refused_since) = (None, None);
+            self.waiting_since = None;
+            self.refused_since = None;
             self.failure = None;
             self.close_broker_if_settled(out);
         }

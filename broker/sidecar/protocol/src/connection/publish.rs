@@ -62,8 +62,13 @@ impl Connection {
         match assembly.push(frame, raw, message_bytes) {
             Ok(false) => {}
             Ok(true) => {
-                let parts = channel.publish.take().map(Assembly::into_parts);
-                let mut parts = parts.into_iter().flatten().map(Bytes::from);
+                let mut parts = channel
+                    .publish
+                    .take()
+                    .map(Assembly::into_parts)
+                    .into_iter()
+                    .flatten()
+                    .map(Bytes::from);
                 let first = parts.next().unwrap_or_default();
                 self.publish(number, first, parts.collect(), out);
             }

@@ -21,19 +21,24 @@ const SILENT_AFTER: u64 = 2 * BROKER_HEARTBEAT;
 impl Connection {
     /// Returns the time of the next [`Self::tick`].
     pub fn next_deadline(&self) -> Option<u64> {
-        let heartbeats = [
+        let accept_deadline = if self.gives_up() {
+            self.accept_deadline()
+        } else {
+            None
+        };
+        let deadlines = [
             (self.program_interval() > 0)
                 .then(|| self.program_heartbeat + self.program_interval() / 2),
             (self.broker != BrokerState::Disconnected)
                 .then(|| self.broker_heartbeat + BROKER_HEARTBEAT / 2),
             self.silence_deadline(),
             self.open_deadline(),
-            self.accept_deadline().filter(|_| self.gives_up()),
+            accept_deadline,
             self.deadline,
             self.turn_deadline(),
             self.sync_deadline(),
         ];
-        heartbeats.into_iter().flatten().min()
+        deadlines.into_iter().flatten().min()
     }
 
     /// Reports that the timer for [`Self::next_deadline`] has ended at `now`. If that is late, the sidecar has stalled and could

@@ -214,7 +214,8 @@ impl World {
             for (id, count, state) in model.failed.drain(..) {
                 let mut found = found.iter_mut();
                 if let Some(message) = found.find(|message| message.id == id) {
-                    (message.count, message.state) = (count, state);
+                    message.count = count;
+                    message.state = state;
                     message.redelivered = true;
                 }
             }

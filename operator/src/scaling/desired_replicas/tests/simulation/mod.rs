@@ -55,7 +55,8 @@ impl Pod {
             since = self.done_at;
             done += 1;
             let takes = u64::from(*ready > 0 && !self.is_drained);
-            (self.unacked, *ready) = (self.unacked - 1 + takes, *ready - takes);
+            self.unacked = self.unacked - 1 + takes;
+            *ready -= takes;
             self.done_at += job_ms;
         }
         (done, held_ms + self.unacked as f64 * (now - since))
@@ -152,7 +153,9 @@ impl World {
                     } else {
                         pod.done_at
                     };
-                    (pod.unacked, self.ready, is_dealt) = (pod.unacked + 1, self.ready - 1, true);
+                    pod.unacked += 1;
+                    self.ready -= 1;
+                    is_dealt = true;
                 }
             }
         }
