@@ -26,7 +26,7 @@ use tokio::task::block_in_place;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use warren_config::{Config, RestoreConfig};
-use warren_node::monitoring::{TEXT, page_response};
+use warren_node::metrics_server::{TEXT, page_response};
 use warren_node::network::http::server;
 use warren_node::observability::metrics::Metrics;
 use warren_node::observability::problems::ProblemKind;

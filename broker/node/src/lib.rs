@@ -31,7 +31,7 @@
 //! | modules | contain |
 //! | --- | --- |
 //! | `lifecycle` | the start and the end of a node, and the handles of each task |
-//! | `amqp_server`, `monitoring` | a task for each AMQP connection; the pages of probes and Prometheus |
+//! | `amqp_server`, `metrics_server` | a task for each AMQP connection; the pages of probes and Prometheus |
 //! | `cluster`, `metadata` | connections to other nodes, and the work of a follower; the task that changes the topology |
 //! | `shard` | the tasks that own the queues, and the one that routes dead letters |
 //! | `node_log`, `paging` | replay, checkpoints, compaction and repair of the log; transient messages on disk |
@@ -55,7 +55,7 @@ pub mod lifecycle;
 pub mod limits;
 pub mod mailbox;
 mod metadata;
-pub mod monitoring;
+pub mod metrics_server;
 pub mod network;
 pub mod node_log;
 pub mod observability;

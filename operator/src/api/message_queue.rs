@@ -28,7 +28,7 @@ use super::migration::{MigrateFrom, MigrationStatus};
 use super::monitoring::Monitoring;
 use super::network_policy::NetworkAccess;
 use super::object_problem::ObjectProblem;
-use super::pod::{BrokerAccount, DisruptionBudget, ExtraVolume, Variable};
+use super::pod_additions::{BrokerAccount, DisruptionBudget, ExtraVolume, Variable};
 use super::tls::Tls;
 use super::topology::Topology;
 use super::vhost_limits::VhostLimits;

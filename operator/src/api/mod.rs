@@ -18,7 +18,7 @@ mod monitoring;
 pub mod names;
 mod network_policy;
 mod object_problem;
-mod pod;
+mod pod_additions;
 pub(crate) mod quantity;
 mod queue;
 mod queue_access;
@@ -44,7 +44,7 @@ pub use migration::{MigrateFrom, MigratedQueue, MigrationState, MigrationStatus,
 pub use monitoring::Monitoring;
 pub use network_policy::NetworkAccess;
 pub use object_problem::{ObjectProblem, ObjectReason};
-pub use pod::{BrokerAccount, DisruptionBudget, ExtraVolume, Variable};
+pub use pod_additions::{BrokerAccount, DisruptionBudget, ExtraVolume, Variable};
 pub use queue::{ConsumerPods, MessageQueueRef, NamespaceExchange, NamespaceQueue, QueueStatus};
 pub use queue_access::{ForeignExchange, QueueAccess, QueueAccessSpec, QueueAccessStatus};
 pub(crate) use queue_settings::DEAD_LETTERS_SUFFIX;

@@ -14,7 +14,6 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use tracing::{info, warn};
 
 use super::ConsumerRef;
-use super::claims::Claim;
 use super::desired_replicas::{DesiredReplicas, FIGURES_AGE_MAX_MS};
 use super::drains::{Drains, ScaledQueues};
 use super::listener::{Clock, Load, RETRY_DELAY_MAX, ScalerInput, SharedLoad};
@@ -23,6 +22,7 @@ use super::protection::Protection;
 use super::reason::Reason;
 use super::report::{PublishedReport, Report, Traffic, message};
 use super::scale::{TargetScale, is_rejection};
+use super::target_claims::Claim;
 use super::tasks::{ScaleChange, ScalingContext, SharedOutput};
 use super::warnings::{PodFacts, warnings};
 use super::workload::{Entry, Workload};

@@ -15,7 +15,7 @@ use super::ConsumerRef;
 use super::broker_report::report_changes;
 use super::consumer_scaler::ConsumerScaler;
 use super::desired_replicas::Demand;
-use super::streams::{Queues, UPDATES};
+use super::statistics_streams::{Queues, UPDATES};
 use super::tasks::{ScalingContext, ScalingSpec, SharedOutput};
 use super::workload::Workload;
 use crate::api::names::QueueRef;

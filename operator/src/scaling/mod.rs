@@ -11,7 +11,6 @@
 mod absence;
 mod backlog;
 mod broker_report;
-mod claims;
 mod consumer_scaler;
 mod desired_replicas;
 mod drains;
@@ -29,14 +28,15 @@ pub(crate) mod reason;
 mod report;
 mod saturation;
 mod scale;
-mod streams;
+mod statistics_streams;
+mod target_claims;
 pub mod tasks;
 mod warnings;
 mod workload;
 
 use crate::api::names::QueueRef;
-pub use claims::Claims;
-pub(crate) use streams::FigureStreams;
+pub(crate) use statistics_streams::FigureStreams;
+pub use target_claims::Claims;
 
 /// An entry of `spec.consumers`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -136,7 +136,7 @@ impl Dispatcher {
         request: ReceivedRequest,
     ) -> Result<Response, ApiError> {
         request.caller.check_access(route.access)?;
-        super::backup::check_demotion(route, &self.handles)?;
+        super::routes::warren::backup::check_demotion(route, &self.handles)?;
         let columns = request
             .query
             .get("columns")

@@ -14,7 +14,7 @@ use warren_node::cluster::ClusterHandle;
 use warren_node::connections::Connections;
 use warren_node::mailbox::metadata::MetadataHandle;
 use warren_node::mailbox::stopping::Stopping;
-use warren_node::monitoring::VhostMetrics;
+use warren_node::metrics_server::VhostMetrics;
 use warren_node::network::port::ListeningPort;
 use warren_node::observability::metrics::Metrics;
 use warren_node::overload::vhost_quotas::VhostQuotas;

@@ -1,61 +1,29 @@
 //! The management HTTP API under `/api`, with RabbitMQ's paths, fields and status codes, and the management UI that uses it.
 //!
-//! Each kind of object has a file with its routes and handlers, and `routes` lists them all. `Dispatcher` authenticates
+//! `routes` has the routes with their handlers, and the other files serve several of them. `Dispatcher` authenticates
 //! a request and checks its limits. Handlers read from a snapshot of the topology, or ask the metadata task for a change in
 //! the caller's name, so AMQP and HTTP have the same access rules.
 
-mod backup;
-mod bindings;
 mod caller;
-mod cluster;
-mod connections;
-mod dead_letters;
-mod definitions;
-mod diagnosed_queues;
 mod diagnosis;
 mod dispatch;
-mod drains;
-mod exchanges;
-mod figures;
 mod form;
 mod handles;
-mod health;
-mod history;
 mod json;
 mod listing;
-mod members;
 mod memory;
-mod messages;
-mod migration;
-mod missing_definitions;
-mod moves;
-mod nodes;
-mod openapi;
-mod overview;
-mod parameters;
-mod peek;
-mod permissions;
-mod policies;
-mod problems;
-mod queue_restore;
 mod queue_restore_report;
-mod queues;
 mod request;
 mod request_body;
 mod response;
 mod route_types;
-mod scaling;
+mod routes;
 pub(crate) mod scaling_report;
 mod set_aside;
-mod shovels;
 mod statistics_json;
 #[cfg(test)]
 mod tests;
-mod topology;
 mod ui;
-mod user_and_vhost_limits;
-mod users;
-mod vhosts;
 
 use std::sync::Arc;
 
@@ -69,49 +37,9 @@ use warren_config::ManagementConfig;
 
 use dispatch::Dispatcher;
 use response::ApiError;
-use route_types::Route;
 
 pub(crate) use handles::ApiHandles;
 pub use set_aside::export_set_aside;
-
-/// Returns all routes.
-fn routes() -> impl Iterator<Item = &'static Route> {
-    let all: &[&'static [Route]] = &[
-        cluster::ROUTES,
-        members::ROUTES,
-        problems::ROUTES,
-        backup::ROUTES,
-        queue_restore::ROUTES,
-        vhosts::ROUTES,
-        users::ROUTES,
-        permissions::ROUTES,
-        exchanges::ROUTES,
-        queues::ROUTES,
-        diagnosed_queues::ROUTES,
-        bindings::ROUTES,
-        messages::ROUTES,
-        peek::ROUTES,
-        dead_letters::ROUTES,
-        moves::ROUTES,
-        policies::ROUTES,
-        parameters::ROUTES,
-        shovels::ROUTES,
-        migration::ROUTES,
-        user_and_vhost_limits::ROUTES,
-        nodes::ROUTES,
-        overview::ROUTES,
-        history::ROUTES,
-        connections::ROUTES,
-        figures::ROUTES,
-        drains::ROUTES,
-        scaling::ROUTES,
-        topology::ROUTES,
-        health::ROUTES,
-        definitions::ROUTES,
-        openapi::ROUTES,
-    ];
-    all.iter().copied().flatten()
-}
 
 /// Returns the router of the API and the management UI.
 pub(crate) fn router(handles: Arc<ApiHandles>, config: &ManagementConfig) -> Router {
@@ -131,7 +59,7 @@ pub(crate) fn router(handles: Arc<ApiHandles>, config: &ManagementConfig) -> Rou
 
 fn router_by_path(dispatcher: &Arc<Dispatcher>) -> Router {
     let mut router = Router::new();
-    for route in routes() {
+    for route in routes::all() {
         let dispatcher = Arc::clone(dispatcher);
         let serve = async move |request| dispatcher.serve(route, request).await;
         router = router.route(route.path, on(route.method.filter(), serve));

@@ -14,11 +14,12 @@ use warren_node::network::http::query_pairs;
 use warren_node::throttling::permits::{KeyedPermit, KeyedPermits};
 use warren_replication::NodeId;
 
+use super::ApiHandles;
 use super::caller::Caller;
 use super::listing::{Columns, Listing};
 use super::memory::RequestMemory;
 use super::response::{ApiError, ApiResponse, ApiResult};
-use super::{ApiHandles, users};
+use super::routes::users;
 use crate::json::fields;
 
 /// A request for a handler.

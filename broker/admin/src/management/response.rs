@@ -175,7 +175,7 @@ impl IntoResponse for ApiResponse {
                 body,
             )
                 .into_response(),
-            Self::Metrics(body) => (warren_node::monitoring::TEXT, body).into_response(),
+            Self::Metrics(body) => (warren_node::metrics_server::TEXT, body).into_response(),
             Self::Lines(body) => {
                 let headers = [
                     (CONTENT_TYPE, "application/x-ndjson"),

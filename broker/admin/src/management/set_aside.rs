@@ -9,7 +9,7 @@ use warren_core::{Message, Place, ShardId};
 use warren_node::node_log::log::location;
 use warren_storage::{Files, Kind, OpenError, Recovered, Tag, read_set_aside};
 
-use super::messages::to_json as message_json;
+use super::routes::messages::to_json as message_json;
 use crate::amqp_client::FetchedMessage;
 
 /// Calls `visit` with each message in the records of this `name`, in the JSON of the management API. Returns the number of

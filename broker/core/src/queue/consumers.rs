@@ -5,9 +5,9 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::QueueKind;
-use super::ack_timeout::{AGES, AckTimeout};
 use super::assignment::AssignedMessages;
 use super::consumer::{Consumer, DeliveryRoom, Subscription};
+use super::consumer_timeout::{AGES, AckTimeout};
 use super::number_table::NumberTable;
 use super::round_robin::RoundRobin;
 use super::statistics::{ConsumerStatistics, ConsumerStatus};

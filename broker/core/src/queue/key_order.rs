@@ -25,7 +25,7 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 use super::dispatch::QueueContext;
-use super::key_value::KeyValue;
+use super::ordering_key::KeyValue;
 use super::settlement_log::SettlementLog;
 use super::store::{Body, State, Transition};
 use super::{DeadLetterReason, Delivery, PositionRange, Queue};

@@ -18,7 +18,6 @@
 //!
 //! Publishers learn that a message was rejected when the rejection is committed.
 
-mod ack_timeout;
 mod activity;
 mod admission;
 mod assignment;
@@ -27,6 +26,8 @@ mod claimants;
 mod claims;
 mod compaction;
 mod consumer;
+mod consumer_admission;
+mod consumer_timeout;
 mod consumers;
 mod contents;
 mod dead_letter_budget;
@@ -40,18 +41,18 @@ mod flow_control;
 mod head_timestamp;
 mod input;
 mod key_order;
-mod key_value;
 mod lazy_consumers;
 mod memory_use;
 mod message_cache;
 mod number_table;
+mod ordering_key;
 mod outbox;
 mod packed_pairs;
 mod packed_ranges;
 mod paging;
 mod peek;
 mod priority_store;
-mod publishers;
+mod publish_once;
 mod read_ahead;
 mod replay;
 mod replayed_duplicates;
@@ -65,7 +66,6 @@ mod statistics;
 mod store;
 mod stream;
 mod stream_dispatch;
-mod subscriptions;
 mod turns;
 mod waiting_dead_letters;
 

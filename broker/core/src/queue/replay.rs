@@ -8,7 +8,7 @@ use super::claim_window::ClaimWindow;
 use super::claimants::Claimants;
 use super::deduplication::DeduplicationCache;
 use super::priority_store::PriorityStore;
-use super::publishers::PublishState;
+use super::publish_once::PublishState;
 use super::retry_delays::LoggedDelays;
 use super::settlement_log::SettlementLog;
 use super::shard::Shard;

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use super::activity::{DeadLetterCounts, FirstSettlements, QueueCounters, QueueSample};
 use super::expiry::HELD_BY_ROUTER;
 use super::key_order::KeyStatistics;
-use super::publishers::Publishers;
+use super::publish_once::Publishers;
 use super::{Amount, Contents, Queue, QueueKind, Shard};
 use crate::identity::{ConsumerKey, QueueId};
 

@@ -10,9 +10,9 @@ use warren_amqp::{ReplyCode, ToClient, basic, queue};
 
 use super::channel::Channel;
 use super::claims::{new_token, refuse_claim, send_identity};
+use super::consume_arguments::{ConsumeRequest, check_arguments, exclusive_use, no_consumers};
 use super::deliver::return_delivery;
 use super::direct_reply::DIRECT_REPLY_TO;
-use super::subscription::{ConsumeRequest, check_arguments, exclusive_use, no_consumers};
 use super::{Origin, Session, SessionContext, SessionOutput, Waiting, base64url};
 use crate::error::Exception;
 use crate::identity::{ClaimToken, ConnectionId, ConsumerKey, QueueId, ShardId};

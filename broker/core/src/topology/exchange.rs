@@ -6,7 +6,7 @@ use core::iter::once;
 use rpds::RedBlackTreeSetSync;
 
 use super::binding::Binding;
-use super::hash::{HashInput, WeightedBindings};
+use super::hash_exchange::{HashInput, WeightedBindings};
 use super::header_index::HeaderIndex;
 use super::headers::MessageHeaders;
 use super::records::{ExchangeKind, ExchangeRecord};

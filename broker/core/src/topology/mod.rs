@@ -32,7 +32,7 @@ mod change;
 mod dead_letter_routes;
 mod effective_settings;
 mod exchange;
-mod hash;
+mod hash_exchange;
 mod header_index;
 mod headers;
 mod memory;

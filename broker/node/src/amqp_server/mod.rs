@@ -1,10 +1,10 @@
 //! Serves AMQP clients.
 //!
-//! `listener` accepts sockets, and `inside` opens pipes for clients in this process. Each one gets a task in `connection`,
+//! `listener` accepts sockets, and `internal_connection` opens pipes for clients in this process. Each one gets a task in `connection`,
 //! which moves bytes between its stream and a [`Session`](warren_core::session::Session).
 
 mod connection;
-mod inside;
+mod internal_connection;
 mod listener;
 
 use std::sync::Arc;
@@ -38,7 +38,7 @@ use crate::paging::Paging;
 use crate::shard::drains::Drains;
 use crate::statistics::Statistics;
 
-pub use inside::connect_inside;
+pub use internal_connection::connect_inside;
 pub use listener::Admission;
 pub(crate) use listener::listen;
 

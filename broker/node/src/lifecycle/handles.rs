@@ -16,7 +16,7 @@ use crate::cluster::ClusterHandle;
 use crate::connections::Connections;
 use crate::mailbox::metadata::MetadataHandle;
 use crate::mailbox::stopping::Stopping;
-use crate::monitoring::{MonitoringHandles, VhostMetrics};
+use crate::metrics_server::{MonitoringHandles, VhostMetrics};
 use crate::network::port::ListeningPort;
 use crate::node_log::backup_needs::BackupNeeds;
 use crate::observability::metrics::Metrics;

@@ -23,7 +23,7 @@ use crate::cluster::{ClusterHandle, StoredMember, check_secret, permit_leading_a
 use crate::consensus::Consensus;
 use crate::lifecycle::ports::{Ports, PortsTls, Servers};
 use crate::lifecycle::reload::{ConfigWatcher, ReloadedSettings};
-use crate::monitoring;
+use crate::metrics_server;
 use crate::network::port::Service;
 use crate::network::socket_memory::SOCKET_MEMORY;
 use crate::network::tls::TlsReloader;
@@ -258,7 +258,7 @@ impl Node {
 
     /// Returns the routes of the metrics ports.
     pub(super) fn monitoring_router(&self) -> Router {
-        monitoring::router(self.handles.monitoring(&self.config.metrics))
+        metrics_server::router(self.handles.monitoring(&self.config.metrics))
     }
 }
 

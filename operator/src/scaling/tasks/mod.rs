@@ -15,11 +15,11 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Notify, watch};
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::claims::Claims;
 use super::listener::Listener;
 use super::metrics::ConsumerMetrics;
 use super::reason::Reason;
-use super::streams::FigureStreams;
+use super::statistics_streams::FigureStreams;
+use super::target_claims::Claims;
 use crate::api::names::QueueRef;
 use crate::api::{Consumer, ConsumerStatus, MessageQueue, QueueMeta, Topology};
 use crate::broker_api::{Endpoint, QueueSelector};

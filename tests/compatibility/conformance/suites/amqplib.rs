@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use warren_testkit::third_party::case::{Case, CaseCounts};
-use warren_testkit::third_party::node;
+use warren_testkit::third_party::nodejs;
 use warren_testkit::third_party::suite::{Installation, Quick, Run, Suite, cases_of, put};
 
 pub(crate) const SUITE: Suite = Suite {
@@ -32,7 +32,7 @@ const PROGRAM: &str = include_str!("../programs/tutorials.mjs");
 
 fn install(installation: &Installation<'_>) -> Result<()> {
     put(installation.folder, "tutorials.mjs", PROGRAM)?;
-    node::install(installation.folder, PACKAGE)
+    nodejs::install(installation.folder, PACKAGE)
 }
 
 fn run(run: &Run<'_>) -> Result<Vec<Case>> {

@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use warren_testkit::applications::client::python;
 use warren_testkit::applications::stock_clients::{GO_MODULE, NODE_PACKAGE};
 use warren_testkit::third_party::suite::put;
-use warren_testkit::third_party::{go, node};
+use warren_testkit::third_party::{go, nodejs};
 use warren_testkit::{HANG, wait_until};
 
 use super::check_numbers;
@@ -123,7 +123,7 @@ fn install(language: &str, folder: &Path) -> Result<Vec<String>> {
         }
         "node" => {
             put(folder, "program.mjs", include_str!("program.mjs"))?;
-            node::install(folder, NODE_PACKAGE)?;
+            nodejs::install(folder, NODE_PACKAGE)?;
             vec!["node".to_owned(), path("program.mjs")]
         }
         _ => {

@@ -25,7 +25,7 @@ fn line(route: &Route) -> String {
 fn manual_has_the_table_of_routes() {
     const MANUAL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/management.md");
     const HEADER: &str = "| --- | --- | --- | --- |\n";
-    let mut all: Vec<_> = routes().collect();
+    let mut all: Vec<_> = routes::all().collect();
     all.sort_by_key(|route| (route.path, route.method));
     let table: String = all.into_iter().map(line).collect();
     let text = std::fs::read_to_string(MANUAL).expect("the manual");
@@ -53,7 +53,7 @@ async fn openapi_document_has_exactly_the_routes() {
             named.push((path.clone(), method.to_uppercase()));
         }
     }
-    let mut expected: Vec<_> = routes()
+    let mut expected: Vec<_> = routes::all()
         .map(|route| (route.path.to_owned(), route.method.name().to_owned()))
         .collect();
     named.sort_unstable();

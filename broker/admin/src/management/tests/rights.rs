@@ -35,7 +35,7 @@ async fn route_requires_its_tags() {
     for (tag, _) in USERS {
         world.add_user(&format!("user-{tag}"), tag).await;
     }
-    for route in routes() {
+    for route in routes::all() {
         // The objects in the path do not exist.
         let path = route
             .path
@@ -65,7 +65,7 @@ async fn route_requires_its_tags() {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_route_requires_a_login() {
     let world = World::start().await;
-    for route in routes() {
+    for route in routes::all() {
         let path = route.path.replace(['{', '}'], "");
         let request = Request::builder()
             .method(route.method.name())

@@ -33,7 +33,7 @@ use super::head_timestamp::HeadTimestamp;
 use super::memory_use::MemoryUse;
 use super::message_cache::MessageCache;
 use super::outbox::{Outbox, PublishOutcome};
-use super::publishers::Publishers;
+use super::publish_once::Publishers;
 use super::replayed_duplicates::ReplayedDuplicates;
 use super::settlement_log::SettlementLog;
 use super::snapshot::LiveRecord;

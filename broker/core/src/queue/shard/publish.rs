@@ -14,7 +14,7 @@ use crate::queue::dispatch::{MessageSource, QueueContext};
 use crate::queue::event::{Event, ShardOutput};
 use crate::queue::input::{PublishBatch, Receipt};
 use crate::queue::outbox::PublishOutcome;
-use crate::queue::publishers::PublishState;
+use crate::queue::publish_once::PublishState;
 use crate::queue::store::Body;
 use crate::queue::{BatchKind, Queue};
 

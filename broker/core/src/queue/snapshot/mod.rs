@@ -59,7 +59,7 @@ use alloc::vec::Vec;
 
 use super::claimants::{LoggedClaimant, LoggedClaimants};
 use super::compaction::count_live;
-use super::publishers::Publishers;
+use super::publish_once::Publishers;
 use super::retry_delays::LoggedDelays;
 use super::store::{Extra, LoggedMessage, SharedStore};
 use super::stream::{Messages, SharedStream};

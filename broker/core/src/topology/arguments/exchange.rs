@@ -12,7 +12,7 @@ use alloc::string::String;
 
 use warren_amqp::Value;
 
-use super::super::hash::HashInput;
+use super::super::hash_exchange::HashInput;
 use super::super::records::{DELAYED_TYPE, ExchangeKind};
 use super::{check_same, check_size, lookup, precondition, wrong_type};
 use crate::Exception;

@@ -15,7 +15,7 @@ use warren_images::{Configuration, Image};
 use crate::applications::debian::{remove_if_there, unpack_packages};
 use crate::cache::{Lock, cache_folder};
 use crate::third_party::suite::put;
-use crate::third_party::{go, java, node};
+use crate::third_party::{go, java, nodejs};
 
 /// Name of the image, which has no entrypoint.
 pub const NAME: &str = "warrenmq/clients:test";
@@ -79,7 +79,7 @@ pub fn archive() -> Result<PathBuf> {
 
 fn install_clients(folder: &Path) -> Result<()> {
     put(folder, "client.mjs", NODE_PROGRAM)?;
-    node::install(folder, NODE_PACKAGE)?;
+    nodejs::install(folder, NODE_PACKAGE)?;
     java::compile(folder, JAVA_POM, "Client", JAVA_PROGRAM)?;
     go::build(folder, GO_MODULE, GO_PROGRAM, "client")
 }

@@ -1,0 +1,249 @@
+//! The cluster's name, versions, global parameters and feature flags.
+
+use serde::Deserialize;
+use serde_json::{Value as Json, json};
+use warren_contract::node::RABBITMQ_VERSION;
+use warren_core::topology::Administration;
+
+use crate::cluster_name::{CLUSTER_NAME, cluster_name};
+use crate::definitions::DIGEST_PARAMETER;
+use crate::management::request::ApiRequest;
+use crate::management::response::{ApiError, ApiResponse, ApiResult};
+use crate::management::route_types::Handler::{Async, Sync};
+use crate::management::route_types::{Access, ResponseSize, Route, delete, get, put};
+
+pub(super) const ROUTES: &[Route] = &[
+    get(
+        "/api/cluster-name",
+        Access::Management,
+        ResponseSize::Fixed,
+        "The cluster's name.",
+        Sync(show_cluster_name),
+    ),
+    put(
+        "/api/cluster-name",
+        Access::Administrator,
+        "Set the cluster's name.",
+        Async(|request| Box::pin(rename(request))),
+    ),
+    get(
+        "/api/global-parameters",
+        Access::Policymaker,
+        ResponseSize::List,
+        "The global parameters.",
+        Sync(list_parameters),
+    ),
+    get(
+        "/api/global-parameters/{name}",
+        Access::Policymaker,
+        ResponseSize::List,
+        "One global parameter.",
+        Sync(parameter),
+    ),
+    put(
+        "/api/global-parameters/{name}",
+        Access::Administrator,
+        "Set a global parameter. Only `cluster_name` has an effect.",
+        Async(|request| Box::pin(put_parameter(request))),
+    ),
+    delete(
+        "/api/global-parameters/{name}",
+        Access::Administrator,
+        "Delete a global parameter.",
+        Async(|request| Box::pin(delete_parameter(request))),
+    ),
+    get(
+        "/api/version",
+        Access::Login,
+        ResponseSize::Fixed,
+        "The version of RabbitMQ whose API Warren has.",
+        Sync(version),
+    ),
+    get(
+        "/api/extensions",
+        Access::Management,
+        ResponseSize::Fixed,
+        "The extensions of the management UI: always empty.",
+        Sync(nothing),
+    ),
+    get(
+        "/api/feature-flags",
+        Access::Management,
+        ResponseSize::Fixed,
+        "RabbitMQ's feature flags for features that Warren has. All of them are enabled.",
+        Sync(feature_flags),
+    ),
+    put(
+        "/api/feature-flags/{name}/enable",
+        Access::Administrator,
+        "Has no effect: the feature flags are enabled.",
+        Sync(enable_feature_flag),
+    ),
+    get(
+        "/api/deprecated-features",
+        Access::Management,
+        ResponseSize::Fixed,
+        "The deprecated features: always empty.",
+        Sync(nothing),
+    ),
+    get(
+        "/api/deprecated-features/used",
+        Access::Management,
+        ResponseSize::Fixed,
+        "The deprecated features in use: always empty.",
+        Sync(nothing),
+    ),
+];
+
+/// Feature flags of RabbitMQ 4.3 whose features Warren has. Clients look here before they use a feature: NServiceBus needs
+/// `stream_queue`, for instance.
+const FEATURE_FLAGS: [(&str, &str); 14] = [
+    ("detailed_queues_endpoint", "The path /api/queues/detailed"),
+    (
+        "drop_unroutable_metric",
+        "Counts unroutable messages that are dropped",
+    ),
+    ("empty_basic_get_metric", "Counts basic.get on empty queues"),
+    (
+        "implicit_default_bindings",
+        "Bindings to the default exchange are implicit",
+    ),
+    ("quorum_queue", "Queues of type quorum"),
+    (
+        "rabbit_exchange_type_local_random",
+        "Exchanges of type x-local-random",
+    ),
+    ("rabbitmq_4.0.0", "Features of RabbitMQ 4.0"),
+    ("rabbitmq_4.1.0", "Features of RabbitMQ 4.1"),
+    ("rabbitmq_4.2.0", "Features of RabbitMQ 4.2"),
+    ("rabbitmq_4.3.0", "Features of RabbitMQ 4.3"),
+    ("stream_filtering", "Filters of stream consumers"),
+    ("stream_queue", "Queues of type stream"),
+    ("user_limits", "Connection and channel limits of users"),
+    (
+        "virtual_host_metadata",
+        "Description and tags of virtual hosts",
+    ),
+];
+
+/// The product name in exports and in the overview.
+pub(super) const PRODUCT_NAME: &str = "Warren";
+
+/// Warren's version.
+pub(super) const PRODUCT_VERSION: &str = env!("CARGO_PKG_VERSION");
+
+fn show_cluster_name(request: &ApiRequest) -> ApiResult {
+    Ok(ApiResponse::Json(
+        json!({"name": cluster_name(&request.topology)}),
+    ))
+}
+
+/// Start of the global parameters in which the operator of Kubernetes lists the objects of all teams.
+const OPERATOR_PREFIX: &str = "warren_";
+
+/// Returns the global parameters that the caller may see.
+pub(super) fn global_parameters(request: &ApiRequest) -> Vec<Json> {
+    let sees_all = request.caller.is_administrator() || !request.topology.has_predeclared_vhost();
+    request
+        .topology
+        .global_parameters()
+        // A tool that wrote an old digest back would let the next leader load the definitions again.
+        .filter(|(name, _)| &***name != DIGEST_PARAMETER)
+        .filter(|(name, _)| sees_all || !name.starts_with(OPERATOR_PREFIX))
+        .map(|(name, value)| {
+            let value: Json = serde_json::from_str(value).unwrap_or_default();
+            json!({"name": &**name, "value": value})
+        })
+        .collect()
+}
+
+fn list_parameters(request: &ApiRequest) -> ApiResult {
+    request.sorted(global_parameters(request))
+}
+
+fn parameter(request: &ApiRequest) -> ApiResult {
+    let mut all = global_parameters(request).into_iter();
+    all.find(|shown| shown["name"] == request.parameter("name"))
+        .map(ApiResponse::Json)
+        .ok_or_else(ApiError::not_found)
+}
+
+#[derive(Deserialize)]
+struct Value {
+    value: Json,
+}
+
+async fn put_parameter(request: ApiRequest) -> ApiResult {
+    let Value { value } = request.json()?;
+    let is_new = parameter(&request).is_err();
+    let asked = Administration::PutGlobalParameter {
+        name: request.parameter("name").to_owned(),
+        value: value.to_string(),
+    };
+    request.administer("/", asked).await?;
+    Ok(ApiResponse::put(is_new))
+}
+
+async fn delete_parameter(request: ApiRequest) -> ApiResult {
+    parameter(&request)?;
+    request
+        .administer(
+            "/",
+            Administration::DeleteGlobalParameter {
+                name: request.parameter("name").to_owned(),
+            },
+        )
+        .await?;
+    Ok(ApiResponse::Done)
+}
+
+#[derive(Deserialize)]
+struct Name {
+    name: String,
+}
+
+async fn rename(request: ApiRequest) -> ApiResult {
+    let Name { name } = request.json()?;
+    let value = Json::from(name).to_string();
+    request
+        .administer(
+            "/",
+            Administration::PutGlobalParameter {
+                name: CLUSTER_NAME.to_owned(),
+                value,
+            },
+        )
+        .await?;
+    Ok(ApiResponse::Done)
+}
+
+fn version(_call: &ApiRequest) -> ApiResult {
+    Ok(ApiResponse::Json(RABBITMQ_VERSION.into()))
+}
+
+fn nothing(_call: &ApiRequest) -> ApiResult {
+    Ok(ApiResponse::Json(json!([])))
+}
+
+fn feature_flags(request: &ApiRequest) -> ApiResult {
+    let flags = FEATURE_FLAGS.iter().map(|(name, description)| {
+        json!({
+            "name": name,
+            "desc": description,
+            "doc_url": "",
+            "state": "enabled",
+            "stability": "stable",
+            "provided_by": "rabbit",
+        })
+    });
+    request.sorted(flags.collect())
+}
+
+fn enable_feature_flag(request: &ApiRequest) -> ApiResult {
+    let wanted = request.parameter("name");
+    if FEATURE_FLAGS.iter().any(|(name, _)| *name == wanted) {
+        Ok(ApiResponse::Done)
+    } else {
+        Err(ApiError::bad_request("unsupported"))
+    }
+}

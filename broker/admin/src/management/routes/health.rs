@@ -1,0 +1,331 @@
+//! Health checks. The status is 200 with `{"status": "ok"}`, or 503 with `failed` and a reason.
+
+use serde_json::json;
+use warren_contract::node;
+use warren_node::cluster::{MemberReport, MemberRole};
+use warren_platform::wall_clock::unix_seconds;
+use x509_parser::time::ASN1Time;
+
+use crate::management::request::ApiRequest;
+use crate::management::response::{ApiError, ApiResponse, ApiResult};
+use crate::management::route_types::Handler::Sync;
+use crate::management::route_types::{Access, ResponseSize, Route, get};
+
+pub(super) const ROUTES: &[Route] = &[
+    check(
+        "/api/health/checks/alarms",
+        "Checks that no resource alarm is in effect.",
+        alarms,
+    ),
+    check(
+        "/api/health/checks/local-alarms",
+        "Checks that no resource alarm is in effect on this node.",
+        alarms,
+    ),
+    check("/api/health/checks/is-in-service", IN_SERVICE, in_service),
+    check(
+        "/api/health/checks/ready-to-serve-clients",
+        IN_SERVICE,
+        in_service,
+    ),
+    check(
+        "/api/health/checks/below-node-connection-limit",
+        "Always passes: the node has no such limit.",
+        fine,
+    ),
+    check(
+        "/api/health/checks/virtual-hosts",
+        "Always passes: all virtual hosts run.",
+        fine,
+    ),
+    check(
+        "/api/health/checks/node-is-quorum-critical",
+        "Checks that the others can form a majority of the cluster if this node stops.",
+        quorum_critical,
+    ),
+    check(
+        "/api/health/checks/reached-target-cluster-size",
+        "Checks that all nodes of the cluster run.",
+        all_nodes_run,
+    ),
+    check(
+        "/api/health/checks/metadata-store/initialized",
+        "Always passes: the node has read its metadata.",
+        fine,
+    ),
+    check(
+        "/api/health/checks/metadata-store/initialized/with-data",
+        "Checks that a virtual host exists.",
+        fine,
+    ),
+    check(
+        "/api/health/checks/port-listener/{port}",
+        "Checks that the node listens on a port.",
+        port_listener,
+    ),
+    check(
+        "/api/health/checks/protocol-listener/{protocols}",
+        "Checks that the node listens for these protocols.",
+        protocol_listener,
+    ),
+    check(
+        "/api/health/checks/certificate-expiration/{within}/{unit}",
+        "Checks that the TLS certificate, its intermediate CAs and all client CAs are valid for a number of days, weeks, months or years.",
+        certificate_expiration,
+    ),
+    check(
+        "/api/health/checks/quorum-queues-without-elected-leaders/all-vhosts",
+        LEADERS,
+        fine,
+    ),
+    check(
+        "/api/health/checks/quorum-queues-without-elected-leaders/all-vhosts/pattern/{pattern}",
+        LEADERS,
+        fine,
+    ),
+    check(
+        "/api/health/checks/quorum-queues-without-elected-leaders/vhost/{vhost}",
+        LEADERS,
+        fine,
+    ),
+    check(
+        "/api/health/checks/quorum-queues-without-elected-leaders/vhost/{vhost}/pattern/{pattern}",
+        LEADERS,
+        fine,
+    ),
+    check(
+        "/api/healthchecks/node",
+        "Checks that the node is not stopping. Probes of older Helm charts use this path.",
+        // These are also liveness probes, which would restart a follower during its copy of the log.
+        not_stopping,
+    ),
+];
+
+const IN_SERVICE: &str =
+    "Checks that the node is not stopping, and that a follower stores new messages.";
+
+const LEADERS: &str = "Always passes: a running node leads all its queues.";
+
+const fn check(
+    path: &'static str,
+    summary: &'static str,
+    handle: fn(&ApiRequest) -> ApiResult,
+) -> Route {
+    get(
+        path,
+        Access::Management,
+        ResponseSize::Fixed,
+        summary,
+        Sync(handle),
+    )
+}
+
+/// A check that a running node always passes.
+fn fine(_call: &ApiRequest) -> ApiResult {
+    Ok(ApiResponse::Json(json!({"status": "ok"})))
+}
+
+fn quorum_critical(request: &ApiRequest) -> ApiResult {
+    let mut voters = request.handles.cluster.other_members();
+    voters.retain(|member| member.role == MemberRole::Follower);
+    if voters.is_empty() {
+        return Ok(ApiResponse::Json(
+            json!({"status": "ok", "reason": "single node cluster"}),
+        ));
+    }
+    let running = voters
+        .iter()
+        .filter(|member| member.stores_messages())
+        .count();
+    let cluster_size = voters.len() + 1;
+    let majority = cluster_size / 2 + 1;
+    if running >= majority {
+        return fine(request);
+    }
+    let reason = format!(
+        "{running} other nodes store new messages, and the cluster needs {majority} of them to serve clients after this node stops"
+    );
+    Ok(ApiResponse::Unhealthy(
+        json!({"status": "failed", "reason": reason}),
+    ))
+}
+
+fn all_nodes_run(request: &ApiRequest) -> ApiResult {
+    let mut stopped = request.handles.cluster.other_members();
+    stopped.retain(|member| !member.answers);
+    if stopped.is_empty() {
+        return fine(request);
+    }
+    let names: Vec<_> = stopped.iter().map(MemberReport::name).collect();
+    Ok(ApiResponse::Unhealthy(
+        json!({"status": "failed", "reason": "nodes do not answer", "nodes": names}),
+    ))
+}
+
+fn alarms(request: &ApiRequest) -> ApiResult {
+    let set = request.handles.alarms.current();
+    if set.reason().is_none() {
+        return fine(request);
+    }
+    let mut alarms = Vec::new();
+    if set.memory().is_some() {
+        alarms.push(json!({"node": node::name(), "resource": "memory"}));
+    }
+    if set.disk().is_some() {
+        let follower = request.handles.alarms.full_follower();
+        let node = follower.unwrap_or_else(|| node::name().to_owned());
+        alarms.push(json!({"node": node, "resource": "disk"}));
+    }
+    let reason = "There are alarms in effect in the cluster";
+    Ok(ApiResponse::Unhealthy(
+        json!({"status": "failed", "reason": reason, "alarms": alarms}),
+    ))
+}
+
+/// The leader answers all requests, but the client asks about the node to which it has connected.
+fn in_service(request: &ApiRequest) -> ApiResult {
+    let Some(follower) = request.via else {
+        return not_stopping(request);
+    };
+    let members = request.handles.cluster.other_members();
+    let reason = match members.iter().find(|member| member.node == follower) {
+        Some(member) if member.stores_messages() => return not_stopping(request),
+        Some(member) => match member.problems.iter().find(|it| it.lacks_messages) {
+            Some(problem) => &problem.message,
+            None => "this follower does not store new messages yet; its /readyz names the reason",
+        },
+        None => "this node is not a member of the cluster",
+    };
+    Ok(ApiResponse::Unhealthy(
+        json!({"status": "failed", "reason": reason}),
+    ))
+}
+
+fn not_stopping(request: &ApiRequest) -> ApiResult {
+    if request.handles.stopping.is_set() {
+        return Ok(ApiResponse::Unhealthy(
+            json!({"status": "failed", "reason": "the node is stopping"}),
+        ));
+    }
+    fine(request)
+}
+
+fn port_listener(request: &ApiRequest) -> ApiResult {
+    let port: u16 = request
+        .parameter("port")
+        .parse()
+        .map_err(|_| ApiError::bad_request("Invalid port"))?;
+    let mut ports: Vec<_> = request
+        .handles
+        .listening
+        .iter()
+        .map(|listener| listener.address.port())
+        .collect();
+    if ports.contains(&port) {
+        return Ok(ApiResponse::Json(json!({"status": "ok", "port": port})));
+    }
+    ports.sort_unstable();
+    ports.dedup();
+    let reason = "No active listener";
+    Ok(ApiResponse::Unhealthy(
+        json!({"status": "failed", "reason": reason, "missing": port, "ports": ports}),
+    ))
+}
+
+fn certificate_expiration(request: &ApiRequest) -> ApiResult {
+    let days = match request.parameter("unit") {
+        "days" => 1,
+        "weeks" => 7,
+        "months" => 30,
+        "years" => 365,
+        _ => {
+            let reason = "Time unit not recognised. Supported units: days, weeks, months, years.";
+            return Err(ApiError::bad_request(reason));
+        }
+    };
+    let within: i64 = request
+        .parameter("within")
+        .parse()
+        .map_err(|_| ApiError::bad_request("Invalid expiration value."))?;
+    let until = unix_seconds().saturating_add(within.saturating_mul(days * 86_400));
+    let metrics = &request.handles.metrics.tls;
+    let certificate = expiry_dates(metrics.certificate_not_after.get(), until);
+    let authorities = expiry_dates(metrics.ca_not_after.get(), until);
+    let ends = !certificate.is_empty() || !authorities.is_empty();
+    let listeners = request
+        .handles
+        .listening
+        .iter()
+        .filter(|listener| is_tls(listener.protocol) && ends);
+    let expired: Vec<_> = listeners
+        .map(|listener| {
+            json!({
+                "node": node::name(),
+                "protocol": listener.protocol,
+                "interface": listener.address.ip().to_string(),
+                "port": listener.address.port(),
+                "certfile_expires_on": certificate,
+                "cacertfile_expires_on": authorities,
+            })
+        })
+        .collect();
+    if expired.is_empty() {
+        return fine(request);
+    }
+    let reason = "Certificates expiring";
+    Ok(ApiResponse::Unhealthy(
+        json!({"status": "failed", "reason": reason, "expired": expired}),
+    ))
+}
+
+/// Returns the date of `not_after` unless it is later than `until`. It is 0 for a file that is not configured.
+fn expiry_dates(not_after: i64, until: i64) -> Vec<String> {
+    if not_after == 0 || not_after > until {
+        return Vec::new();
+    }
+    vec![date(not_after)]
+}
+
+/// Formats seconds since 1970 as in RFC 2822.
+fn date(seconds: i64) -> String {
+    ASN1Time::from_timestamp(seconds)
+        .ok()
+        .and_then(|time| time.to_rfc2822().ok())
+        .unwrap_or_default()
+}
+
+fn is_tls(protocol: &str) -> bool {
+    protocol.ends_with("/ssl") || protocol.starts_with("https")
+}
+
+fn protocol_listener(request: &ApiRequest) -> ApiResult {
+    let mut present: Vec<_> = request
+        .handles
+        .listening
+        .iter()
+        .map(|listener| listener.protocol)
+        .collect();
+    present.sort_unstable();
+    present.dedup();
+    let asked = request
+        .parameter("protocols")
+        .split(',')
+        .map(|name| match name {
+            "amqp091" | "amqp0-9-1" => "amqp",
+            "amqps" | "amqp091/ssl" => "amqp/ssl",
+            "prometheus" => "http/prometheus",
+            name => name,
+        });
+    let missing: Vec<_> = asked
+        .filter(|protocol| !present.contains(protocol))
+        .collect();
+    if missing.is_empty() {
+        return Ok(ApiResponse::Json(
+            json!({"status": "ok", "protocols": present}),
+        ));
+    }
+    let reason = "No active listener";
+    Ok(ApiResponse::Unhealthy(
+        json!({"status": "failed", "reason": reason, "missing": missing, "protocols": present}),
+    ))
+}

@@ -1,0 +1,64 @@
+//! The routes of RabbitMQ's management API, with a file for each noun. Routes that RabbitMQ lacks are in [`warren`].
+//!
+//! Each file has a table `ROUTES` and its handlers. A new file needs an entry in [`all`].
+
+mod bindings;
+mod cluster_parameters;
+mod connections;
+mod definitions;
+mod exchanges;
+mod health;
+pub(super) mod messages;
+mod nodes;
+mod openapi;
+mod overview;
+mod parameters;
+mod permissions;
+mod policies;
+mod queues;
+mod shovels;
+mod user_and_vhost_limits;
+pub(super) mod users;
+mod vhosts;
+pub(super) mod warren;
+
+use super::route_types::Route;
+
+/// Returns all routes.
+pub(super) fn all() -> impl Iterator<Item = &'static Route> {
+    let tables: &[&'static [Route]] = &[
+        cluster_parameters::ROUTES,
+        warren::members::ROUTES,
+        warren::problems::ROUTES,
+        warren::backup::ROUTES,
+        warren::queue_restore::ROUTES,
+        vhosts::ROUTES,
+        users::ROUTES,
+        permissions::ROUTES,
+        exchanges::ROUTES,
+        queues::ROUTES,
+        warren::diagnosed_queues::ROUTES,
+        bindings::ROUTES,
+        messages::ROUTES,
+        warren::peek::ROUTES,
+        warren::dead_letters::ROUTES,
+        warren::moves::ROUTES,
+        policies::ROUTES,
+        parameters::ROUTES,
+        shovels::ROUTES,
+        warren::migration::ROUTES,
+        user_and_vhost_limits::ROUTES,
+        nodes::ROUTES,
+        overview::ROUTES,
+        warren::history::ROUTES,
+        connections::ROUTES,
+        warren::statistics::ROUTES,
+        warren::drains::ROUTES,
+        warren::scaling::ROUTES,
+        warren::topology_version::ROUTES,
+        health::ROUTES,
+        definitions::ROUTES,
+        openapi::ROUTES,
+    ];
+    tables.iter().copied().flatten()
+}

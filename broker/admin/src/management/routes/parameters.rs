@@ -1,0 +1,236 @@
+//! Runtime parameters by component: shovels, policies, operator policies and limits of virtual hosts. RabbitMQ's plugins have
+//! further components.
+
+use serde::Deserialize;
+use serde_json::{Value as Json, json};
+use warren_core::topology::{Administration, Shovel, Vhost, VhostLimits};
+
+use super::{policies, user_and_vhost_limits};
+use crate::management::request::ApiRequest;
+use crate::management::response::{ApiError, ApiResponse, ApiResult};
+use crate::management::route_types::Handler::{Async, Sync};
+use crate::management::route_types::{Access, ResponseSize, Route, delete, get, put};
+use crate::{definitions, shovel};
+
+pub(super) const ROUTES: &[Route] = &[
+    get(
+        "/api/parameters",
+        Access::Policymaker,
+        ResponseSize::List,
+        "Shovels, operator policies and limits of virtual hosts, as runtime parameters.",
+        Sync(list),
+    ),
+    get(
+        "/api/parameters/{component}",
+        Access::Policymaker,
+        ResponseSize::List,
+        "The parameters of a component.",
+        Sync(of_component),
+    ),
+    get(
+        "/api/parameters/{component}/{vhost}",
+        Access::Policymaker,
+        ResponseSize::List,
+        "The parameters of a component in a virtual host.",
+        Sync(of_vhost),
+    ),
+    get(
+        "/api/parameters/{component}/{vhost}/{name}",
+        Access::Policymaker,
+        ResponseSize::List,
+        "One parameter.",
+        Sync(one),
+    ),
+    put(
+        "/api/parameters/{component}/{vhost}/{name}",
+        Access::Policymaker,
+        "Create or change a shovel. Administrators can also set an operator policy or the limits of a virtual host.",
+        Async(|request| Box::pin(set(request))),
+    ),
+    delete(
+        "/api/parameters/{component}/{vhost}/{name}",
+        Access::Policymaker,
+        "Delete a shovel. Administrators can also delete an operator policy or the limits of a virtual host.",
+        Async(|request| Box::pin(remove(request))),
+    ),
+];
+
+/// The components in `GET /api/parameters`. RabbitMQ lists policies only for the component `policy`.
+const LISTED: [&str; 3] = ["operator_policy", "shovel", "vhost-limits"];
+
+/// The visibility of passwords in URIs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Passwords {
+    Shown,
+    Removed,
+}
+
+impl Passwords {
+    fn for_caller(request: &ApiRequest) -> Self {
+        if request.caller.is_administrator() {
+            Self::Shown
+        } else {
+            Self::Removed
+        }
+    }
+}
+
+/// Returns the parameters of a component in a virtual host. An unknown component has none.
+fn parameters(vhost: &Vhost, component: &str, passwords: Passwords) -> Vec<Json> {
+    let is_operator_policy = component == "operator_policy";
+    let mut parameters = Vec::new();
+    match component {
+        "policy" | "operator_policy" => {
+            for policy in policies::records(vhost, is_operator_policy) {
+                let rule = policies::rule(policy);
+                parameters.push(to_json(vhost.name(), component, &policy.name, rule));
+            }
+        }
+        "shovel" => {
+            let all = vhost.shovels().map(|shovel| of_shovel(shovel, passwords));
+            parameters.extend(all);
+        }
+        "vhost-limits" => {
+            let limits = user_and_vhost_limits::named(&vhost.record().limits);
+            if !limits.is_empty() {
+                parameters.push(to_json(vhost.name(), component, "limits", limits.into()));
+            }
+        }
+        _ => {}
+    }
+    parameters
+}
+
+/// Returns a shovel as a parameter that the caller may see.
+pub(super) fn shovel_for_caller(request: &ApiRequest, shovel: &Shovel) -> Json {
+    of_shovel(shovel, Passwords::for_caller(request))
+}
+
+fn of_shovel(shovel: &Shovel, passwords: Passwords) -> Json {
+    let mut value = shovel::definition(shovel);
+    if passwords == Passwords::Removed {
+        shovel::remove_passwords(&mut value);
+    }
+    let mut parameter = to_json(&shovel.vhost, "shovel", &shovel.name, value.into());
+    if let Some(user) = &shovel.user {
+        // After an import without it, the shovel would have the permissions of an administrator.
+        parameter["user"] = (**user).into();
+    }
+    parameter
+}
+
+fn to_json(vhost: &str, component: &str, name: &str, value: Json) -> Json {
+    json!({
+        "vhost": vhost,
+        "component": component,
+        "name": name,
+        "value": value,
+    })
+}
+
+/// Returns the parameters of a virtual host for an export.
+pub(super) fn exported(vhost: &Vhost) -> Vec<Json> {
+    LISTED
+        .into_iter()
+        .flat_map(|component| parameters(vhost, component, Passwords::Shown))
+        .map(|mut parameter| {
+            if let Some(fields) = parameter.as_object_mut() {
+                fields.remove("vhost");
+            }
+            parameter
+        })
+        .collect()
+}
+
+fn list(request: &ApiRequest) -> ApiResult {
+    let passwords = Passwords::for_caller(request);
+    let listed = request.vhosts().flat_map(|vhost| {
+        LISTED
+            .into_iter()
+            .flat_map(move |component| parameters(vhost, component, passwords))
+    });
+    request.sorted(listed.collect())
+}
+
+fn of_component(request: &ApiRequest) -> ApiResult {
+    request.sorted(
+        request
+            .vhosts()
+            .flat_map(|vhost| of_caller(request, vhost))
+            .collect(),
+    )
+}
+
+fn of_vhost(request: &ApiRequest) -> ApiResult {
+    request.sorted(of_caller(request, request.vhost()?))
+}
+
+/// Returns the parameters of the component in the path.
+fn of_caller(request: &ApiRequest, vhost: &Vhost) -> Vec<Json> {
+    let component = request.parameter("component");
+    parameters(vhost, component, Passwords::for_caller(request))
+}
+
+fn one(request: &ApiRequest) -> ApiResult {
+    let mut parameters = of_caller(request, request.vhost()?).into_iter();
+    parameters
+        .find(|known| known["name"] == request.parameter("name"))
+        .map(ApiResponse::Json)
+        .ok_or_else(ApiError::not_found)
+}
+
+#[derive(Deserialize)]
+struct Body {
+    value: Json,
+}
+
+/// Applies a parameter like an entry of a definitions document. RabbitMQ refuses unknown components with the same text.
+async fn set(request: ApiRequest) -> ApiResult {
+    let [component, vhost, name] =
+        ["component", "vhost", "name"].map(|parameter| request.parameter(parameter));
+    if !LISTED.contains(&component) {
+        let reason = format!("Validation failed\n\ncomponent {component} not found\n");
+        return Err(ApiError::bad_request(reason));
+    }
+    let Body { value } = request.json()?;
+    if component != "shovel" || leaves_broker(&value) {
+        // A shovel can reach every host that the broker reaches.
+        request.caller.check_access(Access::Administrator)?;
+    }
+    let is_new = one(&request).is_err();
+    let entry = json!({"component": component, "vhost": vhost, "name": name, "value": value});
+    let document = json!({"parameters": [entry]}).to_string();
+    let definitions = definitions::read(document.as_bytes(), None)?;
+    if let Some(skipped) = definitions.skipped.first() {
+        return Err(ApiError::bad_request(skipped.to_string()));
+    }
+    for definition in definitions.list {
+        request.change(vhost, definition.request.action).await?;
+    }
+    Ok(ApiResponse::put(is_new))
+}
+
+/// Returns whether this is a valid shovel to or from another broker.
+fn leaves_broker(shovel: &Json) -> bool {
+    let definition = shovel.as_object().cloned().map(shovel::Definition::read);
+    definition.is_some_and(|read| read.is_ok_and(|definition| definition.leaves_broker()))
+}
+
+async fn remove(request: ApiRequest) -> ApiResult {
+    one(&request)?;
+    let name = request.parameter("name").to_owned();
+    let asked = match request.parameter("component") {
+        "shovel" => Administration::DeleteShovel {
+            name,
+            definition: None,
+        },
+        "vhost-limits" => Administration::SetVhostLimits(VhostLimits::default()),
+        component => Administration::DeletePolicy {
+            operator: component == "operator_policy",
+            name,
+        },
+    };
+    let vhost = request.parameter("vhost");
+    request.administer(vhost, asked).await?;
+    Ok(ApiResponse::Done)
+}

@@ -1,0 +1,97 @@
+//! The state of the backup, and the demotion before a standby takes over.
+
+use serde_json::json;
+use warren_backup::parameters;
+
+use crate::management::ApiHandles;
+use crate::management::request::ApiRequest;
+use crate::management::response::{ApiError, ApiResponse, ApiResult};
+use crate::management::route_types::Handler::{Async, Sync};
+use crate::management::route_types::{Access, Method, ResponseSize, Route, delete, get, post, put};
+
+const DEMOTION: &str = "/api/warren/backup/demotion";
+
+pub(crate) const ROUTES: &[Route] = &[
+    get(
+        "/api/warren/backup",
+        Access::Monitoring,
+        ResponseSize::Fixed,
+        "The state of the `backup`, the origin of a `restored` broker, and whether it is `demoted`. Absent parts are `null`.",
+        Sync(show),
+    ),
+    post(
+        "/api/warren/backup/full-copy",
+        Access::Administrator,
+        "Upload the whole log again. The copy is complete when `last_full_copy` in the state reaches the `time` in the response.",
+        Sync(request_full_copy),
+    ),
+    put(
+        DEMOTION,
+        Access::Administrator,
+        "Disconnect and refuse all clients, and end the backup. Its state then has the token for a standby.",
+        Async(|request| Box::pin(demote(request))),
+    ),
+    delete(
+        DEMOTION,
+        Access::Administrator,
+        "Serve clients again after a demotion. A standby accepts the token until the backup has its next manifest.",
+        Async(|request| Box::pin(end_demotion(request))),
+    ),
+];
+
+fn show(request: &ApiRequest) -> ApiResult {
+    let handles = &request.handles;
+    Ok(ApiResponse::Json(json!({
+        "backup": handles.backup.as_ref().map(|backup| backup.to_json()),
+        "restored": handles.parameters.restored(&request.topology),
+        "demoted": is_demoted(request),
+    })))
+}
+
+fn request_full_copy(request: &ApiRequest) -> ApiResult {
+    let backup = request
+        .handles
+        .backup
+        .as_ref()
+        .ok_or_else(|| ApiError::bad_request("this broker has no backup"))?;
+    Ok(ApiResponse::Json(
+        json!({"time": backup.request_full_copy()}),
+    ))
+}
+
+fn is_demoted(request: &ApiRequest) -> bool {
+    request.handles.parameters.is_demoted(&request.topology)
+}
+
+async fn demote(request: ApiRequest) -> ApiResult {
+    if request.handles.backup.is_none() {
+        let reason = "this broker has no backup that a standby could follow; configure one first";
+        return Err(ApiError::bad_request(reason));
+    }
+    if !is_demoted(&request) {
+        let change = request.handles.parameters.demote();
+        request.administer("/", change).await?;
+    }
+    Ok(ApiResponse::Done)
+}
+
+async fn end_demotion(request: ApiRequest) -> ApiResult {
+    if is_demoted(&request) {
+        request.administer("/", parameters::end_demotion()).await?;
+    }
+    Ok(ApiResponse::Done)
+}
+
+/// Refuses changes of a demoted broker, which the standby would lack. Its members may still change.
+pub(crate) fn check_demotion(route: &Route, handles: &ApiHandles) -> Result<(), ApiError> {
+    let is_permitted = route.method == Method::Get
+        || route.path == DEMOTION
+        || route.path == "/api/warren/hand-over"
+        || route.path.starts_with("/api/warren/members");
+    if !handles.parameters.has_started_demoted() || is_permitted {
+        return Ok(());
+    }
+    Err(ApiError::bad_request(
+        "this broker is demoted and accepts no changes; use the broker that has taken over, or end the demotion",
+    ))
+}

@@ -1,0 +1,168 @@
+//! Queues that collect dead letters, and the way back for their messages.
+
+use std::collections::BTreeSet;
+
+use serde::Deserialize;
+use serde_json::json;
+use sha2::{Digest as _, Sha256};
+use warren_amqp::Header;
+use warren_core::topology::{Destination, Topology, Vhost};
+use warren_core::{Message, QueueId};
+
+use super::moves::{COPIES, message_count, move_first};
+use super::peek::{read_messages, readable_queue};
+use crate::amqp_client::FetchedMessage;
+use crate::json::fields;
+use crate::management::request::ApiRequest;
+use crate::management::response::{ApiError, ApiResponse, ApiResult};
+use crate::management::route_types::Handler::Async;
+use crate::management::route_types::{Access, Route, post};
+use crate::management::routes::messages::{refuse_during_alarm, with_client};
+
+pub(crate) const ROUTES: &[Route] = &[post(
+    "/api/warren/queues/{vhost}/{queue}/replay",
+    Access::Management,
+    "Move the first `count` dead letters back to the queues that they came from. The response has the number of \
+     `replayed` messages.",
+    Async(|request| Box::pin(replay(request))),
+)];
+
+/// Headers that a replayed message does not keep.
+const REMOVED_HEADERS: [&str; 8] = [
+    "x-death",
+    "x-first-death-exchange",
+    "x-first-death-queue",
+    "x-first-death-reason",
+    "x-last-death-exchange",
+    "x-last-death-queue",
+    "x-last-death-reason",
+    COPIES,
+];
+
+/// Returns the queues in a virtual host that the dead letters of its queues are routed to.
+pub(crate) fn collectors(topology: &Topology, vhost: &Vhost) -> BTreeSet<QueueId> {
+    let mut found = BTreeSet::new();
+    let mut exchanges = BTreeSet::new();
+    for queue in vhost.queues() {
+        match topology.dead_letter(queue) {
+            Some((exchange, Some(routing_key))) if exchange.is_empty() => {
+                found.extend(vhost.queue(&routing_key).map(|queue| queue.id));
+            }
+            Some((exchange, _)) => {
+                exchanges.insert(exchange);
+            }
+            None => {}
+        }
+    }
+    if !exchanges.is_empty() {
+        let bindings = vhost
+            .bindings()
+            .filter(|binding| exchanges.contains(&binding.source));
+        found.extend(bindings.filter_map(|binding| match binding.destination {
+            Destination::Queue(queue) => Some(queue),
+            Destination::Exchange(_) => None,
+        }));
+    }
+    found
+}
+
+/// A dead letter in the queue that a replay empties.
+struct DeadLetter {
+    source: String,
+    digest: Digest,
+}
+
+/// The SHA-256 hash of a header and a body.
+type Digest = [u8; 32];
+
+/// The body of a replay.
+#[derive(Deserialize)]
+struct Replay {
+    #[serde(deserialize_with = "fields::integer")]
+    count: i64,
+}
+
+async fn replay(request: ApiRequest) -> ApiResult {
+    let Replay { count } = request.json()?;
+    let count = message_count(count)?;
+    refuse_during_alarm(&request)?;
+    let charged = request.memory.charged();
+    let letters = first_dead_letters(&request, count).await?;
+    request.memory.refund_to(charged);
+    let name = request.parameter("queue");
+    let replayed = with_client(&request, async |client| {
+        // Another client may have taken the expected message.
+        let back = |at: usize, got: &FetchedMessage| {
+            let expected = letters.get(at)?;
+            if expected.digest != digest(&got.header, &got.body) {
+                return None;
+            }
+            Some(expected.source.clone())
+        };
+        move_first(
+            client,
+            &request.memory,
+            name,
+            letters.len(),
+            &REMOVED_HEADERS,
+            back,
+        )
+        .await
+    })
+    .await?;
+    Ok(ApiResponse::Json(json!({"replayed": replayed})))
+}
+
+/// Returns the first messages, up to one that is not a dead letter.
+///
+/// Messages are read before they are fetched, because a fetched message that returns to its queue is flagged as
+/// redelivered.
+async fn first_dead_letters(
+    request: &ApiRequest,
+    count: usize,
+) -> Result<Vec<DeadLetter>, ApiError> {
+    let vhost = request.vhost()?;
+    let queue = readable_queue(request)?;
+    let mut letters = Vec::new();
+    for delivery in read_messages(request, queue, 0, count).await? {
+        let problem = match source(&delivery.message) {
+            None => String::from(
+                "the next message is not a dead letter: a client published it to this queue",
+            ),
+            Some(name) if vhost.queue(&name).is_none() => {
+                format!("the next message came from queue '{name}', which no longer exists")
+            }
+            Some(source) => {
+                let digest = digest(&delivery.header(), delivery.message.body());
+                letters.push(DeadLetter { source, digest });
+                continue;
+            }
+        };
+        if letters.is_empty() {
+            return Err(ApiError::bad_request(problem));
+        }
+        break;
+    }
+    Ok(letters)
+}
+
+fn digest(header: &[u8], body: &[u8]) -> Digest {
+    let mut hash = Sha256::new();
+    // The header contains the size of the body, so no other message has the same bytes.
+    hash.update(header);
+    hash.update(body);
+    hash.finalize().into()
+}
+
+/// Returns the queue in the newest entry of `x-death`. Clients can publish this header too, and could name a queue to
+/// which they may not write.
+fn source(message: &Message) -> Option<String> {
+    if !message.is_dead_letter() {
+        return None;
+    }
+    let header = Header::decode(message.header()).ok()?;
+    let headers = header.properties.headers().ok()??;
+    let newest = headers.get("x-death").ok()??.as_array()?.iter().next()?;
+    let queue = newest.ok()?.as_table()?.get("queue").ok()??;
+    queue.as_str().map(str::to_owned)
+}

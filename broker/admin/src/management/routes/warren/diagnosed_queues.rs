@@ -1,0 +1,274 @@
+//! Queues with their diagnosis, for the management UI and for programs that explain a backlog.
+
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use serde_json::{Map, Value as Json, json};
+use warren_core::QueueId;
+use warren_core::queue::{QueueCounters, QueueFilter, QueueSettings, QueueStatistics};
+use warren_core::topology::{QueueRecord, Vhost};
+use warren_node::statistics::{QueueReport, Rates};
+use warren_platform::blocking;
+
+use super::dead_letters;
+use crate::management::diagnosis::{Diagnosis, QueueCondition, Severity};
+use crate::management::listing::Page;
+use crate::management::request::ApiRequest;
+use crate::management::response::{ApiError, ApiResponse, ApiResult};
+use crate::management::route_types::Handler::Async;
+use crate::management::route_types::{Access, ResponseSize, Route, get};
+use crate::management::routes::queues;
+use crate::management::statistics_json;
+
+pub(crate) const ROUTES: &[Route] = &[get(
+    "/api/warren/queues",
+    Access::Management,
+    ResponseSize::Queues,
+    "A page of queues with their diagnoses. Queues that need attention come first.",
+    Async(|request| Box::pin(list(request))),
+)];
+
+/// A queue with its place in a list.
+#[derive(Clone, Copy)]
+struct ListedQueue<'a> {
+    record: &'a Arc<QueueRecord>,
+    /// The name in the record. With 100,000 queues, reading the record takes longer than the comparison.
+    name: &'a str,
+    severity: Severity,
+    /// The figure by which the list is sorted, highest first.
+    figure: u64,
+}
+
+/// The queues of a page, with the other fields of the answer.
+struct SelectedQueues {
+    records: Vec<Arc<QueueRecord>>,
+    collectors: BTreeSet<QueueId>,
+    answer: Map<String, Json>,
+}
+
+/// Returns the condition of a queue. `collectors`: the queues that collect dead letters.
+pub(crate) fn condition(
+    request: &ApiRequest,
+    report: &QueueReport,
+    rates: &Rates,
+    collectors: &BTreeSet<QueueId>,
+) -> QueueCondition {
+    let is_empty = report.statistics.messages.total() == 0;
+    // Most queues are empty, and their settings take longer to compute than the rest.
+    let settings = if is_empty {
+        QueueSettings::default()
+    } else {
+        request.topology.settings(&report.record)
+    };
+    let now_ms = request.handles.clock.unix_millis();
+    QueueCondition {
+        collects_dead_letters: collectors.contains(&report.record.id),
+        ..QueueCondition::new(report, settings, rates, now_ms)
+    }
+}
+
+async fn list(request: ApiRequest) -> ApiResult {
+    let page = Page::of(request.query.get("page").unwrap_or("1"), &request.query)?;
+    let sort = request.query.get("sort").unwrap_or("attention").to_owned();
+    let order = Order::named(&sort)?;
+    let statistics = &request.handles.statistics;
+    // A node can have 100,000 queues, most of which are usually empty and without consumers.
+    let in_use = QueueFilter {
+        in_use: true,
+        ..QueueFilter::default()
+    };
+    let reports = statistics.queues(&request.topology, &in_use).await;
+    let selected = blocking::run_with_permit(request.permit.clone(), move || {
+        let selected = select(&request, &reports, &page, order);
+        (request, selected)
+    });
+    let (request, selected) = selected.await.map_err(|_| ApiError::defect())?;
+    let selected = selected?;
+    let shown = QueueFilter {
+        queues: Some(selected.records.iter().map(|record| record.id).collect()),
+        head_timestamps: true,
+        ..QueueFilter::default()
+    };
+    let statistics = &request.handles.statistics;
+    let reports = statistics.queues(&request.topology, &shown).await;
+    answer(&request, selected, &reports)
+}
+
+/// Order of a list. Equal queues are sorted by name.
+#[derive(Clone, Copy)]
+enum Order {
+    /// The most severe condition first, then the most ready messages.
+    Attention,
+    Name,
+    /// The highest number first.
+    Statistics(fn(&QueueStatistics) -> u64),
+    /// The highest rate first.
+    Rate(fn(&QueueCounters) -> u64),
+}
+
+impl Order {
+    fn named(name: &str) -> Result<Self, ApiError> {
+        Ok(match name {
+            "attention" => Self::Attention,
+            "name" => Self::Name,
+            "messages_ready" => Self::Statistics(|queue| queue.messages.ready),
+            "messages_unacknowledged" => Self::Statistics(|queue| queue.messages.unacked),
+            "consumers" => Self::Statistics(|queue| queue.consumer_count),
+            "message_bytes" => Self::Statistics(|queue| queue.bytes.total()),
+            "memory" => Self::Statistics(|queue| queue.memory),
+            "publish" => Self::Rate(|counters| counters.published),
+            "ack" => Self::Rate(|counters| counters.acknowledged),
+            other => {
+                return Err(ApiError::bad_request(format!(
+                    "cannot sort by {other}; write attention, name, messages_ready, messages_unacknowledged, consumers, \
+                     message_bytes, memory, publish or ack"
+                )));
+            }
+        })
+    }
+
+    /// Returns the figure by which a queue is sorted. `report`: `None` for a queue that is not in use.
+    fn figure(self, id: QueueId, report: Option<&QueueReport>, rates: &Rates) -> u64 {
+        let of = |figure: fn(&QueueStatistics) -> u64| {
+            report.map_or(0, |report| figure(&report.statistics))
+        };
+        match self {
+            Self::Attention => of(|queue| queue.messages.ready),
+            Self::Name => 0,
+            Self::Statistics(figure) => of(figure),
+            Self::Rate(count) => rates
+                .queues
+                .get(&id)
+                .map_or(0, |sample| count(&sample.counters)),
+        }
+    }
+
+    fn compare(self, one: &ListedQueue<'_>, other: &ListedQueue<'_>) -> Ordering {
+        let by_severity = match self {
+            Self::Attention => other.severity.cmp(&one.severity),
+            _ => Ordering::Equal,
+        };
+        by_severity
+            .then(other.figure.cmp(&one.figure))
+            .then_with(|| one.name.cmp(other.name))
+            .then_with(|| one.record.vhost.cmp(&other.record.vhost))
+    }
+}
+
+/// Selects the queues of a page. `in_use`: the reports of all queues with messages or consumers.
+fn select(
+    request: &ApiRequest,
+    in_use: &[QueueReport],
+    page: &Page,
+    order: Order,
+) -> Result<SelectedQueues, ApiError> {
+    let vhost = request.query.get("vhost");
+    let vhosts: Vec<&Vhost> = request
+        .vhosts()
+        .filter(|known| vhost.is_none_or(|name| *name == **known.name()))
+        .collect();
+    let collectors: BTreeSet<QueueId> = vhosts
+        .iter()
+        .flat_map(|vhost| dead_letters::collectors(&request.topology, vhost))
+        .collect();
+    let mut listed = list_all(request, &vhosts, &collectors, in_use, order);
+    let total = listed.len();
+    listed.retain(|queue| page.takes(queue.name));
+    let severities = count_severities(&listed);
+    sort_first(&mut listed, page.end(), |one, other| {
+        order.compare(one, other)
+    });
+    let (shown, mut answer) = page.cut(listed, total)?;
+    answer.insert("severities".to_owned(), json!(severities));
+    let records = shown.iter().map(|queue| Arc::clone(queue.record));
+    Ok(SelectedQueues {
+        records: records.collect(),
+        collectors,
+        answer,
+    })
+}
+
+/// Returns the queues that `type` and `dead_letters` select, in any order.
+fn list_all<'a>(
+    request: &ApiRequest,
+    vhosts: &[&'a Vhost],
+    collectors: &BTreeSet<QueueId>,
+    in_use: &[QueueReport],
+    order: Order,
+) -> Vec<ListedQueue<'a>> {
+    let kind = request.query.get("type");
+    let only_collectors = request.query.flag("dead_letters");
+    let rates = request.handles.statistics.rates();
+    let reports: HashMap<QueueId, &QueueReport> = in_use
+        .iter()
+        .map(|report| (report.record.id, report))
+        .collect();
+    let records = vhosts
+        .iter()
+        .flat_map(|vhost| vhost.queues())
+        .filter(|record| {
+            kind.is_none_or(|kind| kind == record.queue_type())
+                && (!only_collectors || collectors.contains(&record.id))
+        });
+    let listed = records.map(|record| {
+        let report = reports.get(&record.id).copied();
+        let diagnosis = report.map(|of| condition(request, of, &rates, collectors).diagnosis());
+        ListedQueue {
+            record,
+            name: &record.name,
+            severity: diagnosis.map_or(Severity::Fine, Diagnosis::severity),
+            figure: order.figure(record.id, report, &rates),
+        }
+    });
+    listed.collect()
+}
+
+/// Moves the first `count` items of the order to the front, and sorts only them.
+fn sort_first<T>(items: &mut [T], count: usize, compare: impl Fn(&T, &T) -> Ordering) {
+    if count < items.len() {
+        items.select_nth_unstable_by(count, &compare);
+    }
+    let first = count.min(items.len());
+    items[..first].sort_unstable_by(compare);
+}
+
+fn count_severities(queues: &[ListedQueue<'_>]) -> BTreeMap<Severity, u64> {
+    let all = [
+        Severity::Fine,
+        Severity::Notice,
+        Severity::Warning,
+        Severity::Critical,
+    ];
+    let mut counts = BTreeMap::from(all.map(|severity| (severity, 0)));
+    for queue in queues {
+        *counts.entry(queue.severity).or_default() += 1;
+    }
+    counts
+}
+
+/// Returns the answer with the selected queues: the fields of `/api/queues` and the diagnosis.
+fn answer(request: &ApiRequest, selected: SelectedQueues, reports: &[QueueReport]) -> ApiResult {
+    let SelectedQueues {
+        records,
+        collectors,
+        mut answer,
+    } = selected;
+    let rates = request.handles.statistics.rates();
+    let items = records.iter().filter_map(|record| {
+        let mut object = queues::to_json(request, request.topology.vhost(&record.vhost)?, record);
+        // A shard may not have created a new queue yet.
+        let report = reports.iter().find(|report| report.record.id == record.id);
+        let condition = match report {
+            Some(report) => {
+                statistics_json::put_queue(&mut object, report, &rates);
+                condition(request, report, &rates, &collectors)
+            }
+            None => QueueCondition::default(),
+        };
+        object.insert("diagnosis".to_owned(), json!(condition.explained()));
+        Some(Json::Object(object))
+    });
+    answer.insert("items".to_owned(), request.memory.collect(items)?.into());
+    Ok(ApiResponse::Json(Json::Object(answer)))
+}

@@ -1,0 +1,140 @@
+//! Drains. The broker delivers no new messages to the consumers of a drained pod or address, so that the pod can be
+//! deleted without redeliveries.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use serde::Deserialize;
+use serde_json::json;
+use warren_core::topology::{QueueNames, QueueSelector};
+use warren_node::limits::DRAINS;
+use warren_node::network::client_id::ClientId;
+
+use crate::limits::{DRAIN_SECONDS, FIGURES_QUEUES, SELECTOR_BYTES};
+use crate::management::request::ApiRequest;
+use crate::management::response::{ApiError, ApiResponse, ApiResult};
+use crate::management::route_types::Handler::{Async, Sync};
+use crate::management::route_types::{Access, ResponseSize, Route, delete, get, put};
+
+pub(crate) const ROUTES: &[Route] = &[
+    get(
+        "/api/warren/drains",
+        Access::Administrator,
+        ResponseSize::List,
+        "The drained pods and addresses.",
+        Sync(list),
+    ),
+    put(
+        "/api/warren/drains/{client}",
+        Access::Administrator,
+        "Stop deliveries to the consumers of a client, which is a pod's UID or an IP address, for a number of `seconds`. `queues` selects the queues; by default, exclusive and auto-delete queues continue. The response has the number of messages that the client holds from the drained queues (`unacked`).",
+        Async(|request| Box::pin(begin(request))),
+    ),
+    delete(
+        "/api/warren/drains/{client}",
+        Access::Administrator,
+        "Resume deliveries to the consumers of a client.",
+        Sync(end),
+    ),
+];
+
+#[derive(Deserialize)]
+struct Body {
+    seconds: u64,
+    queues: Option<Vec<SelectedQueues>>,
+}
+
+/// An item of `queues`, with either a name or a pattern.
+#[derive(Deserialize)]
+struct SelectedQueues {
+    vhost: String,
+    name: Option<String>,
+    pattern: Option<String>,
+}
+
+/// Returns the selectors in a fixed order, so that a repeated request renews its drain.
+fn selectors(queues: Vec<SelectedQueues>) -> Result<Vec<QueueSelector>, ApiError> {
+    if queues.is_empty() || queues.len() > FIGURES_QUEUES {
+        return Err(ApiError::bad_request(format!(
+            "queues has {} items and must have 1 to {FIGURES_QUEUES}; without it, the drain stops all queues except temporary ones",
+            queues.len()
+        )));
+    }
+    let mut selectors = BTreeSet::new();
+    for (index, queue) in queues.into_iter().enumerate() {
+        let fits = |text: &str| text.len() <= SELECTOR_BYTES && queue.vhost.len() <= SELECTOR_BYTES;
+        let names = match (queue.name, queue.pattern) {
+            (Some(name), None) if fits(&name) => QueueNames::Name(name),
+            (None, Some(pattern)) if fits(&pattern) => QueueNames::Pattern(pattern),
+            _ => {
+                return Err(ApiError::bad_request(format!(
+                    "queues[{index}] must have a vhost, and either a name or a pattern, each of at most {SELECTOR_BYTES} bytes"
+                )));
+            }
+        };
+        selectors.insert(QueueSelector {
+            vhost: queue.vhost,
+            names,
+        });
+    }
+    Ok(selectors.into_iter().collect())
+}
+
+fn client(request: &ApiRequest) -> Result<ClientId, ApiError> {
+    let text = request.parameter("client");
+    ClientId::parse(text).ok_or_else(|| {
+        ApiError::bad_request(format!(
+            "{text} is neither an IP address such as 10.0.0.7 nor the UID of a pod"
+        ))
+    })
+}
+
+fn list(request: &ApiRequest) -> ApiResult {
+    request.sorted(
+        request
+            .handles
+            .drains
+            .all()
+            .into_iter()
+            .map(|(client, left)| {
+                json!({"client": client.to_string(), "seconds": left.as_secs_f64().ceil()})
+            })
+            .collect(),
+    )
+}
+
+async fn begin(request: ApiRequest) -> ApiResult {
+    let client = client(&request)?;
+    let Body { seconds, queues } = request.json()?;
+    let selectors = queues.map(selectors).transpose()?;
+    if !DRAIN_SECONDS.contains(&seconds) {
+        let least = DRAIN_SECONDS.start();
+        let most = DRAIN_SECONDS.end();
+        return Err(ApiError::bad_request(format!(
+            "seconds must be from {least} to {most}"
+        )));
+    }
+    let unacked = request
+        .handles
+        .drains
+        .begin(&client, selectors, Duration::from_secs(seconds))
+        .await
+        .map_err(|_| {
+            let reason =
+                format!("{DRAINS} drains exist, which is the maximum; end one of the drains first");
+            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "busy", reason)
+        })?;
+    Ok(ApiResponse::Json(
+        json!({"client": client.to_string(), "seconds": seconds, "unacked": unacked}),
+    ))
+}
+
+fn end(request: &ApiRequest) -> ApiResult {
+    let client = client(request)?;
+    if request.handles.drains.end(&client) {
+        Ok(ApiResponse::Done)
+    } else {
+        Err(ApiError::not_found())
+    }
+}

@@ -1,0 +1,46 @@
+//! The node's samples of the last hour, for charts.
+
+use serde_json::{Value as Json, json};
+use warren_node::limits::SAMPLE_INTERVAL;
+use warren_node::statistics::history::NodeSample;
+
+use crate::management::request::ApiRequest;
+use crate::management::response::{ApiError, ApiResponse, ApiResult};
+use crate::management::route_types::Handler::Sync;
+use crate::management::route_types::{Access, ResponseSize, Route, get};
+
+pub(crate) const ROUTES: &[Route] = &[get(
+    "/api/warren/history",
+    Access::Monitoring,
+    ResponseSize::Fixed,
+    "Rates and totals of the node in the last hour. `since` selects samples after a time in `at`.",
+    Sync(history),
+)];
+
+/// Each field is a list with one value for each sample, which is a third of the size of a list of objects.
+fn history(request: &ApiRequest) -> ApiResult {
+    let text = request.query.get("since").unwrap_or("0");
+    let since = text.parse().map_err(|_| {
+        ApiError::bad_request(format!(
+            "since={text} must be a time in milliseconds since the Unix epoch"
+        ))
+    })?;
+    let samples = request.handles.statistics.history.since(since);
+    let list = |value: fn(&NodeSample) -> Json| -> Json { samples.iter().map(value).collect() };
+    Ok(ApiResponse::Json(json!({
+        "interval_ms": SAMPLE_INTERVAL.as_millis() as u64,
+        "at": list(|sample| sample.at_ms.into()),
+        "publish": list(|sample| tenth(sample.published)),
+        "deliver": list(|sample| tenth(sample.delivered)),
+        "ack": list(|sample| tenth(sample.acknowledged)),
+        "messages_ready": list(|sample| sample.ready.into()),
+        "messages_unacknowledged": list(|sample| sample.unacked.into()),
+        "connections": list(|sample| sample.connections.into()),
+        "commit_ms": list(|sample| tenth(sample.commit_latency.as_secs_f64() * 1_000.0)),
+    })))
+}
+
+/// Rounds to one decimal, which keeps the response short.
+fn tenth(value: f64) -> Json {
+    ((value * 10.0).round() / 10.0).into()
+}

@@ -1,0 +1,17 @@
+//! The routes under `/api/warren`, which RabbitMQ lacks, with a file for each feature.
+
+pub(crate) mod backup;
+pub(super) mod dead_letters;
+pub(super) mod diagnosed_queues;
+pub(super) mod drains;
+pub(super) mod history;
+pub(super) mod members;
+pub(super) mod migration;
+mod missing_definitions;
+pub(super) mod moves;
+pub(super) mod peek;
+pub(super) mod problems;
+pub(super) mod queue_restore;
+pub(super) mod scaling;
+pub(super) mod statistics;
+pub(super) mod topology_version;

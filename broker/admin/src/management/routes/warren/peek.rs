@@ -1,0 +1,159 @@
+//! Messages of a queue without a delivery.
+
+use std::sync::Arc;
+
+use serde_json::Value as Json;
+use warren_core::queue::{Delivery, PeekRange};
+use warren_core::topology::QueueRecord;
+use warren_node::overload::input_memory::InputMemory;
+use warren_platform::blocking;
+
+use crate::amqp_client::FetchedMessage;
+use crate::limits::{GET_BYTES, GET_MESSAGES};
+use crate::management::request::ApiRequest;
+use crate::management::response::{ApiError, ApiResponse, ApiResult};
+use crate::management::route_types::Handler::Async;
+use crate::management::route_types::{Access, ResponseSize, Route, get};
+use crate::management::routes::messages::{PayloadFormat, charge_json, to_json_with_body};
+use crate::management::routes::queues;
+
+pub(crate) const ROUTES: &[Route] = &[get(
+    "/api/warren/queues/{vhost}/{queue}/messages",
+    Access::Management,
+    ResponseSize::List,
+    "Read ready messages and leave the queue as it is: up to `count` messages after the first `skip`, with `truncate` \
+     bytes of each payload.",
+    Async(|request| Box::pin(peek(request))),
+)];
+
+/// Messages in a response without the parameter `count`.
+const COUNT: usize = 20;
+
+/// The messages that one request reads may use the memory limit divided by this number, and one more message.
+const READ_SHARE: u64 = 32;
+
+async fn peek(request: ApiRequest) -> ApiResult {
+    let queue = readable_queue(&request)?;
+    let count = number(&request, "count", COUNT)?;
+    let truncate = number(&request, "truncate", usize::MAX)?;
+    if count > GET_MESSAGES {
+        return Err(ApiError::bad_request(format!(
+            "count {count} is more than {GET_MESSAGES}"
+        )));
+    }
+    let skip = number(&request, "skip", 0)? as u64;
+    let format = PayloadFormat {
+        base64: false,
+        truncate,
+    };
+    let mut peeked = Vec::new();
+    for delivery in read_messages(&request, queue, skip, count).await? {
+        let head = without_body(&delivery);
+        match charge_json(&head, delivery.message.body(), format, &request.memory).await {
+            Ok(()) => peeked.push((head, delivery)),
+            Err(error) if peeked.is_empty() => return Err(error),
+            Err(_) => break,
+        }
+    }
+    let held = (request.permit.clone(), Arc::clone(&request.memory));
+    let shown = blocking::run_with_permit(held, move || {
+        let messages = (skip..).zip(&peeked);
+        messages
+            .map(|(place, (head, delivery))| to_json(place, head, delivery, format))
+            .collect()
+    });
+    shown
+        .await
+        .map(ApiResponse::Json)
+        .map_err(|_| ApiError::defect())
+}
+
+/// Reads up to `count` ready messages after the first `skip`, and charges them.
+pub(super) async fn read_messages(
+    request: &ApiRequest,
+    queue: &QueueRecord,
+    skip: u64,
+    count: usize,
+) -> Result<Vec<Delivery>, ApiError> {
+    let handles = &request.handles;
+    let memory = &request.memory;
+    let limit = handles.alarms.memory().limit;
+    let bytes = (limit / READ_SHARE).min(GET_BYTES as u64);
+    // The last message may exceed `bytes`, and only the shard knows its size.
+    let largest = handles
+        .amqp
+        .message_limits
+        .body_bytes
+        .min(InputMemory::limit(limit));
+    let before = memory.charged();
+    memory.charge(bytes + largest).await?;
+    let range = PeekRange {
+        skip,
+        count,
+        bytes: bytes as usize,
+    };
+    let messages = handles.statistics.peek(queue, range).await;
+    memory.refund_to(before);
+    let sizes = messages
+        .iter()
+        .map(|delivery| delivery.message.size() as u64);
+    memory.try_charge(sizes.sum())?;
+    Ok(messages)
+}
+
+/// Returns the queue of the request, whose messages the user may read.
+pub(super) fn readable_queue(request: &ApiRequest) -> Result<&Arc<QueueRecord>, ApiError> {
+    let queue = queues::named(request)?;
+    if queue.exclusive_owner.is_some() {
+        return Err(ApiError::bad_request(format!(
+            "queue '{}' is exclusive: only its connection can read it",
+            queue.name
+        )));
+    }
+    let identity = &request.caller.identity;
+    if request.topology.may_consume(identity, queue) {
+        return Ok(queue);
+    }
+    Err(ApiError::not_authorised(format!(
+        "user '{}' needs the permission to read queue '{}'",
+        identity.name(),
+        queue.name
+    )))
+}
+
+fn number(request: &ApiRequest, name: &str, default: usize) -> Result<usize, ApiError> {
+    let Some(text) = request.query.get(name) else {
+        return Ok(default);
+    };
+    text.parse()
+        .map_err(|_| ApiError::bad_request(format!("{name}={text} must be a whole number")))
+}
+
+fn without_body(delivery: &Delivery) -> FetchedMessage {
+    let message = &delivery.message;
+    FetchedMessage {
+        tag: 0,
+        redelivered: delivery.is_redelivered(),
+        exchange: message.exchange().to_owned(),
+        routing_key: String::from_utf8_lossy(message.routing_key()).into_owned(),
+        message_count: 0,
+        header: message.header().to_vec().into(),
+        body: Vec::new(),
+    }
+}
+
+/// Converts a message to the object of `POST …/get`. `place`: the number of ready messages before it.
+fn to_json(place: u64, head: &FetchedMessage, delivery: &Delivery, format: PayloadFormat) -> Json {
+    let mut object = to_json_with_body(head, delivery.message.body(), format);
+    if let Some(fields) = object.as_object_mut() {
+        fields.remove("message_count");
+        fields.insert("place".to_owned(), place.into());
+        fields.insert("delivery_count".to_owned(), delivery.delivery_count.into());
+        fields.extend(
+            delivery
+                .offset
+                .map(|offset| ("offset".to_owned(), offset.into())),
+        );
+    }
+    object
+}

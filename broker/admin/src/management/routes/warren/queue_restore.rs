@@ -1,0 +1,457 @@
+//! Brings the messages of a queue or a virtual host back from the backup.
+//!
+//! A thread reads the messages of the moment from the bucket. An AMQP client inside the broker publishes them with their original
+//! exchange and routing key, so all limits apply to them. The restore ends with its leader.
+
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use axum::http::StatusCode;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
+use serde_json::json;
+use tokio::runtime::Handle;
+use tracing::{info, warn};
+use warren_amqp::{BasicProperties, Header, Table, content, queue};
+use warren_backup::{Backup, StoredMoment, StoredQueues};
+use warren_config::parse_time;
+use warren_core::command::Message;
+use warren_core::queue::{Amount, QueueFilter, QueueKind, QueueSettings, QueueStatistics};
+use warren_core::session::{ALL_REDELIVERED, KEEP_ADDRESSES};
+use warren_core::topology::{Identity, QueueRecord, TokenIdentity};
+use warren_node::amqp_server::connect_inside;
+use warren_node::authentication::Authenticated;
+use warren_node::observability::audit_log;
+use warren_platform::blocking;
+use warren_platform::random::random;
+use warren_platform::wall_clock::rfc3339;
+
+use super::missing_definitions::missing_definitions;
+use crate::amqp_client::{AmqpClient, CHANNEL, ClientError, ClientLogin, durable_queue};
+use crate::definitions;
+use crate::management::ApiHandles;
+use crate::management::queue_restore_report::{Report, RestoredQueue, State};
+use crate::management::request::ApiRequest;
+use crate::management::response::{ApiError, ApiResponse, ApiResult};
+use crate::management::route_types::Handler::Sync;
+use crate::management::route_types::{Access, ResponseSize, Route, get, post};
+
+const PATH: &str = "/api/warren/backup/queue-restore";
+
+pub(crate) const ROUTES: &[Route] = &[
+    post(
+        PATH,
+        Access::Administrator,
+        "Begin to publish the messages again that the `queue` in the `vhost` had at a `time` of the backup. Without `queue`, \
+         restore all queues of the virtual host. Optional: `append`, `skip`, `accept_loss`.",
+        Sync(begin),
+    ),
+    get(
+        PATH,
+        Access::Administrator,
+        ResponseSize::Object,
+        "The progress of the last restore of queues on this leader.",
+        Sync(show),
+    ),
+];
+
+/// The name of the connection and of its user.
+const NAME: &str = "restore";
+
+/// Maximum number of messages and of their bytes that wait for their confirms.
+const BATCH_MESSAGES: u64 = 1_000;
+const BATCH_BYTES: usize = 4 << 20;
+
+/// Time between two attempts to reserve the memory for a message.
+const MEMORY_RETRY: Duration = Duration::from_millis(200);
+
+/// The body of the request.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Selection {
+    vhost: String,
+    queue: Option<String>,
+    /// In RFC 3339.
+    time: String,
+    /// True to add the messages to queues that are not empty.
+    #[serde(default)]
+    append: bool,
+    /// Number of messages that an interrupted restore has handled.
+    #[serde(default)]
+    skip: u64,
+    #[serde(default)]
+    accept_loss: bool,
+}
+
+fn show(request: &ApiRequest) -> ApiResult {
+    let last_restore = request.handles.queue_restore.lock();
+    let report = last_restore.as_ref().ok_or_else(ApiError::not_found)?;
+    Ok(ApiResponse::Json(json!(report)))
+}
+
+fn begin(request: &ApiRequest) -> ApiResult {
+    let selection: Selection = request.json()?;
+    let time = parse_time(&selection.time)
+        .map_err(|reason| ApiError::bad_request(format!("time {reason}")))?;
+    let handles = Arc::clone(&request.handles);
+    let Some(backup) = handles.backup.clone() else {
+        return Err(ApiError::bad_request("this broker has no backup"));
+    };
+    let mut current = request.handles.queue_restore.lock();
+    if current
+        .as_ref()
+        .is_some_and(|report| report.state == State::Running)
+    {
+        let reason = "another restore is running; wait for its end";
+        return Err(ApiError::new(StatusCode::CONFLICT, "conflict", reason));
+    }
+    let report = current.insert(Report::new(
+        format!("{:016x}", random() as u64),
+        selection.skip,
+    ));
+    let user = Arc::clone(request.caller.identity.name());
+    audit_log::restored(
+        &user,
+        &selection.vhost,
+        selection.queue.as_deref(),
+        &selection.time,
+    );
+    let restore = Restore {
+        handles,
+        runtime: Handle::current(),
+        user,
+        selection,
+    };
+    tokio::spawn(restore.run(backup, time));
+    Ok(ApiResponse::Json(json!(report)))
+}
+
+struct Restore {
+    handles: Arc<ApiHandles>,
+    runtime: Handle,
+    user: Arc<str>,
+    selection: Selection,
+}
+
+impl Restore {
+    async fn run(self, backup: Arc<Backup>, time: u64) {
+        let handles = Arc::clone(&self.handles);
+        let restored = async {
+            let moment = StoredMoment::find(&backup, time, self.selection.accept_loss).await?;
+            blocking::run(move || self.restore(&moment)).await?
+        };
+        let result = restored.await;
+        let mut report = handles.queue_restore.lock();
+        let Some(report) = report.as_mut() else {
+            return;
+        };
+        match result {
+            Ok(()) => {
+                info!(messages = report.handled, "the queues are restored");
+                report.state = State::Done;
+            }
+            Err(error) => {
+                let reason = format!("{error:#}");
+                warn!(
+                    reason,
+                    messages = report.handled,
+                    "cannot restore the queues"
+                );
+                report.state = State::Failed;
+                report.reason = Some(reason);
+            }
+        }
+    }
+
+    /// Blocks the thread.
+    fn restore(&self, moment: &StoredMoment) -> anyhow::Result<()> {
+        self.report(|report| {
+            report.time = Some(rfc3339(moment.time()));
+            report.lost = moment.losses().to_vec();
+        });
+        // Only the topology shows which shards have the queues.
+        let queues = self.select(&moment.replay(BTreeSet::new(), &self.handles.alarms)?)?;
+        let shards = queues.iter().map(|queue| queue.shard).collect();
+        let stored = moment.replay(shards, &self.handles.alarms)?;
+        if !self.selection.append && self.selection.skip == 0 {
+            self.check_empty(&stored, &queues)?;
+        }
+        let mut skipped = self.selection.skip;
+        let all: usize = queues.iter().map(|it| stored.messages(it).count()).sum();
+        ensure!(
+            skipped <= all as u64,
+            "cannot skip {skipped} messages, because the moment has {all}"
+        );
+        self.declare(&stored)?;
+        for queue in &queues {
+            let messages = stored.messages(queue).count() as u64;
+            let skip = skipped.min(messages);
+            skipped -= skip;
+            self.publish(&stored, queue, moment.time(), skip)
+                .with_context(|| format!("queue '{}' is incomplete", queue.name))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the queues of the selection, by name. Other than durable queues have no messages in the backup.
+    fn select(&self, stored: &StoredQueues<'_>) -> anyhow::Result<Vec<Arc<QueueRecord>>> {
+        let Selection {
+            vhost: name, time, ..
+        } = &self.selection;
+        let vhost = stored.topology().vhost(name);
+        let vhost =
+            vhost.with_context(|| format!("the broker had no virtual host '{name}' at {time}"))?;
+        let mut queues: Vec<_> = vhost.queues().cloned().collect();
+        queues.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+        if let Some(wanted) = &self.selection.queue {
+            queues.retain(|queue| *queue.name == **wanted);
+            ensure!(
+                !queues.is_empty(),
+                "the virtual host '{name}' had no durable queue '{wanted}' at {time}"
+            );
+        }
+        Ok(queues)
+    }
+
+    /// Refuses queues that have messages. Nobody may have purged them, or they may be restored already.
+    fn check_empty(
+        &self,
+        stored: &StoredQueues<'_>,
+        queues: &[Arc<QueueRecord>],
+    ) -> anyhow::Result<()> {
+        let topology = self.handles.topology.load_full();
+        for queue in queues {
+            let exists = topology.queue(&queue.vhost, &queue.name).is_some();
+            if !exists
+                || queue.delayed_exchange().is_some()
+                || stored.messages(queue).next().is_none()
+            {
+                continue;
+            }
+            let waiting = self.statistics(queue)?.messages.waiting();
+            ensure!(
+                waiting == 0,
+                "queue '{}' has {waiting} messages, and some may be the same as those in the backup. To add the restored \
+                 messages behind them, use --append",
+                queue.name
+            );
+        }
+        Ok(())
+    }
+
+    /// Creates the objects that the broker lacks. Existing ones stay as they are.
+    fn declare(&self, stored: &StoredQueues<'_>) -> anyhow::Result<()> {
+        let Selection { vhost, queue, .. } = &self.selection;
+        let current = self.handles.topology.load_full();
+        let document = missing_definitions(stored.topology(), &current, vhost, queue.as_deref());
+        let missing = definitions::read(document.to_string().as_bytes(), None)?;
+        let importer = &self.handles.importer;
+        let skipped = self
+            .runtime
+            .block_on(definitions::apply(missing, &self.user, importer))?;
+        ensure!(
+            skipped.iter().all(|entry| !entry.is_error),
+            "some objects cannot be declared: {}",
+            definitions::report(&skipped).join("; ")
+        );
+        Ok(())
+    }
+
+    /// Publishes the messages of a queue, except the first `skip` ones. `time`: that of the moment.
+    fn publish(
+        &self,
+        stored: &StoredQueues<'_>,
+        queue: &QueueRecord,
+        time: u64,
+        skip: u64,
+    ) -> anyhow::Result<()> {
+        let mut messages = stored.messages(queue).skip(skip as usize).peekable();
+        if messages.peek().is_none() {
+            return Ok(());
+        }
+        if let Some(exchange) = queue.delayed_exchange() {
+            let count = messages.count() as u64;
+            self.report(|report| {
+                report.handled += count;
+                report.lost.push(format!(
+                    "{count} waiting messages of the delayed exchange '{exchange}'"
+                ));
+            });
+            return Ok(());
+        }
+        let mut client = self.runtime.block_on(self.connect(queue))?;
+        self.report(|report| report.queues.push(RestoredQueue::new(&queue.name)));
+        while messages.peek().is_some() {
+            let settings = self.settings(queue)?;
+            let (room, mut room_bytes) = self.room(queue, &settings)?;
+            let mut is_full = room == 0;
+            let mut sent = 0;
+            let mut damaged = 0;
+            let mut bytes = 0;
+            while sent < room
+                && bytes < BATCH_BYTES
+                && let Some(next) = messages.next()
+            {
+                let _memory = self.reserve(next.location.len.into())?;
+                let Some(message) = stored.read(next.location)? else {
+                    damaged += 1;
+                    continue;
+                };
+                let Some(left) = room_bytes.checked_sub(message.body().len() as u64) else {
+                    is_full = true;
+                    break;
+                };
+                room_bytes = left;
+                let ttl = next
+                    .deadline_ms
+                    .map(|deadline| deadline.saturating_sub(time));
+                let header = header_frame(&message, ttl)?;
+                let publish = client.send_message(
+                    message.exchange(),
+                    message.short_routing_key(),
+                    &header,
+                    message.body(),
+                );
+                self.runtime.block_on(publish);
+                sent += 1;
+                bytes += message.size();
+            }
+            let refused = match self.runtime.block_on(client.receive_confirms(sent)) {
+                Err(ClientError::Lost) => {
+                    bail!("the broker has closed the connection of the restore")
+                }
+                refused => refused?,
+            };
+            // A repeated restore has to begin before these messages.
+            ensure!(
+                refused == 0 || settings.deduplication.is_some(),
+                "it has refused {refused} messages, because it is full or was deleted"
+            );
+            self.report(|report| report.count(sent - refused, refused, damaged));
+            ensure!(
+                !is_full,
+                "it has reached its length limit. Raise the limit, or wait for its consumers"
+            );
+        }
+        Ok(self.runtime.block_on(client.close())?)
+    }
+
+    /// Returns the number of messages and bytes for the next batch. A full queue would refuse more, or drop older ones.
+    fn room(&self, queue: &QueueRecord, settings: &QueueSettings) -> anyhow::Result<(u64, u64)> {
+        // A stream is always at its limit.
+        if settings.kind == QueueKind::Stream {
+            return Ok((BATCH_MESSAGES, u64::MAX));
+        }
+        let Amount { messages, bytes } = self.statistics(queue)?.length;
+        let left =
+            |limit: Option<u64>, used| limit.map_or(u64::MAX, |limit| limit.saturating_sub(used));
+        Ok((
+            left(settings.max_length, messages).min(BATCH_MESSAGES),
+            left(settings.max_length_bytes, bytes),
+        ))
+    }
+
+    /// Returns the statistics of the running queue with this name.
+    fn statistics(&self, queue: &QueueRecord) -> anyhow::Result<QueueStatistics> {
+        let topology = self.handles.topology.load_full();
+        let current = topology
+            .queue(&queue.vhost, &queue.name)
+            .context("it was deleted")?;
+        let filter = QueueFilter {
+            queues: Some([current.id].into()),
+            ..QueueFilter::default()
+        };
+        let reports = self
+            .runtime
+            .block_on(self.handles.statistics.queues(&topology, &filter));
+        let statistics = &reports.first().context("it was deleted")?.statistics;
+        Ok(statistics.clone())
+    }
+
+    /// Returns the settings of the running queue with this name.
+    fn settings(&self, queue: &QueueRecord) -> anyhow::Result<QueueSettings> {
+        let topology = self.handles.topology.load();
+        let current = topology
+            .queue(&queue.vhost, &queue.name)
+            .context("it was deleted")?;
+        Ok(topology.settings(current))
+    }
+
+    /// Waits until the node has the memory for a message.
+    fn reserve(&self, bytes: u64) -> anyhow::Result<impl Drop> {
+        loop {
+            if let Some(reservation) = self.handles.alarms.try_reserve_response(bytes) {
+                return Ok(reservation);
+            }
+            if self.handles.stopping.is_set() {
+                bail!("the broker stops");
+            }
+            ensure!(
+                bytes < self.handles.alarms.memory().limit / 2,
+                "a message of {bytes} bytes needs a higher memory limit"
+            );
+            std::thread::sleep(MEMORY_RETRY);
+        }
+    }
+
+    /// Returns a client whose messages go to a queue.
+    async fn connect(&self, queue: &QueueRecord) -> anyhow::Result<AmqpClient> {
+        let vhost = utf8_percent_encode(&queue.vhost, NON_ALPHANUMERIC);
+        let scopes = [
+            String::from("tag:impersonator"),
+            format!("configure:{vhost}/*"),
+            format!("write:{vhost}/*/*"),
+        ];
+        let user = Authenticated {
+            identity: Identity::Token(Arc::new(TokenIdentity::new(
+                NAME,
+                scopes.iter().map(String::as_str),
+            )?)),
+            expires: None,
+            revocable: None,
+            pod: None,
+        };
+        let login = ClientLogin {
+            user: NAME,
+            vhost: &queue.vhost,
+            name: NAME,
+            // Consumers may have received any message between the moment and the accident.
+            channel_options: &format!("{KEEP_ADDRESSES}{ALL_REDELIVERED}"),
+            ..ClientLogin::INSIDE
+        };
+        let peer = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let (stream, _) = connect_inside(&self.handles.amqp, user, peer);
+        let mut client = AmqpClient::open(stream, &login).await?;
+        // The declaration selects the queue.
+        let declare = queue::Declare {
+            passive: true,
+            ..durable_queue(&queue.name, Table::EMPTY)
+        };
+        client.declare_queue(declare).await?;
+        client.confirm_publishes().await?;
+        Ok(client)
+    }
+
+    fn report(&self, change: impl FnOnce(&mut Report)) {
+        if let Some(report) = self.handles.queue_restore.lock().as_mut() {
+            change(report);
+        }
+    }
+}
+
+/// Returns the header frame of a message with this time to live in milliseconds.
+fn header_frame(message: &Message, ttl: Option<u64>) -> anyhow::Result<Vec<u8>> {
+    let original = Header::decode(message.header())?;
+    let expiration = ttl.map(|millis| millis.to_string());
+    let changed = BasicProperties {
+        headers: original.properties.headers()?,
+        expiration: expiration.as_deref(),
+        ..BasicProperties::default()
+    };
+    let mut frame = Vec::new();
+    content::encode_changed_header(CHANNEL, &original, &changed, false, &mut frame)?;
+    Ok(frame)
+}

@@ -1,0 +1,64 @@
+//! The report about consumers that the operator of Kubernetes scales. The management UI shows it.
+
+use serde::Deserialize;
+use serde_json::{Value as Json, json};
+use warren_contract::scaling::explanation;
+
+use crate::limits::{SCALED_CONSUMERS, SCALING_REPORT_TIME};
+use crate::management::request::ApiRequest;
+use crate::management::response::{ApiError, ApiResponse, ApiResult};
+use crate::management::route_types::Handler::Sync;
+use crate::management::route_types::{Access, ResponseSize, Route, get, put};
+use crate::management::scaling_report::ScaledConsumer;
+
+pub(crate) const ROUTES: &[Route] = &[
+    get(
+        "/api/warren/scaling",
+        Access::Management,
+        ResponseSize::List,
+        "The consumers that the operator scales, with their numbers of pods and the reason.",
+        Sync(list),
+    ),
+    put(
+        "/api/warren/scaling",
+        Access::Administrator,
+        "Report all consumers that the operator scales. The report is valid for three minutes.",
+        Sync(report),
+    ),
+];
+
+/// The body of a report.
+#[derive(Deserialize)]
+struct Report {
+    consumers: Vec<ScaledConsumer>,
+}
+
+fn report(request: &ApiRequest) -> ApiResult {
+    let Report { consumers } = request.json()?;
+    if consumers.len() > SCALED_CONSUMERS {
+        return Err(ApiError::bad_request(format!(
+            "the report has {} consumers, and at most {SCALED_CONSUMERS} are possible",
+            consumers.len()
+        )));
+    }
+    request.handles.scaling.set(consumers);
+    Ok(ApiResponse::Done)
+}
+
+fn list(request: &ApiRequest) -> ApiResult {
+    let consumers = request.handles.scaling.consumers(SCALING_REPORT_TIME);
+    let is_visible = |consumer: &&ScaledConsumer| {
+        request
+            .vhosts()
+            .any(|vhost| **vhost.name() == *consumer.vhost)
+    };
+    request.sorted(consumers.iter().filter(is_visible).map(explained).collect())
+}
+
+/// Returns a consumer with a sentence for its reason.
+fn explained(consumer: &ScaledConsumer) -> Json {
+    let message = consumer.message.as_deref();
+    let mut fields = json!(consumer);
+    fields["explanation"] = message.or_else(|| explanation(&consumer.reason)).into();
+    fields
+}

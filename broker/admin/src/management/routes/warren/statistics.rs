@@ -1,0 +1,463 @@
+//! Figures of queues, for programs that scale consumers.
+//!
+//! The response is a stream with one line of JSON for each change. [`Line`] is the format.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use bytes::Bytes;
+use futures::stream;
+use percent_encoding::percent_decode_str;
+use serde::Serialize;
+use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
+use warren_core::ShardId;
+use warren_core::queue::{QueueFilter, QueueKind, QueueSettings};
+use warren_core::topology::{QueueNames, QueueSelector, Topology};
+use warren_node::network::client_id::ClientId;
+use warren_node::statistics::QueueReport;
+
+use crate::limits::{FIGURES_LIFETIME, FIGURES_QUEUES, PATTERN_QUEUES};
+use crate::management::ApiHandles;
+use crate::management::request::ApiRequest;
+use crate::management::response::{ApiError, ApiResponse, ApiResult};
+use crate::management::route_types::Handler::Async;
+use crate::management::route_types::{Access, ResponseSize, Route, get};
+
+pub(crate) const ROUTES: &[Route] = &[get(
+    "/api/warren/statistics",
+    Access::Monitoring,
+    ResponseSize::Fixed,
+    "Stream the backlog and counters of the queues `queue=<vhost>/<name>` and `pattern=<vhost>/<pattern>`: one JSON line for each change.",
+    Async(|request| Box::pin(figures(request))),
+)];
+
+/// Waiting time before a line, so that a burst of messages is one change.
+const BURST_DELAY: Duration = Duration::from_millis(50);
+
+/// Minimum time between two lines of one queue.
+const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Time between two lines without changes.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(1_000);
+
+/// Lines that can wait for the reader.
+const LINES: usize = 16;
+
+/// A line of the response.
+#[derive(Debug, Serialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+enum Line<'a> {
+    /// A queue has changed.
+    Queue {
+        vhost: &'a str,
+        name: &'a str,
+        /// Time of the change: milliseconds since the Unix epoch, by the broker's clock.
+        at_ms: u64,
+        /// Start of the counters: the broker's start.
+        since_ms: u64,
+        /// Absent if the queue does not exist.
+        #[serde(flatten)]
+        figures: Option<&'a Figures>,
+    },
+    /// The queues of a pattern have changed. The figures of new ones precede this line.
+    Pattern {
+        vhost: &'a str,
+        pattern: &'a str,
+        /// Names of the queues, ascending.
+        queues: Vec<&'a str>,
+        /// True if the pattern selects more than [`PATTERN_QUEUES`] queues. The response leaves out the others.
+        truncated: bool,
+    },
+    /// No queue has changed.
+    Alive {
+        /// The current time: milliseconds since the Unix epoch, by the broker's clock.
+        at_ms: u64,
+    },
+}
+
+/// The backlog and the counters of a queue. Counters start at `since_ms`, or when the queue is declared.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+struct Figures {
+    /// Messages that wait for a consumer.
+    ready: u64,
+    /// Messages that consumers hold.
+    unacked: u64,
+    /// Messages that were routed to the queue.
+    published: u64,
+    /// Messages that were delivered.
+    delivered: u64,
+    /// Delivered messages that had been delivered before.
+    redelivered: u64,
+    /// Messages that were acknowledged, rejected without requeueing, or delivered without acknowledgement.
+    completed: u64,
+    /// The time that consumers held messages, summed over all messages, in milliseconds. This is the integral of
+    /// `unacked`.
+    unacked_message_ms: u64,
+    /// Messages that consumers can work on at the same time. Absent without an ordering key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    parallel: Option<u64>,
+    /// True if one consumer at a time gets messages.
+    single_active_consumer: bool,
+    /// True for a stream. Its `ready` counts all messages, consumed or not.
+    stream: bool,
+    /// True if deliveries are paused.
+    paused: bool,
+    /// Arrival of the oldest ready or unacknowledged message, by the clock of `at_ms`. Absent without one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    oldest_arrival_ms: Option<u64>,
+    /// Number of consumers that do not acknowledge messages.
+    no_ack_consumers: u64,
+    /// The counters of [`FirstSettlements`](warren_core::queue::FirstSettlements).
+    immediate_first_settlements: u32,
+    later_first_settlements: u32,
+    /// The consumers by client.
+    peers: Vec<Peer>,
+}
+
+/// The consumers of a queue from one pod or address.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+struct Peer {
+    /// UID of the pod if the client has logged in with the pod's token, and the IP address otherwise.
+    client: String,
+    /// Number of consumers.
+    consumers: u64,
+    /// The sum of their prefetch limits. 0 is unlimited.
+    prefetch: u64,
+    /// Messages that they hold.
+    unacked: u64,
+}
+
+/// Virtual host and name of a queue.
+type QueueName = (String, String);
+
+/// The queues that a pattern selects.
+#[derive(PartialEq)]
+struct Matches {
+    /// Their names, ascending.
+    queues: Vec<Arc<str>>,
+    truncated: bool,
+}
+
+impl Matches {
+    fn of(selector: &QueueSelector, topology: &Topology) -> Self {
+        let all = topology.vhost(&selector.vhost).into_iter();
+        let mut queues: Vec<_> = all
+            .flat_map(|vhost| vhost.queues())
+            .filter(|queue| selector.matches(queue))
+            .map(|queue| Arc::clone(&queue.name))
+            .collect();
+        queues.sort_unstable();
+        let truncated = queues.len() > PATTERN_QUEUES;
+        queues.truncate(PATTERN_QUEUES);
+        Self { queues, truncated }
+    }
+}
+
+async fn figures(request: ApiRequest) -> ApiResult {
+    let selectors = selectors(&request)?;
+    let permit = Arc::clone(&request.figure_readers)
+        .try_acquire_owned()
+        .map_err(|_| {
+            let reason = "too many clients read queue statistics; disconnect one of them first";
+            ApiError::new(axum::http::StatusCode::SERVICE_UNAVAILABLE, "busy", reason)
+        })?;
+    let (sender, mut lines) = mpsc::channel(LINES);
+    let writer = FigureWriter {
+        handles: Arc::clone(&request.handles),
+        selectors,
+        topology_version: None,
+        matches: BTreeMap::new(),
+        queues: BTreeMap::new(),
+        sender,
+        woken: Arc::default(),
+        _permit: permit,
+    };
+    tokio::spawn(writer.run());
+    let lines = stream::poll_fn(move |context| {
+        lines
+            .poll_recv(context)
+            .map(|line| line.map(Ok::<Bytes, Infallible>))
+    });
+    Ok(ApiResponse::Lines(Body::from_stream(lines)))
+}
+
+/// Returns the names and patterns in the query without duplicates.
+fn selectors(request: &ApiRequest) -> Result<BTreeSet<QueueSelector>, ApiError> {
+    let mut selectors = BTreeSet::new();
+    for text in request.query.all("queue") {
+        let (vhost, name) = vhost_and_name(request, "queue", text)?;
+        let names = QueueNames::Name(name);
+        selectors.insert(QueueSelector { vhost, names });
+    }
+    for text in request.query.all("pattern") {
+        let (vhost, pattern) = vhost_and_name(request, "pattern", text)?;
+        let names = QueueNames::Pattern(pattern);
+        selectors.insert(QueueSelector { vhost, names });
+    }
+    if selectors.is_empty() || selectors.len() > FIGURES_QUEUES {
+        return Err(ApiError::bad_request(format!(
+            "name 1 to {FIGURES_QUEUES} queues with queue=<vhost>/<name> or pattern=<vhost>/<pattern>"
+        )));
+    }
+    Ok(selectors)
+}
+
+fn vhost_and_name(
+    request: &ApiRequest,
+    parameter: &str,
+    text: &str,
+) -> Result<QueueName, ApiError> {
+    let (vhost, name) = text.split_once('/').ok_or_else(|| {
+        ApiError::bad_request(format!(
+            "{parameter}={text} must be a percent-encoded virtual host, a slash and a percent-encoded name"
+        ))
+    })?;
+    let vhost = decode(vhost);
+    if !request.caller.sees(&request.topology, &vhost) {
+        return Err(ApiError::not_found());
+    }
+    Ok((vhost, decode(name)))
+}
+
+/// Writes the figures of queues for one reader.
+struct FigureWriter {
+    handles: Arc<ApiHandles>,
+    selectors: BTreeSet<QueueSelector>,
+    /// Version of the topology from which `matches` and `queues` follow.
+    topology_version: Option<u64>,
+    /// The queues in the last line of each pattern.
+    matches: BTreeMap<QueueSelector, Matches>,
+    /// The selected queues with the figures of their last lines. The outer `None`: there is no line yet.
+    queues: BTreeMap<QueueName, Option<Option<Figures>>>,
+    sender: mpsc::Sender<Bytes>,
+    /// Notified when the topology or the shard of a selected queue has changed.
+    woken: Arc<Notify>,
+    _permit: OwnedSemaphorePermit,
+}
+
+/// The reader has disconnected.
+struct ReaderGone;
+
+/// The result of a look at the figures.
+enum Written {
+    Changes,
+    Unchanged,
+}
+
+impl FigureWriter {
+    /// Runs until the reader disconnects, at most for [`FIGURES_LIFETIME`]. Then the reader has to authenticate
+    /// again.
+    async fn run(mut self) {
+        self.handles
+            .statistics
+            .watch(ShardId::METADATA, &self.woken);
+        let end = Instant::now() + FIGURES_LIFETIME;
+        let mut alive = interval(KEEPALIVE_INTERVAL);
+        alive.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // Figures leave out changes that wait for the log. The interval therefore starts with the line, not with the
+        // look.
+        let mut earliest = Instant::now();
+        let mut due: Option<Instant> = None;
+        loop {
+            let changes = tokio::select! {
+                () = sleep_until(end) => return,
+                () = self.sender.closed() => return,
+                () = sleep_until(due.unwrap_or(end)), if due.is_some() => {
+                    due = None;
+                    self.write_changes().await
+                }
+                () = self.woken.notified(), if due.is_none() => {
+                    due = Some((Instant::now() + BURST_DELAY).max(earliest));
+                    Ok(Written::Unchanged)
+                }
+                _ = alive.tick() => match self.write_changes().await {
+                    Ok(changes) => self.write_keepalive().await.map(|()| changes),
+                    gone => gone,
+                },
+            };
+            match changes {
+                Ok(Written::Changes) => earliest = Instant::now() + UPDATE_INTERVAL,
+                Ok(Written::Unchanged) => {}
+                Err(ReaderGone) => return,
+            }
+        }
+    }
+
+    /// Writes a line for each queue and pattern that has changed.
+    async fn write_changes(&mut self) -> Result<Written, ReaderGone> {
+        let topology = self.handles.topology.load_full();
+        let pattern_lines = self.select_queues(&topology);
+        let mut all = self.all_figures(&topology).await;
+        let at_ms = self.handles.clock.unix_millis();
+        let since_ms = self.handles.clock.started_ms();
+        let mut lines = Vec::new();
+        for (queue, last) in &mut self.queues {
+            let figures = all.remove(queue);
+            if last.as_ref() == Some(&figures) {
+                continue;
+            }
+            lines.push(line_of(&Line::Queue {
+                vhost: &queue.0,
+                name: &queue.1,
+                at_ms,
+                since_ms,
+                figures: figures.as_ref(),
+            }));
+            *last = Some(figures);
+        }
+        lines.extend(pattern_lines);
+        if lines.is_empty() {
+            return Ok(Written::Unchanged);
+        }
+        for line in lines {
+            self.send(line).await?;
+        }
+        Ok(Written::Changes)
+    }
+
+    /// Updates the selected queues after a change of the topology. Returns the lines of the patterns that have changed.
+    fn select_queues(&mut self, topology: &Topology) -> Vec<Bytes> {
+        let mut lines = Vec::new();
+        if self.topology_version == Some(topology.version()) {
+            return lines;
+        }
+        self.topology_version = Some(topology.version());
+        let mut selected = BTreeSet::new();
+        for selector in &self.selectors {
+            let vhost = &selector.vhost;
+            let pattern = match &selector.names {
+                QueueNames::Pattern(pattern) => pattern,
+                QueueNames::Name(name) => {
+                    selected.insert((vhost.clone(), name.clone()));
+                    continue;
+                }
+            };
+            let matches = Matches::of(selector, topology);
+            let queues: Vec<&str> = matches.queues.iter().map(|name| &**name).collect();
+            selected.extend(queues.iter().map(|&name| (vhost.clone(), name.to_owned())));
+            if self.matches.get(selector) != Some(&matches) {
+                lines.push(line_of(&Line::Pattern {
+                    vhost,
+                    pattern,
+                    queues,
+                    truncated: matches.truncated,
+                }));
+                self.matches.insert(selector.clone(), matches);
+            }
+        }
+        self.queues.retain(|queue, _| selected.contains(queue));
+        for queue in selected {
+            self.queues.entry(queue).or_default();
+        }
+        lines
+    }
+
+    /// Returns the figures of existing queues by virtual host and name. From now on, their shards notify `woken`.
+    async fn all_figures(&self, topology: &Topology) -> BTreeMap<QueueName, Figures> {
+        let records = self
+            .queues
+            .keys()
+            .filter_map(|(vhost, name)| topology.queue(vhost, name));
+        let mut ids = BTreeSet::new();
+        for record in records {
+            self.handles.statistics.watch(record.shard, &self.woken);
+            ids.insert(record.id);
+        }
+        let filter = QueueFilter {
+            queues: Some(ids),
+            consumers: true,
+            ..QueueFilter::default()
+        };
+        let reports = self.handles.statistics.queues(topology, &filter).await;
+        reports
+            .iter()
+            .map(|report| {
+                (
+                    (
+                        report.record.vhost.to_string(),
+                        report.record.name.to_string(),
+                    ),
+                    self.figures(report, &topology.settings(&report.record)),
+                )
+            })
+            .collect()
+    }
+
+    fn figures(&self, report: &QueueReport, settings: &QueueSettings) -> Figures {
+        let statistics = &report.statistics;
+        let counters = &statistics.counters;
+        let consumers = statistics.consumers.iter();
+        Figures {
+            ready: statistics.messages.ready,
+            unacked: statistics.messages.unacked,
+            published: counters.published,
+            delivered: counters.delivered + counters.delivered_no_ack,
+            redelivered: counters.redelivered,
+            completed: counters.completed(),
+            unacked_message_ms: statistics.unacked_message_ms,
+            parallel: statistics
+                .keys
+                .as_ref()
+                .map(|keys| statistics.messages.ready + statistics.messages.unacked - keys.behind),
+            single_active_consumer: settings.single_active_consumer,
+            stream: settings.kind == QueueKind::Stream,
+            paused: settings.paused,
+            oldest_arrival_ms: statistics.oldest.map(|oldest| oldest.arrival_ms),
+            no_ack_consumers: consumers.filter(|consumer| !consumer.ack_required).count() as u64,
+            immediate_first_settlements: statistics.first_settlements.immediate,
+            later_first_settlements: statistics.first_settlements.later,
+            peers: self.peers(report),
+        }
+    }
+
+    fn peers(&self, report: &QueueReport) -> Vec<Peer> {
+        let mut peers: BTreeMap<ClientId, Peer> = BTreeMap::new();
+        for consumer in &report.statistics.consumers {
+            let Some(client) = self.handles.connections.client(consumer.key.connection) else {
+                continue;
+            };
+            let name = client.to_string();
+            let peer = peers.entry(client).or_insert_with(|| Peer {
+                client: name,
+                ..Peer::default()
+            });
+            // One consumer without a limit makes the sum unlimited.
+            let is_bounded =
+                consumer.prefetch_count > 0 && (peer.consumers == 0 || peer.prefetch > 0);
+            peer.prefetch = if is_bounded {
+                peer.prefetch + u64::from(consumer.prefetch_count)
+            } else {
+                0
+            };
+            peer.consumers += 1;
+            peer.unacked += u64::from(consumer.held);
+        }
+        peers.into_values().collect()
+    }
+
+    async fn write_keepalive(&self) -> Result<(), ReaderGone> {
+        self.send(line_of(&Line::Alive {
+            at_ms: self.handles.clock.unix_millis(),
+        }))
+        .await
+    }
+
+    async fn send(&self, line: Bytes) -> Result<(), ReaderGone> {
+        self.sender.send(line).await.map_err(|_| ReaderGone)
+    }
+}
+
+fn line_of(line: &Line<'_>) -> Bytes {
+    // Numbers, booleans and texts always serialize.
+    let mut text = serde_json::to_string(line).unwrap_or_default();
+    text.push('\n');
+    text.into()
+}
+
+fn decode(text: &str) -> String {
+    percent_decode_str(text).decode_utf8_lossy().into_owned()
+}

@@ -1,0 +1,27 @@
+//! The version of the topology. A client that maintains declarations can skip its checks while the version is the
+//! same.
+
+use serde_json::json;
+
+use crate::management::request::ApiRequest;
+use crate::management::response::{ApiResponse, ApiResult};
+use crate::management::route_types::Handler::Sync;
+use crate::management::route_types::{Access, ResponseSize, Route, get};
+
+pub(crate) const ROUTES: &[Route] = &[get(
+    "/api/warren/topology",
+    Access::Administrator,
+    ResponseSize::Fixed,
+    "The `version` of the topology. The text changes with each declaration or deletion, and at a restart.",
+    Sync(version),
+)];
+
+fn version(request: &ApiRequest) -> ApiResult {
+    // Each process counts changes from 0.
+    let version = format!(
+        "{}-{}",
+        request.handles.clock.started_ms(),
+        request.topology.version()
+    );
+    Ok(ApiResponse::Json(json!({"version": version})))
+}
