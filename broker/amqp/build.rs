@@ -465,7 +465,7 @@ fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rerun-if-changed={DESCRIPTION}");
     let text = std::fs::read_to_string(DESCRIPTION).expect("the description is readable");
-    let folder = std::env::var_os("OUT_DIR").expect("cargo sets OUT_DIR for build scripts");
-    let file = std::path::Path::new(&folder).join("spec.rs");
+    let directory = std::env::var_os("OUT_DIR").expect("cargo sets OUT_DIR for build scripts");
+    let file = std::path::Path::new(&directory).join("spec.rs");
     std::fs::write(file, Spec::parse(&text).module()).expect("the directory is writable");
 }

@@ -289,11 +289,11 @@ fn chart_and_program_have_the_same_version() {
 #[test]
 fn files_name_images_of_this_version() {
     let mut files = vec!["deploy/Dockerfile".to_owned(), "README.md".to_owned()];
-    for folder in ["docs", "docs/kubernetes", "deploy/samples", "crds"] {
-        let entries = fs::read_dir(root(folder)).unwrap();
+    for directory in ["docs", "docs/kubernetes", "deploy/samples", "crds"] {
+        let entries = fs::read_dir(root(directory)).unwrap();
         let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
         let texts = names.filter(|name| !name.ends_with(".png"));
-        files.extend(texts.map(|name| format!("{folder}/{name}")));
+        files.extend(texts.map(|name| format!("{directory}/{name}")));
     }
     let mut versions = 0;
     for file in files.iter().filter(|file| root(file).is_file()) {

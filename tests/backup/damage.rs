@@ -30,7 +30,7 @@ fn each_restore_equals_the_model_or_fails_as_the_reports_say() -> Result<()> {
 }
 
 fn check(mut random: Random) -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     let config = format!("{SMALL_LOG}{}verify_seconds = 1", store.backup());
     let mut node = Node::start(&config)?;
     archived(&node.broker)?;
@@ -121,9 +121,9 @@ fn check_restore(store: &Store, listed: &Value, (time, expected): &Moment) -> Re
     let is_in_gap = |gap: &Value| time_of(&gap["after"]) < at && at < time_of(&gap["before"]);
     let is_listed = time_of(&listed["earliest"]) <= at && !gaps(listed).any(is_in_gap);
     match store.restore(Some(time)) {
-        Ok((folder, _)) => {
+        Ok((directory, _)) => {
             ensure!(is_listed, "{time} can be restored: {listed}");
-            let found = take_messages(Broker::start(&folder)?.address, "orders")?;
+            let found = take_messages(Broker::start(&directory)?.address, "orders")?;
             ensure!(
                 found == *expected,
                 "{time} has {found:?} instead of {expected:?}"
@@ -140,8 +140,8 @@ fn random_object(store: &Store, random: &mut Random) -> Result<PathBuf> {
     Ok(objects.swap_remove(random.below(objects.len())))
 }
 
-fn objects(store: &Store, folder: &str) -> Result<Vec<PathBuf>> {
-    let mut objects = store.objects(folder)?;
+fn objects(store: &Store, directory: &str) -> Result<Vec<PathBuf>> {
+    let mut objects = store.objects(directory)?;
     // An unfinished upload has a '#' in its name. Without any intact manifest, the owner of a backup is unknown.
     objects.retain(|path| {
         !text(path).contains('#') && !text(path).ends_with("manifests/00000000000000000001")

@@ -14,7 +14,7 @@ fn restoring(store: &Store) -> String {
 
 #[test]
 fn new_broker_waits_beside_a_backup_until_the_destination_is_empty() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     let lost = Node::start(&store.backup())?;
     publish(&lost.broker, 0..10)?;
     lost.broker.stop()?;
@@ -27,7 +27,7 @@ fn new_broker_waits_beside_a_backup_until_the_destination_is_empty() -> Result<(
 
 #[test]
 fn new_broker_restores_and_continues_the_backup_of_a_silent_one() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     let old = Node::start(&restoring(&store))?;
     publish(&old.broker, 0..10)?;
     let before = archived(&old.broker)?;
@@ -56,7 +56,7 @@ fn new_broker_restores_and_continues_the_backup_of_a_silent_one() -> Result<()> 
 
 #[test]
 fn backup_of_a_demoted_broker_is_not_restored_automatically() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     let old = Node::start(&restoring(&store))?;
     old.run(&["demote"])?;
     old.broker.kill()?;
@@ -65,7 +65,7 @@ fn backup_of_a_demoted_broker_is_not_restored_automatically() -> Result<()> {
 
 #[test]
 fn leader_whose_followers_have_stopped_completes_the_backup() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     let settings = store.section("backup", "destination") + "interval_seconds = 3600\n";
     let mut cluster = Cluster::start_with(3, &settings, "")?;
     let leader = cluster.node(cluster.leader()?)?;
@@ -79,7 +79,7 @@ fn leader_whose_followers_have_stopped_completes_the_backup() -> Result<()> {
 
 #[test]
 fn stopped_cluster_has_all_messages_in_its_backup_and_returns_from_it() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     // With this interval, only the stop uploads the messages.
     let settings = store.section("backup", "destination") + "interval_seconds = 3600\n";
     let mut cluster = Cluster::start_with(3, &settings, "")?;
@@ -108,7 +108,7 @@ fn stopped_cluster_has_all_messages_in_its_backup_and_returns_from_it() -> Resul
 #[test]
 fn restored_messages_have_the_time_to_live_that_was_left() -> Result<()> {
     const TTL: u64 = 10_000;
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     let old = Node::start(&store.backup())?;
     let policy = json!({"pattern": "orders", "definition": {"message-ttl": TTL}});
     request_as(
@@ -124,8 +124,8 @@ fn restored_messages_have_the_time_to_live_that_was_left() -> Result<()> {
     old.broker.kill()?;
     wait_until(HANG, || Ok(now() > expired))?;
 
-    let (folder, _) = store.restore(Some(moment["latest"].as_str().context("a time")?))?;
-    let restored = Node::start_on(folder, "")?;
+    let (directory, _) = store.restore(Some(moment["latest"].as_str().context("a time")?))?;
+    let restored = Node::start_on(directory, "")?;
     let mut connection = Connection::with_channel(restored.broker.address)?;
     assert!(connection.get("orders")?.is_some());
     wait_until(HANG, || {
@@ -135,12 +135,12 @@ fn restored_messages_have_the_time_to_live_that_was_left() -> Result<()> {
 
 #[test]
 fn restored_node_does_not_lead_beside_the_original_cluster() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     let mut cluster = Cluster::start_with(3, &store.backup(), "")?;
     cluster.wait_until_complete()?;
     archived(cluster.node(cluster.leader()?)?)?;
     cluster.kill(0)?;
-    cluster.replace_folder(0, store.restore(None)?.0);
+    cluster.replace_directory(0, store.restore(None)?.0);
     cluster.start_node(0)?;
     let node = cluster.node(0)?;
     crate::setup::wait_for_problem(node, "no_leader", true)?;

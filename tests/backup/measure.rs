@@ -77,8 +77,8 @@ fn measure_cost_and_restore() -> Result<()> {
     drop(node);
 
     let begin = Instant::now();
-    let (folder, _) = store.restore(None)?;
-    let broker = Broker::start(&folder)?;
+    let (directory, _) = store.restore(None)?;
+    let broker = Broker::start(&directory)?;
     let mut consumer = Connection::with_channel(broker.address)?;
     let (messages, _) = consumer.declare_queue("orders", true, true)?;
     ensure!(u64::from(messages) == 100 * megabytes && consumer.get("orders")?.is_some());

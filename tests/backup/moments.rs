@@ -43,7 +43,7 @@ fn restore_to_a_random_moment_has_the_queues_of_that_moment() -> Result<()> {
 }
 
 fn check_moments(random: Random) -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     let config = format!("{SMALL_LOG}{}", store.backup());
     let mut node = Node::start(&config)?;
     let mut model = Model::begin(&node.broker, random)?;
@@ -179,7 +179,7 @@ impl Model {
     /// Returns the time of the moment.
     fn check(&self, store: &Store, time: u64) -> Result<u64> {
         let wanted = Timestamp::from_millisecond(time as i64)?.to_string();
-        let (folder, output) = store.restore(Some(&wanted))?;
+        let (directory, output) = store.restore(Some(&wanted))?;
         let moment: Timestamp = output["time"].as_str().context("a time")?.parse()?;
         let moment = moment.as_millisecond() as u64;
         ensure!(moment <= time, "{output} is after {wanted}");
@@ -189,7 +189,7 @@ impl Model {
         let least = self.steps.iter().rfind(is_included).context("a step")?;
         let most = self.steps.iter().rfind(|step| step.began <= moment);
         let most = most.context("a step")?;
-        let broker = Broker::start(&folder)?;
+        let broker = Broker::start(&directory)?;
         let mut messages = 0;
         for (index, name) in QUEUES.into_iter().enumerate() {
             let found = take_messages(broker.address, name)?;

@@ -24,7 +24,7 @@ fn restore(node: &Node, before: &Value, arguments: &[&str]) -> Result<Value> {
 
 #[test]
 fn purged_queue_comes_back_and_no_other_one_changes() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     let node = Node::start(&format!("{SMALL_LOG}{}", store.backup()))?;
     let mut publisher = Publisher::connect(node.broker.address)?;
     for first in (0..2_500).step_by(500) {
@@ -78,7 +78,7 @@ fn purged_queue_comes_back_and_no_other_one_changes() -> Result<()> {
 
 #[test]
 fn deleted_virtual_host_comes_back_with_the_time_to_live_that_was_left() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     let node = Node::start(&store.backup())?;
     let broker = &node.broker;
     let definitions = json!({
@@ -143,7 +143,7 @@ fn deleted_virtual_host_comes_back_with_the_time_to_live_that_was_left() -> Resu
 
 #[test]
 fn restore_stops_at_the_length_limit_and_drops_no_message() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     let node = Node::start(&store.backup())?;
     publish(&node.broker, 0..10)?;
     let before = archived(&node.broker)?;

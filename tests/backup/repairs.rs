@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Context, Result};
-use warren_testkit::{Broker, DataFolder, HANG, wait_until};
+use warren_testkit::{Broker, DataDirectory, HANG, wait_until};
 
 use crate::setup::{
     Node, Publisher, SMALL_LOG, Store, archived, assert_fails, flip_bit, numbers, publish, text,
@@ -29,7 +29,7 @@ fn wait_for_repair(store: &Store) -> Result<()> {
 
 #[test]
 fn verification_replaces_a_damaged_part() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     let _node = with_backup(&store, &format!("{}verify_seconds = 1", store.backup()))?;
     flip_bit(store.objects("parts")?.last().context("a part")?)?;
     wait_for_repair(&store)
@@ -37,7 +37,7 @@ fn verification_replaces_a_damaged_part() -> Result<()> {
 
 #[test]
 fn missing_part_is_replaced_without_a_verification() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     let _node = with_backup(&store, &format!("{}keep_seconds = 10", store.backup()))?;
     fs::remove_file(store.objects("parts")?.last().context("a part")?)?;
     wait_for_repair(&store)
@@ -46,12 +46,14 @@ fn missing_part_is_replaced_without_a_verification() -> Result<()> {
 #[test]
 fn restarted_broker_continues_after_a_damaged_manifest() -> Result<()> {
     for from_end in [1, 2] {
-        let store = Store::in_folder()?;
-        let Node { broker, folder, .. } = with_backup(&store, &store.backup())?;
+        let store = Store::in_directory()?;
+        let Node {
+            broker, directory, ..
+        } = with_backup(&store, &store.backup())?;
         broker.stop()?;
         let manifests = store.objects("manifests")?;
         flip_bit(&manifests[manifests.len() - from_end])?;
-        let _node = Node::start_on(folder, &store.backup())?;
+        let _node = Node::start_on(directory, &store.backup())?;
         wait_for_repair(&store)?;
     }
     Ok(())
@@ -59,7 +61,7 @@ fn restarted_broker_continues_after_a_damaged_manifest() -> Result<()> {
 
 #[test]
 fn idle_broker_fills_an_emptied_destination_again() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     let _node = with_backup(&store, &store.backup())?;
     fs::rename(store.path("manifests"), store.path("removed"))?;
     wait_for_repair(&store)
@@ -67,7 +69,7 @@ fn idle_broker_fills_an_emptied_destination_again() -> Result<()> {
 
 #[test]
 fn lost_last_manifest_is_a_gap() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     let node = with_backup(&store, &store.backup())?;
     fs::remove_file(store.objects("manifests")?.last().context("a manifest")?)?;
     node.broker
@@ -78,7 +80,7 @@ fn lost_last_manifest_is_a_gap() -> Result<()> {
 #[test]
 fn moments_after_a_full_copy_need_no_earlier_object() -> Result<()> {
     for schedule in ["", "full_copy_seconds = 1"] {
-        let store = Store::in_folder()?;
+        let store = Store::in_directory()?;
         let node = with_backup(&store, &format!("{SMALL_LOG}{}{schedule}", store.backup()))?;
         publish(&node.broker, 30..400)?;
         archived(&node.broker)?;
@@ -105,7 +107,7 @@ fn moments_after_a_full_copy_need_no_earlier_object() -> Result<()> {
 
 #[test]
 fn damage_of_earlier_moments_stays_a_problem() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     let node = with_backup(&store, &store.backup())?;
     let part = store.objects("parts")?.pop().context("a part")?;
     node.run(&["full-copy"])?;
@@ -138,7 +140,7 @@ fn with_several_parts(store: &Store) -> Result<Node> {
 
 #[test]
 fn demotion_replaces_missing_parts_before_it_gives_a_token() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     let node = with_several_parts(&store)?;
     store
         .objects("parts")?
@@ -151,7 +153,7 @@ fn demotion_replaces_missing_parts_before_it_gives_a_token() -> Result<()> {
 
 #[test]
 fn next_backup_does_not_count_messages_whose_loss_was_accepted() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     let node = with_several_parts(&store)?;
     // The checkpoint at a restart knows all messages, also those whose part is lost.
     let node = node.restart(&format!("{SMALL_LOG}{}", store.backup()))?;
@@ -160,18 +162,18 @@ fn next_backup_does_not_count_messages_whose_loss_was_accepted() -> Result<()> {
     let mut checked = 0;
     for part in &store.objects("parts")?[1..] {
         let intact = fs::read(part)?;
-        let folder = DataFolder::new()?;
+        let directory = DataDirectory::new()?;
         flip_bit(part)?;
         let first = store.run(
             "restore",
-            &["--accept-loss", "--data-dir", text(folder.path())],
+            &["--accept-loss", "--data-dir", text(directory.path())],
         )?;
         fs::write(part, intact)?;
         if !first["lost"].to_string().contains("messages of queue") {
             continue;
         }
-        let next = Store::in_folder()?;
-        archived(&Node::start_on(folder, &next.backup())?.broker)?;
+        let next = Store::in_directory()?;
+        archived(&Node::start_on(directory, &next.backup())?.broker)?;
         assert_eq!(next.restore(None)?.1["messages"], first["messages"]);
         checked += 1;
     }
@@ -181,7 +183,7 @@ fn next_backup_does_not_count_messages_whose_loss_was_accepted() -> Result<()> {
 
 #[test]
 fn restore_continues_without_a_damaged_object_if_the_loss_is_accepted() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     with_several_parts(&store)?.broker.stop()?;
     let mut continued = 0;
     let parts = store.objects("parts")?;
@@ -190,14 +192,14 @@ fn restore_continues_without_a_damaged_object_if_the_loss_is_accepted() -> Resul
     for object in [&parts[1..], &manifests[1..]].concat() {
         let intact = fs::read(&object)?;
         flip_bit(&object)?;
-        let folder = DataFolder::new()?;
+        let directory = DataDirectory::new()?;
         let result = store.run(
             "restore",
-            &["--accept-loss", "--data-dir", text(folder.path())],
+            &["--accept-loss", "--data-dir", text(directory.path())],
         );
         fs::write(&object, intact)?;
         let output = result.with_context(|| object.display().to_string())?;
-        let broker = Broker::start(&folder)?;
+        let broker = Broker::start(&directory)?;
         let mut connection = warren_testkit::Connection::with_channel(broker.address)?;
         let mut found = Vec::new();
         while let Some(message) = connection.get("orders")? {

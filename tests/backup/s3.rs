@@ -5,7 +5,9 @@ use std::thread;
 
 use anyhow::{Context, Result, ensure};
 use warren_testkit::services::seaweedfs::{SECRET_KEY, SeaweedFs};
-use warren_testkit::{Broker, Cluster, Connection, DataFolder, HANG, S3Fault, S3Proxy, wait_until};
+use warren_testkit::{
+    Broker, Cluster, Connection, DataDirectory, HANG, S3Fault, S3Proxy, wait_until,
+};
 
 use crate::setup::{
     Node, Publisher, SMALL_LOG, Store, archived, assert_fails, numbers, publish, take_messages,
@@ -101,7 +103,7 @@ fn next_leader_continues_the_backup(proxy: &S3Proxy) -> Result<()> {
 /// Passes three times the size of the volume through a broker whose store does not respond.
 fn silent_store_blocks_no_publisher(proxy: &S3Proxy) -> Result<()> {
     let store = Store::behind(proxy, "silent")?;
-    let node = Node::start_on(DataFolder::on_volume(48)?, &store.backup())?;
+    let node = Node::start_on(DataDirectory::on_volume(48)?, &store.backup())?;
     let mut publisher = Publisher::connect(node.broker.address)?;
     let mut pass = |mebibytes| {
         (0..mebibytes).try_for_each(|_| {
@@ -129,8 +131,8 @@ fn silent_store_blocks_no_publisher(proxy: &S3Proxy) -> Result<()> {
     node.broker
         .wait_for_metric("warren_backup_gaps_total", |value| value >= 1.0)?;
     assert_eq!(store.messages("orders")?, numbers(0..20));
-    let (folder, _) = store.restore(before["latest"].as_str())?;
-    let earlier = Broker::start(&folder)?;
+    let (directory, _) = store.restore(before["latest"].as_str())?;
+    let earlier = Broker::start(&directory)?;
     assert_eq!(take_messages(earlier.address, "orders")?, numbers(0..10));
     assert_fails(store.restore(Some(&in_gap)), "no moments between");
     Ok(())

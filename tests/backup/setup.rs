@@ -14,7 +14,7 @@ use warren_testkit::machine::process::retry;
 use warren_testkit::machine::reserved_port::ReservedPort;
 use warren_testkit::services::seaweedfs::BUCKET;
 use warren_testkit::{
-    Broker, Connection, DataFolder, HANG, S3Proxy, Settings, to_queue, wait_until,
+    Broker, Connection, DataDirectory, HANG, S3Proxy, Settings, to_queue, wait_until,
 };
 
 /// Settings with which a few messages cause new segments, checkpoints and compaction.
@@ -24,20 +24,20 @@ pub(crate) const SMALL_LOG: &str = "[log]\nsegment_bytes = 65536\ncheckpoint_byt
 pub(crate) struct Store {
     pub(crate) url: String,
     /// The credentials, and for `file://` the backup.
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl Store {
-    pub(crate) fn in_folder() -> Result<Self> {
-        let folder = TempDir::with_prefix("warren-backup-")?;
-        let url = format!("file://{}/backup", folder.path().display());
-        Ok(Self { url, folder })
+    pub(crate) fn in_directory() -> Result<Self> {
+        let directory = TempDir::with_prefix("warren-backup-")?;
+        let url = format!("file://{}/backup", directory.path().display());
+        Ok(Self { url, directory })
     }
 
     pub(crate) fn behind(proxy: &S3Proxy, path: &str) -> Result<Self> {
         let store = Self {
             url: format!("s3://{BUCKET}/{path}"),
-            ..Self::in_folder()?
+            ..Self::in_directory()?
         };
         for (name, value) in proxy.credentials() {
             store.set_credential(name, &value)?;
@@ -46,17 +46,17 @@ impl Store {
     }
 
     pub(crate) fn set_credential(&self, name: &str, value: &str) -> Result<()> {
-        Ok(fs::write(self.folder.path().join(name), value)?)
+        Ok(fs::write(self.directory.path().join(name), value)?)
     }
 
     /// Returns the path of an object or directory of a `file://` backup.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join("backup").join(name)
+        self.directory.path().join("backup").join(name)
     }
 
     /// Returns the objects in a directory of a `file://` backup, oldest first.
-    pub(crate) fn objects(&self, folder: &str) -> Result<Vec<PathBuf>> {
-        let entries = fs::read_dir(self.path(folder))?;
+    pub(crate) fn objects(&self, directory: &str) -> Result<Vec<PathBuf>> {
+        let entries = fs::read_dir(self.path(directory))?;
         let mut paths: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
         paths.sort();
         Ok(paths)
@@ -74,14 +74,14 @@ impl Store {
 
     pub(crate) fn section(&self, name: &str, key: &str) -> String {
         let url = &self.url;
-        let folder = self.folder.path();
-        format!("[{name}]\n{key} = {url:?}\ncredentials = {folder:?}\n")
+        let directory = self.directory.path();
+        format!("[{name}]\n{key} = {url:?}\ncredentials = {directory:?}\n")
     }
 
     /// Runs `warren-broker backup` with a command for this backup. The error is its message.
     pub(crate) fn run(&self, command: &str, flags: &[&str]) -> Result<Value> {
         let mut command = Broker::command(&["backup", command, &self.url, "--json"])?;
-        command.arg("--credentials").arg(self.folder.path());
+        command.arg("--credentials").arg(self.directory.path());
         let output = command.args(flags).output()?;
         let errors = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.success(), "{errors}");
@@ -89,18 +89,18 @@ impl Store {
     }
 
     /// Restores a moment to a new directory. Returns the directory and the output of the command.
-    pub(crate) fn restore(&self, time: Option<&str>) -> Result<(DataFolder, Value)> {
-        let folder = DataFolder::new()?;
-        let mut flags = vec!["--data-dir", text(folder.path())];
+    pub(crate) fn restore(&self, time: Option<&str>) -> Result<(DataDirectory, Value)> {
+        let directory = DataDirectory::new()?;
+        let mut flags = vec!["--data-dir", text(directory.path())];
         flags.extend(time.into_iter().flat_map(|time| ["--time", time]));
         let output = self.run("restore", &flags)?;
-        Ok((folder, output))
+        Ok((directory, output))
     }
 
     /// Restores the latest moment, and returns the numbers of the messages in a queue.
     pub(crate) fn messages(&self, queue: &str) -> Result<Vec<u64>> {
-        let (folder, _) = self.restore(None)?;
-        let broker = Broker::start(&folder)?;
+        let (directory, _) = self.restore(None)?;
+        let broker = Broker::start(&directory)?;
         take_messages(broker.address, queue)
     }
 }
@@ -108,39 +108,39 @@ impl Store {
 /// A broker that keeps its addresses when its program starts again.
 pub(crate) struct Node {
     pub(crate) broker: Broker,
-    pub(crate) folder: DataFolder,
+    pub(crate) directory: DataDirectory,
     ports: [ReservedPort; 3],
 }
 
 impl Node {
     pub(crate) fn start(config: &str) -> Result<Self> {
-        Self::start_on(DataFolder::new()?, config)
+        Self::start_on(DataDirectory::new()?, config)
     }
 
-    pub(crate) fn start_on(folder: DataFolder, config: &str) -> Result<Self> {
+    pub(crate) fn start_on(directory: DataDirectory, config: &str) -> Result<Self> {
         let ports = [
             ReservedPort::new()?,
             ReservedPort::new()?,
             ReservedPort::new()?,
         ];
-        Self::start_at(folder, ports, config)
+        Self::start_at(directory, ports, config)
     }
 
     /// Kills the broker, and starts it with another configuration.
     pub(crate) fn restart(self, config: &str) -> Result<Self> {
         self.broker.kill()?;
-        Self::start_at(self.folder, self.ports, config)
+        Self::start_at(self.directory, self.ports, config)
     }
 
-    fn start_at(folder: DataFolder, ports: [ReservedPort; 3], config: &str) -> Result<Self> {
+    fn start_at(directory: DataDirectory, ports: [ReservedPort; 3], config: &str) -> Result<Self> {
         let settings = Settings {
             config,
             addresses: Some(ports.each_ref().map(|port| port.address)),
             ..Settings::default()
         };
         Ok(Self {
-            broker: Broker::start_with(&folder, settings)?,
-            folder,
+            broker: Broker::start_with(&directory, settings)?,
+            directory,
             ports,
         })
     }
@@ -149,7 +149,7 @@ impl Node {
     pub(crate) fn run(&self, arguments: &[&str]) -> Result<String> {
         let mut command = Broker::command(&["backup"])?;
         command.args(arguments).arg("--data-dir");
-        let output = command.arg(self.folder.path()).output()?;
+        let output = command.arg(self.directory.path()).output()?;
         ensure!(output.status.success(), "{output:?}");
         Ok(String::from_utf8(output.stdout)?.trim().to_owned())
     }

@@ -27,8 +27,8 @@ fn publish_with_checkpoints(broker: &Broker, first: u64) -> Result<()> {
 
 #[test]
 fn standby_takes_over_with_the_current_token_and_all_messages() -> Result<()> {
-    let east = Store::in_folder()?;
-    let west = Store::in_folder()?;
+    let east = Store::in_directory()?;
+    let west = Store::in_directory()?;
     let following = format!("{}{}standby = true\n", west.backup(), east.source());
     // It starts before there is a backup.
     let standby = Node::start(&following)?;
@@ -46,14 +46,14 @@ fn standby_takes_over_with_the_current_token_and_all_messages() -> Result<()> {
     publish_with_checkpoints(&primary.broker, 100)?;
     let token = primary.run(&["demote"])?;
     let with_token = |token| format!("{following}promotion_token = {token:?}");
-    standby.folder.configure(&with_token(&old_token))?;
+    standby.directory.configure(&with_token(&old_token))?;
     wait_for_reason(&standby, "does not end with the promotion token")?;
     assert!(Connection::open(standby.broker.address).is_err());
 
     // The demotion and its token outlast a restart.
     let primary = primary.restart(&east.backup())?;
     assert_eq!(primary.run(&["demote"])?, token);
-    standby.folder.configure(&with_token(&token))?;
+    standby.directory.configure(&with_token(&token))?;
     let state = wait_for(&standby.broker, |state| state["backup"]["complete"] == true)?;
     assert_eq!(state["restored"]["takeover"], "planned");
     assert_eq!(state["demoted"], false);
@@ -65,7 +65,7 @@ fn standby_takes_over_with_the_current_token_and_all_messages() -> Result<()> {
 
 #[test]
 fn forced_standby_needs_no_bucket_and_names_its_last_moment() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     let following = format!("{}standby = true\n", store.source());
     let primary = Node::start(&format!("{SMALL_LOG}{}", store.backup()))?;
     let mut standby = Node::start(&following)?;
@@ -88,7 +88,7 @@ fn forced_standby_needs_no_bucket_and_names_its_last_moment() -> Result<()> {
         })?;
         standby = standby.restart(&following)?;
     }
-    let segments = fs::read_dir(standby.folder.path().join("restoring"))?.count();
+    let segments = fs::read_dir(standby.directory.path().join("restoring"))?.count();
     assert!(segments < 40, "the standby keeps {segments} files");
 
     primary.broker.kill()?;
@@ -109,7 +109,7 @@ fn forced_standby_needs_no_bucket_and_names_its_last_moment() -> Result<()> {
 
 #[test]
 fn small_parts_of_a_quiet_broker_are_merged() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     let following = format!("{}standby = true\n", store.source());
     let primary = Node::start(&format!(
         "[log]\ncheckpoint_bytes = 131072\n{}",
@@ -154,7 +154,7 @@ fn last_base(store: &Store) -> Result<Value> {
 
 #[test]
 fn demoted_cluster_serves_no_client_after_a_failover() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     let mut cluster = Cluster::start_with(3, &store.backup(), "")?;
     let first = cluster.node(cluster.leader()?)?;
     publish(first, 0..100)?;
@@ -181,7 +181,7 @@ fn demoted_cluster_serves_no_client_after_a_failover() -> Result<()> {
 
 #[test]
 fn standby_reports_a_silent_writer() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     let primary = Node::start(&store.backup())?;
     archived(&primary.broker)?;
     let standby = Node::start(&format!("{}standby = true", store.source()))?;

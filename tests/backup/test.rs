@@ -18,11 +18,11 @@ use setup::{
     Node, Publisher, SMALL_LOG, Store, archived, assert_fails, numbers, publish, take_messages,
     text, wait_for, wait_for_problem,
 };
-use warren_testkit::{Broker, Cluster, DataFolder, HANG, request_as, wait_until};
+use warren_testkit::{Broker, Cluster, DataDirectory, HANG, request_as, wait_until};
 
 #[test]
 fn commands_list_verify_and_restore_a_backup() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     // With this interval, only the shutdown uploads the messages.
     let config = store.section("backup", "destination") + "interval_seconds = 3600";
     let node = Node::start(&config)?;
@@ -44,7 +44,7 @@ fn commands_list_verify_and_restore_a_backup() -> Result<()> {
     let too_early = store.restore(Some("2020-01-01T00:00:00Z"));
     assert_fails(too_early, "before the earliest moment");
     assert_fails(store.restore(Some("yesterday")), "such as 2026");
-    let in_place = store.run("restore", &["--data-dir", text(node.folder.path())]);
+    let in_place = store.run("restore", &["--data-dir", text(node.directory.path())]);
     assert_fails(in_place, "never replaces messages");
     fs::remove_dir_all(store.path("manifests"))?;
     assert_fails(store.run("list", &[]), "there is no backup");
@@ -53,7 +53,7 @@ fn commands_list_verify_and_restore_a_backup() -> Result<()> {
 
 #[test]
 fn restored_broker_cannot_write_to_the_backup_of_the_original() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     let config = format!("{}keep_seconds = 1", store.backup());
     let original = Node::start(&store.backup())?;
     publish(&original.broker, 0..10)?;
@@ -76,14 +76,16 @@ fn restored_broker_cannot_write_to_the_backup_of_the_original() -> Result<()> {
 
 #[test]
 fn only_one_of_two_copies_of_a_volume_continues_the_backup() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     let config = format!("{SMALL_LOG}{}", store.backup());
-    let Node { broker, folder, .. } = Node::start(&config)?;
+    let Node {
+        broker, directory, ..
+    } = Node::start(&config)?;
     publish(&broker, 0..10)?;
     broker.stop()?;
     // Both have the same cluster, terms and places of records.
-    let copy = Node::start_on(folder.copy()?, &config)?;
-    let mut nodes = vec![Node::start_on(folder, &config)?, copy];
+    let copy = Node::start_on(directory.copy()?, &config)?;
+    let mut nodes = vec![Node::start_on(directory, &config)?, copy];
     publish(&nodes[0].broker, 100..110)?;
     publish(&nodes[1].broker, 200..210)?;
 
@@ -112,7 +114,7 @@ fn only_one_of_two_copies_of_a_volume_continues_the_backup() -> Result<()> {
     wait_until(HANG, || {
         publisher.publish("orders", 0..100, 1_000)?;
         publisher.connection.purge_queue("orders")?;
-        Ok(!loser.folder.path().join("log/wal-00000000").exists())
+        Ok(!loser.directory.path().join("log/wal-00000000").exists())
     })?;
     let loser = loser.restart(&config)?;
     wait_for(&loser.broker, |it| it["backup"]["state"] == "refused")?;
@@ -125,7 +127,7 @@ fn only_one_of_two_copies_of_a_volume_continues_the_backup() -> Result<()> {
 
 #[test]
 fn old_objects_are_deleted_unless_the_window_needs_them() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     let node = Node::start(&format!("{SMALL_LOG}{}keep_seconds = 1", store.backup()))?;
     let mut publisher = Publisher::connect(node.broker.address)?;
     publisher.publish("old", 0..3, 100)?;
@@ -147,8 +149,8 @@ fn old_objects_are_deleted_unless_the_window_needs_them() -> Result<()> {
 
     let listed = store.run("list", &[])?;
     for moment in ["earliest", "latest"] {
-        let (folder, _) = store.restore(listed[moment].as_str())?;
-        let broker = Broker::start(&folder)?;
+        let (directory, _) = store.restore(listed[moment].as_str())?;
+        let broker = Broker::start(&directory)?;
         assert_eq!(take_messages(broker.address, "old")?, numbers(0..3));
     }
     Ok(())
@@ -156,7 +158,7 @@ fn old_objects_are_deleted_unless_the_window_needs_them() -> Result<()> {
 
 #[test]
 fn damaged_or_missing_object_fails_verification_and_restore() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     let node = Node::start(&store.backup())?;
     publish(&node.broker, 0..100)?;
     archived(&node.broker)?;
@@ -173,10 +175,10 @@ fn damaged_or_missing_object_fails_verification_and_restore() -> Result<()> {
     assert_fails(store.run("verify", &[]), "is missing");
 
     // No broker starts with half a log, and the restore can be repeated.
-    let folder = DataFolder::new()?;
-    let flags = ["--data-dir", text(folder.path())];
+    let directory = DataDirectory::new()?;
+    let flags = ["--data-dir", text(directory.path())];
     assert_fails(store.run("restore", &flags), "is missing");
-    assert!(Broker::start(&folder).is_err());
+    assert!(Broker::start(&directory).is_err());
     fs::write(&part, intact)?;
     assert_eq!(store.run("restore", &flags)?["messages"], 100);
     Ok(())
@@ -184,7 +186,7 @@ fn damaged_or_missing_object_fails_verification_and_restore() -> Result<()> {
 
 #[test]
 fn failed_verification_is_a_problem_and_prevents_a_demotion() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     fs::create_dir_all(store.path(""))?;
     fs::write(store.path("verified"), "a file in place of the directory")?;
     let node = Node::start(&format!("{}verify_seconds = 1", store.backup()))?;
@@ -197,8 +199,8 @@ fn failed_verification_is_a_problem_and_prevents_a_demotion() -> Result<()> {
 
 #[test]
 fn backup_of_a_cluster_becomes_a_new_cluster() -> Result<()> {
-    let store = Store::in_folder()?;
-    let next = Store::in_folder()?;
+    let store = Store::in_directory()?;
+    let next = Store::in_directory()?;
     let original = Cluster::start_with(3, &store.backup(), "")?;
     let leader = original.node(original.leader()?)?;
     publish(leader, 0..100)?;
@@ -219,7 +221,7 @@ fn backup_of_a_cluster_becomes_a_new_cluster() -> Result<()> {
 
 #[test]
 fn shovels_of_a_restored_broker_wait_for_an_administrator() -> Result<()> {
-    let store = Store::in_folder()?;
+    let store = Store::in_directory()?;
     let original = Node::start(&store.backup())?;
     let shovel = json!({"value": {
         "src-uri": "amqp://", "src-queue": "orders", "dest-uri": "amqp://", "dest-queue": "moved",

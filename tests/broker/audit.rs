@@ -7,7 +7,7 @@ use std::process::Stdio;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use warren_amqp::ToClient;
-use warren_testkit::{Broker, Connection, DataFolder, Settings, http_request, to_queue};
+use warren_testkit::{Broker, Connection, DataDirectory, Settings, http_request, to_queue};
 
 use super::definitions::with_definitions;
 use super::identity::{administer, basic};
@@ -40,8 +40,8 @@ fn line(broker: &Broker, fields: &[(&str, &str)]) -> Result<Value> {
 
 #[test]
 fn audit_log_has_logins_changes_and_denied_requests() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = with_definitions(&folder, DEFINITIONS)?;
+    let directory = DataDirectory::new()?;
+    let broker = with_definitions(&directory, DEFINITIONS)?;
 
     ensure!(Connection::open_as(broker.address, "bob", "wrong", "/").is_err());
     let refused = line(
@@ -129,13 +129,13 @@ fn audit_log_has_logins_changes_and_denied_requests() -> Result<()> {
 
 #[test]
 fn exclusive_queues_are_in_the_audit_log_only_at_debug() -> Result<()> {
-    let folder = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
     for (log, expected) in [
         ("info", 0),
         ("warn,warren_node::lifecycle=info,audit=debug", 1),
     ] {
         let broker = Broker::start_with(
-            &folder,
+            &directory,
             Settings {
                 log,
                 ..Settings::default()
@@ -160,8 +160,8 @@ fn exclusive_queues_are_in_the_audit_log_only_at_debug() -> Result<()> {
 
 #[test]
 fn each_line_of_a_failed_login_has_the_user_name() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     ensure!(Connection::open_as(broker.address, "mallory", "wrong", "/").is_err());
     line(&broker, &[("action", "login"), ("user", "mallory")])?;
     let line = broker.wait_for_line(|line| line["message"] == "closed")?;
@@ -203,8 +203,8 @@ fn check_rate_limit(broker: Broker, field: (&str, &str)) -> Result<Vec<Value>> {
 
 #[test]
 fn remaining_failed_logins_are_logged_on_shutdown() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     for _ in 0..LINES_PER_MINUTE + SUPPRESSED {
         let answer = http_request(broker.management, "GET /api/whoami", "Bearer none", "")?;
         ensure!(answer.starts_with("HTTP/1.1 401"), "{answer}");
@@ -214,8 +214,8 @@ fn remaining_failed_logins_are_logged_on_shutdown() -> Result<()> {
 
 #[test]
 fn denied_requests_are_logged_with_their_object_up_to_60_times_a_minute() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = with_definitions(&folder, DEFINITIONS)?;
+    let directory = DataDirectory::new()?;
+    let broker = with_definitions(&directory, DEFINITIONS)?;
     for _ in 0..LINES_PER_MINUTE + SUPPRESSED {
         let answer = http_request(
             broker.management,
@@ -242,7 +242,7 @@ fn denied_requests_are_logged_with_their_object_up_to_60_times_a_minute() -> Res
 /// The test stops reading the broker's standard error, as a container runtime that hangs would.
 #[test]
 fn blocked_log_does_not_block_the_broker_and_lost_lines_are_counted() -> Result<()> {
-    let folder = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
     let ports = [
         "--amqp",
         "127.0.0.1:0",
@@ -255,7 +255,7 @@ fn blocked_log_does_not_block_the_broker_and_lost_lines_are_counted() -> Result<
     ];
     let mut command = Broker::command(&["serve", "--log-format", "json", "--data-dir"])?;
     let mut process = command
-        .arg(folder.path())
+        .arg(directory.path())
         .args(ports)
         .stderr(Stdio::piped())
         .spawn()?;
@@ -315,8 +315,8 @@ fn blocked_log_does_not_block_the_broker_and_lost_lines_are_counted() -> Result<
 
 #[test]
 fn http_requests_of_a_user_are_logged_as_one_login() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     for _ in 0..5 {
         administer(&broker, "GET /api/overview", "")?;
     }

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use warren_amqp::{BasicProperties, Table, TableBuilder, ToClient};
-use warren_testkit::{Broker, Connection, DataFolder, HANG, to_queue, wait_until};
+use warren_testkit::{Broker, Connection, DataDirectory, HANG, to_queue, wait_until};
 
 use crate::dead_letters::{confirmed, publish};
 
@@ -16,8 +16,8 @@ fn confirming(broker: &Broker) -> Result<Connection> {
 #[test]
 fn later_byte_limit_keeps_a_backlog_whose_bodies_fit() -> Result<()> {
     const QUEUES: [&str; 2] = ["classic", "quorum"];
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     let mut connection = confirming(&broker)?;
     let headers = TableBuilder::build(|table| {
         table.put("context", "h".repeat(600).as_str());
@@ -47,7 +47,7 @@ fn later_byte_limit_keeps_a_backlog_whose_bodies_fit() -> Result<()> {
     }
     drop(connection);
     broker.stop()?;
-    let broker = Broker::start(&folder)?;
+    let broker = Broker::start(&directory)?;
     for queue in QUEUES {
         let shown = broker.api(&format!("/api/queues/%2F/{queue}"))?;
         ensure!(
@@ -60,8 +60,8 @@ fn later_byte_limit_keeps_a_backlog_whose_bodies_fit() -> Result<()> {
 
 #[test]
 fn dead_letters_without_a_binding_are_counted_diagnosed_and_purged() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     let mut connection = confirming(&broker)?;
     connection.declare_queue_with("orders", |arguments| {
         arguments
@@ -100,8 +100,8 @@ fn dead_letters_without_a_binding_are_counted_diagnosed_and_purged() -> Result<(
 
 #[test]
 fn messages_in_a_retry_delay_are_counted_and_purged() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     let mut connection = confirming(&broker)?;
     connection.declare_queue_with("retries", |arguments| {
         arguments

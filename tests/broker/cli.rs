@@ -1,8 +1,8 @@
-//! Commands of the broker's program.
+//! Commands of the broker's binary.
 
 use anyhow::{Result, ensure};
 use warren_testkit::machine::reserved_port::ReservedPort;
-use warren_testkit::{Broker, Connection, DataFolder};
+use warren_testkit::{Broker, Connection, DataDirectory};
 
 /// Output and exit code of a command.
 pub(super) struct CommandOutput {
@@ -25,8 +25,8 @@ pub(super) fn run(arguments: &[&str], variables: &[(&str, &str)]) -> Result<Comm
 
 #[test]
 fn config_check_reports_every_error_and_exits_with_1() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let file = folder.path().join("warren.toml");
+    let directory = DataDirectory::new()?;
+    let file = directory.path().join("warren.toml");
     std::fs::write(&file, "data_dri = 'x'\n[log]\nsegment_bytes = 'x'\n")?;
     let path = file.display().to_string();
     let result = run(
@@ -137,8 +137,8 @@ fn completions_and_manual_page_contain_every_command() -> Result<()> {
 
 #[test]
 fn status_and_health_report_a_running_node() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     let url = format!("http://{}", broker.management);
     let result = run(&["status", "--url", &url], &[])?;
     ensure!(
@@ -164,11 +164,11 @@ fn status_and_health_report_a_running_node() -> Result<()> {
 
 #[test]
 fn closed_standard_output_is_no_error() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     Connection::with_channel(broker.address)?.declare_queue("orders", true, false)?;
     let url = format!("http://{}", broker.management);
-    let data = folder.path().display().to_string();
+    let data = directory.path().display().to_string();
     let inspect = ["log", "inspect", "--data-dir", &data];
     for arguments in [
         &inspect[..],
@@ -197,10 +197,10 @@ fn closed_standard_output_is_no_error() -> Result<()> {
 
 #[test]
 fn api_errors_have_an_exit_code_a_reason_and_a_hint() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     let url = format!("http://{}", broker.management);
-    let password = folder.path().join("password.txt");
+    let password = directory.path().join("password.txt");
     std::fs::write(&password, "canary-5e1f\n")?;
     let password = password.display().to_string();
     let metrics = format!("http://{}", broker.metrics);
@@ -280,8 +280,11 @@ fn api_errors_have_an_exit_code_a_reason_and_a_hint() -> Result<()> {
 
 #[test]
 fn definitions_can_be_copied_to_another_node() -> Result<()> {
-    let folders = [DataFolder::new()?, DataFolder::new()?];
-    let [from, to] = [Broker::start(&folders[0])?, Broker::start(&folders[1])?];
+    let directories = [DataDirectory::new()?, DataDirectory::new()?];
+    let [from, to] = [
+        Broker::start(&directories[0])?,
+        Broker::start(&directories[1])?,
+    ];
     Connection::with_channel(from.address)?.declare_queue("orders", true, false)?;
     let url = |broker: &Broker| format!("http://{}", broker.management);
     let result = run(&["definitions", "export", "--url", &url(&from)], &[])?;
@@ -295,7 +298,7 @@ fn definitions_can_be_copied_to_another_node() -> Result<()> {
         result.output.ends_with("}\n"),
         "the output lacks a final newline"
     );
-    let file = folders[0].path().join("definitions.json");
+    let file = directories[0].path().join("definitions.json");
     std::fs::write(&file, &result.output)?;
     let file = file.display().to_string();
     let result = run(&["definitions", "import", "--url", &url(&to), &file], &[])?;

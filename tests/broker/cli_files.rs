@@ -6,18 +6,18 @@ use std::path::Path;
 use anyhow::{Result, ensure};
 use warren_amqp::ToClient;
 use warren_testkit::pki::Authority;
-use warren_testkit::{Broker, Connection, DataFolder, to_queue};
+use warren_testkit::{Broker, Connection, DataDirectory, to_queue};
 
 use super::cli::run;
 
 #[test]
 fn config_check_reports_every_unusable_file() -> Result<()> {
-    let folder = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
     let authority = Authority::new()?;
     let other = Authority::new()?;
     let server = authority.sign(|_| ())?;
     let wrong = other.sign(|_| ())?;
-    let path = |name: &str| folder.path().join(name).display().to_string();
+    let path = |name: &str| directory.path().join(name).display().to_string();
     for (name, text) in [
         ("server.crt", server.certificate.as_str()),
         ("server.key", &server.key),
@@ -89,9 +89,9 @@ fn config_check_reports_every_unusable_file() -> Result<()> {
 }
 
 /// Permission bits of a directory and all files in it.
-fn modes(folder: &Path) -> Result<Vec<(String, u32)>> {
+fn modes(directory: &Path) -> Result<Vec<(String, u32)>> {
     let mut modes = Vec::new();
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(directory)? {
         let path = entry?.path();
         modes.push((
             path.display().to_string(),
@@ -106,16 +106,16 @@ fn modes(folder: &Path) -> Result<Vec<(String, u32)>> {
 
 #[test]
 fn only_the_owner_may_read_data_files_also_of_older_versions() -> Result<()> {
-    let folder = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
     for round in ["a new directory", "a directory that all users could read"] {
-        let broker = Broker::start(&folder)?;
+        let broker = Broker::start(&directory)?;
         let mut client = Connection::with_channel(broker.address)?;
         client.confirm_select()?;
         client.declare_queue("orders", true, false)?;
         client.publish(to_queue("orders"), false, b"secret")?;
         client.expect(1, |method| matches!(method, ToClient::BasicAck(_)))?;
         drop(broker);
-        let log = folder.path().join("log");
+        let log = directory.path().join("log");
         let found = modes(&log)?;
         ensure!(found.len() >= 2, "{found:?}");
         ensure!(

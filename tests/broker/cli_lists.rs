@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use warren_testkit::{Broker, Connection, DataFolder, HANG, to_queue, wait_until};
+use warren_testkit::{Broker, Connection, DataDirectory, HANG, to_queue, wait_until};
 
 use super::cli::run;
 
@@ -12,8 +12,8 @@ fn words(line: &str) -> Vec<&str> {
 
 #[test]
 fn queues_connections_and_consumers_are_listed_without_credentials() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     let mut client = Connection::with_channel(broker.address)?;
     client.confirm_select()?;
     client.declare_queue("orders", true, false)?;
@@ -21,7 +21,7 @@ fn queues_connections_and_consumers_are_listed_without_credentials() -> Result<(
     client.publish(to_queue("orders"), false, b"1")?;
     client.wait_for_confirms(1)?;
     client.consume("bills", false, 7)?;
-    let data_dir = folder.path().display().to_string();
+    let data_dir = directory.path().display().to_string();
     let list = |arguments: &[&str]| -> Result<String> {
         let result = run(&[arguments, &["--data-dir", &data_dir]].concat(), &[])?;
         ensure!(result.code == Some(0), "{arguments:?}: {}", result.errors);
@@ -68,11 +68,11 @@ fn queues_connections_and_consumers_are_listed_without_credentials() -> Result<(
 
 #[test]
 fn wrong_arguments_of_lists_are_explained() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     let mut client = Connection::with_channel(broker.address)?;
     client.declare_queue("orders", true, false)?;
-    let data_dir = folder.path().display().to_string();
+    let data_dir = directory.path().display().to_string();
     let queues = |arguments: &[&str]| {
         let command = ["queues", "--data-dir", &data_dir];
         run(&[&command, arguments].concat(), &[])
@@ -108,15 +108,15 @@ fn wrong_arguments_of_lists_are_explained() -> Result<()> {
 
 #[test]
 fn token_of_local_commands_ends_with_the_broker() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let file = folder.path().join("local-access.json");
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let file = directory.path().join("local-access.json");
+    let broker = Broker::start(&directory)?;
     let first = std::fs::read_to_string(&file)?;
     ensure!(!broker.has_logged(&first[first.len() - 20..first.len() - 2]));
     // A crash leaves the file, and the next broker replaces it.
     broker.kill()?;
     ensure!(file.exists());
-    let broker = Broker::start(&folder)?;
+    let broker = Broker::start(&directory)?;
     ensure!(std::fs::read_to_string(&file)? != first);
     broker.stop()?;
     ensure!(!file.exists());

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use warren_amqp::{Table, ToServer, basic, queue};
-use warren_testkit::{Broker, Connection, DataFolder, HANG, request_as, to_queue, wait_until};
+use warren_testkit::{Broker, Connection, DataDirectory, HANG, request_as, to_queue, wait_until};
 
 use super::cli::{CommandOutput, run};
 
@@ -11,13 +11,13 @@ use super::cli::{CommandOutput, run};
 struct OrdersBroker {
     client: Connection,
     broker: Broker,
-    folder: DataFolder,
+    directory: DataDirectory,
 }
 
 impl OrdersBroker {
     fn start() -> Result<Self> {
-        let folder = DataFolder::new()?;
-        let broker = Broker::start(&folder)?;
+        let directory = DataDirectory::new()?;
+        let broker = Broker::start(&directory)?;
         let mut client = Connection::with_channel(broker.address)?;
         client.declare_queue("dead", true, false)?;
         client.declare_queue_with("orders", |arguments| {
@@ -28,13 +28,13 @@ impl OrdersBroker {
         Ok(Self {
             client,
             broker,
-            folder,
+            directory,
         })
     }
 
     fn run(&self, arguments: &[&str]) -> Result<CommandOutput> {
-        let folder = self.folder.path().display().to_string();
-        run(&[arguments, &["--data-dir", &folder]].concat(), &[])
+        let directory = self.directory.path().display().to_string();
+        run(&[arguments, &["--data-dir", &directory]].concat(), &[])
     }
 
     /// Runs a command that must succeed, and returns its output.
@@ -46,7 +46,7 @@ impl OrdersBroker {
 
     /// Publishes `hello` to a queue with the command.
     fn publish(&self, queue: &str) -> Result<CommandOutput> {
-        let file = self.folder.path().join("message.txt");
+        let file = self.directory.path().join("message.txt");
         std::fs::write(&file, "hello")?;
         self.run(&["publish", queue, &file.display().to_string()])
     }
@@ -209,7 +209,7 @@ fn doctor_names_queues_that_need_attention() -> Result<()> {
 fn token_gives_access_to_the_management_api() -> Result<()> {
     let orders = OrdersBroker::start()?;
     let token = orders.output_of(&["token"])?;
-    let file = std::fs::read_to_string(orders.folder.path().join("local-access.json"))?;
+    let file = std::fs::read_to_string(orders.directory.path().join("local-access.json"))?;
     ensure!(
         token.trim().len() == 64 && file.contains(token.trim()),
         "{file}"
@@ -220,8 +220,8 @@ fn token_gives_access_to_the_management_api() -> Result<()> {
 #[test]
 fn move_transfers_all_messages_to_a_new_queue_or_another_broker() -> Result<()> {
     let mut orders = OrdersBroker::start()?;
-    let other_folder = DataFolder::new()?;
-    let other = Broker::start(&other_folder)?;
+    let other_directory = DataDirectory::new()?;
+    let other = Broker::start(&other_directory)?;
     for _ in 0..3 {
         ensure!(orders.publish("orders")?.code == Some(0));
     }

@@ -2,12 +2,12 @@
 
 use anyhow::{Context, Result, ensure};
 use warren_testkit::pki::{Authority, Identity};
-use warren_testkit::{Broker, DataFolder};
+use warren_testkit::{Broker, DataDirectory};
 
 use super::cli::run;
 
 /// A directory for files of a test, and brokers that serve the management API over TLS.
-struct Files(DataFolder);
+struct Files(DataDirectory);
 
 impl Files {
     fn write(&self, name: &str, text: &str) -> Result<String> {
@@ -16,7 +16,7 @@ impl Files {
         Ok(path.display().to_string())
     }
 
-    fn broker(&self, data: &DataFolder, server: &Identity, more: &str) -> Result<Broker> {
+    fn broker(&self, data: &DataDirectory, server: &Identity, more: &str) -> Result<Broker> {
         let certificate = self.write("s.crt", &server.certificate)?;
         let key = self.write("s.key", &server.key)?;
         let config = format!(
@@ -38,8 +38,8 @@ fn https_port(broker: &Broker) -> Result<u16> {
 
 #[test]
 fn tls_errors_have_a_reason_and_a_hint() -> Result<()> {
-    let files = Files(DataFolder::new()?);
-    let data = DataFolder::new()?;
+    let files = Files(DataDirectory::new()?);
+    let data = DataDirectory::new()?;
     let authority = Authority::new()?;
     let stranger = Authority::new()?;
     let only_by_name = authority.sign(|params| drop(params.subject_alt_names.pop()))?;
@@ -84,8 +84,8 @@ fn tls_errors_have_a_reason_and_a_hint() -> Result<()> {
 
 #[test]
 fn error_names_the_alert_of_a_server_that_requires_a_client_certificate() -> Result<()> {
-    let files = Files(DataFolder::new()?);
-    let data = DataFolder::new()?;
+    let files = Files(DataDirectory::new()?);
+    let data = DataDirectory::new()?;
     let authority = Authority::new()?;
     let ca = files.write("ca.crt", &authority.pem())?;
     let broker = files.broker(

@@ -1,4 +1,4 @@
-//! Figures of three nodes: memory and CPU time without clients, and the time after which many clients work again
+//! Measurements of three nodes: memory and CPU time without clients, and the time after which many clients work again
 //! when the leader was killed.
 
 use std::net::SocketAddr;

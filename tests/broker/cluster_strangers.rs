@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 
 use anyhow::{Result, ensure};
-use warren_testkit::{Broker, Cluster, DataFolder, HANG};
+use warren_testkit::{Broker, Cluster, DataDirectory, HANG};
 
 #[test]
 fn client_without_the_secret_gets_only_the_challenge_of_a_node() -> Result<()> {
@@ -30,14 +30,14 @@ fn client_without_the_secret_gets_only_the_challenge_of_a_node() -> Result<()> {
 #[test]
 fn node_with_another_secret_does_not_join_and_names_its_file() -> Result<()> {
     let cluster = Cluster::start(1)?;
-    let folder = DataFolder::new()?;
-    let home = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
+    let home = DataDirectory::new()?;
     let file = home.path().join("other-secret");
     let member = cluster.node_address(0).to_string();
     let config = format!(
         "[cluster]\nlisten = \"127.0.0.1:0\"\nnodes = [{member:?}]\nsecret_file = {file:?}\n"
     );
-    let node = Broker::start_with_config(&folder, &config)?;
+    let node = Broker::start_with_config(&directory, &config)?;
     let reason = format!("does not have the secret in {}", file.display());
     node.wait_for_line(|line| {
         let refusals = line["refusals"].as_str().unwrap_or_default();

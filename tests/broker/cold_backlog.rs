@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use anyhow::{Result, ensure};
 use rustix::fs::{Advice, fadvise};
 use warren_amqp::BasicProperties;
-use warren_testkit::{Broker, Connection, DataFolder, HANG, to_exchange, to_queue, wait_until};
+use warren_testkit::{Broker, Connection, DataDirectory, HANG, to_exchange, to_queue, wait_until};
 
 use crate::dead_letters::{confirmed, publish};
 
@@ -32,8 +32,8 @@ fn publish_mixed(broker: &Broker, count: u64) -> Result<()> {
 }
 
 /// Removes the log from the page cache. This has no effect on a file system in memory.
-fn drop_page_cache(folder: &DataFolder) -> Result<()> {
-    for entry in fs::read_dir(folder.path().join("log"))? {
+fn drop_page_cache(directory: &DataDirectory) -> Result<()> {
+    for entry in fs::read_dir(directory.path().join("log"))? {
         // The broker may have renamed a spare file.
         if let Ok(file) = File::open(entry?.path()) {
             file.sync_all()?;
@@ -44,11 +44,11 @@ fn drop_page_cache(folder: &DataFolder) -> Result<()> {
 }
 
 /// Consumes the queue `mixed` from the disk, and checks the order. Returns the bytes that the disk has read.
-fn drain_cold(folder: &DataFolder, broker: &Broker, count: u64) -> Result<u64> {
+fn drain_cold(directory: &DataDirectory, broker: &Broker, count: u64) -> Result<u64> {
     let mut connection = Connection::with_channel(broker.address)?;
     // This reads the code for deliveries from the disk.
     connection.get("other")?;
-    drop_page_cache(folder)?;
+    drop_page_cache(directory)?;
     let before = broker.disk_read_bytes()?;
     connection.consume("mixed", true, 0)?;
     for number in 0..count {
@@ -62,12 +62,12 @@ fn drain_cold(folder: &DataFolder, broker: &Broker, count: u64) -> Result<u64> {
 fn disk_reads_only_the_pages_of_scattered_messages() -> Result<()> {
     // These are too few for a compaction.
     const COUNT: u64 = 200;
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     publish_mixed(&broker, COUNT)?;
     broker.stop()?;
-    let broker = Broker::start(&folder)?;
-    let read = drain_cold(&folder, &broker, COUNT)?;
+    let broker = Broker::start(&directory)?;
+    let read = drain_cold(&directory, &broker, COUNT)?;
     ensure!(broker.metric(COMPACTED)? < 1.0);
     // The messages of the other queue have 32 times the size.
     ensure!(read < 12 * COUNT * SMALL, "the disk has read {read} bytes");
@@ -77,8 +77,8 @@ fn disk_reads_only_the_pages_of_scattered_messages() -> Result<()> {
 #[test]
 fn quiet_log_gathers_a_scattered_backlog_which_survives_a_crash() -> Result<()> {
     const COUNT: u64 = 600;
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     publish_mixed(&broker, COUNT)?;
     // After a pause of the publisher, the last 4 MiB of the log and 255 messages before them may stay scattered.
     let least = ((COUNT - 128 - 255) * SMALL) as f64;
@@ -87,8 +87,8 @@ fn quiet_log_gathers_a_scattered_backlog_which_survives_a_crash() -> Result<()> 
     ensure!(compacted < COUNT * SMALL * 5 / 4, "{compacted} bytes");
     broker.kill()?;
 
-    let broker = Broker::start(&folder)?;
-    let read = drain_cold(&folder, &broker, COUNT)?;
+    let broker = Broker::start(&directory)?;
+    let read = drain_cold(&directory, &broker, COUNT)?;
     // A scattered message costs one or two pages of 4 KiB.
     let scattered = COUNT.saturating_sub(compacted / (SMALL + 100));
     let most = 2 * COUNT * SMALL + scattered * 6 * SMALL;
@@ -101,8 +101,8 @@ fn compaction_copies_a_message_once_for_the_queues_of_all_shards() -> Result<()>
     const CONFIG: &str = "[log]\nsegment_bytes = 1048576\ncheckpoint_bytes = 1048576\n";
     const COUNT: u8 = 16;
     const SHARED: usize = 100 << 10;
-    let folder = DataFolder::new()?;
-    let broker = Broker::start_with_config(&folder, CONFIG)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start_with_config(&directory, CONFIG)?;
     let mut connection = Connection::with_channel(broker.address)?;
     let names: Vec<String> = (0..40).map(|number| format!("queue-{number}")).collect();
     let queues: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -128,7 +128,7 @@ fn compaction_copies_a_message_once_for_the_queues_of_all_shards() -> Result<()>
     );
     broker.kill()?;
 
-    let broker = Broker::start_with_config(&folder, CONFIG)?;
+    let broker = Broker::start_with_config(&directory, CONFIG)?;
     let mut connection = Connection::with_channel(broker.address)?;
     for queue in queues {
         connection.consume(queue, true, 0)?;
@@ -143,8 +143,8 @@ fn compaction_copies_a_message_once_for_the_queues_of_all_shards() -> Result<()>
 #[test]
 fn backlog_on_the_disk_has_a_head_message_timestamp() -> Result<()> {
     const FIRST: u64 = 1_700_000_000;
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     let mut connection = Connection::with_channel(broker.address)?;
     connection.declare_queue("old", true, false)?;
     connection.confirm_select()?;
@@ -158,8 +158,8 @@ fn backlog_on_the_disk_has_a_head_message_timestamp() -> Result<()> {
         confirmed(&mut connection)?;
     }
     broker.stop()?;
-    let broker = Broker::start(&folder)?;
-    drop_page_cache(&folder)?;
+    let broker = Broker::start(&directory)?;
+    drop_page_cache(&directory)?;
     let check = |seconds: u64| {
         let queue = broker.api("/api/queues/%2F/old")?;
         ensure!(queue["head_message_timestamp"] == seconds, "{queue}");

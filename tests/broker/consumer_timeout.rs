@@ -1,7 +1,7 @@
 //! The setting `consumer_timeout_ms`.
 
 use anyhow::{Result, ensure};
-use warren_testkit::{Broker, Cluster, Connection, DataFolder, HANG, to_queue, wait_until};
+use warren_testkit::{Broker, Cluster, Connection, DataDirectory, HANG, to_queue, wait_until};
 
 fn declare(broker: &Broker) -> Result<Connection> {
     let mut connection = Connection::with_channel(broker.address)?;
@@ -27,14 +27,14 @@ fn check_timeout(broker: &Broker, millis: u64) -> Result<()> {
 
 #[test]
 fn existing_queue_gets_the_consumer_timeout_of_each_start() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     declare(&broker)?;
     check_timeout(&broker, 1_800_000)?;
     broker.stop()?;
     for millis in [540_000_000, 0, 60_000] {
         let config = format!("consumer_timeout_ms = {millis}");
-        let broker = Broker::start_with_config(&folder, &config)?;
+        let broker = Broker::start_with_config(&directory, &config)?;
         check_timeout(&broker, millis)?;
         broker.kill()?;
     }
@@ -43,8 +43,8 @@ fn existing_queue_gets_the_consumer_timeout_of_each_start() -> Result<()> {
 
 #[test]
 fn message_returns_after_the_configured_consumer_timeout() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start_with_config(&folder, "consumer_timeout_ms = 100")?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start_with_config(&directory, "consumer_timeout_ms = 100")?;
     let mut silent = declare(&broker)?;
     silent.publish(to_queue("jobs"), true, b"job")?;
     silent.consume("jobs", false, 1)?;

@@ -55,8 +55,8 @@ impl Container {
     fn spawn(variables: &[(&str, &str)], arguments: &[&str], owner: u32) -> Result<Self> {
         let image = Configuration::of_dockerfile(&workspace().join("deploy/Dockerfile"), "broker")?;
         let root = TempDir::with_prefix("warren-container-")?;
-        for folder in ["proc", "dev"] {
-            std::fs::create_dir(root.path().join(folder))?;
+        for directory in ["proc", "dev"] {
+            std::fs::create_dir(root.path().join(directory))?;
         }
         let program = Broker::command(&["serve"])?;
         let entrypoint = root
@@ -87,9 +87,9 @@ impl Container {
             symlink(&image.entrypoint[0], link)?;
         }
         for volume in &image.volumes {
-            let folder = root.path().join(volume.trim_start_matches('/'));
-            std::fs::create_dir_all(&folder)?;
-            chown(&folder, Some(owner), Some(owner))?;
+            let directory = root.path().join(volume.trim_start_matches('/'));
+            std::fs::create_dir_all(&directory)?;
+            chown(&directory, Some(owner), Some(owner))?;
         }
         // `chroot` as the image's user has to pass the directory.
         chown(root.path(), Some(USER), Some(USER))?;
@@ -297,7 +297,7 @@ fn volume_of_root_keeps_the_messages() -> Result<()> {
 }
 
 #[test]
-fn broker_names_the_remedy_for_a_folder_of_root() -> Result<()> {
+fn broker_names_the_remedy_for_a_directory_of_root() -> Result<()> {
     let log = Container::spawn(&[], &["serve", "--data-dir", "/usr"], USER)?.log()?;
     ensure!(log.contains("/usr belongs to user 0"), "{log}");
     ensure!(log.contains("`chown -R 65532 DIRECTORY`"), "{log}");

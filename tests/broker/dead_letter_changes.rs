@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use serde_json::json;
 use warren_amqp::{Table, ToClient, ToServer, basic, exchange, queue};
-use warren_testkit::{Broker, Connection, DataFolder, HANG, request_as, to_queue, wait_until};
+use warren_testkit::{Broker, Connection, DataDirectory, HANG, request_as, to_queue, wait_until};
 
 /// Many times as many messages as the router takes from a queue at once.
 const BURST: u32 = 3_000;
@@ -34,13 +34,13 @@ const AUTO_DELETE: queue::Declare<'_> = queue::Declare {
 struct Scenario {
     connection: Connection,
     broker: Broker,
-    folder: DataFolder,
+    directory: DataDirectory,
 }
 
 impl Scenario {
     fn new(declare: queue::Declare<'_>) -> Result<Self> {
-        let folder = DataFolder::new()?;
-        let broker = Broker::start_with_config(&folder, "shutdown.grace_seconds = 400")?;
+        let directory = DataDirectory::new()?;
+        let broker = Broker::start_with_config(&directory, "shutdown.grace_seconds = 400")?;
         let mut connection = Connection::with_channel(broker.address)?;
         connection.declare_queue("dead", true, false)?;
         connection.declare_fanout("dead", &["dead"])?;
@@ -53,7 +53,7 @@ impl Scenario {
         Ok(Self {
             connection,
             broker,
-            folder,
+            directory,
         })
     }
 
@@ -97,7 +97,7 @@ impl Scenario {
     /// Checks that the dead letters have arrived, and that a crash directly after the change keeps them.
     fn kill_and_expect(self, count: u32) -> Result<()> {
         self.broker.kill()?;
-        assert_eq!(dead_letters(&Broker::start(&self.folder)?)?, count);
+        assert_eq!(dead_letters(&Broker::start(&self.directory)?)?, count);
         Ok(())
     }
 }
@@ -151,7 +151,7 @@ fn stopping_broker_routes_the_dead_letters_of_an_exclusive_queue() -> Result<()>
     let scenario = Scenario::after_rejections(EXCLUSIVE)?;
     drop(scenario.connection);
     scenario.broker.stop()?;
-    assert_eq!(dead_letters(&Broker::start(&scenario.folder)?)?, BURST);
+    assert_eq!(dead_letters(&Broker::start(&scenario.directory)?)?, BURST);
     Ok(())
 }
 

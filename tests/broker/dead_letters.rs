@@ -10,7 +10,7 @@ use warren_amqp::{
     BasicProperties, Header, Table, TableBuilder, ToClient, ToServer, basic, exchange, queue,
 };
 use warren_testkit::{
-    Broker, Connection, DataFolder, HANG, Message, to_exchange, to_queue, wait_until,
+    Broker, Connection, DataDirectory, HANG, Message, to_exchange, to_queue, wait_until,
 };
 
 const FRAME_MAX: u32 = 131_072;
@@ -76,7 +76,7 @@ fn deaths(message: &Message) -> Result<Vec<(String, String)>> {
 
 #[test]
 fn expired_message_goes_through_a_chain_of_dead_letter_queues() -> Result<()> {
-    let (_folder, broker) = crate::broker()?;
+    let (_directory, broker) = crate::broker()?;
     let mut connection = Connection::with_channel(broker.address)?;
     connection.declare_queue_with("end", |_| ())?;
     connection.declare_queue_with("second", |table| {
@@ -104,8 +104,8 @@ fn expired_message_goes_through_a_chain_of_dead_letter_queues() -> Result<()> {
 #[test]
 fn dead_letters_survive_a_kill() -> Result<()> {
     const MESSAGES: u64 = 2_000;
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     let mut connection = Connection::with_channel(broker.address)?;
     connection.declare_queue_with("dead", |_| ())?;
     connection.declare_queue_with("work", dead_letters_to("dead"))?;
@@ -127,7 +127,7 @@ fn dead_letters_survive_a_kill() -> Result<()> {
         )?;
     }
     broker.kill()?;
-    let broker = Broker::start(&folder)?;
+    let broker = Broker::start(&directory)?;
     let mut connection = Connection::with_channel(broker.address)?;
     let (work, _) = connection.declare_queue("work", true, true)?;
     let (dead, _) = connection.declare_queue("dead", true, true)?;
@@ -141,8 +141,8 @@ fn dead_letters_survive_a_kill() -> Result<()> {
 #[test]
 fn dead_letters_that_a_kill_repeats_are_flagged_as_redelivered() -> Result<()> {
     const MESSAGES: u64 = 100;
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     let mut connection = Connection::with_channel(broker.address)?;
     connection.declare_queue_with("work", |_| ())?;
     connection.declare_queue_with("retry", |table| {
@@ -159,7 +159,7 @@ fn dead_letters_that_a_kill_repeats_are_flagged_as_redelivered() -> Result<()> {
 
     // The log gets the removals from `retry` up to 50 ms later.
     broker.kill()?;
-    let broker = Broker::start(&folder)?;
+    let broker = Broker::start(&directory)?;
 
     let mut connection = Connection::with_channel(broker.address)?;
     connection.consume("work", false, 0)?;
@@ -181,8 +181,8 @@ fn delayed_message_is_delivered_on_time_after_a_kill() -> Result<()> {
     const DELAY: Duration = Duration::from_millis(2_000);
     /// The broker waits by the system time, which may be adjusted meanwhile.
     const CLOCK_TOLERANCE: Duration = Duration::from_millis(10);
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     let mut connection = Connection::with_channel(broker.address)?;
     declare_delayed(&mut connection, "later")?;
     connection.declare_queue_with("target", |_| ())?;
@@ -219,7 +219,7 @@ fn delayed_message_is_delivered_on_time_after_a_kill() -> Result<()> {
         "the message came too early"
     );
     broker.kill()?;
-    let broker = Broker::start(&folder)?;
+    let broker = Broker::start(&directory)?;
     let mut connection = Connection::with_channel(broker.address)?;
     connection.consume("target", true, 0)?;
     let message = connection.receive_message()?;
@@ -256,7 +256,7 @@ fn declare_delayed(connection: &mut Connection, name: &str) -> Result<()> {
 
 #[test]
 fn unused_queue_expires() -> Result<()> {
-    let (_folder, broker) = crate::broker()?;
+    let (_directory, broker) = crate::broker()?;
     let mut connection = Connection::with_channel(broker.address)?;
     connection.declare_queue_with("kept", |_| ())?;
     connection.declare_queue_with("expires", |table| {
@@ -282,7 +282,7 @@ fn unused_queue_expires() -> Result<()> {
 
 #[test]
 fn direct_reply_reaches_the_other_connection_without_a_queue() -> Result<()> {
-    let (_folder, broker) = crate::broker()?;
+    let (_directory, broker) = crate::broker()?;
     let [mut client, mut server] = [
         Connection::with_channel(broker.address)?,
         Connection::with_channel(broker.address)?,

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use warren_amqp::{ToClient, basic};
 use warren_testkit::{
-    Broker, Connection, DataFolder, HANG, Settings, http_request, to_queue, wait_until,
+    Broker, Connection, DataDirectory, HANG, Settings, http_request, to_queue, wait_until,
 };
 
 use super::identity::basic as basic_login;
@@ -65,11 +65,11 @@ fn check_permissions_of_bob(broker: &Broker) -> Result<()> {
 ///
 /// A broker with users in its definitions creates no default user. RabbitMQ's exports also contain
 /// `guest`.
-pub(super) fn with_definitions(folder: &DataFolder, definitions: &str) -> Result<Broker> {
-    let path = folder.path().join("definitions.json");
+pub(super) fn with_definitions(directory: &DataDirectory, definitions: &str) -> Result<Broker> {
+    let path = directory.path().join("definitions.json");
     std::fs::write(&path, with_guest(definitions)?)?;
     let config = format!("definitions = {:?}\n", path.display().to_string());
-    Broker::start_with_config(folder, &config)
+    Broker::start_with_config(directory, &config)
 }
 
 /// Adds the user `guest` to definitions, with the password `guest` and all permissions in all
@@ -141,8 +141,8 @@ fn documented_definitions_create_all_objects() -> Result<()> {
         .nth(1)
         .and_then(|rest| rest.split("```").next())
         .context("an example")?;
-    let folder = DataFolder::new()?;
-    let broker = with_definitions(&folder, example)?;
+    let directory = DataDirectory::new()?;
+    let broker = with_definitions(&directory, example)?;
     ensure!(
         !broker.has_logged("skipped: "),
         "the broker rejects an object"
@@ -178,14 +178,14 @@ fn documented_definitions_create_all_objects() -> Result<()> {
 
 #[test]
 fn entry_that_cannot_be_applied_is_skipped_and_logged() -> Result<()> {
-    let folder = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
     let queue = |arguments: &str| {
         format!(
             r#"{{"queues": [{{"vhost": "/", "name": "q", "durable": true, "arguments": {arguments}}}]}}"#
         )
     };
-    with_definitions(&folder, &queue("{}"))?.kill()?;
-    let broker = with_definitions(&folder, &queue(r#"{"x-max-length": 5}"#))?;
+    with_definitions(&directory, &queue("{}"))?.kill()?;
+    let broker = with_definitions(&directory, &queue(r#"{"x-max-length": 5}"#))?;
     let expected = "queue 'q' in vhost '/' (queues[0]): skipped: inequivalent arg 'x-max-length' for queue 'q' in vhost '/'";
     ensure!(broker.has_logged(expected), "the log lacks: {expected}");
     is_served(&mut bystander(&broker)?)
@@ -216,12 +216,12 @@ const OLD_EXPORT: &str = r#"{
 
 #[test]
 fn old_export_loads_without_an_edit() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let path = folder.path().join("definitions.json");
+    let directory = DataDirectory::new()?;
+    let path = directory.path().join("definitions.json");
     std::fs::write(&path, OLD_EXPORT)?;
     let config = format!("definitions = {:?}\n", path.display().to_string());
     for _ in 0..2 {
-        let broker = Broker::start_with_config(&folder, &config)?;
+        let broker = Broker::start_with_config(&directory, &config)?;
         for (user, password) in [("guest", "secret"), ("app", "plain")] {
             let mut connection = Connection::open_as(broker.address, user, password, "/")?;
             connection.declare_queue("orders", true, true)?;
@@ -246,8 +246,8 @@ fn old_export_loads_without_an_edit() -> Result<()> {
 
 #[test]
 fn unusable_file_stops_the_first_start_only() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let file = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
+    let file = DataDirectory::new()?;
     let path = file.path().join("definitions.json");
     std::fs::write(&path, "{")?;
     let config = format!("definitions = {:?}\n", path.display().to_string());
@@ -255,13 +255,13 @@ fn unusable_file_stops_the_first_start_only() -> Result<()> {
         config: &config,
         ..Settings::default()
     };
-    let text = error_text(Broker::start_with(&folder, settings))?;
+    let text = error_text(Broker::start_with(&directory, settings))?;
     ensure!(text.contains("cannot use the definitions in"), "{text}");
-    let broker = Broker::start(&folder)?;
+    let broker = Broker::start(&directory)?;
     bystander(&broker)?;
     broker.kill()?;
     for unusable in [true, false] {
-        let broker = Broker::start_with(&folder, settings)?;
+        let broker = Broker::start_with(&directory, settings)?;
         ensure!(broker.has_logged("cannot use the definitions in"));
         is_served(&mut bystander(&broker)?)?;
         broker.kill()?;
@@ -274,8 +274,8 @@ fn unusable_file_stops_the_first_start_only() -> Result<()> {
 
 #[test]
 fn connection_limit_holds_for_concurrent_logins() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = with_definitions(&folder, LIMITS)?;
+    let directory = DataDirectory::new()?;
+    let broker = with_definitions(&directory, LIMITS)?;
     for _ in 0..10 {
         let attempts = run_concurrently(30, || {
             Connection::open_as(broker.address, "carol", "secret", "shop")
@@ -306,8 +306,8 @@ fn connection_limit_holds_for_concurrent_logins() -> Result<()> {
 
 #[test]
 fn channel_limit_holds_for_concurrent_opens() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = with_definitions(&folder, LIMITS)?;
+    let directory = DataDirectory::new()?;
+    let broker = with_definitions(&directory, LIMITS)?;
     for _ in 0..10 {
         let connect = || Connection::raw(broker.address)?.log_in("dave", "secret", "shop");
         // The virtual host allows four connections.
@@ -339,8 +339,8 @@ fn channel_limit_holds_for_concurrent_opens() -> Result<()> {
 
 #[test]
 fn definitions_apply_before_ports_open_and_after_a_restart() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let file = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
+    let file = DataDirectory::new()?;
     let path = file.path().join("definitions.json");
     std::fs::write(&path, DEFINITIONS)?;
     let config = format!("definitions = {:?}\n", path.display().to_string());
@@ -348,19 +348,19 @@ fn definitions_apply_before_ports_open_and_after_a_restart() -> Result<()> {
         config: &config,
         ..Settings::default()
     };
-    let broker = Broker::start_with(&folder, settings)?;
+    let broker = Broker::start_with(&directory, settings)?;
     check_permissions_of_bob(&broker)?;
     broker.kill()?;
-    let broker = Broker::start_with(&folder, settings)?;
+    let broker = Broker::start_with(&directory, settings)?;
     check_permissions_of_bob(&broker)?;
     broker.kill()?;
     // The log keeps imported objects, so the next start needs no file.
-    check_permissions_of_bob(&Broker::start(&folder)?)
+    check_permissions_of_bob(&Broker::start(&directory)?)
 }
 
 #[test]
 fn import_with_server_named_queues_is_complete() -> Result<()> {
-    let (_folder, broker) = super::broker()?;
+    let (_directory, broker) = super::broker()?;
     let export = r#"{
         "queues": [{"name": "amq.gen-1"}, {"name": "orders"}],
         "bindings": [{"source": "amq.fanout", "destination": "amq.gen-1", "destination_type": "queue"}]

@@ -10,7 +10,7 @@ use std::{slice, thread};
 use anyhow::{Context, Result, bail, ensure};
 use warren_amqp::frame::PROTOCOL_HEADER;
 use warren_testkit::pki::{self, Authority, Volume, client_config};
-use warren_testkit::{Broker, Connection, DataFolder, HANG, wait_until};
+use warren_testkit::{Broker, Connection, DataDirectory, HANG, wait_until};
 
 use super::{MIB, bystander, is_served};
 
@@ -20,10 +20,10 @@ const HALF_OPEN_LIMIT: usize = 2_000;
 /// Allows more connections per second than a test can open.
 const NO_RATE_LIMIT: &str = "[accept]\nper_second = 100000\n";
 
-fn start(config: &str) -> Result<(DataFolder, Broker)> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start_with_config(&folder, config)?;
-    Ok((folder, broker))
+fn start(config: &str) -> Result<(DataDirectory, Broker)> {
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start_with_config(&directory, config)?;
+    Ok((directory, broker))
 }
 
 /// Returns whether the broker has closed or reset the connection.
@@ -152,7 +152,7 @@ fn with_tls() -> Result<(Volume, String)> {
 fn five_thousand_half_open_connections_do_not_block_others() -> Result<()> {
     const CONNECTIONS: usize = 5_000;
     let (_files, config) = with_tls()?;
-    let (_folder, broker) = start(&config)?;
+    let (_directory, broker) = start(&config)?;
     let tls_address = broker.tls_address.context("the broker takes TLS")?;
     let (_, calm) = latency_during(&broker, || Ok(()))?;
     let before = broker.resident_bytes()?;
@@ -242,11 +242,11 @@ fn greeted_half_open_connections(broker: &Broker) -> Result<Vec<TcpStream>> {
 }
 
 /// Prints the broker's CPU time for requests, alone and beside the maximum of half-open
-/// connections. The two figures should be nearly equal.
+/// connections. The two numbers should be nearly equal.
 #[test]
 fn requests_cost_the_same_beside_thousands_of_half_open_connections() -> Result<()> {
     const ROUNDS: usize = 4;
-    let (_folder, broker) = start(NO_RATE_LIMIT)?;
+    let (_directory, broker) = start(NO_RATE_LIMIT)?;
     let mut bystander = bystander(&broker)?;
     let mut calm = Vec::new();
     let mut held = Vec::new();
@@ -285,7 +285,7 @@ fn requests_cost_the_same_beside_thousands_of_half_open_connections() -> Result<
 
 #[test]
 fn oldest_half_open_connection_is_dropped_for_a_new_one() -> Result<()> {
-    let (_folder, broker) = start(NO_RATE_LIMIT)?;
+    let (_directory, broker) = start(NO_RATE_LIMIT)?;
     let mut half_open = greeted_half_open_connections(&broker)?;
     let before = half_open
         .iter_mut()
@@ -322,7 +322,7 @@ fn client_may_send_32_kib_before_login() -> Result<()> {
     let config = format!(
         "listeners.amqps = [\"127.0.0.1:0\"]\n[tls]\ncertificate = {certificate:?}\nkey = {key:?}"
     );
-    let (_folder, broker) = start(&config)?;
+    let (_directory, broker) = start(&config)?;
     let address = broker.tls_address.context("the broker takes TLS")?;
     // The beginning of a ClientHello of almost 64 KiB, in three records of 16 KiB.
     let mut records = b"\x16\x03\x01\x40\x00".to_vec();
@@ -353,7 +353,8 @@ fn client_may_send_32_kib_before_login() -> Result<()> {
 fn source_may_reconnect_a_thousand_clients_but_not_more() -> Result<()> {
     // After a burst of a thousand, a source may connect once a second, which is slower than any
     // machine.
-    let (_folder, broker) = start("[accept]\nper_second_and_source = 1\nunlimited_sources = []\n")?;
+    let (_directory, broker) =
+        start("[accept]\nper_second_and_source = 1\nunlimited_sources = []\n")?;
     // Connects as many clients as a network behind one address may have.
     let together = |count: usize| -> Result<Vec<Connection>> {
         thread::scope(|scope| {
@@ -396,7 +397,7 @@ fn slow_http_clients_do_not_block_probes() -> Result<()> {
     const CONNECTIONS: usize = 1_500;
     // With these limits the port accepts 1,000 clients, and one more each second.
     let strict = "[accept]\nper_second = 1\nper_second_and_source = 1\nunlimited_sources = []\n";
-    let (_folder, broker) = start(strict)?;
+    let (_directory, broker) = start(strict)?;
     let before = broker.resident_bytes()?;
     let mut half_open = Vec::new();
     for number in 0..CONNECTIONS {

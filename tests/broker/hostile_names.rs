@@ -1,16 +1,16 @@
 //! Secrets and hostile names from clients, and their absence from logs, metrics and file names.
 
 use anyhow::{Result, ensure};
-use warren_testkit::{Broker, Connection, DataFolder, Settings, to_queue};
+use warren_testkit::{Broker, Connection, DataDirectory, Settings, to_queue};
 
 use super::bystander;
 
 #[test]
 fn client_secrets_are_not_in_logs_or_metrics() -> Result<()> {
     const SECRET: &str = "canary-7f3a";
-    let folder = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
     let broker = Broker::start_with(
-        &folder,
+        &directory,
         Settings {
             log: "trace",
             ..Settings::default()
@@ -43,8 +43,8 @@ fn client_secrets_are_not_in_logs_or_metrics() -> Result<()> {
 #[test]
 fn client_names_cannot_forge_paths_labels_or_log_lines() -> Result<()> {
     const NAME: &str = "../../escaped/x";
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     let mut connection = Connection::with_channel(broker.address)?;
     connection.declare_queue(NAME, true, false)?;
     ensure!(
@@ -67,11 +67,11 @@ fn client_names_cannot_forge_paths_labels_or_log_lines() -> Result<()> {
         );
         ensure!(!line.contains('\u{1b}'), "a control character: {line}");
     }
-    let broker = Broker::start(&folder)?;
+    let broker = Broker::start(&directory)?;
     ensure!(Connection::with_channel(broker.address)?.declare_queue(NAME, true, true)? == (0, 0));
-    let outside = folder.path().join(NAME);
+    let outside = directory.path().join(NAME);
     ensure!(
-        !outside.exists() && !folder.path().join("../escaped").exists(),
+        !outside.exists() && !directory.path().join("../escaped").exists(),
         "{} is there",
         outside.display()
     );

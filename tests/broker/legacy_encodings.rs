@@ -57,7 +57,7 @@ fn check_unchanged(message: &Message) -> Result<()> {
 
 #[test]
 fn message_matches_wildcards_and_is_unchanged_after_a_restart() -> Result<()> {
-    let (folder, broker) = broker()?;
+    let (directory, broker) = broker()?;
     let mut connection = Connection::with_channel(broker.address)?;
     for key in ["#", "menu.*", "menu.café"] {
         connection.declare_queue_with(key, |_| ())?;
@@ -68,7 +68,7 @@ fn message_matches_wildcards_and_is_unchanged_after_a_restart() -> Result<()> {
     confirmed(&mut connection)?;
     broker.kill()?;
 
-    let broker = Broker::start(&folder)?;
+    let broker = Broker::start(&directory)?;
     let mut connection = Connection::with_channel(broker.address)?;
     ensure!(connection.get("menu.café")?.is_none());
     check_unchanged(&connection.get("#")?.context("no message")?)?;
@@ -78,7 +78,7 @@ fn message_matches_wildcards_and_is_unchanged_after_a_restart() -> Result<()> {
 
 #[test]
 fn unroutable_message_returns_unchanged() -> Result<()> {
-    let (_folder, broker) = broker()?;
+    let (_directory, broker) = broker()?;
     let mut connection = Connection::with_channel(broker.address)?;
     publish_to(&mut connection, "amq.direct")?;
     check_unchanged(&connection.receive_message()?)
@@ -86,7 +86,7 @@ fn unroutable_message_returns_unchanged() -> Result<()> {
 
 #[test]
 fn dead_letter_keeps_its_routing_key_and_headers() -> Result<()> {
-    let (_folder, broker) = broker()?;
+    let (_directory, broker) = broker()?;
     let mut connection = Connection::with_channel(broker.address)?;
     connection.declare_queue_with("expiring", |arguments| {
         arguments
@@ -124,7 +124,7 @@ fn publish_raw(
 
 /// Publishes a message with [`PROPERTIES`] to the queue `from`, and checks it when `start` has moved it to `to`.
 fn check_move(start: impl FnOnce(&Broker) -> Result<()>) -> Result<()> {
-    let (_folder, broker) = broker()?;
+    let (_directory, broker) = broker()?;
     let mut connection = Connection::with_channel(broker.address)?;
     connection.declare_queues(["from", "to"])?;
     connection.confirm_select()?;
@@ -158,7 +158,7 @@ fn moved_message_keeps_binary_properties() -> Result<()> {
 
 #[test]
 fn hash_exchange_distributes_binary_identifiers() -> Result<()> {
-    let (_folder, broker) = broker()?;
+    let (_directory, broker) = broker()?;
     let arguments = json!({"hash-property": "correlation_id"});
     let exchange = json!({"type": "x-consistent-hash", "arguments": arguments});
     broker.put("/api/exchanges/%2F/hash", &exchange)?;
@@ -177,7 +177,7 @@ fn hash_exchange_distributes_binary_identifiers() -> Result<()> {
 
 #[test]
 fn management_api_shows_binary_properties_with_replacement_characters() -> Result<()> {
-    let (_folder, broker) = broker()?;
+    let (_directory, broker) = broker()?;
     let mut connection = Connection::with_channel(broker.address)?;
     connection.declare_queues(["q"])?;
     connection.confirm_select()?;
@@ -197,7 +197,7 @@ fn management_api_shows_binary_properties_with_replacement_characters() -> Resul
 
 #[test]
 fn key_in_the_header_cc_matches_wildcards() -> Result<()> {
-    let (_folder, broker) = broker()?;
+    let (_directory, broker) = broker()?;
     let mut connection = Connection::with_channel(broker.address)?;
     connection.declare_queues(["q"])?;
     bind(&mut connection, "q", "amq.topic", "menu.*")?;

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use warren_amqp::basic;
-use warren_testkit::{Broker, Connection, DataFolder, Settings, to_queue};
+use warren_testkit::{Broker, Connection, DataDirectory, Settings, to_queue};
 
 use super::{MIB, bystander, declare_all, is_served};
 
@@ -22,8 +22,8 @@ fn million_messages_of_1_kib_use_at_most_60_mib_also_after_a_restart() -> Result
     const MESSAGES: u64 = 1_000_000;
     const BATCH: u64 = 1_000;
     const LIMIT: u64 = 60 * MIB;
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     let mut publisher = bystander(&broker)?;
     let body = |number: u64| format!("{number:<1024}").into_bytes();
     let begin = Instant::now();
@@ -46,7 +46,7 @@ fn million_messages_of_1_kib_use_at_most_60_mib_also_after_a_restart() -> Result
     );
     broker.kill()?;
 
-    let broker = Broker::start(&folder)?;
+    let broker = Broker::start(&directory)?;
     let restarted = broker.resident_bytes()?;
     println!(
         "restart: {:?}; resident: {} KiB; load {}",
@@ -90,8 +90,8 @@ fn million_messages_of_1_kib_use_at_most_60_mib_also_after_a_restart() -> Result
 #[test]
 fn small_messages_reach_all_subscribers_of_a_topic() -> Result<()> {
     const MESSAGES: u64 = 1_500;
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     let names: Vec<_> = (0..500).map(|number| format!("q{number}")).collect();
     declare_all(&broker, &names)?;
     let mut publisher = Connection::with_channel(broker.address)?;
@@ -114,9 +114,9 @@ fn small_messages_reach_all_subscribers_of_a_topic() -> Result<()> {
 #[test]
 fn ten_thousand_idle_connections_use_at_most_200_mib() -> Result<()> {
     const CONNECTIONS: usize = 10_000;
-    let folder = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
     // Allows more connections per second than the test can open.
-    let broker = Broker::start_with_config(&folder, "[accept]\nper_second = 100000\n")?;
+    let broker = Broker::start_with_config(&directory, "[accept]\nper_second = 100000\n")?;
     let mut bystander = bystander(&broker)?;
     let begin = Instant::now();
     let connections: Vec<_> = (0..CONNECTIONS)
@@ -144,8 +144,8 @@ fn fifty_thousand_idle_queues_use_at_most_60_mib_also_after_a_restart() -> Resul
         config: "[log]\ncheckpoint_bytes = 1048576\n",
         ..Settings::default()
     };
-    let folder = DataFolder::new()?;
-    let broker = Broker::start_with(&folder, settings)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start_with(&directory, settings)?;
     let begin = Instant::now();
     let names: Vec<_> = (0..QUEUES)
         .map(|number| format!("queue-{number}"))
@@ -163,11 +163,11 @@ fn fifty_thousand_idle_queues_use_at_most_60_mib_also_after_a_restart() -> Resul
         "{resident} bytes are resident with {QUEUES} idle queues"
     );
     ensure!(
-        folder.path().join("log").join("checkpoint").exists(),
+        directory.path().join("log").join("checkpoint").exists(),
         "the broker wrote no checkpoint"
     );
     broker.kill()?;
-    let broker = Broker::start_with(&folder, settings)?;
+    let broker = Broker::start_with(&directory, settings)?;
     let restarted = broker.resident_bytes()?;
     println!(
         "restart: {:?}; resident: {} KiB; load {}",

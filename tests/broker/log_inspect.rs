@@ -7,15 +7,15 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use warren_storage::{FileDisk, set_aside_log};
-use warren_testkit::{Broker, Connection, DataFolder, HANG, Settings, to_queue, wait_until};
+use warren_testkit::{Broker, Connection, DataDirectory, HANG, Settings, to_queue, wait_until};
 
 use super::cli::{CommandOutput, run};
 
 const BODY: &[u8] = b"canary-body-77";
 
 /// Inspects the log in the directory. Returns the output and its JSON.
-fn inspect(folder: &DataFolder) -> Result<(CommandOutput, Value)> {
-    let path = folder.path().display().to_string();
+fn inspect(directory: &DataDirectory) -> Result<(CommandOutput, Value)> {
+    let path = directory.path().display().to_string();
     let arguments = ["log", "inspect", "--data-dir", &path, "--format", "json"];
     let result = run(&arguments, &[])?;
     let json = serde_json::from_str(&result.output)
@@ -36,18 +36,18 @@ fn publish_orders(broker: &Broker, messages: u64) -> Result<Connection> {
     Ok(connection)
 }
 
-fn folder_with_orders(messages: u64) -> Result<DataFolder> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+fn directory_with_orders(messages: u64) -> Result<DataDirectory> {
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     publish_orders(&broker, messages)?;
     broker.stop()?;
-    Ok(folder)
+    Ok(directory)
 }
 
 /// Names and contents of the log's files.
-fn files(folder: &DataFolder) -> Result<Vec<(String, Vec<u8>)>> {
+fn files(directory: &DataDirectory) -> Result<Vec<(String, Vec<u8>)>> {
     let mut files = Vec::new();
-    for entry in fs::read_dir(folder.path().join("log"))? {
+    for entry in fs::read_dir(directory.path().join("log"))? {
         let path = entry?.path();
         files.push((path.display().to_string(), fs::read(&path)?));
     }
@@ -57,9 +57,9 @@ fn files(folder: &DataFolder) -> Result<Vec<(String, Vec<u8>)>> {
 
 #[test]
 fn log_of_a_stopped_node_is_sound_and_stays_unchanged() -> Result<()> {
-    let folder = folder_with_orders(5)?;
-    let before = files(&folder)?;
-    let (result, json) = inspect(&folder)?;
+    let directory = directory_with_orders(5)?;
+    let before = files(&directory)?;
+    let (result, json) = inspect(&directory)?;
     ensure!(
         result.code == Some(0) && json["log"]["sound"] == true,
         "{} {}",
@@ -71,7 +71,7 @@ fn log_of_a_stopped_node_is_sound_and_stays_unchanged() -> Result<()> {
         json["apiVersion"] == "warren/v1" && end["torn_records"] == 0,
         "{json:#}"
     );
-    let path = folder.path().display().to_string();
+    let path = directory.path().display().to_string();
     let text = run(&["log", "inspect", "--data-dir", &path], &[])?;
     let last = format!(
         "wal-00000000 at {}, after record {} of term {}\ndamage     none\n",
@@ -82,18 +82,21 @@ fn log_of_a_stopped_node_is_sound_and_stays_unchanged() -> Result<()> {
         "{}",
         text.output
     );
-    ensure!(files(&folder)? == before, "the inspection changed the log");
+    ensure!(
+        files(&directory)? == before,
+        "the inspection changed the log"
+    );
     Ok(())
 }
 
 #[test]
 fn log_of_a_running_node_can_be_inspected() -> Result<()> {
-    let folder = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
     let settings = Settings {
         config: "[log]\nsegment_bytes = 65536\ncheckpoint_bytes = 65536\n",
         ..Settings::default()
     };
-    let broker = Broker::start_with(&folder, settings)?;
+    let broker = Broker::start_with(&directory, settings)?;
     let mut connection = publish_orders(&broker, 1)?;
     let sender = connection.sender()?;
     let publisher = std::thread::spawn(move || -> Result<()> {
@@ -104,7 +107,7 @@ fn log_of_a_running_node_can_be_inspected() -> Result<()> {
         Ok(())
     });
     for _ in 0..5 {
-        let (result, json) = inspect(&folder)?;
+        let (result, json) = inspect(&directory)?;
         ensure!(
             result.code == Some(0) && json["log"]["sound"] == true,
             "{:#} {}",
@@ -117,31 +120,31 @@ fn log_of_a_running_node_can_be_inspected() -> Result<()> {
         .map_err(|_| anyhow::anyhow!("the publisher panicked"))??;
     connection.wait_for_confirms_after(1, 4_001)?;
     broker.kill()?;
-    let (result, _) = inspect(&folder)?;
+    let (result, _) = inspect(&directory)?;
     ensure!(result.code == Some(0), "{}", result.errors);
-    Broker::start_with(&folder, settings)?;
+    Broker::start_with(&directory, settings)?;
     Ok(())
 }
 
 #[test]
 fn unfinished_write_of_a_killed_node_is_no_damage() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start_with_config(&folder, "[log]\nsegment_bytes = 1048576\n")?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start_with_config(&directory, "[log]\nsegment_bytes = 1048576\n")?;
     let mut connection = publish_orders(&broker, 3)?;
     // Only the log itself may grow when the limit of the file size applies.
     let mut end = 0;
     wait_until(HANG, || {
-        end = inspect(&folder)?.1["log"]["tail"]["offset"]
+        end = inspect(&directory)?.1["log"]["tail"]["offset"]
             .as_u64()
             .context("the end")?;
-        let mut files = fs::read_dir(folder.path().join("log"))?.flatten();
+        let mut files = fs::read_dir(directory.path().join("log"))?.flatten();
         Ok(files.any(|file| file.file_name().as_encoded_bytes().starts_with(b"spare-")))
     })?;
     broker.limit_file_size(end + 8_192)?;
     // The signal for exceeding the limit kills the broker.
     connection.publish(to_queue("orders"), true, &[7; 60_000])?;
     broker.wait()?;
-    let (result, json) = inspect(&folder)?;
+    let (result, json) = inspect(&directory)?;
     ensure!(result.code == Some(0), "{}", result.errors);
     ensure!(
         json["log"]["tail"]["torn_records"] == 1 && json["log"]["sound"] == true,
@@ -160,13 +163,13 @@ fn flip(file: &Path, offset: u64) -> Result<()> {
 
 #[test]
 fn flipped_bit_is_reported_and_costs_one_message() -> Result<()> {
-    let folder = folder_with_orders(5)?;
-    let log = folder.path().join("log/wal-00000000");
+    let directory = directory_with_orders(5)?;
+    let log = directory.path().join("log/wal-00000000");
     let bytes = fs::read(&log)?;
     let mut places = bytes.windows(BODY.len());
     let body = places.position(|bytes| bytes == BODY).context("a body")? as u64;
     flip(&log, body)?;
-    let (result, json) = inspect(&folder)?;
+    let (result, json) = inspect(&directory)?;
     ensure!(
         result.code == Some(1) && json["log"]["sound"] == false && json["log"]["fault_count"] == 1,
         "{:?} {}",
@@ -185,7 +188,7 @@ fn flipped_bit_is_reported_and_costs_one_message() -> Result<()> {
         "{}",
         result.errors
     );
-    let broker = Broker::start(&folder)?;
+    let broker = Broker::start(&directory)?;
     let mut connection = Connection::with_channel(broker.address)?;
     let mut received = 0;
     while let Some(message) = connection.get_to_acknowledge("orders")? {
@@ -199,22 +202,22 @@ fn flipped_bit_is_reported_and_costs_one_message() -> Result<()> {
 
 #[test]
 fn damaged_checkpoint_is_reported() -> Result<()> {
-    let folder = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
     let broker = Broker::start_with_config(
-        &folder,
+        &directory,
         "[log]\nsegment_bytes = 65536\ncheckpoint_bytes = 4096\n",
     )?;
     let _connection = publish_orders(&broker, 200)?;
-    let checkpoint = folder.path().join("log/checkpoint");
+    let checkpoint = directory.path().join("log/checkpoint");
     wait_until(HANG, || Ok(checkpoint.exists()))?;
     broker.kill()?;
     ensure!(
-        inspect(&folder)?.0.code == Some(0),
+        inspect(&directory)?.0.code == Some(0),
         "the log is damaged too early"
     );
     let len = fs::metadata(&checkpoint)?.len();
     flip(&checkpoint, len / 2)?;
-    let (result, json) = inspect(&folder)?;
+    let (result, json) = inspect(&directory)?;
     ensure!(
         result.code == Some(1) && json["log"]["faults"][0]["file"] == "checkpoint",
         "{json:#}"
@@ -224,11 +227,11 @@ fn damaged_checkpoint_is_reported() -> Result<()> {
 
 #[test]
 fn messages_that_were_set_aside_are_listed_and_exported() -> Result<()> {
-    let folder = folder_with_orders(5)?;
-    let name = set_aside_log(&FileDisk::open(folder.path().join("log"))?)?.context("a log")?;
-    let (_, json) = inspect(&folder)?;
+    let directory = directory_with_orders(5)?;
+    let name = set_aside_log(&FileDisk::open(directory.path().join("log"))?)?.context("a log")?;
+    let (_, json) = inspect(&directory)?;
     ensure!(json["log"]["set_aside"][0] == name, "{json:#}");
-    let path = folder.path().display().to_string();
+    let path = directory.path().display().to_string();
     let exported = run(&["log", "export", &name, "--data-dir", &path], &[])?;
     ensure!(exported.code == Some(0), "{}", exported.errors);
     ensure!(exported.output.lines().count() == 5, "{}", exported.output);
@@ -248,8 +251,8 @@ fn messages_that_were_set_aside_are_listed_and_exported() -> Result<()> {
 
 #[test]
 fn missing_log_has_its_own_exit_code() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let path = folder.path().display().to_string();
+    let directory = DataDirectory::new()?;
+    let path = directory.path().display().to_string();
     let result = run(&["log", "inspect", "--data-dir", &path], &[])?;
     ensure!(
         result.code == Some(3)
@@ -260,7 +263,7 @@ fn missing_log_has_its_own_exit_code() -> Result<()> {
         result.code,
         result.errors
     );
-    fs::create_dir(folder.path().join("log"))?;
+    fs::create_dir(directory.path().join("log"))?;
     let result = run(&["log", "inspect"], &[("WARREN_DATA_DIR", &path)])?;
     ensure!(
         result.code == Some(0) && result.output.contains(&path),

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use warren_testkit::command::output_of;
-use warren_testkit::{Broker, Connection, DataFolder, HANG, Settings, to_queue, wait_until};
+use warren_testkit::{Broker, Connection, DataDirectory, HANG, Settings, to_queue, wait_until};
 
 use super::{MIB, broker, declare_all};
 use crate::prometheus::Programs;
@@ -82,8 +82,8 @@ fn value(page: &str, sample: &str) -> Option<f64> {
 /// Such a page has given its host name the address of this machine.
 #[test]
 fn websites_cannot_read_metrics() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     for (host, status) in [("evil.example", 403), ("localhost", 200)] {
         let mut stream = TcpStream::connect(broker.metrics)?;
         write!(
@@ -100,7 +100,7 @@ fn websites_cannot_read_metrics() -> Result<()> {
 
 #[test]
 fn promtool_accepts_every_page() -> Result<()> {
-    let (_folder, broker) = broker()?;
+    let (_directory, broker) = broker()?;
     let programs = Programs::of_debian()?;
     let _connection = create_samples(&broker)?;
     use_optional_features(&broker)?;
@@ -113,7 +113,7 @@ fn promtool_accepts_every_page() -> Result<()> {
 
 #[test]
 fn prometheus_scrapes_the_broker_and_its_queues() -> Result<()> {
-    let (_folder, broker) = broker()?;
+    let (_directory, broker) = broker()?;
     let programs = Programs::of_debian()?;
     let _connection = create_samples(&broker)?;
     let server = programs.serve(&broker.metrics.to_string(), &PAGES)?;
@@ -128,7 +128,7 @@ fn prometheus_scrapes_the_broker_and_its_queues() -> Result<()> {
 
 #[test]
 fn counters_match_the_operations() -> Result<()> {
-    let (_folder, broker) = broker()?;
+    let (_directory, broker) = broker()?;
     let mut connection = create_samples(&broker)?;
     let got = connection
         .get_to_acknowledge("depth")?
@@ -201,7 +201,7 @@ fn counters_match_the_operations() -> Result<()> {
 
 #[test]
 fn metrics_of_capacity_report_use_and_limits() -> Result<()> {
-    let (_folder, broker) = broker()?;
+    let (_directory, broker) = broker()?;
     let _connection = create_samples(&broker)?;
     let all = page(&broker, "/metrics")?;
     let number = |name: &str| value(&all, name).with_context(|| format!("{name} is missing"));
@@ -221,7 +221,7 @@ fn metrics_of_capacity_report_use_and_limits() -> Result<()> {
 
 #[test]
 fn detailed_page_has_only_the_requested_families_and_queues() -> Result<()> {
-    let (_folder, broker) = broker()?;
+    let (_directory, broker) = broker()?;
     let _connection = create_samples(&broker)?;
     let some = page(
         &broker,
@@ -256,8 +256,8 @@ const QUEUES: usize = 100_000;
 
 #[test]
 fn pages_of_100_000_queues_are_short_or_streamed() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start_with(&folder, Settings::default())?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start_with(&directory, Settings::default())?;
     let started = Instant::now();
     let names: Vec<String> = (0..QUEUES)
         .map(|number| format!("queue-{number:06}"))
@@ -366,8 +366,8 @@ fn label_names(line: &str) -> Vec<String> {
 
 #[test]
 fn table_of_metrics_matches_the_broker() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start_with_config(&folder, ALL_METRICS)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start_with_config(&directory, ALL_METRICS)?;
     let _connection = create_samples(&broker)?;
     use_optional_features(&broker)?;
     let mut table = String::from(
@@ -421,8 +421,8 @@ const PROMETHEUS_METRICS: [&str; 1] = ["up"];
 
 #[test]
 fn queries_of_rules_and_dashboards_use_existing_metrics_and_labels() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start_with_config(&folder, ALL_METRICS)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start_with_config(&directory, ALL_METRICS)?;
     let _connection = create_samples(&broker)?;
     use_optional_features(&broker)?;
     let metrics = metrics(&broker)?;
@@ -521,24 +521,24 @@ fn queries() -> Result<Vec<(String, String)>> {
 #[test]
 fn alerts_pass_their_promtool_tests() -> Result<()> {
     let programs = Programs::of_debian()?;
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/prometheus");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/prometheus");
     output_of(
         programs
             .promtool()
             .args(["check", "rules", "rules.yaml"])
-            .current_dir(&folder),
+            .current_dir(&directory),
     )?;
     output_of(
         programs
             .promtool()
             .args(["test", "rules", "rules_test.yaml", "operator_test.yaml"])
-            .current_dir(&folder),
+            .current_dir(&directory),
     )?;
     for (rules, tests) in [
         ("rules.yaml", "rules_test.yaml"),
         ("../../charts/warren/alerts.yaml", "operator_test.yaml"),
     ] {
-        let tests = std::fs::read_to_string(folder.join(tests))?;
+        let tests = std::fs::read_to_string(directory.join(tests))?;
         // A test that expects an alert names it, and then has `exp_alerts` before the next test.
         let firing = tests
             .split("alertname: ")
@@ -546,7 +546,7 @@ fn alerts_pass_their_promtool_tests() -> Result<()> {
         let tested: BTreeSet<&str> = firing
             .filter_map(|test| test.split([',', '\n']).next())
             .collect();
-        for rule in std::fs::read_to_string(folder.join(rules))?.lines() {
+        for rule in std::fs::read_to_string(directory.join(rules))?.lines() {
             if let Some(alert) = rule.trim().strip_prefix("- alert: ") {
                 ensure!(tested.contains(alert), "no test lets {alert} fire");
             }
@@ -566,17 +566,17 @@ fn alerts_of_a_shared_message_queue_pass_their_promtool_tests() -> Result<()> {
     let (_, groups) = rule
         .and_then(|rule| rule.split_once("\nspec:\n"))
         .context("no PrometheusRule")?;
-    let folder = tempfile::tempdir()?;
-    std::fs::write(folder.path().join("rules.yaml"), groups)?;
+    let directory = tempfile::tempdir()?;
+    std::fs::write(directory.path().join("rules.yaml"), groups)?;
     std::fs::write(
-        folder.path().join("test.yaml"),
+        directory.path().join("test.yaml"),
         include_str!("shared_alerts_test.yaml"),
     )?;
     let mut promtool = Programs::of_debian()?.promtool();
     output_of(
         promtool
             .args(["test", "rules", "test.yaml"])
-            .current_dir(&folder),
+            .current_dir(&directory),
     )
     .map(drop)
 }

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
-use warren_testkit::{Broker, Connection, DataFolder, to_queue};
+use warren_testkit::{Broker, Connection, DataDirectory, to_queue};
 
 /// Connects like an application that declares its queue without arguments.
 fn connect(broker: &Broker) -> Result<Connection> {
@@ -23,8 +23,8 @@ fn get_only(connection: &mut Connection, body: &[u8]) -> Result<()> {
 
 #[test]
 fn policy_orders_a_queue_that_an_unchanged_application_declares() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     let mut connection = connect(&broker)?;
     connection.confirm_select()?;
     for body in [b"1", b"2", b"3"] {
@@ -40,6 +40,6 @@ fn policy_orders_a_queue_that_an_unchanged_application_declares() -> Result<()> 
     connection.ack(first.delivery_tag, false)?;
     get_only(&mut connection, b"2")?;
     broker.stop()?;
-    let broker = Broker::start(&folder)?;
+    let broker = Broker::start(&directory)?;
     get_only(&mut connect(&broker)?, b"2")
 }

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use warren_testkit::applications::client::{Access, Client, Program};
-use warren_testkit::{Broker, DataFolder};
+use warren_testkit::{Broker, DataDirectory};
 
 use super::broker;
 
@@ -54,7 +54,7 @@ fn hellos(word: &str) -> Vec<String> {
 
 #[test]
 fn pika_example_sends_and_receives() -> Result<()> {
-    let (_folder, broker) = broker()?;
+    let (_directory, broker) = broker()?;
     let consumer = consumer(&broker, CONSUMER)?;
     ensure!(run(&broker, PRODUCER)?.len() == 10);
     ensure!(ten_lines(&consumer)? == hellos("received"));
@@ -63,7 +63,7 @@ fn pika_example_sends_and_receives() -> Result<()> {
 
 #[test]
 fn pika_gets_unacknowledged_messages_again() -> Result<()> {
-    let (_folder, broker) = broker()?;
+    let (_directory, broker) = broker()?;
     run(&broker, PRODUCER)?;
     let first = consumer(&broker, FORGETFUL_CONSUMER)?;
     ensure!(ten_lines(&first)? == hellos("received"));
@@ -104,11 +104,11 @@ channel.basic_consume(queue="task_queue", on_message_callback=on_message)
 channel.start_consuming()
 connection.close()
 "#;
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     ensure!(run(&broker, PUBLISH)? == ["returned x"]);
     broker.kill()?;
-    let broker = Broker::start(&folder)?;
+    let broker = Broker::start(&directory)?;
     let expected: Vec<String> = (0..10).map(|number| format!("task {number}")).collect();
     ensure!(run(&broker, CONSUME)? == expected);
     Ok(())
@@ -138,7 +138,7 @@ try:
 except pika.exceptions.ProbableAuthenticationError as error:
     print("refused")
 "#;
-    let (_folder, broker) = broker()?;
+    let (_directory, broker) = broker()?;
     let expected = [
         "404 NOT_FOUND - no queue 'missing' in vhost '/'",
         "True",
@@ -151,7 +151,7 @@ except pika.exceptions.ProbableAuthenticationError as error:
 
 #[test]
 fn example_of_ordering_keys_prints_what_its_page_shows() -> Result<()> {
-    let (_folder, broker) = broker()?;
+    let (_directory, broker) = broker()?;
     let page = include_str!("../../docs/ordering.md");
     let block = |language: &str| {
         let (_, rest) = page.split_once(&format!("```{language}\n"))?;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use tempfile::TempDir;
-use warren_testkit::cache::{Lock, cache_folder};
+use warren_testkit::cache::{Lock, cache_directory};
 use warren_testkit::command::output_of;
 use warren_testkit::machine::packages::{AptGet, install_missing};
 use warren_testkit::machine::process::HANG;
@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Paths of prometheus and promtool.
 #[derive(Debug, Clone)]
 pub(crate) struct Programs {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 /// A Prometheus that scrapes one address. Dropping the value kills it.
@@ -27,7 +27,7 @@ pub(crate) struct Programs {
 pub(crate) struct Server {
     process: Child,
     port: ReservedPort,
-    _folder: TempDir,
+    _directory: TempDir,
 }
 
 impl Programs {
@@ -36,26 +36,26 @@ impl Programs {
     /// # Errors
     /// The machine does not run Debian or Ubuntu, or the package cannot be fetched.
     pub(crate) fn of_debian() -> Result<Self> {
-        let folder = cache_folder()?.join("prometheus");
+        let directory = cache_directory()?.join("prometheus");
         let _lock = Lock::of(
-            &folder.with_extension("lock"),
+            &directory.with_extension("lock"),
             "another run fetches Prometheus",
         )?;
-        if !folder.is_dir() {
-            eprintln!("fetching Prometheus into {}", folder.display());
+        if !directory.is_dir() {
+            eprintln!("fetching Prometheus into {}", directory.display());
             install_missing(&[("dpkg-deb", "dpkg"), ("apt-get", "apt")])?;
-            let unfinished = folder.with_extension("unfinished");
+            let unfinished = directory.with_extension("unfinished");
             std::fs::remove_dir_all(&unfinished).ok();
             fetch(&unfinished)?;
-            std::fs::rename(&unfinished, &folder).context("keep Prometheus")?;
+            std::fs::rename(&unfinished, &directory).context("keep Prometheus")?;
         }
-        Ok(Self { folder })
+        Ok(Self { directory })
     }
 
     /// A command that runs promtool.
     #[must_use]
     pub(crate) fn promtool(&self) -> Command {
-        Command::new(self.folder.join("usr/bin/promtool"))
+        Command::new(self.directory.join("usr/bin/promtool"))
     }
 
     /// Returns the complaints of `promtool check metrics`, or an empty string.
@@ -89,18 +89,18 @@ impl Programs {
     /// # Errors
     /// Prometheus ends, or does not answer for a minute.
     pub(crate) fn serve(&self, target: &str, paths: &[&str]) -> Result<Server> {
-        let folder =
+        let directory =
             TempDir::with_prefix("prometheus-").context("make a directory for Prometheus")?;
-        let config = folder.path().join("prometheus.yml");
+        let config = directory.path().join("prometheus.yml");
         std::fs::write(&config, configuration(target, paths))
             .context("write Prometheus' configuration")?;
         let port = ReservedPort::new()?;
-        let output = std::fs::File::create(folder.path().join("output"))?;
-        let mut command = Command::new(self.folder.join("usr/bin/prometheus"));
+        let output = std::fs::File::create(directory.path().join("output"))?;
+        let mut command = Command::new(self.directory.join("usr/bin/prometheus"));
         command.arg(format!("--config.file={}", config.display()));
         command.arg(format!(
             "--storage.tsdb.path={}",
-            folder.path().join("data").display()
+            directory.path().join("data").display()
         ));
         command.arg(format!("--web.listen-address={}", port.address));
         command
@@ -111,11 +111,11 @@ impl Programs {
         let mut server = Server {
             process: command.spawn().context("start Prometheus")?,
             port,
-            _folder: folder,
+            _directory: directory,
         };
         while server.get("/-/ready").is_err() {
             if started.elapsed() > HANG || server.process.try_wait()?.is_some() {
-                let output = std::fs::read_to_string(server._folder.path().join("output"))?;
+                let output = std::fs::read_to_string(server._directory.path().join("output"))?;
                 bail!("Prometheus does not answer; its output:\n{output}");
             }
             std::thread::sleep(POLL_INTERVAL);
@@ -187,16 +187,16 @@ fn configuration(target: &str, paths: &[&str]) -> String {
     format!("global: {{scrape_interval: 1s, scrape_timeout: 1s}}\nscrape_configs:\n{jobs}")
 }
 
-fn fetch(folder: &Path) -> Result<()> {
-    std::fs::create_dir_all(folder).context("make a directory for Prometheus")?;
+fn fetch(directory: &Path) -> Result<()> {
+    std::fs::create_dir_all(directory).context("make a directory for Prometheus")?;
     let apt_get = AptGet::update()?;
     output_of(
         apt_get
             .command()
             .args(["download", "prometheus"])
-            .current_dir(folder),
+            .current_dir(directory),
     )?;
-    let packages = std::fs::read_dir(folder)?
+    let packages = std::fs::read_dir(directory)?
         .map(|entry| Ok(entry?.path()))
         .collect::<Result<Vec<_>>>()?;
     let package = packages
@@ -207,7 +207,7 @@ fn fetch(folder: &Path) -> Result<()> {
         Command::new("dpkg-deb")
             .arg("--extract")
             .arg(package)
-            .arg(folder),
+            .arg(directory),
     )?;
     std::fs::remove_file(package).context("remove the package")
 }

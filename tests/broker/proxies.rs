@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use warren_amqp::ToClient;
 use warren_amqp::frame::PROTOCOL_HEADER;
-use warren_testkit::{Broker, Connection, DataFolder, HANG, http_request, wait_until};
+use warren_testkit::{Broker, Connection, DataDirectory, HANG, http_request, wait_until};
 
 use super::identity::basic;
 
@@ -15,10 +15,10 @@ const VERSION_2: &[u8] =
 
 const TRUSTED: &str = "accept.proxy_sources = [\"127.0.0.0/8\"]\n";
 
-fn start(config: &str) -> Result<(DataFolder, Broker)> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start_with_config(&folder, config)?;
-    Ok((folder, broker))
+fn start(config: &str) -> Result<(DataDirectory, Broker)> {
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start_with_config(&directory, config)?;
+    Ok((directory, broker))
 }
 
 fn connect(broker: &Broker, header: &[u8]) -> Result<Connection> {
@@ -29,7 +29,7 @@ fn connect(broker: &Broker, header: &[u8]) -> Result<Connection> {
 
 #[test]
 fn connection_has_the_address_in_the_header() -> Result<()> {
-    let (_folder, broker) = start(&format!("{TRUSTED}authentication.loopback_users = []"))?;
+    let (_directory, broker) = start(&format!("{TRUSTED}authentication.loopback_users = []"))?;
     // A connection without a header must not delay the others.
     let _silent = Connection::raw(broker.address)?;
     let mut connections = Vec::new();
@@ -51,7 +51,7 @@ fn connection_has_the_address_in_the_header() -> Result<()> {
 
 #[test]
 fn bytes_directly_behind_the_header_reach_the_session() -> Result<()> {
-    let (_folder, broker) = start(TRUSTED)?;
+    let (_directory, broker) = start(TRUSTED)?;
     for header in [VERSION_1, VERSION_2, b"PROXY UNKNOWN\r\n"] {
         let mut connection = connect(&broker, &[header, &PROTOCOL_HEADER].concat())?;
         connection.expect(0, |method| matches!(method, ToClient::ConnectionStart(_)))?;
@@ -61,7 +61,7 @@ fn bytes_directly_behind_the_header_reach_the_session() -> Result<()> {
 
 #[test]
 fn guest_cannot_log_in_through_a_local_proxy() -> Result<()> {
-    let (_folder, broker) = start(TRUSTED)?;
+    let (_directory, broker) = start(TRUSTED)?;
     let login = connect(&broker, VERSION_1)?.log_in("guest", "guest", "/");
     let error = format!("{:?}", login.map(drop));
     ensure!(error.contains("ACCESS_REFUSED"), "{error}");
@@ -70,7 +70,7 @@ fn guest_cannot_log_in_through_a_local_proxy() -> Result<()> {
 
 #[test]
 fn proxy_without_a_valid_header_is_disconnected() -> Result<()> {
-    let (_folder, broker) = start(TRUSTED)?;
+    let (_directory, broker) = start(TRUSTED)?;
     let endless = [&VERSION_2[..14], &[0xff; 4_000]].concat();
     for header in [
         &PROTOCOL_HEADER[..],
@@ -85,14 +85,14 @@ fn proxy_without_a_valid_header_is_disconnected() -> Result<()> {
 
 #[test]
 fn other_clients_cannot_send_a_header() -> Result<()> {
-    let (_folder, broker) = start("accept.proxy_sources = [\"10.0.0.0/8\"]")?;
+    let (_directory, broker) = start("accept.proxy_sources = [\"10.0.0.0/8\"]")?;
     ensure!(connect(&broker, VERSION_1)?.greet().is_err());
     Connection::open(broker.address)?.close()
 }
 
 #[test]
 fn api_and_page_answer_with_and_without_the_path_prefix() -> Result<()> {
-    let (_folder, broker) = start("management.path_prefix = \"/tools/mq/\"")?;
+    let (_directory, broker) = start("management.path_prefix = \"/tools/mq/\"")?;
     for (path, status, text) in [
         (
             "/tools/mq/api/vhosts/%2F?columns=name",
@@ -117,7 +117,7 @@ fn api_and_page_answer_with_and_without_the_path_prefix() -> Result<()> {
 /// Load balancers close connections that are idle for longer than their own timeout.
 #[test]
 fn broker_proposes_the_configured_heartbeat() -> Result<()> {
-    let (_folder, broker) = start("heartbeat_seconds = 17")?;
+    let (_directory, broker) = start("heartbeat_seconds = 17")?;
     let mut client = Connection::raw(broker.address)?;
     client.greet()?;
     super::send_password_of_guest(&mut client)?;

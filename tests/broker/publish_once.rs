@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use warren_amqp::{ToClient, ToServer, channel};
-use warren_testkit::{Broker, Connection, DataFolder, to_queue};
+use warren_testkit::{Broker, Connection, DataDirectory, to_queue};
 
 /// Connects as a publisher whose first publish has the number `next`.
 pub(super) fn publisher(broker: &Broker, next: u64) -> Result<Connection> {
@@ -51,8 +51,8 @@ fn ensure_each_once(connection: &mut Connection, queue: &str, last: u64) -> Resu
 fn repeated_publishes_after_a_kill_arrive_once() -> Result<()> {
     const MESSAGES: u64 = 3_000;
     const QUEUES: [&str; 3] = ["a", "b", "c"];
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     let mut connection = publisher(&broker, 1)?;
     connection.declare_queues(QUEUES)?;
     connection.declare_fanout("all", &QUEUES)?;
@@ -60,7 +60,7 @@ fn repeated_publishes_after_a_kill_arrive_once() -> Result<()> {
     let confirmed = connection.wait_for_confirms(MESSAGES / 3)?;
     broker.kill()?;
 
-    let broker = Broker::start(&folder)?;
+    let broker = Broker::start(&directory)?;
     // The client has lost some confirms, so it repeats confirmed publishes too.
     let first = confirmed / 2;
     let mut connection = publisher(&broker, first)?;
@@ -74,8 +74,8 @@ fn repeated_publishes_after_a_kill_arrive_once() -> Result<()> {
 
 #[test]
 fn repeated_transient_publishes_arrive_once() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     let mut first = publisher(&broker, 1)?;
     first.declare_queue("durable", true, false)?;
     first.declare_queue("transient", false, false)?;
@@ -91,8 +91,8 @@ fn repeated_transient_publishes_arrive_once() -> Result<()> {
 
 #[test]
 fn rejected_publish_is_rejected_again_after_a_kill() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     let mut connection = publisher(&broker, 1)?;
     connection.declare_queue_with("full", |table| {
         table
@@ -109,7 +109,7 @@ fn rejected_publish_is_rejected_again_after_a_kill() -> Result<()> {
     publish_both(&mut connection)?;
     broker.kill()?;
 
-    let broker = Broker::start(&folder)?;
+    let broker = Broker::start(&directory)?;
     let mut connection = publisher(&broker, 1)?;
     ensure_each_once(&mut connection, "full", 1)?;
     publish_both(&mut connection)?;

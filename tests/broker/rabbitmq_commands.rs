@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use warren_testkit::{
-    Broker, Connection, DataFolder, HANG, Settings, request_as, to_queue, wait_until,
+    Broker, Connection, DataDirectory, HANG, Settings, request_as, to_queue, wait_until,
 };
 
 use super::cli::CommandOutput;
@@ -16,7 +16,7 @@ use super::cli::CommandOutput;
 /// A broker, and a directory with links to its program.
 struct Host {
     broker: Broker,
-    data: DataFolder,
+    data: DataDirectory,
     programs: TempDir,
 }
 
@@ -26,7 +26,7 @@ impl Host {
     }
 
     fn start_with(settings: Settings<'_>) -> Result<Self> {
-        let data = DataFolder::new()?;
+        let data = DataDirectory::new()?;
         let programs = TempDir::with_prefix("warren-programs-")?;
         let command = Broker::command(&["help"])?;
         for name in ["rabbitmqctl", "rabbitmq-diagnostics", "rabbitmq-plugins"] {

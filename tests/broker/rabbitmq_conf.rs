@@ -3,11 +3,11 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use warren_testkit::{
-    Broker, Connection, DataFolder, HANG, Settings, request_as, to_queue, wait_until,
+    Broker, Connection, DataDirectory, HANG, Settings, request_as, to_queue, wait_until,
 };
 
 /// Starts a broker as in a container, with these lines in `rabbitmq.conf`.
-fn start(folder: &DataFolder, conf: &str) -> Result<Broker> {
+fn start(directory: &DataDirectory, conf: &str) -> Result<Broker> {
     let files = tempfile::tempdir()?;
     let path = files.path().join("rabbitmq.conf");
     std::fs::write(&path, conf)?;
@@ -19,14 +19,18 @@ fn start(folder: &DataFolder, conf: &str) -> Result<Broker> {
         variables: &variables,
         ..Settings::default()
     };
-    Broker::start_with(folder, settings)
+    Broker::start_with(directory, settings)
 }
 
-fn start_with_definitions(folder: &DataFolder, conf: &str, definitions: &Value) -> Result<Broker> {
+fn start_with_definitions(
+    directory: &DataDirectory,
+    conf: &str,
+    definitions: &Value,
+) -> Result<Broker> {
     let file = tempfile::NamedTempFile::new()?;
     std::fs::write(&file, definitions.to_string())?;
     let conf = format!("{conf}\nload_definitions = {}", file.path().display());
-    start(folder, &conf)
+    start(directory, &conf)
 }
 
 fn logs_in(broker: &Broker, user: &str, password: &str, vhost: &str) -> bool {
@@ -44,11 +48,11 @@ fn default_user_beside_definitions_cannot_log_in() -> Result<()> {
         "permissions": [{"user": "app", "vhost": "/", "configure": "^app", "write": "^app", "read": "^app"}],
     });
     for (user, password) in [("guest", "guest"), ("app", "change-me")] {
-        let folder = DataFolder::new()?;
+        let directory = DataDirectory::new()?;
         let conf = format!(
             "default_user = {user}\ndefault_pass = {password}\nloopback_users.guest = true"
         );
-        let broker = start_with_definitions(&folder, &conf, &definitions)?;
+        let broker = start_with_definitions(&directory, &conf, &definitions)?;
         ensure!(logs_in(&broker, "app", "the-real-one", "/"), "{user}");
         ensure!(!logs_in(&broker, user, password, "/"), "{user}");
         ensure!(export_status(&broker, &format!("{user}:{password}"))? == 401);
@@ -59,8 +63,8 @@ fn default_user_beside_definitions_cannot_log_in() -> Result<()> {
 
 #[test]
 fn definitions_without_users_leave_no_guest() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = start_with_definitions(&folder, "", &json!({}))?;
+    let directory = DataDirectory::new()?;
+    let broker = start_with_definitions(&directory, "", &json!({}))?;
     ensure!(!logs_in(&broker, "guest", "guest", "/"));
     ensure!(broker.has_logged("the broker has no user"));
     Ok(())
@@ -68,9 +72,9 @@ fn definitions_without_users_leave_no_guest() -> Result<()> {
 
 #[test]
 fn stored_guest_for_all_hosts_causes_a_warning() -> Result<()> {
-    let folder = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
     let broker = start(
-        &folder,
+        &directory,
         "default_vhost = shop\nloopback_users.guest = false",
     )?;
     ensure!(broker.has_logged("any host can log in as guest"));
@@ -79,14 +83,14 @@ fn stored_guest_for_all_hosts_causes_a_warning() -> Result<()> {
 
 #[test]
 fn default_user_is_created_after_its_invalid_pattern_is_corrected() -> Result<()> {
-    let folder = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
     let conf = |pattern: &str| {
         format!(
             "default_permissions.configure = {pattern}\ndefault_permissions.write = .*\ndefault_permissions.read = .*"
         )
     };
-    ensure!(start(&folder, &conf("(")).is_err());
-    let broker = start(&folder, &conf("^app"))?;
+    ensure!(start(&directory, &conf("(")).is_err());
+    let broker = start(&directory, &conf("^app"))?;
     ensure!(logs_in(&broker, "guest", "guest", "/"));
     Ok(())
 }
@@ -105,8 +109,8 @@ fn check_that_no_routing_key_is_allowed(pattern: &Value) -> Result<()> {
         "permissions": [{"user": "app", "vhost": "/", "configure": ".*", "write": ".*", "read": ".*"}],
         "topic_permissions": [{"user": "app", "vhost": "/", "exchange": "amq.topic", "write": pattern, "read": ".*"}],
     });
-    let folder = DataFolder::new()?;
-    let broker = start_with_definitions(&folder, "", &definitions)?;
+    let directory = DataDirectory::new()?;
+    let broker = start_with_definitions(&directory, "", &definitions)?;
     for key in ["", "other"] {
         let message = json!({"routing_key": key, "properties": {}, "payload": "", "payload_encoding": "string"});
         for (exchange, is_allowed) in [("amq.direct", true), ("amq.topic", false)] {
@@ -127,9 +131,9 @@ fn check_that_no_routing_key_is_allowed(pattern: &Value) -> Result<()> {
 
 #[test]
 fn loopback_users_apply_to_the_default_user() -> Result<()> {
-    let folder = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
     let conf = "default_user = guest\ndefault_pass = guest\nloopback_users.guest = true\nproxy_protocol = true";
-    let broker = start(&folder, conf)?;
+    let broker = start(&directory, conf)?;
     for (source, is_accepted) in [("127.0.0.1", true), ("203.0.113.7", false)] {
         let mut client = Connection::raw(broker.address)?;
         client.send_bytes(format!("PROXY TCP4 {source} 203.0.113.1 40000 5672\r\n").as_bytes())?;
@@ -143,10 +147,10 @@ fn loopback_users_apply_to_the_default_user() -> Result<()> {
 
 #[test]
 fn default_user_has_only_its_virtual_host_tags_and_permissions() -> Result<()> {
-    let folder = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
     let conf = "default_user = app\ndefault_pass = secret\ndefault_vhost = shop\ndefault_user_tags.management = true
                 default_permissions.configure = ^app\ndefault_permissions.read = .*\ndefault_permissions.write = .*";
-    let broker = start(&folder, conf)?;
+    let broker = start(&directory, conf)?;
     ensure!(!logs_in(&broker, "app", "secret", "/"));
     ensure!(!logs_in(&broker, "guest", "guest", "/"));
     ensure!(export_status(&broker, "app:secret")? == 401);
@@ -161,9 +165,9 @@ fn default_user_has_only_its_virtual_host_tags_and_permissions() -> Result<()> {
 
 #[test]
 fn restart_does_not_restore_the_default_password() -> Result<()> {
-    let folder = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
     let conf = "default_user = app\ndefault_pass = change-me";
-    let broker = start(&folder, conf)?;
+    let broker = start(&directory, conf)?;
     let user = json!({"password": "changed", "tags": "administrator"});
     request_as(
         "app:change-me",
@@ -173,7 +177,7 @@ fn restart_does_not_restore_the_default_password() -> Result<()> {
         Some(&user),
     )?;
     broker.stop()?;
-    let broker = start(&folder, conf)?;
+    let broker = start(&directory, conf)?;
     ensure!(logs_in(&broker, "app", "changed", "/"));
     ensure!(!logs_in(&broker, "app", "change-me", "/"));
     Ok(())
@@ -200,9 +204,9 @@ fn definitions_with_guest() -> Value {
 
 #[test]
 fn default_queue_type_applies_to_virtual_hosts_without_one() -> Result<()> {
-    let folder = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
     let conf = "default_queue_type = quorum";
-    let broker = start_with_definitions(&folder, conf, &definitions_with_guest())?;
+    let broker = start_with_definitions(&directory, conf, &definitions_with_guest())?;
     broker.put("/api/vhosts/old", &json!({"default_queue_type": "classic"}))?;
     for (vhost, kind) in [("%2F", "quorum"), ("shop", "quorum"), ("old", "classic")] {
         ensure!(declared_type(&broker, vhost)? == kind, "{vhost}");
@@ -216,14 +220,14 @@ fn default_queue_type_applies_to_virtual_hosts_without_one() -> Result<()> {
 
 #[test]
 fn virtual_host_keeps_its_default_queue_type_until_a_request_names_another() -> Result<()> {
-    let folder = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
     let definitions = definitions_with_guest();
-    let broker = start_with_definitions(&folder, "", &definitions)?;
+    let broker = start_with_definitions(&directory, "", &definitions)?;
     broker.put("/api/vhosts/shop", &json!({"default_queue_type": "quorum"}))?;
     ensure!(declared_type(&broker, "shop")? == "quorum");
     broker.stop()?;
 
-    let broker = start_with_definitions(&folder, "", &definitions)?;
+    let broker = start_with_definitions(&directory, "", &definitions)?;
     ensure!(declared_type(&broker, "shop")? == "quorum");
     let description = json!({"description": "orders"});
     for (method, path, body) in [
@@ -240,29 +244,29 @@ fn virtual_host_keeps_its_default_queue_type_until_a_request_names_another() -> 
 
 #[test]
 fn unchanged_definitions_are_skipped_on_request() -> Result<()> {
-    let folder = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
     let conf = "definitions.skip_if_unchanged = true";
     let mut definitions = definitions_with_guest();
-    let broker = start_with_definitions(&folder, conf, &definitions)?;
+    let broker = start_with_definitions(&directory, conf, &definitions)?;
     let changed = json!({"password": "new", "tags": ["administrator"]});
     broker.put("/api/users/app", &changed)?;
     broker.stop()?;
 
-    let broker = start_with_definitions(&folder, conf, &definitions)?;
+    let broker = start_with_definitions(&directory, conf, &definitions)?;
     ensure!(export_status(&broker, "app:old")? == 401);
     ensure!(export_status(&broker, "app:new")? == 200);
     broker.stop()?;
 
     definitions["users"][1]["password"] = "newest".into();
-    let broker = start_with_definitions(&folder, conf, &definitions)?;
+    let broker = start_with_definitions(&directory, conf, &definitions)?;
     ensure!(export_status(&broker, "app:newest")? == 200);
     Ok(())
 }
 
 #[test]
 fn pattern_that_only_rabbitmq_can_use_prevents_each_start() -> Result<()> {
-    let folder = DataFolder::new()?;
-    start_with_definitions(&folder, "", &definitions_with_guest())?.stop()?;
+    let directory = DataDirectory::new()?;
+    start_with_definitions(&directory, "", &definitions_with_guest())?.stop()?;
     let entry = |pattern: &str| {
         json!([{
             "user": "app", "vhost": "/", "exchange": "amq.topic", "configure": "", "write": "", "read": pattern,
@@ -270,11 +274,14 @@ fn pattern_that_only_rabbitmq_can_use_prevents_each_start() -> Result<()> {
         }])
     };
     for list in ["permissions", "topic_permissions", "policies"] {
-        let refused = start_with_definitions(&folder, "", &json!({list: entry(r"^(a)\1")}));
+        let refused = start_with_definitions(&directory, "", &json!({list: entry(r"^(a)\1")}));
         ensure!(refused.is_err(), "{list}");
     }
-    let broker =
-        start_with_definitions(&folder, "", &json!({"permissions": entry(r"^app[\w-.]*$")}))?;
+    let broker = start_with_definitions(
+        &directory,
+        "",
+        &json!({"permissions": entry(r"^app[\w-.]*$")}),
+    )?;
     ensure!(broker.api("/api/permissions/%2F/app")?["read"] == r"^app[\w-.]*$");
     Ok(())
 }
@@ -289,8 +296,8 @@ fn with_exemption(pattern: &str, definition: &Value) -> Value {
 
 #[test]
 fn unusable_policy_or_permission_refuses_all_definitions() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = start(&folder, "")?;
+    let directory = DataDirectory::new()?;
+    let broker = start(&directory, "")?;
     let before = broker.api("/api/definitions")?;
     let documents = [
         with_exemption(r"^orders\.(?!tmp)", &json!({"max-length": 100})),
@@ -316,7 +323,7 @@ fn unusable_policy_or_permission_refuses_all_definitions() -> Result<()> {
     broker.stop()?;
     for document in &documents {
         ensure!(
-            start_with_definitions(&folder, "", document).is_err(),
+            start_with_definitions(&directory, "", document).is_err(),
             "{document}"
         );
     }
@@ -327,8 +334,8 @@ fn unusable_policy_or_permission_refuses_all_definitions() -> Result<()> {
 fn imported_policies_of_a_virtual_host_apply_together_or_not_at_all() -> Result<()> {
     // A virtual host can have 1,000 policies.
     for (others, expected_status, expected_policies) in [(600, 204, 602), (999, 400, 0)] {
-        let folder = DataFolder::new()?;
-        let broker = start(&folder, "")?;
+        let directory = DataDirectory::new()?;
+        let broker = start(&directory, "")?;
         let mut connection = Connection::with_channel(broker.address)?;
         connection.declare_queue("orders", true, false)?;
         connection.publish(to_queue("orders"), true, b"kept")?;
@@ -357,8 +364,8 @@ fn imported_policies_of_a_virtual_host_apply_together_or_not_at_all() -> Result<
 
 #[test]
 fn imported_length_limit_applies_only_after_its_dead_letter_queue_exists() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = start(&folder, "")?;
+    let directory = DataDirectory::new()?;
+    let broker = start(&directory, "")?;
     let mut connection = Connection::with_channel(broker.address)?;
     connection.declare_queue("orders", true, false)?;
     connection.publish_all((0..100).map(|_| (to_queue("orders"), true, Vec::new())))?;
@@ -401,8 +408,8 @@ fn invalid_queue_prevents_policies_and_shovels_only_where_a_backlog_can_exist() 
         "queues": [{"nmae": "dead"}, {"name": "orders"}],
     });
     for (has_queue, expected) in [(true, 0), (false, 1)] {
-        let folder = DataFolder::new()?;
-        let broker = start(&folder, "")?;
+        let directory = DataDirectory::new()?;
+        let broker = start(&directory, "")?;
         if has_queue {
             broker.put("/api/queues/%2F/orders", &json!({"durable": true}))?;
         }
@@ -428,8 +435,8 @@ fn policy_of_rabbitmq_3_applies_with_its_old_values() -> Result<()> {
         json!({"max-length": 100, "queue-version": 1, "queue-leader-locator": "least-leaders"});
     let mut definitions = definitions_with_guest();
     definitions["policies"] = with_exemption("^orders", &old)["policies"].take();
-    let folder = DataFolder::new()?;
-    let broker = start_with_definitions(&folder, "", &definitions)?;
+    let directory = DataDirectory::new()?;
+    let broker = start_with_definitions(&directory, "", &definitions)?;
     broker.put("/api/queues/%2F/orders", &json!({"durable": true}))?;
     assert_eq!(broker.api("/api/queues/%2F/orders")?["policy"], "long");
     Ok(())
@@ -437,15 +444,15 @@ fn policy_of_rabbitmq_3_applies_with_its_old_values() -> Result<()> {
 
 #[test]
 fn migration_does_not_begin_without_the_policies_of_its_source() -> Result<()> {
-    let source_folder = DataFolder::new()?;
-    let source = start(&source_folder, "")?;
+    let source_directory = DataDirectory::new()?;
+    let source = start(&source_directory, "")?;
     source.put("/api/queues/%2F/orders", &json!({"durable": true}))?;
     source.put(
         "/api/policies/%2F/long",
         &json!({"pattern": "", "definition": {"max-length": 9999}}),
     )?;
-    let folder = DataFolder::new()?;
-    let broker = start(&folder, "")?;
+    let directory = DataDirectory::new()?;
+    let broker = start(&directory, "")?;
     broker.put("/api/queues/%2F/other", &json!({"durable": true}))?;
     broker.put("/api/vhost-limits/%2F/max-queues", &json!({"value": 1}))?;
 
@@ -475,15 +482,15 @@ fn has_incomplete_definitions(broker: &Broker) -> Result<bool> {
 fn changed_hash_in_the_file_always_ends_the_old_password() -> Result<()> {
     let wrapped = "VLXwdjAM/0IfSRIBLRF26kOY\nxu0mSi2Arxk34E4Yl2scKOhF\n";
     for (hash, is_usable) in [(wrapped, true), ("disabled", false), ("!", false)] {
-        let folder = DataFolder::new()?;
+        let directory = DataDirectory::new()?;
         let mut definitions = definitions_with_guest();
-        start_with_definitions(&folder, "", &definitions)?.stop()?;
+        start_with_definitions(&directory, "", &definitions)?.stop()?;
         definitions["users"][1] =
             json!({"name": "app", "password_hash": hash, "tags": "administrator"});
         // The second start does not load the file, and still knows the error.
         for _ in 0..2 {
             let broker = start_with_definitions(
-                &folder,
+                &directory,
                 "definitions.skip_if_unchanged = true",
                 &definitions,
             )?;
@@ -496,7 +503,7 @@ fn changed_hash_in_the_file_always_ends_the_old_password() -> Result<()> {
             broker.stop()?;
         }
         definitions["users"][1]["password"] = "second".into();
-        ensure!(start_with_definitions(&folder, "", &definitions).is_err());
+        ensure!(start_with_definitions(&directory, "", &definitions).is_err());
     }
     Ok(())
 }
@@ -516,10 +523,11 @@ fn queue_of_the_file_exists_or_the_broker_does_not_start() -> Result<()> {
         (json!({"x-delivery-limit": 5}), true),
         (json!({"x-message-ttl": "long"}), false),
     ] {
-        let folder = DataFolder::new()?;
+        let directory = DataDirectory::new()?;
         let mut definitions = definitions_with_guest();
         definitions["queues"] = json!([{"name": "orders", "arguments": arguments}]);
-        let started = start_with_definitions(&folder, "default_queue_type = quorum", &definitions);
+        let started =
+            start_with_definitions(&directory, "default_queue_type = quorum", &definitions);
         assert_eq!(started.is_ok(), starts, "{arguments}");
         if let Ok(broker) = started {
             assert_eq!(broker.api("/api/queues")?[0]["name"], "orders");
@@ -530,11 +538,11 @@ fn queue_of_the_file_exists_or_the_broker_does_not_start() -> Result<()> {
 
 #[test]
 fn limits_that_an_entry_does_not_name_stay() -> Result<()> {
-    let folder = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
     let mut definitions = definitions_with_guest();
     definitions["users"][1]["limits"] = json!({"max-channels": 50});
     definitions["vhosts"] = json!([{"name": "shop", "limits": {"max-queues": -1}}]);
-    let broker = start_with_definitions(&folder, "", &definitions)?;
+    let broker = start_with_definitions(&directory, "", &definitions)?;
     for limit in [
         "user-limits/app/max-connections",
         "vhost-limits/shop/max-connections",
@@ -545,7 +553,7 @@ fn limits_that_an_entry_does_not_name_stay() -> Result<()> {
     broker.put("/api/users/app", &definitions["users"][1])?;
     broker.stop()?;
 
-    let broker = start_with_definitions(&folder, "", &definitions)?;
+    let broker = start_with_definitions(&directory, "", &definitions)?;
     assert_eq!(
         broker.api("/api/user-limits/app")?[0]["value"],
         json!({"max-channels": 50, "max-connections": 0})

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use warren_amqp::{BasicProperties, Table, TableBuilder, ToClient};
-use warren_testkit::{Broker, Connection, DataFolder, to_queue};
+use warren_testkit::{Broker, Connection, DataDirectory, to_queue};
 
 use crate::dead_letters::{confirmed, publish};
 
@@ -24,11 +24,11 @@ fn publish_keyed(connection: &mut Connection, queue: &str, key: &str) -> Result<
 /// Kills and restarts the broker. Returns it with the queue's number of messages.
 fn kill_and_restart(
     broker: Broker,
-    folder: &DataFolder,
+    directory: &DataDirectory,
     queue: &str,
 ) -> Result<(Broker, Connection, u32)> {
     broker.kill()?;
-    let broker = Broker::start(folder)?;
+    let broker = Broker::start(directory)?;
     let mut connection = Connection::with_channel(broker.address)?;
     let (count, _) = connection.declare_queue(queue, true, true)?;
     connection.confirm_select()?;
@@ -38,8 +38,8 @@ fn kill_and_restart(
 #[test]
 fn rejected_message_is_absent_after_a_kill_and_accepted_later() -> Result<()> {
     for round in 0..4_u32 {
-        let folder = DataFolder::new()?;
-        let broker = Broker::start(&folder)?;
+        let directory = DataDirectory::new()?;
+        let broker = Broker::start(&directory)?;
         let mut connection = Connection::with_channel(broker.address)?;
         connection.declare_queue_with("full", |table| {
             table
@@ -55,7 +55,7 @@ fn rejected_message_is_absent_after_a_kill_and_accepted_later() -> Result<()> {
         publish_keyed(&mut connection, "full", "b")?;
         connection.expect(1, |method| matches!(method, ToClient::BasicNack(_)))?;
 
-        let (_broker, mut connection, count) = kill_and_restart(broker, &folder, "full")?;
+        let (_broker, mut connection, count) = kill_and_restart(broker, &directory, "full")?;
         ensure!(count == 1, "round {round}: {count} messages");
         ensure!(connection.get("full")?.is_some());
         publish_keyed(&mut connection, "full", "b")?;
@@ -67,8 +67,8 @@ fn rejected_message_is_absent_after_a_kill_and_accepted_later() -> Result<()> {
 
 #[test]
 fn confirmed_duplicate_is_absent_after_a_kill() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     let mut connection = Connection::with_channel(broker.address)?;
     connection.declare_queue_with("once", |table| {
         _ = table.put("x-message-deduplication", true)
@@ -78,7 +78,7 @@ fn confirmed_duplicate_is_absent_after_a_kill() -> Result<()> {
         publish_keyed(&mut connection, "once", "a")?;
         confirmed(&mut connection)?;
     }
-    let (_broker, mut connection, count) = kill_and_restart(broker, &folder, "once")?;
+    let (_broker, mut connection, count) = kill_and_restart(broker, &directory, "once")?;
     ensure!(count == 1, "{count} messages");
     publish_keyed(&mut connection, "once", "a")?;
     confirmed(&mut connection)?;

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
-use warren_testkit::{Broker, Connection, DataFolder, HANG, request_as, to_queue, wait_until};
+use warren_testkit::{Broker, Connection, DataDirectory, HANG, request_as, to_queue, wait_until};
 
 use super::broker;
 
@@ -122,7 +122,7 @@ fn shovel_that_cannot_run_is_a_problem_of_the_node_until_it_is_deleted() -> Resu
 }
 
 /// Starts two brokers. The source drops a message of its queue when a consumer returns it for the fourth time.
-fn with_delivery_limit(messages: u64) -> Result<[(DataFolder, Broker); 2]> {
+fn with_delivery_limit(messages: u64) -> Result<[(DataDirectory, Broker); 2]> {
     let source = broker()?;
     Connection::with_channel(source.1.address)?.declare_queue_with("from", |arguments| {
         arguments

@@ -1,4 +1,4 @@
-//! Programs that use a broker through a sidecar, without a password, a certificate or code for
+//! Applications that use a broker through a sidecar, without a password, a certificate or code for
 //! reconnects.
 
 use std::collections::BTreeSet;
@@ -11,13 +11,13 @@ use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use warren_testkit::machine::reserved_port::ReservedPort;
 use warren_testkit::{
-    Broker, Connection, DataFolder, Event, HANG, MemoryGroup, PodFiles, PodSidecar, to_queue,
+    Broker, Connection, DataDirectory, Event, HANG, MemoryGroup, PodFiles, PodSidecar, to_queue,
     wait_until,
 };
 
 /// A broker with TLS that keeps its port over restarts, and the files that a pod has.
 struct SidecarSetup {
-    folder: DataFolder,
+    directory: DataDirectory,
     files: PodFiles,
     port: ReservedPort,
     claim_timeout: Duration,
@@ -31,7 +31,7 @@ impl SidecarSetup {
 
     fn with_claim_timeout(claim_timeout: Duration) -> Result<(Self, Broker)> {
         let setup = Self {
-            folder: DataFolder::new()?,
+            directory: DataDirectory::new()?,
             files: PodFiles::new()?,
             port: ReservedPort::new()?,
             claim_timeout,
@@ -43,7 +43,10 @@ impl SidecarSetup {
     fn start_broker(&self) -> Result<Broker> {
         let millis = self.claim_timeout.as_millis();
         let tls = self.files.broker_config(self.port.address);
-        Broker::start_with_config(&self.folder, &format!("claim_timeout_ms = {millis}\n{tls}"))
+        Broker::start_with_config(
+            &self.directory,
+            &format!("claim_timeout_ms = {millis}\n{tls}"),
+        )
     }
 
     fn start_sidecar(&self) -> Result<PodSidecar> {
@@ -56,31 +59,31 @@ const LAST: u64 = 1 << 63;
 
 /// Publishes numbers to the queue `q`, each after the confirm of the one before, until `stop`.
 fn publish_until(sidecar: SocketAddr, stop: &AtomicBool) -> Result<()> {
-    let mut program = Connection::with_channel(sidecar)?;
-    program.declare_queue("q", true, false)?;
-    program.confirm_select()?;
+    let mut application = Connection::with_channel(sidecar)?;
+    application.declare_queue("q", true, false)?;
+    application.confirm_select()?;
     let mut published = 0_u64;
     loop {
         let is_last = stop.load(Ordering::SeqCst);
         let number = published | if is_last { LAST } else { 0 };
-        program.publish(to_queue("q"), true, &number.to_be_bytes())?;
+        application.publish(to_queue("q"), true, &number.to_be_bytes())?;
         published += 1;
-        program.wait_for_confirms_after(published - 1, published)?;
+        application.wait_for_confirms_after(published - 1, published)?;
         if is_last {
-            return program.close();
+            return application.close();
         }
     }
 }
 
 /// Consumes until all messages have arrived. Repeated deliveries must have the flag `redelivered`.
 fn consume_all(sidecar: SocketAddr) -> Result<()> {
-    let mut program = Connection::with_channel(sidecar)?;
-    program.declare_queue("q", true, false)?;
-    program.consume("q", false, 10)?;
+    let mut application = Connection::with_channel(sidecar)?;
+    application.declare_queue("q", true, false)?;
+    application.consume("q", false, 10)?;
     let mut received = BTreeSet::new();
     let mut last = None;
     while last != Some(received.len() as u64) {
-        let Event::Message(message) = program.receive()? else {
+        let Event::Message(message) = application.receive()? else {
             continue;
         };
         let number = u64::from_be_bytes(message.body[..].try_into()?);
@@ -91,13 +94,13 @@ fn consume_all(sidecar: SocketAddr) -> Result<()> {
         if number & LAST != 0 {
             last = Some((number & !LAST) + 1);
         }
-        program.ack(message.delivery_tag, false)?;
+        application.ack(message.delivery_tag, false)?;
     }
-    program.close()
+    application.close()
 }
 
 #[test]
-fn programs_notice_no_restart_of_the_broker() -> Result<()> {
+fn applications_notice_no_restart_of_the_broker() -> Result<()> {
     const KILLS: u64 = 5;
     const RECEIVED: &str = "rabbitmq_global_messages_received_total{protocol=\"amqp091\"}";
     let (setup, broker) = SidecarSetup::new()?;
@@ -116,41 +119,41 @@ fn programs_notice_no_restart_of_the_broker() -> Result<()> {
             setup.start_broker()
         });
         stop.store(true, Ordering::SeqCst);
-        // The programs need a broker until they end.
+        // The applications need a broker until they end.
         let _broker = killed?;
         publisher.join().expect("no panic")?;
         consumer.join().expect("no panic")
     })
 }
 
-/// Publishes the jobs 1 and 2 to the queue `q`, and returns a program that has received the first one.
-fn program_with_job(sidecar: &PodSidecar) -> Result<Connection> {
-    let mut program = Connection::with_channel(sidecar.address)?;
-    program.declare_queue("q", true, false)?;
-    program.confirm_select()?;
+/// Publishes the jobs 1 and 2 to the queue `q`, and returns an application that has received the first one.
+fn application_with_job(sidecar: &PodSidecar) -> Result<Connection> {
+    let mut application = Connection::with_channel(sidecar.address)?;
+    application.declare_queue("q", true, false)?;
+    application.confirm_select()?;
     for body in [b"1", b"2"] {
-        program.publish(to_queue("q"), true, body)?;
+        application.publish(to_queue("q"), true, body)?;
     }
-    program.wait_for_confirms(2)?;
-    program.consume("q", false, 1)?;
-    ensure!(program.receive_message()?.body == b"1");
-    Ok(program)
+    application.wait_for_confirms(2)?;
+    application.consume("q", false, 1)?;
+    ensure!(application.receive_message()?.body == b"1");
+    Ok(application)
 }
 
 #[test]
 fn running_job_is_not_delivered_again_after_a_restart() -> Result<()> {
     let (setup, broker) = SidecarSetup::new()?;
     let sidecar = setup.start_sidecar()?;
-    let mut program = program_with_job(&sidecar)?;
+    let mut application = application_with_job(&sidecar)?;
     broker.kill()?;
     let broker = setup.start_broker()?;
     // The answer follows the restoration.
-    ensure!(program.declare_queue("q", true, false)? == (1, 1));
+    ensure!(application.declare_queue("q", true, false)? == (1, 1));
     let mut other = Connection::with_channel(broker.address)?;
     let second = other.get("q")?.context("the second job is ready")?;
     ensure!(second.body == b"2", "{second:?}");
-    program.ack(1, false)?;
-    program.close()?;
+    application.ack(1, false)?;
+    application.close()?;
     ensure!(other.get("q")?.is_none(), "the acknowledgement was lost");
     Ok(())
 }
@@ -159,23 +162,23 @@ fn running_job_is_not_delivered_again_after_a_restart() -> Result<()> {
 fn acknowledgement_during_an_outage_reaches_the_next_broker() -> Result<()> {
     let (setup, broker) = SidecarSetup::new()?;
     let sidecar = setup.start_sidecar()?;
-    let mut program = program_with_job(&sidecar)?;
+    let mut application = application_with_job(&sidecar)?;
     broker.kill()?;
-    program.ack(1, false)?;
+    application.ack(1, false)?;
     let _broker = setup.start_broker()?;
-    let next = program.receive_message()?;
+    let next = application.receive_message()?;
     ensure!(next.body == b"2", "{next:?}");
     Ok(())
 }
 
 #[test]
-fn job_of_a_program_that_exits_during_an_outage_keeps_its_place_in_the_queue() -> Result<()> {
+fn job_of_an_application_that_exits_during_an_outage_keeps_its_place_in_the_queue() -> Result<()> {
     let (setup, broker) = SidecarSetup::new()?;
     let mut sidecar = setup.start_sidecar()?;
-    let mut program = program_with_job(&sidecar)?;
+    let mut application = application_with_job(&sidecar)?;
     broker.kill()?;
-    program.publish(to_queue("q"), true, b"3")?;
-    drop(program);
+    application.publish(to_queue("q"), true, b"3")?;
+    drop(application);
     kill_process(Pid::from_child(&sidecar.process), Signal::TERM)?;
     let broker = setup.start_broker()?;
     ensure!(sidecar.process.wait()?.success());
@@ -192,7 +195,7 @@ fn job_of_a_program_that_exits_during_an_outage_keeps_its_place_in_the_queue() -
 fn job_of_a_killed_pod_is_delivered_again_after_the_claim_timeout() -> Result<()> {
     let (setup, broker) = SidecarSetup::with_claim_timeout(Duration::from_millis(500))?;
     let sidecar = setup.start_sidecar()?;
-    let _program = program_with_job(&sidecar)?;
+    let _application = application_with_job(&sidecar)?;
     let mut other = Connection::with_channel(broker.address)?;
     other.consume("q", false, 0)?;
     ensure!(other.receive_message()?.body == b"2");
@@ -203,34 +206,34 @@ fn job_of_a_killed_pod_is_delivered_again_after_the_claim_timeout() -> Result<()
 }
 
 #[test]
-fn program_connects_before_the_broker_runs() -> Result<()> {
+fn application_connects_before_the_broker_runs() -> Result<()> {
     let (setup, broker) = SidecarSetup::new()?;
     broker.kill()?;
     let sidecar = setup.start_sidecar()?;
     let address = sidecar.address;
-    let program = thread::spawn(move || publish_until(address, &AtomicBool::new(true)));
+    let application = thread::spawn(move || publish_until(address, &AtomicBool::new(true)));
     let _broker = setup.start_broker()?;
-    program.join().expect("no panic")
+    application.join().expect("no panic")
 }
 
 #[test]
-fn sidecar_ends_after_its_programs_and_requeues_their_messages() -> Result<()> {
+fn sidecar_ends_after_its_applications_and_requeues_their_messages() -> Result<()> {
     let (setup, broker) = SidecarSetup::new()?;
     let mut sidecar = setup.start_sidecar()?;
-    let mut program = Connection::with_channel(sidecar.address)?;
-    program.declare_queue("q", true, false)?;
+    let mut application = Connection::with_channel(sidecar.address)?;
+    application.declare_queue("q", true, false)?;
     for body in [b"1", b"2"] {
-        program.publish(to_queue("q"), true, body)?;
+        application.publish(to_queue("q"), true, body)?;
     }
-    program.consume("q", false, 0)?;
+    application.consume("q", false, 0)?;
     for _ in 0..2 {
-        let event = program.receive()?;
+        let event = application.receive()?;
         ensure!(matches!(event, Event::Message(_)), "{event:?}");
     }
     let process = Pid::from_child(&sidecar.process);
     kill_process(process, Signal::TERM)?;
-    program.ack(1, false)?;
-    program.close()?;
+    application.ack(1, false)?;
+    application.close()?;
     ensure!(sidecar.process.wait()?.success());
     let mut other = Connection::with_channel(broker.address)?;
     let left = other
@@ -242,17 +245,17 @@ fn sidecar_ends_after_its_programs_and_requeues_their_messages() -> Result<()> {
 }
 
 #[test]
-fn sidecar_ends_after_a_program_that_has_not_read_its_messages() -> Result<()> {
+fn sidecar_ends_after_an_application_that_has_not_read_its_messages() -> Result<()> {
     const MESSAGES: u64 = 1_000;
     let (setup, broker) = SidecarSetup::new()?;
     let mut sidecar = setup.start_sidecar()?;
-    let mut program = Connection::with_channel(sidecar.address)?;
-    program.declare_queue("q", true, false)?;
+    let mut application = Connection::with_channel(sidecar.address)?;
+    application.declare_queue("q", true, false)?;
     let message = || (to_queue("q"), true, vec![0; 1_024]);
-    program.publish_all((0..MESSAGES).map(|_| message()))?;
-    program.consume("q", false, 0)?;
-    program.publish_all([message()])?;
-    drop(program);
+    application.publish_all((0..MESSAGES).map(|_| message()))?;
+    application.consume("q", false, 0)?;
+    application.publish_all([message()])?;
+    drop(application);
     kill_process(Pid::from_child(&sidecar.process), Signal::TERM)?;
     ensure!(sidecar.process.wait()?.success());
     let mut other = Connection::with_channel(broker.address)?;
@@ -263,12 +266,12 @@ fn sidecar_ends_after_a_program_that_has_not_read_its_messages() -> Result<()> {
 
 /// The chart limits the memory of a sidecar to 64 MiB.
 #[test]
-fn programs_with_the_largest_messages_share_the_memory_of_the_sidecar() -> Result<()> {
-    const PROGRAMS: usize = 6;
+fn applications_with_the_largest_messages_share_the_memory_of_the_sidecar() -> Result<()> {
+    const APPLICATIONS: usize = 6;
     const MESSAGE: usize = 15 << 20;
     let (setup, broker) = SidecarSetup::new()?;
     let mut connection = Connection::with_channel(broker.address)?;
-    for number in 0..PROGRAMS {
+    for number in 0..APPLICATIONS {
         connection.declare_queue(&format!("q{number}"), true, false)?;
     }
     // It ends after the sidecar.
@@ -292,11 +295,13 @@ fn programs_with_the_largest_messages_share_the_memory_of_the_sidecar() -> Resul
         }
     };
     thread::scope(|scope| {
-        let programs: Vec<_> = (0..PROGRAMS)
+        let applications: Vec<_> = (0..APPLICATIONS)
             .map(|number| scope.spawn(move || exchange(number)))
             .collect();
-        let mut ended = programs.into_iter().map(|program| program.join());
-        ended.try_for_each(|program| program.expect("no panic"))
+        let mut ended = applications
+            .into_iter()
+            .map(|application| application.join());
+        ended.try_for_each(|application| application.expect("no panic"))
     })?;
     ensure!(
         sidecar.process.try_wait()?.is_none(),

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use warren_amqp::{ToServer, basic};
-use warren_testkit::{Broker, Connection, DataFolder, HANG, http_request, to_queue, wait_until};
+use warren_testkit::{Broker, Connection, DataDirectory, HANG, http_request, to_queue, wait_until};
 
 use crate::MIB;
 use crate::identity::secrets::basic;
@@ -59,8 +59,8 @@ fn read_slowly(mut socket: TcpStream) {
 
 #[test]
 fn closing_a_slow_consumer_requeues_its_messages() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     let mut other = Connection::with_channel(broker.address)?;
     other.declare_queue("backlog", true, false)?;
     other.confirm_select()?;
@@ -106,7 +106,7 @@ fn closing_a_slow_consumer_requeues_its_messages() -> Result<()> {
 
 #[test]
 fn busy_consumer_loses_no_message_within_its_prefetch_limit() -> Result<()> {
-    let (_folder, broker) = crate::broker()?;
+    let (_directory, broker) = crate::broker()?;
     for argument in ["x-message-ttl", "x-max-length", "x-max-length-bytes"] {
         let queue = argument;
         let mut publisher = Connection::with_channel(broker.address)?;
@@ -148,7 +148,7 @@ fn busy_consumer(broker: &Broker, publisher: &mut Connection) -> Result<Connecti
 
 #[test]
 fn busy_consumer_outlasts_the_send_timeout_of_other_clients() -> Result<()> {
-    let (_folder, broker) = crate::broker()?;
+    let (_directory, broker) = crate::broker()?;
     let mut publisher = Connection::with_channel(broker.address)?;
     let mut busy = busy_consumer(&broker, &mut publisher)?;
     let mut other = Connection::with_small_window(broker.address)?;
@@ -166,7 +166,7 @@ fn busy_consumer_outlasts_the_send_timeout_of_other_clients() -> Result<()> {
 
 #[test]
 fn busy_consumer_can_publish_and_gets_later_output_in_order() -> Result<()> {
-    let (_folder, broker) = crate::broker()?;
+    let (_directory, broker) = crate::broker()?;
     let mut publisher = Connection::with_channel(broker.address)?;
     let mut busy = busy_consumer(&broker, &mut publisher)?;
     publisher.purge_queue("jobs")?;

@@ -2,13 +2,15 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
-use warren_testkit::{Broker, Connection, DataFolder, HANG, request_as, to_exchange, wait_until};
+use warren_testkit::{
+    Broker, Connection, DataDirectory, HANG, request_as, to_exchange, wait_until,
+};
 
 const MESSAGE_BYTES: u64 = 10_000;
 
 /// Starts a broker on which `billing` and `audit` subscribe to the exchange `orders` of `shop`, each with the queue `copies`.
-fn broker_with_subscribers(folder: &DataFolder) -> Result<Broker> {
-    let broker = Broker::start(folder)?;
+fn broker_with_subscribers(directory: &DataDirectory) -> Result<Broker> {
+    let broker = Broker::start(directory)?;
     let all = json!({"configure": ".*", "write": ".*", "read": ".*"});
     for team in ["shop", "billing", "audit"] {
         broker.put(
@@ -83,11 +85,11 @@ fn is_full(broker: &Broker, team: &str) -> Result<bool> {
 
 #[test]
 fn confirmed_copies_survive_a_kill_and_end_with_the_permission() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = broker_with_subscribers(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = broker_with_subscribers(&directory)?;
     publish(&broker, 100)?;
     broker.kill()?;
-    let broker = Broker::start(&folder)?;
+    let broker = Broker::start(&directory)?;
     publish(&broker, 10)?;
     set_subscribers(&broker, &["audit"])?;
     publish(&broker, 1)?;
@@ -100,8 +102,8 @@ fn confirmed_copies_survive_a_kill_and_end_with_the_permission() -> Result<()> {
 
 #[test]
 fn full_subscriber_loses_exactly_the_counted_copies_and_stops_nobody() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = broker_with_subscribers(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = broker_with_subscribers(&directory)?;
     limit(&broker, "shop", 10 * MESSAGE_BYTES)?;
     limit(&broker, "billing", 50 * MESSAGE_BYTES)?;
     publish(&broker, 100)?;
@@ -127,8 +129,8 @@ fn full_subscriber_loses_exactly_the_counted_copies_and_stops_nobody() -> Result
 
 #[test]
 fn full_queue_of_a_subscriber_rejects_no_publish() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = broker_with_subscribers(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = broker_with_subscribers(&directory)?;
     let policy =
         json!({"pattern": "copies", "definition": {"max-length": 3, "overflow": "reject-publish"}});
     broker.put("/api/policies/billing/short", &policy)?;
@@ -138,6 +140,6 @@ fn full_queue_of_a_subscriber_rejects_no_publish() -> Result<()> {
         [(3, 7), (10, 0)]
     );
     broker.kill()?;
-    assert_eq!(copies(&Broker::start(&folder)?, "billing")?.0, 3);
+    assert_eq!(copies(&Broker::start(&directory)?, "billing")?.0, 3);
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use warren_testkit::{Broker, Connection, DataFolder, HTTP_OK, http_request, request_as};
+use warren_testkit::{Broker, Connection, DataDirectory, HTTP_OK, http_request, request_as};
 
 /// A part of all names of the other team, and the name of its virtual host.
 const HIDDEN: &str = "hidden";
@@ -26,16 +26,16 @@ struct TwoTeams {
     broker: Broker,
     token_file: PathBuf,
     _connection: Connection,
-    _folder: DataFolder,
+    _directory: DataDirectory,
 }
 
 impl TwoTeams {
     fn start() -> Result<Self> {
-        let folder = DataFolder::new()?;
-        let token_file = folder.path().join("metrics-token");
+        let directory = DataDirectory::new()?;
+        let token_file = directory.path().join("metrics-token");
         std::fs::write(&token_file, "first\n")?;
         let config = format!("[metrics]\ntoken_file = '{}'\n", token_file.display());
-        let broker = Broker::start_with_config(&folder, &config)?;
+        let broker = Broker::start_with_config(&directory, &config)?;
         let all = json!({"configure": ".*", "write": ".*", "read": ".*"});
         for team in [OWN, HIDDEN] {
             broker.put(
@@ -67,7 +67,7 @@ impl TwoTeams {
             _connection: Connection::open_as(broker.address, HIDDEN, HIDDEN, HIDDEN)?,
             broker,
             token_file,
-            _folder: folder,
+            _directory: directory,
         })
     }
 
@@ -221,8 +221,8 @@ fn no_route_of_the_management_api_reveals_names_of_another_team() -> Result<()> 
 
 #[test]
 fn misspelt_argument_is_refused_on_request() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     let declare = |arguments: Value| {
         let body = json!({"durable": true, "arguments": arguments});
         request_as(

@@ -52,14 +52,14 @@ use rustix::fs::{CWD, FileType, Mode, mknodat};
 use warren_amqp::content::encode_header;
 use warren_amqp::frame::PROTOCOL_HEADER;
 use warren_amqp::{BasicProperties, Frame, Table, ToClient, ToServer, basic, connection, queue};
-use warren_testkit::{Broker, Connection, DataFolder, HANG, HTTP_OK, to_queue};
+use warren_testkit::{Broker, Connection, DataDirectory, HANG, HTTP_OK, to_queue};
 
 const MIB: u64 = 1 << 20;
 
-fn broker() -> Result<(DataFolder, Broker)> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
-    Ok((folder, broker))
+fn broker() -> Result<(DataDirectory, Broker)> {
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
+    Ok((directory, broker))
 }
 
 /// Sends `connection.start-ok` with the mechanism PLAIN, even if the broker has not offered it.
@@ -130,8 +130,8 @@ fn is_served(connection: &mut Connection) -> Result<()> {
 
 #[test]
 fn password_mechanism_that_is_not_listed_is_refused() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start_with_config(&folder, "password_mechanisms = ['AMQPLAIN']")?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start_with_config(&directory, "password_mechanisms = ['AMQPLAIN']")?;
     let mut client = Connection::raw(broker.address)?;
     ensure!(client.greet()? == "AMQPLAIN");
     send_password_of_guest(&mut client)?;
@@ -141,7 +141,7 @@ fn password_mechanism_that_is_not_listed_is_refused() -> Result<()> {
 
 #[test]
 fn malformed_input_closes_only_its_connection() -> Result<()> {
-    let (_folder, broker) = broker()?;
+    let (_directory, broker) = broker()?;
     let mut bystander = bystander(&broker)?;
     let body = |payload| {
         frames(&[Frame::Body {
@@ -220,7 +220,7 @@ const CLOSE_GRACE: Duration = Duration::from_secs(1);
 
 #[test]
 fn client_closes_the_socket_first_after_close_ok() -> Result<()> {
-    let (_folder, broker) = broker()?;
+    let (_directory, broker) = broker()?;
     for closes_socket in [true, false] {
         let mut leaving = Connection::open(broker.address)?;
         let begin = Instant::now();
@@ -252,7 +252,7 @@ fn client_closes_the_socket_first_after_close_ok() -> Result<()> {
 
 #[test]
 fn unknown_protocol_gets_the_amqp_header_and_is_closed() -> Result<()> {
-    let (_folder, broker) = broker()?;
+    let (_directory, broker) = broker()?;
     for bytes in [
         &b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"[..],
         b"\x16\x03\x01\x02\x00\x01",
@@ -276,7 +276,7 @@ const HANDSHAKE_GRACE: Duration = Duration::from_secs(5);
 
 #[test]
 fn connections_without_login_are_dropped() -> Result<()> {
-    let (_folder, broker) = broker()?;
+    let (_directory, broker) = broker()?;
     let mut bystander = bystander(&broker)?;
     let first_words: [&[u8]; 4] = [
         b"",
@@ -313,7 +313,7 @@ fn connections_without_login_are_dropped() -> Result<()> {
 
 #[test]
 fn idle_broker_uses_at_most_16_mib() -> Result<()> {
-    let (_folder, broker) = broker()?;
+    let (_directory, broker) = broker()?;
     let idle = broker.resident_bytes()?;
     println!(
         "start to open port: {:?}; resident when idle: {} KiB",
@@ -328,7 +328,7 @@ fn idle_broker_uses_at_most_16_mib() -> Result<()> {
 #[test]
 fn idle_broker_uses_at_most_20_kib_for_each_connection() -> Result<()> {
     const CONNECTIONS: u64 = 1_000;
-    let (_folder, broker) = broker()?;
+    let (_directory, broker) = broker()?;
     // The first connections also allocate memory that all connections share.
     let _first: Vec<_> = (0..8)
         .map(|_| Connection::with_channel(broker.address))
@@ -346,7 +346,7 @@ fn idle_broker_uses_at_most_20_kib_for_each_connection() -> Result<()> {
 
 #[test]
 fn consumer_that_does_not_read_uses_no_memory() -> Result<()> {
-    let (_folder, broker) = broker()?;
+    let (_directory, broker) = broker()?;
     let mut publisher = bystander(&broker)?;
     publisher.declare_queue("q", false, false)?;
     let body = vec![b'x'; 64 << 10];
@@ -373,7 +373,7 @@ fn consumer_that_does_not_read_uses_no_memory() -> Result<()> {
 
 #[test]
 fn publisher_that_does_not_read_returns_is_blocked_and_dropped() -> Result<()> {
-    let (_folder, broker) = broker()?;
+    let (_directory, broker) = broker()?;
     let mut bystander = bystander(&broker)?;
     let mut publisher = Connection::with_channel(broker.address)?;
     let mut sender = publisher.sender()?;
@@ -416,7 +416,7 @@ fn publisher_that_does_not_read_returns_is_blocked_and_dropped() -> Result<()> {
 #[test]
 fn client_that_reads_slowly_uses_no_memory() -> Result<()> {
     const MESSAGES: usize = 3_000;
-    let (_folder, broker) = broker()?;
+    let (_directory, broker) = broker()?;
     let mut reader = Connection::with_small_window(broker.address)?;
     let mut sender = reader.sender()?;
     let before = broker.resident_bytes()?;
@@ -453,7 +453,7 @@ fn client_that_reads_slowly_uses_no_memory() -> Result<()> {
 #[test]
 fn publisher_that_reads_confirms_late_gets_all() -> Result<()> {
     const MESSAGES: u64 = 100_000;
-    let (_folder, broker) = broker()?;
+    let (_directory, broker) = broker()?;
     let mut publisher = bystander(&broker)?;
     for _ in 0..MESSAGES {
         publisher.publish(to_queue("bystander"), true, b"a message of some bytes")?;
@@ -465,8 +465,8 @@ fn publisher_that_reads_confirms_late_gets_all() -> Result<()> {
 
 #[test]
 fn bodies_of_5_mib_survive_a_kill() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     let mut publisher = bystander(&broker)?;
     let body: Vec<u8> = (0..5 * MIB).map(|at| (at % 251) as u8).collect();
     for _ in 0..3 {
@@ -475,7 +475,7 @@ fn bodies_of_5_mib_survive_a_kill() -> Result<()> {
     ensure!(publisher.wait_for_confirms(3)? == 3);
     ensure!(publisher.get("bystander")?.context("the first")?.body == body);
     broker.kill()?;
-    let broker = Broker::start(&folder)?;
+    let broker = Broker::start(&directory)?;
     let mut consumer = Connection::with_channel(broker.address)?;
     consumer.consume("bystander", false, 1)?;
     let message = consumer.receive_message()?;
@@ -485,8 +485,8 @@ fn bodies_of_5_mib_survive_a_kill() -> Result<()> {
 
 #[test]
 fn durable_auto_delete_queue_survives_a_kill() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     let mut connection = Connection::with_channel(broker.address)?;
     let declare = queue::Declare {
         queue: "temporary",
@@ -503,7 +503,7 @@ fn durable_auto_delete_queue_survives_a_kill() -> Result<()> {
     connection.wait_for_confirms(1)?;
     connection.consume("temporary", false, 1)?;
     broker.kill()?;
-    let broker = Broker::start(&folder)?;
+    let broker = Broker::start(&directory)?;
     let mut connection = Connection::with_channel(broker.address)?;
     let message = connection.get("temporary")?;
     ensure!(message.context("it was confirmed")?.body == b"body");
@@ -517,7 +517,7 @@ fn durable_auto_delete_queue_survives_a_kill() -> Result<()> {
 
 #[test]
 fn connection_has_up_to_2047_channels() -> Result<()> {
-    let (_folder, broker) = broker()?;
+    let (_directory, broker) = broker()?;
     let mut connection = Connection::open(broker.address)?;
     (1..=2_047).try_for_each(|number| connection.open_channel(number))?;
     is_served_on_channel_1(&mut connection)?;
@@ -538,7 +538,7 @@ fn is_served_on_channel_1(connection: &mut Connection) -> Result<()> {
 
 #[test]
 fn sigterm_closes_connections_with_320_and_exits_with_0() -> Result<()> {
-    let (_folder, broker) = broker()?;
+    let (_directory, broker) = broker()?;
     let mut open = Connection::with_channel(broker.address)?;
     let mut in_handshake = Connection::raw(broker.address)?;
     in_handshake.send_bytes(&PROTOCOL_HEADER)?;
@@ -556,10 +556,10 @@ fn sigterm_closes_connections_with_320_and_exits_with_0() -> Result<()> {
 
 #[test]
 fn readiness_fails_while_a_stopping_node_waits_for_clients() -> Result<()> {
-    let folder = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
     // The node waits five seconds for `connection.close-ok`. The grace period must be longer.
     let config = "[shutdown]\ngrace_seconds = 3600\n";
-    let broker = Broker::start_with_config(&folder, config)?;
+    let broker = Broker::start_with_config(&directory, config)?;
     for probe in ["/startupz", "/readyz", "/livez"] {
         ensure!(broker.http(probe)?.0 == HTTP_OK, "{probe}");
     }
@@ -589,14 +589,15 @@ fn readiness_fails_while_a_stopping_node_waits_for_clients() -> Result<()> {
 
 #[test]
 fn node_stops_although_a_volume_hangs() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let [name, password, pipe] = ["name", "password", "pipe"].map(|file| folder.path().join(file));
+    let directory = DataDirectory::new()?;
+    let [name, password, pipe] =
+        ["name", "password", "pipe"].map(|file| directory.path().join(file));
     std::fs::write(&name, "operator")?;
     std::fs::write(&password, "secret")?;
     let config = format!(
         "[default_user]\nname_file = {name:?}\npassword_file = {password:?}\n[shutdown]\ngrace_seconds = 60\n"
     );
-    let broker = Broker::start_with_config(&folder, &config)?;
+    let broker = Broker::start_with_config(&directory, &config)?;
     Connection::open_as(broker.address, "operator", "secret", "/")?;
     // From now on, a read of the password blocks until the test writes to the pipe.
     mknodat(CWD, &pipe, FileType::Fifo, Mode::RWXU, 0)?;
@@ -609,9 +610,9 @@ fn node_stops_although_a_volume_hangs() -> Result<()> {
 
 #[test]
 fn second_signal_ends_a_node_immediately() -> Result<()> {
-    let folder = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
     let config = "[shutdown]\ngrace_seconds = 3600\n";
-    let broker = Broker::start_with_config(&folder, config)?;
+    let broker = Broker::start_with_config(&directory, config)?;
     let mut stubborn = Connection::with_channel(broker.address)?;
     broker.terminate()?;
     stubborn.expect(0, |method| matches!(method, ToClient::ConnectionClose(_)))?;
@@ -629,8 +630,8 @@ fn failure(arguments: &[&std::ffi::OsStr]) -> Result<String> {
 }
 
 #[test]
-fn second_broker_on_a_data_folder_fails() -> Result<()> {
-    let (folder, broker) = broker()?;
+fn second_broker_on_a_data_directory_fails() -> Result<()> {
+    let (directory, broker) = broker()?;
     let free_ports = [
         "--amqp",
         "127.0.0.1:0",
@@ -644,11 +645,11 @@ fn second_broker_on_a_data_folder_fails() -> Result<()> {
     let arguments = [
         &["serve".as_ref()],
         &free_ports[..],
-        &[folder.path().as_os_str()],
+        &[directory.path().as_os_str()],
     ]
     .concat();
     let errors = failure(&arguments)?;
-    let path = folder.path().display().to_string();
+    let path = directory.path().display().to_string();
     ensure!(
         errors.contains(&path) && errors.contains("in use by another broker"),
         "{errors}"
@@ -658,8 +659,8 @@ fn second_broker_on_a_data_folder_fails() -> Result<()> {
 
 #[test]
 fn error_names_a_port_in_use() -> Result<()> {
-    let (_folder, broker) = broker()?;
-    let other = DataFolder::new()?;
+    let (_directory, broker) = broker()?;
+    let other = DataDirectory::new()?;
     let address = broker.address.to_string();
     let arguments = [
         "serve",
@@ -683,8 +684,8 @@ fn error_names_a_port_in_use() -> Result<()> {
 
 #[test]
 fn configuration_errors_name_file_and_key() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let file = folder.path().join("warren.toml");
+    let directory = DataDirectory::new()?;
+    let file = directory.path().join("warren.toml");
     let arguments = ["serve".as_ref(), "--config".as_ref(), file.as_os_str()];
     let path = file.display().to_string();
     let errors = failure(&arguments)?;

@@ -7,7 +7,7 @@ use rcgen::{DnType, DnValue, SanType};
 use serde_json::json;
 use warren_amqp::frame::PROTOCOL_HEADER;
 use warren_testkit::pki::{self, Authority, Identity, TlsStream, Volume, client_config};
-use warren_testkit::{Broker, Connection, DataFolder, HANG, http_request, wait_until};
+use warren_testkit::{Broker, Connection, DataDirectory, HANG, http_request, wait_until};
 
 use super::definitions::with_guest;
 use super::identity::basic;
@@ -58,10 +58,10 @@ impl Pki {
         )
     }
 
-    fn broker(&self, lines: &str) -> Result<(DataFolder, Broker)> {
-        let folder = DataFolder::new()?;
-        let broker = Broker::start_with_config(&folder, &self.config(lines))?;
-        Ok((folder, broker))
+    fn broker(&self, lines: &str) -> Result<(DataDirectory, Broker)> {
+        let directory = DataDirectory::new()?;
+        let broker = Broker::start_with_config(&directory, &self.config(lines))?;
+        Ok((directory, broker))
     }
 
     /// Connects with a client certificate, if `certificate` has one. The handshake starts with the first
@@ -81,7 +81,7 @@ fn client_certificates_setting_decides_who_may_connect() -> Result<()> {
     let pki = Pki::new()?;
     let stranger = Authority::new()?.sign(|_| ())?;
     for (setting, without) in [("none", true), ("optional", true), ("required", false)] {
-        let (_folder, broker) = pki.broker(&format!("client_certificates = \"{setting}\""))?;
+        let (_directory, broker) = pki.broker(&format!("client_certificates = \"{setting}\""))?;
         let asks = setting != "none";
         for (shown, expected) in [
             (Some(&pki.client), true),
@@ -104,7 +104,7 @@ fn metrics_over_https_can_require_a_client_certificate() -> Result<()> {
     let pki = Pki::new()?;
     let request = b"GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
     for (setting, without) in [("none", true), ("required", false)] {
-        let (_folder, broker) =
+        let (_directory, broker) =
             pki.broker(&format!("https_client_certificates = \"{setting}\""))?;
         let address = broker.metrics_https.context("the broker takes HTTPS")?;
         for (shown, expected) in [(Some(&pki.client), true), (None, without)] {
@@ -127,7 +127,7 @@ fn metrics_over_https_can_require_a_client_certificate() -> Result<()> {
 #[test]
 fn client_on_the_wrong_port_is_logged() -> Result<()> {
     let pki = Pki::new()?;
-    let (_folder, broker) = pki.broker("")?;
+    let (_directory, broker) = pki.broker("")?;
     let mut plain = Connection::raw(broker.tls_address.context("the broker takes TLS")?)?;
     plain.send_bytes(&PROTOCOL_HEADER)?;
     plain.wait_for_end()?;
@@ -154,10 +154,10 @@ fn client_on_the_wrong_port_is_logged() -> Result<()> {
 #[test]
 fn broker_with_an_invalid_certificate_names_the_file_and_fails() -> Result<()> {
     let pki = Pki::new()?;
-    let folder = DataFolder::new()?;
-    let config = folder.path().join("warren.toml");
+    let directory = DataDirectory::new()?;
+    let config = directory.path().join("warren.toml");
     std::fs::write(&config, pki.config("").replace("server.key", "client.key"))?;
-    let data = folder.path().join("data");
+    let data = directory.path().join("data");
     let arguments = [
         "serve".as_ref(),
         "--config".as_ref(),
@@ -176,13 +176,13 @@ fn broker_with_an_invalid_certificate_names_the_file_and_fails() -> Result<()> {
 
 /// Users `alice`, `spiffe://cluster/alice`, and `CN=alice,O=example` with all permissions and no
 /// password.
-pub(super) fn definitions(folder: &DataFolder) -> Result<String> {
+pub(super) fn definitions(directory: &DataDirectory) -> Result<String> {
     let users = ["alice", "spiffe://cluster/alice", "CN=alice,O=example"];
     let user = |name: &str| serde_json::json!({ "name": name, "password_hash": "", "tags": [] });
     let right = |name: &str| serde_json::json!({ "user": name, "vhost": "/", "configure": ".*", "write": ".*", "read": ".*" });
     let text = serde_json::json!({ "users": users.map(user), "permissions": users.map(right) })
         .to_string();
-    let file = folder.path().join("definitions.json");
+    let file = directory.path().join("definitions.json");
     std::fs::write(&file, with_guest(&text)?)?;
     Ok(format!("definitions = {:?}", file.display().to_string()))
 }
@@ -217,13 +217,13 @@ fn external_login_uses_the_configured_name_of_the_certificate() -> Result<()> {
         ("login_from = \"san_email\"", false),
         ("", false),
     ] {
-        let folder = DataFolder::new()?;
+        let directory = DataDirectory::new()?;
         let config = format!(
             "{}\n{}",
-            definitions(&folder)?,
+            definitions(&directory)?,
             pki.config(&format!("{certificates}{setting}"))
         );
-        let broker = Broker::start_with_config(&folder, &config)?;
+        let broker = Broker::start_with_config(&directory, &config)?;
         let offered = pki.client(&broker, Some(&alice))?.greet()?;
         ensure!(
             offered.ends_with(" EXTERNAL") == is_offered,
@@ -287,10 +287,11 @@ fn shovel_logs_in_with_a_client_certificate() -> Result<()> {
         params.distinguished_name.push(DnType::CommonName, "alice");
     })?;
     let files = Volume::new(&[("tls.crt", &alice.certificate), ("tls.key", &alice.key)])?;
-    let folder = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
     let tls = pki.config("client_certificates = \"required\"\nlogin_from = \"common_name\"");
-    let site = Broker::start_with_config(&folder, &format!("{}\n{tls}", definitions(&folder)?))?;
-    let (_folder, broker) = super::broker()?;
+    let site =
+        Broker::start_with_config(&directory, &format!("{}\n{tls}", definitions(&directory)?))?;
+    let (_directory, broker) = super::broker()?;
     let [ca, certificate, key] = [
         pki.volume.path("ca.crt"),
         files.path("tls.crt"),
@@ -322,7 +323,7 @@ fn shovel_logs_in_with_a_client_certificate() -> Result<()> {
 #[test]
 fn silent_client_is_dropped_before_and_after_its_tls_handshake() -> Result<()> {
     let pki = Pki::new()?;
-    let (_folder, broker) = pki.broker("")?;
+    let (_directory, broker) = pki.broker("")?;
     let mut before = Connection::raw(broker.tls_address.context("the broker takes TLS")?)?;
     let mut after = pki.client(&broker, None)?;
     // On a busy machine, the broker can drop the client before the handshake ends.
@@ -340,7 +341,7 @@ fn silent_client_is_dropped_before_and_after_its_tls_handshake() -> Result<()> {
 #[test]
 fn certificate_expiration_check_fails_before_expiry() -> Result<()> {
     let pki = Pki::new()?;
-    let (_folder, broker) = pki.broker("")?;
+    let (_directory, broker) = pki.broker("")?;
     let check = |within: &str| {
         let path = format!("GET /api/health/checks/certificate-expiration/{within}");
         http_request(broker.management, &path, &basic("guest", "guest"), "")
@@ -378,7 +379,7 @@ fn certificate_expiration_check_fails_before_expiry() -> Result<()> {
 #[test]
 fn failed_handshakes_are_logged_at_most_60_times_a_minute_for_each_source() -> Result<()> {
     let pki = Pki::new()?;
-    let (_folder, broker) = pki.broker("")?;
+    let (_directory, broker) = pki.broker("")?;
     let ports = [broker.tls_address, broker.metrics_https];
     for number in 0..60 + 7 {
         let mut stream = std::net::TcpStream::connect(ports[number % 2].context("it takes TLS")?)?;
@@ -403,11 +404,11 @@ fn failed_handshakes_are_logged_at_most_60_times_a_minute_for_each_source() -> R
 #[test]
 fn required_certificate_login_refuses_passwords_of_amqp_clients() -> Result<()> {
     let pki = Pki::new()?;
-    let folder = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
     let lines =
         "client_certificates = \"optional\"\nlogin_from = \"common_name\"\nlogin_required = true";
-    let config = definitions(&folder)? + &pki.config(lines);
-    let broker = Broker::start_with_config(&folder, &config)?;
+    let config = definitions(&directory)? + &pki.config(lines);
+    let broker = Broker::start_with_config(&directory, &config)?;
     let alice = pki.authority.sign(|params| {
         params.distinguished_name.push(DnType::CommonName, "alice");
     })?;
@@ -431,7 +432,7 @@ fn expired_ca_admits_no_client_and_fails_the_expiration_check() -> Result<()> {
         pki.volume.path("ca.crt"),
         pki.authority.pem() + &expired.pem(),
     )?;
-    let (_folder, broker) = pki.broker("client_certificates = \"required\"")?;
+    let (_directory, broker) = pki.broker("client_certificates = \"required\"")?;
     pki.client(&broker, Some(&pki.client))?.greet()?;
     let client = expired.sign(|_| ())?;
     ensure!(pki.client(&broker, Some(&client))?.greet().is_err());

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use rcgen::date_time_ymd;
 use warren_testkit::pki::{self, Authority, Identity, Volume, client_config};
-use warren_testkit::{Broker, DataFolder, HANG, wait_until};
+use warren_testkit::{Broker, DataDirectory, HANG, wait_until};
 
 /// The TLS files of a Secret.
 struct Files {
@@ -36,16 +36,16 @@ impl Files {
     }
 }
 
-fn start(volume: &Volume, lines: &str) -> Result<(DataFolder, Broker)> {
+fn start(volume: &Volume, lines: &str) -> Result<(DataDirectory, Broker)> {
     let [ca, certificate, key, crl] = ["ca.crt", "tls.crt", "tls.key", "crl.pem"]
         .map(|name| volume.path(name).display().to_string());
     let config = format!(
         "listeners.amqps = [\"127.0.0.1:0\"]\n[tls]\nca = {ca:?}\ncertificate = {certificate:?}\nkey = {key:?}\n{}",
         lines.replace("CRL", &format!("{crl:?}"))
     );
-    let folder = DataFolder::new()?;
-    let broker = Broker::start_with_config(&folder, &config)?;
-    Ok((folder, broker))
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start_with_config(&directory, &config)?;
+    Ok((directory, broker))
 }
 
 fn rejected_reloads(broker: &Broker) -> Result<f64> {
@@ -77,7 +77,7 @@ fn renewed_certificate_keeps_a_thousand_connections_open() -> Result<()> {
     let old = authority.sign(|_| ())?;
     let new = authority.sign(|_| ())?;
     let volume = Volume::new(&Files::serving(&authority, &old)?.list())?;
-    let (_folder, broker) = start(&volume, "")?;
+    let (_directory, broker) = start(&volume, "")?;
     let address = broker.tls_address.context("the broker takes TLS")?;
     let config = client_config(&authority.pem(), None)?;
     let connect = || pki::connect(address, &config)?.log_in("guest", "guest", "/");
@@ -205,7 +205,7 @@ fn check_rejection(
     server: &Identity,
 ) -> Result<()> {
     let volume = Volume::new(&good.list())?;
-    let (_folder, broker) = start(&volume, "client_certificates = \"optional\"\ncrl = CRL")?;
+    let (_directory, broker) = start(&volume, "client_certificates = \"optional\"\ncrl = CRL")?;
     volume.publish(&bad.list())?;
     wait_until(HANG, || Ok(rejected_reloads(&broker)? == 1.0))?;
     wait_until(HANG, || Ok(broker.has_logged(word))).context("the broker did not log the error")?;
@@ -246,7 +246,7 @@ fn revoked_client_cannot_log_in_or_resume_its_session() -> Result<()> {
     let bob = authority.sign(|_| ())?;
     let good = || Files::serving(&authority, &server);
     let volume = Volume::new(&good()?.list())?;
-    let (_folder, broker) = start(&volume, "client_certificates = \"required\"\ncrl = CRL")?;
+    let (_directory, broker) = start(&volume, "client_certificates = \"required\"\ncrl = CRL")?;
     let [alice_connects, bob_connects] =
         [&alice, &bob].map(|client| client_config(&authority.pem(), Some(client)));
     let alice_connects = alice_connects?;
@@ -270,7 +270,7 @@ fn new_ca_replaces_the_old_one_for_client_certificates() -> Result<()> {
     let new = Authority::new()?;
     let server = old.sign(|_| ())?;
     let volume = Volume::new(&Files::serving(&old, &server)?.list())?;
-    let (_folder, broker) = start(&volume, "client_certificates = \"required\"")?;
+    let (_directory, broker) = start(&volume, "client_certificates = \"required\"")?;
     let connects =
         |authority: &Authority| client_config(&old.pem(), Some(&authority.sign(|_| ())?));
     let of_old = connects(&old)?;
@@ -298,7 +298,7 @@ fn broker_starts_with_an_expired_certificate_and_logs_it() -> Result<()> {
     let expired = authority.sign(|params| params.not_after = date_time_ymd(2_020, 1, 1))?;
     let renewed = authority.sign(|_| ())?;
     let volume = Volume::new(&Files::serving(&authority, &expired)?.list())?;
-    let (_folder, broker) = start(&volume, "")?;
+    let (_directory, broker) = start(&volume, "")?;
     wait_until(HANG, || {
         Ok(broker.has_logged("handshakes that depend on the invalid part will fail"))
     })
@@ -324,7 +324,7 @@ fn clients_get_the_old_or_the_new_certificate_during_a_change() -> Result<()> {
         .collect::<Result<Vec<_>>>()?;
     let ders = servers.iter().map(der).collect::<Result<Vec<_>>>()?;
     let volume = Volume::new(&Files::serving(&authority, &servers[0])?.list())?;
-    let (_folder, broker) = start(&volume, "")?;
+    let (_directory, broker) = start(&volume, "")?;
     thread::scope(|scope| -> Result<()> {
         let changes = scope.spawn(|| -> Result<()> {
             for (server, der) in servers.iter().zip(&ders).skip(1) {
@@ -360,7 +360,7 @@ fn expired_file_is_a_problem_until_it_is_replaced() -> Result<()> {
     let expired = Authority::with(|params| params.not_after = date_time_ymd(2_020, 1, 1))?;
     let server = valid.sign(|_| ())?;
     let volume = Volume::new(&Files::serving(&expired, &server)?.list())?;
-    let (_folder, broker) = start(&volume, "client_certificates = \"required\"")?;
+    let (_directory, broker) = start(&volume, "client_certificates = \"required\"")?;
     let problem = "warren_problem{kind=\"tls_expired\"}";
     broker.wait_for_metric(problem, |value| value == 1.0)?;
     wait_until(HANG, || Ok(broker.has_logged("tls.ca has expired")))?;
@@ -380,7 +380,7 @@ fn full_chain_in_the_ca_file_is_valid_and_completes_the_server_certificate() -> 
     files.ca += &upper.certify(&lower)?;
     files.ca += &server.certificate;
     let volume = Volume::new(&files.list())?;
-    let (_folder, broker) = start(&volume, "")?;
+    let (_directory, broker) = start(&volume, "")?;
     ensure!(served_certificate(&broker, &root)? == der(&server)?);
     ensure!(broker.metric("warren_tls_material_refused")? == 0.0);
     Ok(())

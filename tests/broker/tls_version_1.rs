@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use rcgen::{CertificateParams, DnType, date_time_ymd};
 use warren_testkit::pki::{self, Authority, Identity, Volume, client_config};
-use warren_testkit::{Broker, DataFolder, HANG, wait_until};
+use warren_testkit::{Broker, DataDirectory, HANG, wait_until};
 
 const ALLOW: &str = "allow_x509_version_1 = true";
 
@@ -32,8 +32,8 @@ fn openssl_verifies_a_server_certificate_of_version_1() -> Result<()> {
         ("tls.key", &server.key),
         ("ca.crt", &authority.pem()),
     ])?;
-    let folder = DataFolder::new()?;
-    let broker = Broker::start_with_config(&folder, &config(&volume))?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start_with_config(&directory, &config(&volume))?;
     let address = broker.tls_address.context("the broker has no TLS port")?;
     let client = Command::new("openssl")
         .args(["s_client", "-verify_return_error", "-connect"])
@@ -64,8 +64,8 @@ fn server_certificate_of_version_1_needs_the_setting_its_key_and_its_issuer() ->
         ),
     ] {
         let volume = Volume::new(&[("tls.crt", &chain), ("tls.key", key)])?;
-        let folder = DataFolder::new()?;
-        let file = folder.path().join("warren.toml");
+        let directory = DataDirectory::new()?;
+        let file = directory.path().join("warren.toml");
         std::fs::write(&file, config(&volume).replace(ALLOW, setting))?;
         let [config, check, flag] = ["config", "check", "--config"].map(AsRef::as_ref);
         let output = Broker::output(&[config, check, flag, file.as_os_str()])?;
@@ -118,10 +118,14 @@ fn client_certificate_of_version_1_is_verified_and_logs_in() -> Result<()> {
         + &format!(
             "ca = {ca:?}\nclient_certificates = \"required\"\nlogin_from = \"common_name\"\n"
         );
-    let folders = [DataFolder::new()?, DataFolder::new()?, DataFolder::new()?];
-    let config = super::tls::definitions(&folders[0])? + "\n" + &config;
-    let broker = Broker::start_with_config(&folders[0], &config)?;
-    let with_list = Broker::start_with_config(&folders[1], &format!("{config}crl = {crl:?}"))?;
+    let directories = [
+        DataDirectory::new()?,
+        DataDirectory::new()?,
+        DataDirectory::new()?,
+    ];
+    let config = super::tls::definitions(&directories[0])? + "\n" + &config;
+    let broker = Broker::start_with_config(&directories[0], &config)?;
+    let with_list = Broker::start_with_config(&directories[1], &format!("{config}crl = {crl:?}"))?;
     let connect = |broker: &Broker, client: &Identity| {
         let address = broker.tls_address.context("the broker has no TLS port")?;
         pki::connect(address, &client_config(&authority.pem(), Some(client))?)
@@ -138,7 +142,7 @@ fn client_certificate_of_version_1_is_verified_and_logs_in() -> Result<()> {
     connect(&with_list, &alice)?.greet()?;
     ensure!(connect(&with_list, &revoked)?.greet().is_err());
 
-    let by_default = Broker::start_with_config(&folders[2], &config.replace(ALLOW, ""))?;
+    let by_default = Broker::start_with_config(&directories[2], &config.replace(ALLOW, ""))?;
     ensure!(connect(&by_default, &alice)?.greet().is_err());
     wait_until(HANG, || Ok(by_default.has_logged("X.509 version 1; issue")))
 }

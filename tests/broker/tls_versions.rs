@@ -8,10 +8,10 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_RSA_SHA256, RsaKeySize};
 use warren_testkit::pki::{Authority, Volume};
-use warren_testkit::{Broker, DataFolder, HANG};
+use warren_testkit::{Broker, DataDirectory, HANG};
 
 /// Starts a broker whose certificate has this key, with further `lines` in the section `[tls]`.
-fn start(key: &KeyPair, lines: &str) -> Result<(Volume, DataFolder, Broker, SocketAddr)> {
+fn start(key: &KeyPair, lines: &str) -> Result<(Volume, DataDirectory, Broker, SocketAddr)> {
     let server = Authority::new()?.sign_for(key, |_| ())?;
     let volume = Volume::new(&[("tls.crt", &server.certificate), ("tls.key", &server.key)])?;
     let [certificate, key] =
@@ -19,10 +19,10 @@ fn start(key: &KeyPair, lines: &str) -> Result<(Volume, DataFolder, Broker, Sock
     let config = format!(
         "listeners.amqps = [\"127.0.0.1:0\"]\n[tls]\ncertificate = {certificate:?}\nkey = {key:?}\n{lines}\n[accept]\nper_second = 100000"
     );
-    let folder = DataFolder::new()?;
-    let broker = Broker::start_with_config(&folder, &config)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start_with_config(&directory, &config)?;
     let address = broker.tls_address.context("the broker takes TLS")?;
-    Ok((volume, folder, broker, address))
+    Ok((volume, directory, broker, address))
 }
 
 fn keys() -> Result<[KeyPair; 2]> {
@@ -173,7 +173,7 @@ fn only_suites_with_ephemeral_keys_and_aead_are_accepted() -> Result<()> {
     // AES-GCM and ChaCha20-Poly1305. Before TLS 1.3 with ECDHE, signed by ECDSA and by RSA.
     let before = [[0xc02b, 0xc02c, 0xcca9], [0xc02f, 0xc030, 0xcca8]];
     for (key, before) in keys()?.iter().zip(before) {
-        let (_files, _folder, _broker, address) = start(key, "")?;
+        let (_files, _directory, _broker, address) = start(key, "")?;
         ensure!(accepted_suites(address, 0x0303, false)? == BTreeSet::from(before));
         ensure!(
             accepted_suites(address, 0x0303, true)? == BTreeSet::from([0x1301, 0x1302, 0x1303])
@@ -186,7 +186,7 @@ fn only_suites_with_ephemeral_keys_and_aead_are_accepted() -> Result<()> {
 fn versions_before_tls_1_2_are_rejected() -> Result<()> {
     let all: Vec<u16> = suites().collect();
     for key in keys()? {
-        let (_files, _folder, _broker, address) = start(&key, "")?;
+        let (_files, _directory, _broker, address) = start(&key, "")?;
         for version in [0x0002, 0x0300, 0x0301, 0x0302] {
             let hello = Hello {
                 version,
@@ -205,7 +205,7 @@ fn versions_before_tls_1_2_are_rejected() -> Result<()> {
 
 #[test]
 fn tls_compression_is_rejected() -> Result<()> {
-    let (_files, _folder, _broker, address) = start(&KeyPair::generate()?, "")?;
+    let (_files, _directory, _broker, address) = start(&KeyPair::generate()?, "")?;
     for (compressions, expected) in [
         (
             &[1, 0][..],
@@ -230,7 +230,8 @@ fn tls_compression_is_rejected() -> Result<()> {
 
 #[test]
 fn min_version_1_3_rejects_1_2() -> Result<()> {
-    let (_files, _folder, _broker, address) = start(&KeyPair::generate()?, "min_version = '1.3'")?;
+    let (_files, _directory, _broker, address) =
+        start(&KeyPair::generate()?, "min_version = '1.3'")?;
     ensure!(accepted_suites(address, 0x0303, false)?.is_empty());
     ensure!(accepted_suites(address, 0x0303, true)? == BTreeSet::from([0x1301, 0x1302, 0x1303]));
     Ok(())
@@ -239,7 +240,7 @@ fn min_version_1_3_rejects_1_2() -> Result<()> {
 #[test]
 fn only_listed_cipher_suites_are_accepted() -> Result<()> {
     let lines = "cipher_suites = ['ECDHE-ECDSA-AES256-GCM-SHA384']";
-    let (_files, _folder, _broker, address) = start(&KeyPair::generate()?, lines)?;
+    let (_files, _directory, _broker, address) = start(&KeyPair::generate()?, lines)?;
     ensure!(accepted_suites(address, 0x0303, false)? == BTreeSet::from([0xc02c]));
     ensure!(accepted_suites(address, 0x0303, true)?.is_empty());
     Ok(())
@@ -270,7 +271,7 @@ fn openssl(address: SocketAddr, arguments: &[&str], input: &str) -> Result<Strin
 
 #[test]
 fn openssl_client_agrees_and_cannot_renegotiate() -> Result<()> {
-    let (_files, _folder, _broker, address) = start(&KeyPair::generate()?, "")?;
+    let (_files, _directory, _broker, address) = start(&KeyPair::generate()?, "")?;
     for (arguments, cipher) in [
         (&["-tls1_2"][..], "Cipher is ECDHE-ECDSA-"),
         (&["-tls1_3"], "Cipher is TLS_"),

@@ -8,7 +8,7 @@ use std::thread;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use warren_testkit::applications::client::{Access, Client, Program};
-use warren_testkit::{Broker, DataFolder, HANG, wait_until};
+use warren_testkit::{Broker, DataDirectory, HANG, wait_until};
 
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 const PARENT: &str = "b7ad6b7169203331";
@@ -146,8 +146,8 @@ fn publish_and_consume(broker: &Broker) -> Result<Vec<String>> {
 #[test]
 fn collector_gets_spans_of_publish_and_delivery() -> Result<()> {
     let collector = Collector::start(200)?;
-    let folder = DataFolder::new()?;
-    let broker = Broker::start_with_config(&folder, &collector.config(""))?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start_with_config(&directory, &collector.config(""))?;
     let headers = publish_and_consume(&broker)?;
     let unchanged =
         format!(r#"{{"traceparent": "00-{TRACE}-{PARENT}-01", "tracestate": "vendor=1"}}"#);
@@ -228,8 +228,8 @@ fn collector_gets_spans_of_publish_and_delivery() -> Result<()> {
 #[test]
 fn stopping_node_exports_its_last_spans() -> Result<()> {
     let collector = Collector::start(200)?;
-    let folder = DataFolder::new()?;
-    let broker = Broker::start_with_config(&folder, &collector.config(""))?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start_with_config(&directory, &collector.config(""))?;
     publish_and_consume(&broker)?;
     broker.stop()?;
     ensure!(
@@ -242,8 +242,8 @@ fn stopping_node_exports_its_last_spans() -> Result<()> {
 #[test]
 fn failing_collector_loses_spans_and_no_messages() -> Result<()> {
     let collector = Collector::start(503)?;
-    let folder = DataFolder::new()?;
-    let broker = Broker::start_with_config(&folder, &collector.config(""))?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start_with_config(&directory, &collector.config(""))?;
     ensure!(
         publish_and_consume(&broker)?.len() == 3,
         "messages were lost"
@@ -259,14 +259,14 @@ fn failing_collector_loses_spans_and_no_messages() -> Result<()> {
 #[test]
 fn tracing_needs_its_section_and_https() -> Result<()> {
     let collector = Collector::start(200)?;
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     publish_and_consume(&broker)?;
     broker.terminate()?;
     broker.wait()?;
     ensure!(collector.documents.try_recv().is_err());
     let config = collector.config("").replace("allow_http = true", "");
-    let refused = Broker::start_with_config(&folder, &config);
+    let refused = Broker::start_with_config(&directory, &config);
     let text = format!("{:#}", refused.err().context("it starts")?);
     ensure!(
         text.contains("telemetry.traces.endpoint: it does not begin with https://"),

@@ -10,7 +10,7 @@ use serde_json::json;
 use warren_amqp::content::encode_header;
 use warren_amqp::{BasicProperties, Frame, Table, TableBuilder, ToClient, ToServer, basic, tx};
 use warren_testkit::{
-    Broker, Connection, DataFolder, Event, HANG, request_as, to_exchange, to_queue, wait_until,
+    Broker, Connection, DataDirectory, Event, HANG, request_as, to_exchange, to_queue, wait_until,
 };
 
 const STORED: &str = "max-stored-bytes";
@@ -18,8 +18,8 @@ const RATE: &str = "max-published-bytes-per-second";
 const QUEUE: &str = "orders";
 
 /// Starts a broker with the virtual host `team`, which has one limit.
-fn broker_with(folder: &DataFolder, limit: &str, value: u64) -> Result<Broker> {
-    let broker = Broker::start(folder)?;
+fn broker_with(directory: &DataDirectory, limit: &str, value: u64) -> Result<Broker> {
+    let broker = Broker::start(directory)?;
     broker.put("/api/vhosts/team", &json!({}))?;
     let all = json!({"configure": ".*", "write": ".*", "read": ".*"});
     broker.put("/api/permissions/team/guest", &all)?;
@@ -60,8 +60,8 @@ fn confirm_or_block(connection: &mut Connection) -> Result<Option<String>> {
 }
 
 /// Stores `count` messages of 10,000 bytes in a virtual host without a limit, and then makes their size the limit.
-fn full_broker(folder: &DataFolder, count: u64) -> Result<Broker> {
-    let broker = broker_with(folder, STORED, 1 << 30)?;
+fn full_broker(directory: &DataDirectory, count: u64) -> Result<Broker> {
+    let broker = broker_with(directory, STORED, 1 << 30)?;
     let mut connection = connect(&broker, "team")?;
     connection.publish_all((0..count).map(|_| (to_queue(QUEUE), true, vec![0; 10_000])))?;
     connection.wait_for_confirms(count)?;
@@ -145,8 +145,8 @@ fn expect_confirm(connection: &mut Connection) -> Result<()> {
 
 #[test]
 fn full_virtual_host_blocks_only_its_own_publishers() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = broker_with(&folder, STORED, 1_000_000)?;
+    let directory = DataDirectory::new()?;
+    let broker = broker_with(&directory, STORED, 1_000_000)?;
     let mut publisher = connect(&broker, "team")?;
     let confirmed = fill(&mut publisher)?;
     ensure!(confirmed >= 99, "blocked after {confirmed} messages");
@@ -183,11 +183,11 @@ fn full_virtual_host_blocks_only_its_own_publishers() -> Result<()> {
 
 #[test]
 fn virtual_host_is_still_full_after_a_restart_until_its_limit_is_raised() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = broker_with(&folder, STORED, 100_000)?;
+    let directory = DataDirectory::new()?;
+    let broker = broker_with(&directory, STORED, 100_000)?;
     fill(&mut connect(&broker, "team")?)?;
     broker.kill()?;
-    let broker = Broker::start(&folder)?;
+    let broker = Broker::start(&directory)?;
     let mut publisher = connect(&broker, "team")?;
     ensure!(
         fill(&mut publisher)? <= 1,
@@ -211,8 +211,8 @@ fn virtual_host_is_still_full_after_a_restart_until_its_limit_is_raised() -> Res
 
 #[test]
 fn many_light_publishers_get_an_eighth_of_the_limit_and_control_messages_continue() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = full_broker(&folder, 40)?;
+    let directory = DataDirectory::new()?;
+    let broker = full_broker(&directory, 40)?;
     let before = stored_bytes(&broker)?;
     let mut publishers = Vec::new();
     let mut confirmed = 0;
@@ -248,8 +248,8 @@ fn many_light_publishers_get_an_eighth_of_the_limit_and_control_messages_continu
 
 #[test]
 fn message_that_was_only_announced_before_the_limit_waits_too() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = broker_with(&folder, STORED, 100_000)?;
+    let directory = DataDirectory::new()?;
+    let broker = broker_with(&directory, STORED, 100_000)?;
     let mut early = connect(&broker, "team")?;
     let mut bytes = Vec::new();
     ToServer::BasicPublish(to_queue(QUEUE)).encode(1, &mut bytes);
@@ -272,8 +272,8 @@ fn message_that_was_only_announced_before_the_limit_waits_too() -> Result<()> {
 
 #[test]
 fn open_transactions_wait_for_space_at_their_commit() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = broker_with(&folder, STORED, 1_000_000)?;
+    let directory = DataDirectory::new()?;
+    let broker = broker_with(&directory, STORED, 1_000_000)?;
     let begin = |count: u64| {
         let mut connection = Connection::open_as(broker.address, "guest", "guest", "team")?;
         connection.declare_queue(QUEUE, true, false)?;
@@ -302,8 +302,8 @@ fn open_transactions_wait_for_space_at_their_commit() -> Result<()> {
 
 #[test]
 fn commits_beside_an_open_transaction_keep_no_space() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = broker_with(&folder, STORED, 1_000_000)?;
+    let directory = DataDirectory::new()?;
+    let broker = broker_with(&directory, STORED, 1_000_000)?;
     let mut connection = Connection::open_as(broker.address, "guest", "guest", "team")?;
     connection.declare_queue(QUEUE, true, false)?;
     connection.open_channel(2)?;
@@ -326,8 +326,8 @@ fn commits_beside_an_open_transaction_keep_no_space() -> Result<()> {
 
 #[test]
 fn dead_letters_grow_only_into_the_reserve_and_continue_to_consumers() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = broker_with(&folder, STORED, 1 << 30)?;
+    let directory = DataDirectory::new()?;
+    let broker = broker_with(&directory, STORED, 1 << 30)?;
     let mut connection = connect(&broker, "team")?;
     for exchange in ["kept", "consumed"] {
         connection.declare_queue_with(&format!("to-{exchange}"), |arguments| {
@@ -363,10 +363,10 @@ fn dead_letters_grow_only_into_the_reserve_and_continue_to_consumers() -> Result
 
 /// Returns a full broker whose queue `mail` has 200 dead letters for the queue `dead`. Most of them have no room.
 fn with_stalled_dead_letters(
-    folder: &DataFolder,
+    directory: &DataDirectory,
     auto_delete: bool,
 ) -> Result<(Broker, Connection)> {
-    let broker = broker_with(folder, STORED, 1 << 30)?;
+    let broker = broker_with(directory, STORED, 1 << 30)?;
     let policy = json!({"pattern": "^mail$", "definition": {"dead-letter-exchange": "dead"}});
     broker.put("/api/policies/team/mail", &policy)?;
     broker.put(
@@ -403,8 +403,8 @@ fn expect_warning_about_dropped_dead_letters(broker: &Broker) -> Result<()> {
 
 #[test]
 fn change_that_would_drop_dead_letters_without_room_is_refused() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let (broker, mut connection) = with_stalled_dead_letters(&folder, false)?;
+    let directory = DataDirectory::new()?;
+    let (broker, mut connection) = with_stalled_dead_letters(&directory, false)?;
     for path in [
         "/api/queues/team/mail",
         "/api/policies/team/mail",
@@ -426,8 +426,8 @@ fn change_that_would_drop_dead_letters_without_room_is_refused() -> Result<()> {
 
 #[test]
 fn queue_whose_dead_letters_have_no_room_can_be_deleted_after_a_purge() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let (broker, mut connection) = with_stalled_dead_letters(&folder, false)?;
+    let directory = DataDirectory::new()?;
+    let (broker, mut connection) = with_stalled_dead_letters(&directory, false)?;
     assert_eq!(delete(&broker, "/api/queues/team/mail")?.0, 400);
     assert_eq!(delete(&broker, "/api/queues/team/mail/contents")?.0, 204);
     connection.delete_queue("mail")?;
@@ -436,8 +436,8 @@ fn queue_whose_dead_letters_have_no_room_can_be_deleted_after_a_purge() -> Resul
 
 #[test]
 fn auto_delete_queue_whose_dead_letters_have_no_room_ends_with_a_warning() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let (broker, mut connection) = with_stalled_dead_letters(&folder, true)?;
+    let directory = DataDirectory::new()?;
+    let (broker, mut connection) = with_stalled_dead_letters(&directory, true)?;
     connection.consume("mail", false, 0)?;
     connection.close()?;
     expect_warning_about_dropped_dead_letters(&broker)
@@ -445,8 +445,8 @@ fn auto_delete_queue_whose_dead_letters_have_no_room_ends_with_a_warning() -> Re
 
 #[test]
 fn delayed_messages_are_listed_and_can_be_purged() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = broker_with(&folder, STORED, 1 << 30)?;
+    let directory = DataDirectory::new()?;
+    let broker = broker_with(&directory, STORED, 1 << 30)?;
     let exchange = json!({"type": "x-delayed-message", "durable": true, "arguments": {"x-delayed-type": "direct"}});
     broker.put("/api/exchanges/team/later", &exchange)?;
     let mut connection = connect(&broker, "team")?;
@@ -482,8 +482,8 @@ fn delayed_messages_are_listed_and_can_be_purged() -> Result<()> {
 
 #[test]
 fn stream_in_a_full_virtual_host_is_shortened_by_a_policy_and_by_a_purge() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = broker_with(&folder, STORED, 1 << 30)?;
+    let directory = DataDirectory::new()?;
+    let broker = broker_with(&directory, STORED, 1 << 30)?;
     let mut connection = connect(&broker, "team")?;
     connection.declare_queue_with("log", |arguments| {
         arguments.put("x-queue-type", "stream");
@@ -509,7 +509,7 @@ fn stream_in_a_full_virtual_host_is_shortened_by_a_policy_and_by_a_purge() -> Re
     connection.publish(to_queue("log"), true, b"")?;
     expect_confirm(&mut connection)?;
     broker.kill()?;
-    let broker = Broker::start(&folder)?;
+    let broker = Broker::start(&directory)?;
     let kept = broker.api("/api/warren/queues/team/log/messages")?;
     ensure!(kept[0]["offset"] == 20 && kept[1].is_null(), "{kept}");
     Ok(())
@@ -517,8 +517,8 @@ fn stream_in_a_full_virtual_host_is_shortened_by_a_policy_and_by_a_purge() -> Re
 
 #[test]
 fn blocked_client_that_dies_with_unsent_data_is_noticed() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = broker_with(&folder, STORED, 0)?;
+    let directory = DataDirectory::new()?;
+    let broker = broker_with(&directory, STORED, 0)?;
     let mut publisher = connect(&broker, "team")?;
     // With unread data, the client's kernel would reset the connection when the client closes it.
     ensure!(publish(&mut publisher)?.is_some());
@@ -533,8 +533,8 @@ fn blocked_client_that_dies_with_unsent_data_is_noticed() -> Result<()> {
 
 #[test]
 fn number_of_headers_is_limited_only_by_their_bytes() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = broker_with(&folder, STORED, 1 << 30)?;
+    let directory = DataDirectory::new()?;
+    let broker = broker_with(&directory, STORED, 1 << 30)?;
     let mut connection = connect(&broker, "team")?;
     let headers = TableBuilder::build(|table| {
         for number in 0..15_000 {
@@ -560,8 +560,8 @@ fn number_of_headers_is_limited_only_by_their_bytes() -> Result<()> {
 #[test]
 fn publishers_of_a_virtual_host_share_its_rate() -> Result<()> {
     const PER_SECOND: u64 = 200_000;
-    let folder = DataFolder::new()?;
-    let broker = broker_with(&folder, RATE, PER_SECOND)?;
+    let directory = DataDirectory::new()?;
+    let broker = broker_with(&directory, RATE, PER_SECOND)?;
     let begin = Instant::now();
     // Four connections send 800,000 bytes, one of them in a single message.
     thread::scope(|scope| {
@@ -586,8 +586,8 @@ fn publishers_of_a_virtual_host_share_its_rate() -> Result<()> {
 
 #[test]
 fn consumers_do_not_wait_for_the_rate_of_publishers() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = broker_with(&folder, STORED, 1 << 30)?;
+    let directory = DataDirectory::new()?;
+    let broker = broker_with(&directory, STORED, 1 << 30)?;
     let mut publisher = connect(&broker, "team")?;
     publisher.publish_all((0..2_000).map(|_| (to_queue(QUEUE), true, Vec::new())))?;
     publisher.wait_for_confirms(2_000)?;
@@ -644,8 +644,8 @@ fn measure_confirms_beside_the_flood_of_a_neighbour() -> Result<()> {
         (STORED, 100 << 20, 11),
         ("max-queues", 10, 1),
     ] {
-        let folder = DataFolder::new()?;
-        let broker = broker_with(&folder, limit, value)?;
+        let directory = DataDirectory::new()?;
+        let broker = broker_with(&directory, limit, value)?;
         let mut neighbour = connect(&broker, "/")?;
         let mut alone = Vec::new();
         let mut beside = Vec::new();

@@ -6,14 +6,14 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use warren_testkit::{Broker, Cluster, Connection, DataFolder, HANG, to_queue, wait_until};
+use warren_testkit::{Broker, Cluster, Connection, DataDirectory, HANG, to_queue, wait_until};
 
 const MESSAGES: u32 = 100;
 const HOUR_MS: i32 = 3_600_000;
 
-fn shift_clock(folder: &DataFolder, offset_ms: i32) -> Result<()> {
+fn shift_clock(directory: &DataDirectory, offset_ms: i32) -> Result<()> {
     Ok(fs::write(
-        folder.path().join("clock-offset"),
+        directory.path().join("clock-offset"),
         format!("{offset_ms} {offset_ms}"),
     )?)
 }
@@ -22,10 +22,10 @@ fn shift_clock(folder: &DataFolder, offset_ms: i32) -> Result<()> {
 fn shift_followers(cluster: &mut Cluster, offset_ms: i32) -> Result<usize> {
     for node in cluster.followers()? {
         cluster.take(node)?.stop()?;
-        shift_clock(cluster.folder(node), offset_ms)?;
+        shift_clock(cluster.directory(node), offset_ms)?;
         cluster.start_node(node)?;
         // The node has the leader's time, which differs less from the real wall clock.
-        let file = cluster.folder(node).path().join("clock-offset");
+        let file = cluster.directory(node).path().join("clock-offset");
         wait_until(HANG, || Ok(!file.exists()))?;
         cluster.wait_until_complete()?;
     }
@@ -75,13 +75,13 @@ fn next_leader_whose_clock_is_behind_expires_messages() -> Result<()> {
 
 #[test]
 fn downtime_of_a_single_broker_counts() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let mut broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let mut broker = Broker::start(&directory)?;
     publish_with_ttl(&broker, HOUR_MS)?;
     for (downtime_ms, expected) in [(HOUR_MS / 2, MESSAGES), (2 * HOUR_MS, 0)] {
         broker.stop()?;
-        shift_clock(&folder, downtime_ms)?;
-        broker = Broker::start(&folder)?;
+        shift_clock(&directory, downtime_ms)?;
+        broker = Broker::start(&directory)?;
         let left = orders(&broker)?;
         ensure!(left == expected, "{left} messages after {downtime_ms} ms");
     }

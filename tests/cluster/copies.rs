@@ -22,7 +22,7 @@ fn copy_of_the_log_continues_after_broken_connections() -> Result<()> {
     // The new node would otherwise wait ten seconds for this place.
     let id = cluster.member(|member| member["answers"] == false)?;
     cluster.command(&["cluster", "remove", &id])?;
-    cluster.empty_folder(new)?;
+    cluster.empty_directory(new)?;
 
     let before = cluster.network()?.transferred();
     cluster.network()?.end_connections_after(4_500_000);

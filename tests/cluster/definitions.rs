@@ -79,8 +79,8 @@ fn mistake_in_the_file_ends_no_running_node() -> Result<()> {
 #[test]
 fn older_copy_of_the_file_is_not_loaded() -> Result<()> {
     // The link stands for the directories of two hosts.
-    let folder = tempfile::tempdir()?;
-    let link = folder.path().join("host");
+    let directory = tempfile::tempdir()?;
+    let link = directory.path().join("host");
     let outdated = tempfile::tempdir()?;
     write_definitions(&outdated.path().join("users.json"), "old")?;
     symlink(&outdated, &link)?;

@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::fs;
 
 use anyhow::{Context, Result, bail, ensure};
-use warren_testkit::{Broker, Cluster, DataFolder, HANG, HTTP_OK, wait_until};
+use warren_testkit::{Broker, Cluster, DataDirectory, HANG, HTTP_OK, wait_until};
 
 use crate::{check_all_nodes, publish, wait_for_words};
 
@@ -14,7 +14,7 @@ struct Accident {
     /// The former leader.
     first: usize,
     /// The volume of that node, from a time at which it had ten messages.
-    old_volume: DataFolder,
+    old_volume: DataDirectory,
     /// The stopped node that lacks the last messages.
     late: usize,
     /// The node with all messages. It is frozen.
@@ -31,7 +31,7 @@ impl Accident {
         drop(publish(cluster.node(first)?, "orders", 10)?);
         cluster.wait_until_complete()?;
         cluster.kill(late)?;
-        let old_volume = cluster.folder(first).copy()?;
+        let old_volume = cluster.directory(first).copy()?;
         drop(publish(cluster.node(first)?, "orders", 10)?);
         cluster.kill(first)?;
         cluster.node(current)?.freeze()?;
@@ -66,8 +66,8 @@ fn wait_for_problem(cluster: &Cluster, kinds: &[&str]) -> Result<String> {
 }
 
 /// Returns whether a file of a node's log contains these bytes.
-fn has_bytes(folder: &DataFolder, bytes: &[u8]) -> Result<bool> {
-    for entry in fs::read_dir(folder.path().join("log"))? {
+fn has_bytes(directory: &DataDirectory, bytes: &[u8]) -> Result<bool> {
+    for entry in fs::read_dir(directory.path().join("log"))? {
         let content = fs::read(entry?.path())?;
         if content.windows(bytes.len()).any(|window| window == bytes) {
             return Ok(true);
@@ -85,7 +85,7 @@ fn node_without_its_log_and_a_late_node_wait_for_the_third() -> Result<()> {
         current,
         ..
     } = Accident::prepare()?;
-    fs::remove_dir_all(cluster.folder(first).path().join("log"))?;
+    fs::remove_dir_all(cluster.directory(first).path().join("log"))?;
     cluster.start_node(first)?;
     cluster.start_node(late)?;
     // The report comes later than an election after the wait would.
@@ -110,7 +110,7 @@ fn loss_through_an_old_volume_and_a_long_absence_is_reported() -> Result<()> {
         late,
         current,
     } = Accident::prepare()?;
-    cluster.replace_folder(first, old_volume);
+    cluster.replace_directory(first, old_volume);
     cluster.start_node(first)?;
     cluster.start_node(late)?;
     let leader = cluster.leader()?;
@@ -122,7 +122,7 @@ fn loss_through_an_old_volume_and_a_long_absence_is_reported() -> Result<()> {
     cluster.node(current)?.resume()?;
     let message = wait_for_problem(&cluster, &["node_stopped", "records_set_aside"])?;
     ensure!(message.contains("lost"), "{message}");
-    ensure!(has_bytes(cluster.folder(current), b"message")?);
+    ensure!(has_bytes(cluster.directory(current), b"message")?);
     Ok(())
 }
 
@@ -170,7 +170,7 @@ fn copy_of_another_nodes_volume_joins_with_a_new_id() -> Result<()> {
     let mut client = publish(cluster.node(leader)?, "orders", 10)?;
     cluster.wait_until_complete()?;
     cluster.kill(twin)?;
-    cluster.replace_folder(twin, cluster.folder(original).copy()?);
+    cluster.replace_directory(twin, cluster.directory(original).copy()?);
     drop(publish(cluster.node(leader)?, "orders", 10)?);
     cluster.start_node(twin)?;
     wait_for_words(cluster.node(twin)?, "joins with a new id")?;
@@ -220,7 +220,7 @@ fn nodes_that_return_after_a_recovery_serve_no_clients() -> Result<()> {
 fn run_command(cluster: &Cluster, node: usize, words: &[&str]) -> Result<()> {
     let mut arguments: Vec<&OsStr> = words.iter().map(OsStr::new).collect();
     arguments.push(OsStr::new("--data-dir"));
-    arguments.push(cluster.folder(node).path().as_os_str());
+    arguments.push(cluster.directory(node).path().as_os_str());
     let output = Broker::output(&arguments)?;
     ensure!(output.status.success(), "{output:?}");
     Ok(())

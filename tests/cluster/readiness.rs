@@ -18,7 +18,7 @@ fn node_with_a_new_volume_is_ready_when_another_volume_can_be_replaced() -> Resu
     client.wait_for_confirms(200)?;
     let followers = cluster.followers()?;
     cluster.kill(followers[0])?;
-    cluster.empty_folder(followers[0])?;
+    cluster.empty_directory(followers[0])?;
     cluster.start_node(followers[0])?;
     let mut reasons = Vec::new();
     wait_until(HANG, || {
@@ -47,12 +47,12 @@ fn health_command_checks_the_follower_on_which_it_runs() -> Result<()> {
         bail!("two nodes follow");
     };
     let is_healthy = |node| {
-        let directory = cluster.folder(node).path().as_os_str();
+        let directory = cluster.directory(node).path().as_os_str();
         let arguments = [OsStr::new("health"), OsStr::new("--data-dir"), directory];
         Ok(Broker::output(&arguments)?.status.success())
     };
     wait_until(HANG, || is_healthy(damaged))?;
-    fs::remove_dir_all(cluster.folder(damaged).path().join("log"))?;
+    fs::remove_dir_all(cluster.directory(damaged).path().join("log"))?;
     wait_until(HANG, || Ok(!is_healthy(damaged)?)).context("a node without a log is healthy")?;
     wait_until(HANG, || is_healthy(intact))
 }
@@ -81,7 +81,7 @@ fn follower_that_stays_behind_is_not_ready() -> Result<()> {
 #[test]
 fn doctor_reports_missing_voters() -> Result<()> {
     let mut cluster = Cluster::start(3)?;
-    let directory = cluster.folder(cluster.leader()?).path().to_owned();
+    let directory = cluster.directory(cluster.leader()?).path().to_owned();
     let wait_for_report = |expected: &str| {
         let arguments = [
             OsStr::new("doctor"),

@@ -5,7 +5,7 @@ use std::fs;
 use std::process::Output;
 
 use anyhow::{Context, Result, ensure};
-use warren_testkit::{Broker, Cluster, DataFolder};
+use warren_testkit::{Broker, Cluster, DataDirectory};
 
 use super::{check_all_nodes, publish};
 
@@ -21,7 +21,7 @@ pub(crate) fn recover(cluster: &Cluster, node: usize, flags: &[&str]) -> Result<
     ]
     .concat();
     let mut arguments: Vec<_> = words.iter().map(OsStr::new).collect();
-    arguments.push(cluster.folder(node).path().as_os_str());
+    arguments.push(cluster.directory(node).path().as_os_str());
     Broker::output(&arguments)
 }
 
@@ -61,7 +61,7 @@ fn running_survivor_reports_the_lost_quorum_and_recovers() -> Result<()> {
     // After a restart, the survivor remembers no leader.
     (0..3).try_for_each(|node| cluster.kill(node))?;
     cluster.start_node(2)?;
-    cluster.empty_folder(0)?;
+    cluster.empty_directory(0)?;
     cluster.start_node(0)?;
     cluster
         .node(2)?
@@ -70,7 +70,7 @@ fn running_survivor_reports_the_lost_quorum_and_recovers() -> Result<()> {
     check_refused(&recover(&cluster, 2, &[])?, "may still elect a leader")?;
     ensure!(!cluster.node(2)?.has_logged("quorum_lost"));
 
-    cluster.empty_folder(1)?;
+    cluster.empty_directory(1)?;
     cluster.start_node(1)?;
     let remedy = format!(
         "the log of {}, run `warren-broker cluster recover",
@@ -114,7 +114,7 @@ fn silent_nodes_are_given_up_by_force() -> Result<()> {
 fn cluster_is_recovered_without_any_member_file() -> Result<()> {
     let mut cluster = cluster_with_messages()?;
     (0..3).try_for_each(|node| cluster.kill(node))?;
-    let members = |node| cluster.folder(node).path().join("members");
+    let members = |node| cluster.directory(node).path().join("members");
     fs::write(members(0), [7; 8192])?;
     fs::write(members(1), [])?;
     fs::remove_file(members(2))?;
@@ -123,7 +123,7 @@ fn cluster_is_recovered_without_any_member_file() -> Result<()> {
     ensure!(message.contains("has lost its member file"), "{message}");
 
     cluster.kill(2)?;
-    fs::write(cluster.folder(2).path().join("members"), [7; 8192])?;
+    fs::write(cluster.directory(2).path().join("members"), [7; 8192])?;
     let recovered = recover(&cluster, 2, &[])?;
     ensure!(recovered.status.success(), "{recovered:?}");
     cluster.start_node(2)?;
@@ -135,7 +135,7 @@ fn empty_nodes_report_that_there_is_no_cluster() -> Result<()> {
     let mut cluster = Cluster::start(3)?;
     (0..3).try_for_each(|node| cluster.kill(node))?;
     for node in 0..3 {
-        cluster.empty_folder(node)?;
+        cluster.empty_directory(node)?;
         cluster.start_node(node)?;
     }
     let message = problem(&cluster, 0, "no_cluster")?;
@@ -148,8 +148,8 @@ fn empty_nodes_report_that_there_is_no_cluster() -> Result<()> {
 fn bootstrapping_node_joins_a_running_cluster_and_reports_one_that_starts_later() -> Result<()> {
     let mut cluster = cluster_with_messages()?;
     (0..3).try_for_each(|node| cluster.kill(node))?;
-    // Unlike `empty_folder`, this keeps `cluster.bootstrap`.
-    cluster.replace_folder(0, DataFolder::new()?);
+    // Unlike `empty_directory`, this keeps `cluster.bootstrap`.
+    cluster.replace_directory(0, DataDirectory::new()?);
     cluster.start_node(0)?;
     cluster.leader()?;
     (1..3).try_for_each(|node| cluster.start_node(node))?;
@@ -158,7 +158,7 @@ fn bootstrapping_node_joins_a_running_cluster_and_reports_one_that_starts_later(
     }
 
     cluster.kill(0)?;
-    cluster.replace_folder(0, DataFolder::new()?);
+    cluster.replace_directory(0, DataDirectory::new()?);
     cluster.start_node(0)?;
     cluster.wait_until_ready(0)?;
     ensure!(cluster.node(0)?.has_logged("another node has data"));

@@ -94,10 +94,10 @@ fn disturb(cluster: &mut Cluster, service: &Service) -> Result<()> {
     Ok(())
 }
 
-/// Returns the end of each log in `folder`.
-fn last_lines(folder: &Path) -> String {
+/// Returns the end of each log in `directory`.
+fn last_lines(directory: &Path) -> String {
     let mut text = String::new();
-    let Ok(logs) = std::fs::read_dir(folder) else {
+    let Ok(logs) = std::fs::read_dir(directory) else {
         return text;
     };
     for log in logs.flatten() {

@@ -24,7 +24,7 @@ use warren_amqp::frame::PROTOCOL_HEADER;
 use warren_amqp::{ToServer, basic};
 use warren_testkit::pki::{self, Authority, TlsStream, Volume, client_config};
 use warren_testkit::{
-    Broker, Cluster, Connection, DataFolder, HANG, HTTP_OK, to_queue, wait_until,
+    Broker, Cluster, Connection, DataDirectory, HANG, HTTP_OK, to_queue, wait_until,
 };
 
 /// Time after which a follower without a leader closes a new connection.
@@ -83,9 +83,9 @@ fn local_commands_need_no_password_on_any_node() -> Result<()> {
     let mut cluster = Cluster::start(3)?;
     let leader = cluster.leader()?;
     let check = |cluster: &Cluster, node: usize| {
-        let folder = cluster.folder(node).path();
+        let directory = cluster.directory(node).path();
         let arguments = ["cluster", "members", "--data-dir"].map(OsStr::new);
-        let arguments = [&arguments[..], &[folder.as_os_str()]].concat();
+        let arguments = [&arguments[..], &[directory.as_os_str()]].concat();
         // A follower receives the token shortly after the start of its leader.
         wait_until(HANG, || Ok(Broker::output(&arguments)?.status.success()))
             .with_context(|| format!("the command fails on node {node}"))
@@ -305,13 +305,13 @@ fn follower_with_an_old_volume_copies_its_lost_records() -> Result<()> {
     drop(publish(cluster.node(leader)?, "orders", 10)?);
     cluster.wait_until_complete()?;
     cluster.kill(follower)?;
-    let old = cluster.folder(follower).copy()?;
+    let old = cluster.directory(follower).copy()?;
     cluster.start_node(follower)?;
     cluster.wait_until_complete()?;
     drop(publish(cluster.node(leader)?, "orders", 10)?);
     cluster.wait_until_complete()?;
     cluster.kill(follower)?;
-    cluster.replace_folder(follower, old);
+    cluster.replace_directory(follower, old);
     cluster.start_node(follower)?;
     cluster
         .node(leader)?
@@ -334,13 +334,13 @@ fn first_node_with_an_old_volume_does_not_lead() -> Result<()> {
     let mut cluster = Cluster::start_alone()?;
     drop(publish(cluster.node(0)?, "orders", 10)?);
     cluster.kill(0)?;
-    let old = cluster.folder(0).copy()?;
+    let old = cluster.directory(0).copy()?;
     cluster.start_node(0)?;
     cluster.resize(3)?;
     drop(publish(cluster.node(cluster.leader()?)?, "orders", 10)?);
     cluster.wait_until_complete()?;
     (0..3).try_for_each(|node| cluster.kill(node))?;
-    cluster.replace_folder(0, old);
+    cluster.replace_directory(0, old);
     cluster.start_node(0)?;
     cluster.start_node(1)?;
     // The records of one other node could be incomplete.
@@ -375,7 +375,7 @@ fn node_with_an_empty_volume_joins_while_clients_publish() -> Result<()> {
     connection.wait_for_confirms(500)?;
     let follower = cluster.followers()?[0];
     cluster.kill(follower)?;
-    cluster.empty_folder(follower)?;
+    cluster.empty_directory(follower)?;
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
         let publisher = scope.spawn(|| {
@@ -534,8 +534,8 @@ const JOINING: &str = concat!(
 
 #[test]
 fn joining_node_is_not_ready_and_ends_with_0_after_sigterm() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start_with_config(&folder, JOINING)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start_with_config(&directory, JOINING)?;
     ensure!(broker.http("/livez")?.0 == HTTP_OK);
     let (status, reason) = broker.http("/readyz")?;
     ensure!(status != HTTP_OK && reason.contains("joining"), "{reason}");
@@ -546,8 +546,8 @@ fn joining_node_is_not_ready_and_ends_with_0_after_sigterm() -> Result<()> {
 #[test]
 fn node_with_an_unusable_secret_file_does_not_start() -> Result<()> {
     let config = JOINING.replace(env!("CARGO_TARGET_TMPDIR"), "/proc");
-    let folder = DataFolder::new()?;
-    let error = Broker::start_with_config(&folder, &config).expect_err("no file can be created");
+    let directory = DataDirectory::new()?;
+    let error = Broker::start_with_config(&directory, &config).expect_err("no file can be created");
     let expected = "cannot use /proc/cluster-secret as cluster.secret_file";
     ensure!(format!("{error:#}").contains(expected), "{error:#}");
     Ok(())
@@ -558,8 +558,8 @@ fn joining_node_reports_a_port_in_use() -> Result<()> {
     let used = std::net::TcpListener::bind("127.0.0.1:0")?;
     let address = used.local_addr()?.to_string();
     let config = JOINING.replace("127.0.0.1:0", &address);
-    let folder = DataFolder::new()?;
-    let error = Broker::start_with_config(&folder, &config).expect_err("the port is in use");
+    let directory = DataDirectory::new()?;
+    let error = Broker::start_with_config(&directory, &config).expect_err("the port is in use");
     let expected = format!("cannot listen on {address}");
     ensure!(format!("{error:#}").contains(&expected), "{error:#}");
     Ok(())

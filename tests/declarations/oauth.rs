@@ -15,9 +15,9 @@ use warren_testkit::{AUDIENCE, IdentityProvider, Key};
 
 use super::*;
 
-/// Writes the generated files to `folder` and returns the broker's configuration with paths in
-/// `folder`.
-fn mount(folder: &DataFolder, auth: Value, issuer_config_maps: ConfigMaps) -> Result<String> {
+/// Writes the generated files to `directory` and returns the broker's configuration with paths in
+/// `directory`.
+fn mount(directory: &DataDirectory, auth: Value, issuer_config_maps: ConfigMaps) -> Result<String> {
     let queue = json!({
         "apiVersion": "warrenmq.dev/v1alpha1", "kind": "MessageQueue",
         "metadata": {"name": "hello", "namespace": "default", "uid": "1"},
@@ -56,7 +56,7 @@ fn mount(folder: &DataFolder, auth: Value, issuer_config_maps: ConfigMaps) -> Re
     let plan = Plan::new(&observed, &settings)?;
     validate(&plan, &observed)?;
     let objects = Objects::build(&plan);
-    let user = folder.path().join("default-user");
+    let user = directory.path().join("default-user");
     std::fs::create_dir(&user)?;
     let secret = objects.default_user.context("no Secret")?;
     for (name, value) in secret.data.context("it has entries")? {
@@ -68,9 +68,9 @@ fn mount(folder: &DataFolder, auth: Value, issuer_config_maps: ConfigMaps) -> Re
         .remove("hello-0.toml")
         .context("no broker configuration")?;
     for (name, text) in files {
-        std::fs::write(folder.path().join(name), text)?;
+        std::fs::write(directory.path().join(name), text)?;
     }
-    Ok(config.replace("/etc/warren", &folder.path().display().to_string()))
+    Ok(config.replace("/etc/warren", &directory.path().display().to_string()))
 }
 
 #[test]
@@ -90,9 +90,9 @@ fn token_of_a_declared_issuer_grants_its_scopes() -> Result<()> {
         },
     )]
     .into();
-    let folder = DataFolder::new()?;
-    let config = mount(&folder, json!({"oauth": [issuer]}), config_maps)?;
-    let broker = Broker::start_with_config(&folder, &config)?;
+    let directory = DataDirectory::new()?;
+    let config = mount(&directory, json!({"oauth": [issuer]}), config_maps)?;
+    let broker = Broker::start_with_config(&directory, &config)?;
 
     let mut operator = Connection::open_as(broker.address, "operator", "sesame", "/")?;
     operator.declare_queue("orders", true, false)?;
@@ -148,9 +148,9 @@ fn broker_accepts_every_valid_field_and_address() -> Result<()> {
     ] {
         oauth.push(json!({"issuer": address, "jwksUri": format!("{address}?a=/?"), "audience": "\"'\\\n\u{0}"}));
     }
-    let folder = DataFolder::new()?;
-    let file = folder.path().join("warren.toml");
-    std::fs::write(&file, mount(&folder, auth, ConfigMaps::new())?)?;
+    let directory = DataDirectory::new()?;
+    let file = directory.path().join("warren.toml");
+    std::fs::write(&file, mount(&directory, auth, ConfigMaps::new())?)?;
     let shown = Broker::output(&[
         OsStr::new("config"),
         OsStr::new("show"),

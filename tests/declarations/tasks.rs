@@ -217,7 +217,7 @@ async fn next_password_is_reported_once_the_broker_accepts_it() -> Result<()> {
     tasks.set(&hello_ref(), spec);
     assert!(told.recv().await.is_some(), "a pass is over");
     assert_eq!(tasks.accepted_password(&hello_ref()), None);
-    std::fs::write(managed.folder.path().join(NEXT_PASSWORD), "tomorrow")?;
+    std::fs::write(managed.directory.path().join(NEXT_PASSWORD), "tomorrow")?;
     wait_for("the next password", async || {
         tasks.accepted_password(&hello_ref()).as_ref() == Some(&next)
     })

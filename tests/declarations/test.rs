@@ -17,7 +17,7 @@ use warren_operator::broker_api::{BrokerApi, Endpoint};
 use warren_operator::declarations::desired::{DesiredState, DesiredUser, Login};
 use warren_operator::declarations::password::Password;
 use warren_operator::declarations::sync::{SyncCache, SyncReport, synchronize};
-use warren_testkit::{Broker, Connection, DataFolder, HANG};
+use warren_testkit::{Broker, Connection, DataDirectory, HANG};
 
 /// A broker with the operator's user, and the operator's state.
 struct ManagedBroker {
@@ -27,7 +27,7 @@ struct ManagedBroker {
     uid: String,
     cache: SyncCache,
     now: Instant,
-    folder: DataFolder,
+    directory: DataDirectory,
 }
 
 /// UID of the first MessageQueue of a broker.
@@ -38,9 +38,9 @@ const NEXT_PASSWORD: &str = "next-password";
 
 impl ManagedBroker {
     fn new() -> Result<Self> {
-        let folder = DataFolder::new()?;
+        let directory = DataDirectory::new()?;
         let file = |name: &str, text: &str| -> Result<String> {
-            let path = folder.path().join(name);
+            let path = directory.path().join(name);
             std::fs::write(&path, text)?;
             Ok(path.display().to_string())
         };
@@ -50,7 +50,7 @@ impl ManagedBroker {
         let config = format!(
             "[default_user]\nname_file = {name:?}\npassword_file = {password:?}\nnext_password_file = {next:?}\n"
         );
-        let broker = Broker::start_with_config(&folder, &config)?;
+        let broker = Broker::start_with_config(&directory, &config)?;
         let api = BrokerApi::new(&endpoint(&broker))?;
         Ok(Self {
             broker,
@@ -58,7 +58,7 @@ impl ManagedBroker {
             uid: UID.into(),
             cache: SyncCache::default(),
             now: Instant::now(),
-            folder,
+            directory,
         })
     }
 

@@ -7,7 +7,7 @@ use std::thread;
 use anyhow::{Context, Result, ensure};
 use warren_amqp::{Table, TableBuilder, ToServer, basic, queue};
 use warren_testkit::pki::{self, Authority, Volume};
-use warren_testkit::{Broker, Connection, DataFolder, HANG, MemoryGroup, Settings, to_queue};
+use warren_testkit::{Broker, Connection, DataDirectory, HANG, MemoryGroup, Settings, to_queue};
 
 use crate::memory::small_broker;
 use crate::shared_state::wait_until;
@@ -17,8 +17,8 @@ const MIB: u64 = 1 << 20;
 #[test]
 fn priorities_of_a_queue_count_at_its_declaration() -> Result<()> {
     let group = MemoryGroup::new(128 * MIB)?;
-    let folder = DataFolder::new()?;
-    let broker = small_broker(&folder, &group)?;
+    let directory = DataDirectory::new()?;
+    let broker = small_broker(&directory, &group)?;
     let mut client = Connection::with_channel(broker.address)?;
     let declare = |number: &u32| {
         let declared = client.declare_queue_with(&format!("queue-{number}"), |table| {
@@ -33,7 +33,7 @@ fn priorities_of_a_queue_count_at_its_declaration() -> Result<()> {
 
 /// Starts a broker with a TLS port. Returns it with its TLS files.
 fn tls_broker(
-    folder: &DataFolder,
+    directory: &DataDirectory,
     group: &MemoryGroup,
     authority: &Authority,
 ) -> Result<(Broker, Volume)> {
@@ -49,7 +49,7 @@ fn tls_broker(
         memory: Some(group),
         ..Settings::default()
     };
-    Ok((Broker::start_with(folder, settings)?, volume))
+    Ok((Broker::start_with(directory, settings)?, volume))
 }
 
 /// Returns two TLS records with the first half of a long `ClientHello` (RFC 8446, sections 4 and 5.1).
@@ -69,8 +69,8 @@ fn unfinished_client_hello() -> Vec<u8> {
 #[test]
 fn unfinished_tls_handshakes_cannot_use_all_memory() -> Result<()> {
     let group = MemoryGroup::new(80 * MIB)?;
-    let folder = DataFolder::new()?;
-    let (broker, _files) = tls_broker(&folder, &group, &Authority::new()?)?;
+    let directory = DataDirectory::new()?;
+    let (broker, _files) = tls_broker(&directory, &group, &Authority::new()?)?;
     let address = broker.tls_address.context("the broker has no TLS port")?;
     let hello = unfinished_client_hello();
 
@@ -95,9 +95,9 @@ fn unfinished_tls_handshakes_cannot_use_all_memory() -> Result<()> {
 #[test]
 fn tls_buffers_of_a_connection_count_at_its_login() -> Result<()> {
     let group = MemoryGroup::new(128 * MIB)?;
-    let folder = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
     let authority = Authority::new()?;
-    let (broker, _files) = tls_broker(&folder, &group, &authority)?;
+    let (broker, _files) = tls_broker(&directory, &group, &authority)?;
     let address = broker.tls_address.context("the broker has no TLS port")?;
     let tls = pki::client_config(&authority.pem(), None)?;
     let log_in = || pki::connect(address, &tls)?.log_in("guest", "guest", "/");
@@ -168,8 +168,8 @@ fn consume_stream(client: &mut Connection, consumers: usize) -> Result<()> {
 #[test]
 fn connections_that_wait_for_a_shard_keep_no_uncounted_buffers() -> Result<()> {
     let group = MemoryGroup::new(128 * MIB)?;
-    let folder = DataFolder::new()?;
-    let broker = small_broker(&folder, &group)?;
+    let directory = DataDirectory::new()?;
+    let broker = small_broker(&directory, &group)?;
     let mut publisher = declare_stream(&broker)?;
     publisher.publish_all((0..1_000).map(|_| (to_queue("events"), true, vec![0; 10_000])))?;
     publisher.wait_for_confirms(1_000)?;
@@ -191,8 +191,8 @@ fn connections_that_wait_for_a_shard_keep_no_uncounted_buffers() -> Result<()> {
 #[test]
 fn consumers_of_one_stream_do_not_get_their_whole_credit_at_once() -> Result<()> {
     let group = MemoryGroup::new(128 * MIB)?;
-    let folder = DataFolder::new()?;
-    let broker = small_broker(&folder, &group)?;
+    let directory = DataDirectory::new()?;
+    let broker = small_broker(&directory, &group)?;
     let mut publisher = declare_stream(&broker)?;
     let mut client = many_consumers(&broker)?;
     // The client has to read meanwhile. A broker that is short of memory closes clients that do not.
@@ -217,8 +217,8 @@ fn paged_messages_that_return_to_many_queues_are_not_read_at_once() -> Result<()
     const QUEUES: usize = 1_000;
     const MESSAGES: u64 = 40_000;
     let group = MemoryGroup::new(128 * MIB)?;
-    let folder = DataFolder::new()?;
-    let broker = small_broker(&folder, &group)?;
+    let directory = DataDirectory::new()?;
+    let broker = small_broker(&directory, &group)?;
     let mut client = Connection::with_channel(broker.address)?;
     let names: Vec<_> = (0..QUEUES)
         .map(|number| format!("queue-{number}"))
@@ -253,8 +253,8 @@ fn paged_messages_that_return_to_many_queues_are_not_read_at_once() -> Result<()
 #[test]
 fn consumers_of_a_stream_that_never_acknowledge_are_closed() -> Result<()> {
     let group = MemoryGroup::new(128 * MIB)?;
-    let folder = DataFolder::new()?;
-    let broker = small_broker(&folder, &group)?;
+    let directory = DataDirectory::new()?;
+    let broker = small_broker(&directory, &group)?;
     let mut publisher = declare_stream(&broker)?;
     let mut client = many_consumers(&broker)?;
     // The deliveries of the consumers alternate, so each needs its own entry in the session.
@@ -273,8 +273,8 @@ fn consumers_of_a_stream_that_never_acknowledge_are_closed() -> Result<()> {
 #[test]
 fn requests_that_wait_behind_a_declaration_cannot_use_all_memory() -> Result<()> {
     let group = MemoryGroup::new(128 * MIB)?;
-    let folder = DataFolder::new()?;
-    let broker = small_broker(&folder, &group)?;
+    let directory = DataDirectory::new()?;
+    let broker = small_broker(&directory, &group)?;
     let declare = ToServer::QueueDeclare(queue::Declare {
         queue: "orders",
         passive: false,
@@ -306,8 +306,8 @@ fn requests_that_wait_behind_a_declaration_cannot_use_all_memory() -> Result<()>
 #[test]
 fn returned_messages_that_nobody_reads_cannot_use_all_memory() -> Result<()> {
     let group = MemoryGroup::new(128 * MIB)?;
-    let folder = DataFolder::new()?;
-    let mut broker = small_broker(&folder, &group)?;
+    let directory = DataDirectory::new()?;
+    let mut broker = small_broker(&directory, &group)?;
     let address = broker.address;
     let body = &vec![0; 4 << 20];
     let publish = move || -> Result<Vec<Connection>> {

@@ -1,7 +1,7 @@
 //! Consumers that do not read during a job, on a node with little memory.
 
 use anyhow::{Result, ensure};
-use warren_testkit::{Broker, Connection, DataFolder, MemoryGroup, to_exchange};
+use warren_testkit::{Broker, Connection, DataDirectory, MemoryGroup, to_exchange};
 
 use crate::memory::small_broker;
 use crate::shared_state::wait_until;
@@ -41,8 +41,8 @@ fn busy_consumers(broker: &Broker) -> Result<Vec<Connection>> {
 #[test]
 fn unread_messages_beyond_their_memory_wait_on_disk() -> Result<()> {
     let group = MemoryGroup::new(256 * MIB)?;
-    let folder = DataFolder::new()?;
-    let broker = small_broker(&folder, &group)?;
+    let directory = DataDirectory::new()?;
+    let broker = small_broker(&directory, &group)?;
     let consumers = busy_consumers(&broker)?;
     let count = consumers.len() as f64;
     broker.wait_for_metric("rabbitmq_queue_messages_ready", |ready| ready == count)?;
@@ -61,8 +61,8 @@ fn unread_messages_beyond_their_memory_wait_on_disk() -> Result<()> {
 #[test]
 fn unread_messages_do_not_fill_a_small_volume() -> Result<()> {
     let group = MemoryGroup::new(256 * MIB)?;
-    let folder = DataFolder::on_disk(64)?;
-    let broker = small_broker(&folder, &group)?;
+    let directory = DataDirectory::on_disk(64)?;
+    let broker = small_broker(&directory, &group)?;
     let _consumers = busy_consumers(&broker)?;
     wait_until("the broker disconnects a consumer", || {
         Ok(broker.has_logged("has used up its share of the disk"))

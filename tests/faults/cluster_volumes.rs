@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use warren_amqp::ToClient;
 use warren_testkit::machine::packages::install_missing;
 use warren_testkit::sample::sample_size;
-use warren_testkit::{Cluster, Connection, DataFolder, Event, HANG, to_queue, wait_until};
+use warren_testkit::{Cluster, Connection, DataDirectory, Event, HANG, to_queue, wait_until};
 
 use crate::cluster::Trial;
 use crate::kills::CONFIG;
@@ -20,7 +20,7 @@ use crate::shared_state::start_seed;
 /// Size of a volume. The log of the mixed load needs a fraction of it.
 const VOLUME_MIB: u32 = 256;
 
-fn start_on(volume: fn(u32) -> Result<DataFolder>, seed: u64) -> Result<Trial> {
+fn start_on(volume: fn(u32) -> Result<DataDirectory>, seed: u64) -> Result<Trial> {
     let volumes = [
         volume(VOLUME_MIB)?,
         volume(VOLUME_MIB)?,
@@ -39,7 +39,7 @@ fn cluster_loses_no_confirmed_message_when_volumes_are_lost() -> Result<()> {
         trial.wait_for_next_fault()?;
         let node = trial.choose_node(loss % 2 == 0)?;
         trial.cluster.kill(node)?;
-        trial.cluster.empty_folder(node)?;
+        trial.cluster.empty_directory(node)?;
         trial.check_majority()?;
         trial.cluster.start_node(node)?;
         // Until then, the leader may still count the old node as a running one.
@@ -49,12 +49,12 @@ fn cluster_loses_no_confirmed_message_when_volumes_are_lost() -> Result<()> {
     Ok(())
 }
 
-/// Fills the volume of `folder` with a file until the value is dropped.
+/// Fills the volume of `directory` with a file until the value is dropped.
 struct Filler(PathBuf);
 
 impl Filler {
-    fn write(folder: &Path) -> Result<Self> {
-        let path = folder.join("filler");
+    fn write(directory: &Path) -> Result<Self> {
+        let path = directory.join("filler");
         let mut file = File::create(&path)?;
         let block = vec![0; 1 << 20];
         loop {
@@ -77,12 +77,12 @@ impl Drop for Filler {
 fn cluster_loses_no_confirmed_message_on_full_volumes() -> Result<()> {
     let seed = start_seed();
     println!("seed {seed}");
-    let mut trial = start_on(DataFolder::on_volume, seed)?;
+    let mut trial = start_on(DataDirectory::on_volume, seed)?;
     let times = sample_size(4, 100);
     for time in 0..times {
         trial.wait_for_next_fault()?;
         let node = trial.choose_node(time % 2 == 0)?;
-        let filler = Filler::write(trial.cluster.folder(node).path())?;
+        let filler = Filler::write(trial.cluster.directory(node).path())?;
         // A full volume blocks publishers.
         thread::sleep(Duration::from_millis(trial.random.below(3_000) as u64));
         drop(filler);
@@ -97,7 +97,7 @@ fn cluster_loses_no_confirmed_message_on_full_volumes() -> Result<()> {
 fn follower_without_space_copies_the_leaders_log() -> Result<()> {
     const BACKLOG: u64 = 45;
     const REPLACED: u64 = 25;
-    let volume = || DataFolder::on_volume(64);
+    let volume = || DataDirectory::on_volume(64);
     let mut cluster = Cluster::start_on(vec![volume()?, volume()?, volume()?], "", "")?;
     let follower = cluster.followers()?[0];
     let mut client = Connection::with_channel(cluster.node(cluster.leader()?)?.address)?;
@@ -125,11 +125,11 @@ fn follower_without_space_copies_the_leaders_log() -> Result<()> {
 #[test]
 fn leader_restarts_beside_a_follower_with_a_full_volume() -> Result<()> {
     const BACKLOG: u64 = 20;
-    let volume = || DataFolder::on_volume(64);
+    let volume = || DataDirectory::on_volume(64);
     let mut cluster = Cluster::start_on(vec![volume()?, volume()?, volume()?], "", "")?;
     let leader = cluster.leader()?;
     let full = cluster.followers()?[0];
-    let _filler = Filler::write(cluster.folder(full).path())?;
+    let _filler = Filler::write(cluster.directory(full).path())?;
     let mut client = Connection::with_channel(cluster.node(leader)?.address)?;
     client.declare_queue("backlog", true, false)?;
     client.confirm_select()?;
@@ -155,7 +155,7 @@ fn leader_restarts_beside_a_follower_with_a_full_volume() -> Result<()> {
 #[test]
 fn small_volumes_of_a_majority_block_publishers_until_a_purge() -> Result<()> {
     const ALARM: &str = "rabbitmq_alarms_free_disk_space_watermark";
-    let volumes = [96, 64, 64].map(DataFolder::on_volume);
+    let volumes = [96, 64, 64].map(DataDirectory::on_volume);
     let cluster = Cluster::start_on(volumes.into_iter().collect::<Result<_>>()?, "", "")?;
     let leader = cluster.node(cluster.leader()?)?;
     let mut client = Connection::with_channel(leader.address)?;
@@ -239,16 +239,16 @@ fn leader_survives_one_slow_sync_and_hands_over_after_many() -> Result<()> {
     Ok(())
 }
 
-/// Lets all writes to the volume of `folder` wait for some time.
+/// Lets all writes to the volume of `directory` wait for some time.
 ///
 /// A process of its own ends this, because the volume would otherwise never respond again after an abort of the test.
-fn freeze(folder: &Path, duration: Duration) -> Result<Child> {
+fn freeze(directory: &Path, duration: Duration) -> Result<Child> {
     install_missing(&[("fsfreeze", "util-linux")])?;
     const SCRIPT: &str =
         r#"trap "" INT TERM; fsfreeze -f "$0" && echo frozen && sleep "$1"; fsfreeze -u "$0""#;
     let mut shell = Command::new("sh")
         .args(["-c", SCRIPT])
-        .arg(folder)
+        .arg(directory)
         .arg(duration.as_secs_f64().to_string())
         .stdout(Stdio::piped())
         .spawn()
@@ -263,13 +263,13 @@ fn freeze(folder: &Path, duration: Duration) -> Result<Child> {
 fn cluster_loses_no_confirmed_message_when_disks_do_not_respond() -> Result<()> {
     let seed = start_seed();
     println!("seed {seed}");
-    let mut trial = start_on(DataFolder::on_disk, seed)?;
+    let mut trial = start_on(DataDirectory::on_disk, seed)?;
     let times = sample_size(4, 100);
     for time in 0..times {
         trial.wait_for_next_fault()?;
         let node = trial.choose_node(time % 2 == 0)?;
         let duration = Duration::from_millis(trial.random.below(5_000) as u64);
-        let mut frozen = freeze(trial.cluster.folder(node).path(), duration)?;
+        let mut frozen = freeze(trial.cluster.directory(node).path(), duration)?;
         trial.check_majority()?;
         ensure!(frozen.wait()?.success(), "the volume was not frozen");
     }

@@ -3,7 +3,9 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use warren_amqp::{BasicProperties, Table, TableBuilder, ToServer, content};
-use warren_testkit::{Broker, Connection, DataFolder, MemoryGroup, Settings, request_as, to_queue};
+use warren_testkit::{
+    Broker, Connection, DataDirectory, MemoryGroup, Settings, request_as, to_queue,
+};
 
 use crate::shared_state::wait_until;
 
@@ -11,12 +13,12 @@ const LIMIT: u64 = 256 << 20;
 
 const LARGE_BYTES: usize = 15 << 20;
 
-fn start(folder: &DataFolder, group: &MemoryGroup) -> Result<Broker> {
+fn start(directory: &DataDirectory, group: &MemoryGroup) -> Result<Broker> {
     let settings = Settings {
         memory: Some(group),
         ..Settings::default()
     };
-    Broker::start_with(folder, settings)
+    Broker::start_with(directory, settings)
 }
 
 fn publish(connection: &mut Connection, queue: &str, body: &[u8]) -> Result<()> {
@@ -43,8 +45,8 @@ fn wait_for_blocked_shovel(broker: &Broker) -> Result<()> {
 #[test]
 fn waiting_shovels_stop_neither_the_broker_nor_another_virtual_host() -> Result<()> {
     let group = MemoryGroup::new(LIMIT)?;
-    let folder = DataFolder::new()?;
-    let broker = start(&folder, &group)?;
+    let directory = DataDirectory::new()?;
+    let broker = start(&directory, &group)?;
     let mut tenant = Connection::with_channel(broker.address)?;
     tenant.declare_queue_with("stream", |arguments| {
         arguments.put("x-queue-type", "stream");
@@ -75,7 +77,7 @@ fn waiting_shovels_stop_neither_the_broker_nor_another_virtual_host() -> Result<
     })?;
 
     broker.kill()?;
-    wait_for_blocked_shovel(&start(&folder, &group)?)?;
+    wait_for_blocked_shovel(&start(&directory, &group)?)?;
     ensure!(group.kills()? == 0);
     Ok(())
 }
@@ -92,8 +94,8 @@ fn request(
 #[test]
 fn message_whose_json_does_not_fit_stays_in_its_queue() -> Result<()> {
     let group = MemoryGroup::new(LIMIT)?;
-    let folder = DataFolder::new()?;
-    let broker = start(&folder, &group)?;
+    let directory = DataDirectory::new()?;
+    let broker = start(&directory, &group)?;
     let mut tenant = Connection::with_channel(broker.address)?;
     tenant.declare_queue("large", true, false)?;
     // JSON needs six bytes for each of these.
@@ -123,8 +125,8 @@ fn nested(count: usize) -> Value {
 #[test]
 fn nested_values_in_bodies_and_lists_are_charged_as_trees() -> Result<()> {
     let group = MemoryGroup::new(LIMIT / 2)?;
-    let folder = DataFolder::new()?;
-    let broker = start(&folder, &group)?;
+    let directory = DataDirectory::new()?;
+    let broker = start(&directory, &group)?;
     let body = json!({"type": "direct", "ignored": nested(45_000)});
     ensure!(request(&broker, "PUT", "/api/exchanges/%2F/large", Some(&body))?.0 == 503);
 
@@ -172,8 +174,8 @@ fn request_direct_reply(broker: &Broker) -> Result<Connection> {
 #[test]
 fn large_reply_to_many_connections_is_not_copied_for_all() -> Result<()> {
     let group = MemoryGroup::new(LIMIT)?;
-    let folder = DataFolder::new()?;
-    let broker = start(&folder, &group)?;
+    let directory = DataDirectory::new()?;
+    let broker = start(&directory, &group)?;
     let mut server = Connection::with_channel(broker.address)?;
     server.declare_queue("requests", true, false)?;
     let mut clients = Vec::new();
@@ -221,8 +223,8 @@ fn large_reply_to_many_connections_is_not_copied_for_all() -> Result<()> {
 fn burst_of_direct_replies_waits_for_a_busy_client() -> Result<()> {
     const REPLIES: u8 = 24;
     let group = MemoryGroup::new(2 * LIMIT)?;
-    let folder = DataFolder::new()?;
-    let broker = start(&folder, &group)?;
+    let directory = DataDirectory::new()?;
+    let broker = start(&directory, &group)?;
     let mut server = Connection::with_channel(broker.address)?;
     server.declare_queue("requests", true, false)?;
     let mut client = request_direct_reply(&broker)?;

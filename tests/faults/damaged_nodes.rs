@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use warren_replication::Slots;
-use warren_testkit::{Broker, Cluster, Connection, DataFolder, HANG, to_queue, wait_until};
+use warren_testkit::{Broker, Cluster, Connection, DataDirectory, HANG, to_queue, wait_until};
 
 use crate::kills::CONFIG;
 use crate::shared_state::{body, next_confirm};
@@ -44,9 +44,9 @@ fn publish(broker: &Broker, first: u64) -> Result<()> {
 }
 
 /// Returns the segments of a log, oldest first.
-fn segments(folder: &DataFolder) -> Result<Vec<PathBuf>> {
+fn segments(directory: &DataDirectory) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
-    for entry in fs::read_dir(folder.path().join("log"))? {
+    for entry in fs::read_dir(directory.path().join("log"))? {
         let entry = entry?;
         if entry.file_name().to_string_lossy().starts_with("wal-") {
             files.push(entry.path());
@@ -57,8 +57,8 @@ fn segments(folder: &DataFolder) -> Result<Vec<PathBuf>> {
 }
 
 /// Overwrites the block of 4 KiB in which the body of a message begins. The message has to be in the first segment.
-fn zero_block(folder: &DataFolder, number: u64) -> Result<()> {
-    let segment = &segments(folder)?[0];
+fn zero_block(directory: &DataDirectory, number: u64) -> Result<()> {
+    let segment = &segments(directory)?[0];
     let bytes = fs::read(segment)?;
     let body = body(0, number);
     let start = bytes.windows(body.len()).position(|bytes| bytes == body);
@@ -140,7 +140,7 @@ impl ClusterWithQueue {
 
     /// Returns the last segment of a node.
     fn last_segment(&self, node: usize) -> Result<PathBuf> {
-        let mut segments = segments(self.cluster.folder(node))?;
+        let mut segments = segments(self.cluster.directory(node))?;
         segments.pop().context("a log has segments")
     }
 }
@@ -183,13 +183,13 @@ fn node_without_its_synced_end_counts_as_damaged_until_it_is_proven() -> Result<
     setup.publish()?;
     setup.cluster.wait_until_complete()?;
     setup.stop(&[0, 1, 2])?;
-    let folder = setup.cluster.folder(0).path().to_owned();
+    let directory = setup.cluster.directory(0).path().to_owned();
     let is_damaged = || {
-        let (_, content) = Slots::read(&fs::read(folder.join("members"))?)?;
+        let (_, content) = Slots::read(&fs::read(directory.join("members"))?)?;
         anyhow::Ok(content.damage.is_some())
     };
     ensure!(!is_damaged()?, "the node is damaged before the fault");
-    let synced_end = folder.join("log/synced-end");
+    let synced_end = directory.join("log/synced-end");
     fs::remove_file(&synced_end)?;
     setup.cluster.start_node(0)?;
     wait_until(HANG, || Ok(synced_end.exists()))?;
@@ -202,17 +202,17 @@ fn node_without_its_synced_end_counts_as_damaged_until_it_is_proven() -> Result<
 
 #[test]
 fn segment_of_another_cluster_is_replaced() -> Result<()> {
-    let other = DataFolder::new()?;
+    let other = DataDirectory::new()?;
     Broker::start_with_config(&other, CONFIG)?.stop()?;
     let mut setup = ClusterWithQueue::start()?;
-    while segments(setup.cluster.folder(0))?.len() < 2 {
+    while segments(setup.cluster.directory(0))?.len() < 2 {
         setup.publish()?;
         setup.cluster.wait_until_complete()?;
     }
     setup.stop(&[0])?;
     fs::copy(
         &segments(&other)?[0],
-        &segments(setup.cluster.folder(0))?[0],
+        &segments(setup.cluster.directory(0))?[0],
     )?;
     setup.cluster.start_node(0)?;
     setup.check("a foreign segment")
@@ -225,7 +225,7 @@ fn nodes_with_different_damage_repair_each_other() -> Result<()> {
     // A node does not read the records before its checkpoint.
     while !setup
         .cluster
-        .folder(0)
+        .directory(0)
         .path()
         .join("log/checkpoint")
         .exists()
@@ -254,25 +254,25 @@ fn nodes_with_different_damage_repair_each_other() -> Result<()> {
 #[test]
 fn broker_that_has_lost_messages_becomes_a_cluster() -> Result<()> {
     for loses_segment in [false, true] {
-        let folder = DataFolder::new()?;
-        let broker = Broker::start_with_config(&folder, CONFIG)?;
+        let directory = DataDirectory::new()?;
+        let broker = Broker::start_with_config(&directory, CONFIG)?;
         let mut confirmed = 0;
-        while confirmed == 0 || (loses_segment && segments(&folder)?.len() < 2) {
+        while confirmed == 0 || (loses_segment && segments(&directory)?.len() < 2) {
             publish(&broker, confirmed)?;
             confirmed += MESSAGES;
         }
         broker.kill()?;
         if loses_segment {
-            fs::remove_file(segments(&folder)?.pop().context("a segment")?)?;
+            fs::remove_file(segments(&directory)?.pop().context("a segment")?)?;
         } else {
-            zero_block(&folder, 150)?;
+            zero_block(&directory, 150)?;
         }
-        let broker = Broker::start_with_config(&folder, CONFIG)?;
+        let broker = Broker::start_with_config(&directory, CONFIG)?;
         ensure!(broker.metric("warren_log_lost_parts_total")? > 0.0);
         broker.stop()?;
 
-        let folders = vec![folder, DataFolder::new()?, DataFolder::new()?];
-        let cluster = Cluster::start_on(folders, CONFIG, "")?;
+        let directories = vec![directory, DataDirectory::new()?, DataDirectory::new()?];
+        let cluster = Cluster::start_on(directories, CONFIG, "")?;
         let mut setup = ClusterWithQueue { cluster, confirmed };
         setup.cluster.wait_until_complete()?;
         setup.publish()?;
@@ -289,13 +289,13 @@ fn broker_that_has_lost_messages_becomes_a_cluster() -> Result<()> {
 #[test]
 fn first_block_of_another_segment_on_each_node_costs_nothing() -> Result<()> {
     let mut setup = ClusterWithQueue::start()?;
-    while segments(setup.cluster.folder(0))?.len() < 3 {
+    while segments(setup.cluster.directory(0))?.len() < 3 {
         setup.publish()?;
     }
     setup.cluster.wait_until_complete()?;
     setup.stop(&[0, 1, 2])?;
     for node in 0..3 {
-        let segment = &segments(setup.cluster.folder(node))?[node];
+        let segment = &segments(setup.cluster.directory(node))?[node];
         let file = File::options().write(true).open(segment)?;
         file.write_all_at(&[0; 4096], 0)?;
     }
@@ -316,7 +316,7 @@ fn same_block_on_all_nodes_costs_only_its_records() -> Result<()> {
             restarted.extend(setup.cluster.followers()?);
         }
         for node in 0..3 {
-            zero_block(setup.cluster.folder(node), 150)?;
+            zero_block(setup.cluster.directory(node), 150)?;
         }
         for node in &restarted {
             setup.cluster.kill(*node)?;
@@ -339,8 +339,9 @@ fn same_block_on_all_nodes_costs_only_its_records() -> Result<()> {
 #[test]
 fn one_intact_checkpoint_is_sufficient() -> Result<()> {
     let mut setup = ClusterWithQueue::start()?;
-    let checkpoint =
-        |setup: &ClusterWithQueue, node| setup.cluster.folder(node).path().join("log/checkpoint");
+    let checkpoint = |setup: &ClusterWithQueue, node| {
+        setup.cluster.directory(node).path().join("log/checkpoint")
+    };
     while !checkpoint(&setup, setup.cluster.leader()?).exists() {
         setup.publish()?;
     }
@@ -368,8 +369,9 @@ fn one_intact_checkpoint_is_sufficient() -> Result<()> {
 fn only_the_queue_of_a_damaged_message_waits_for_the_node_that_has_it() -> Result<()> {
     let mut setup = ClusterWithQueue::start()?;
     // A node reads the messages before its checkpoint only for their delivery.
-    let checkpoint =
-        |setup: &ClusterWithQueue, node| setup.cluster.folder(node).path().join("log/checkpoint");
+    let checkpoint = |setup: &ClusterWithQueue, node| {
+        setup.cluster.directory(node).path().join("log/checkpoint")
+    };
     while !checkpoint(&setup, setup.cluster.leader()?).exists() {
         setup.publish()?;
     }
@@ -388,7 +390,7 @@ fn only_the_queue_of_a_damaged_message_waits_for_the_node_that_has_it() -> Resul
     };
     setup.stop(&[intact])?;
     for node in [leader, follower] {
-        zero_block(setup.cluster.folder(node), 150)?;
+        zero_block(setup.cluster.directory(node), 150)?;
     }
 
     let mut connection = setup.connect()?;
@@ -417,10 +419,10 @@ fn segments_that_are_replaced_under_running_nodes_lose_no_message() -> Result<()
     queue.cluster.wait_until_complete()?;
     let leader = queue.cluster.leader()?;
     let followers = queue.cluster.followers()?;
-    let folder = queue.cluster.folder(followers[0]);
+    let directory = queue.cluster.directory(followers[0]);
     // A tool such as rsync replaces files in this way.
-    let copy = folder.path().join("copy");
-    for segment in segments(folder)? {
+    let copy = directory.path().join("copy");
+    for segment in segments(directory)? {
         fs::copy(&segment, &copy)?;
         fs::rename(&copy, &segment)?;
     }
@@ -447,7 +449,7 @@ impl ClusterWithQueue {
     /// Lets a new leader take over, which has to read messages from an old segment. Returns that leader.
     fn start_cold_leader(&mut self) -> Result<usize> {
         // A leader that cannot read its newest segment sends no records, and resigns.
-        while segments(self.cluster.folder(0))?.len() < 2 {
+        while segments(self.cluster.directory(0))?.len() < 2 {
             self.publish()?;
         }
         let cluster = &self.cluster;
@@ -466,7 +468,7 @@ fn leader_whose_reads_stall_hands_over() -> Result<()> {
     let mut queue = ClusterWithQueue::start()?;
     let leader = queue.start_cold_leader()?;
     let cluster = &queue.cluster;
-    let segment = &segments(cluster.folder(leader))?[0];
+    let segment = &segments(cluster.directory(leader))?[0];
     let fault = cluster.node(leader)?.stall_reads(segment)?;
     let mut consumer = queue.connect()?;
     consumer.consume(QUEUE, false, 1)?;
@@ -482,7 +484,7 @@ fn leader_whose_reads_fail_delivers_the_copies_of_its_followers() -> Result<()> 
     for interval in [2, 1] {
         let leader = queue.start_cold_leader()?;
         let cluster = &queue.cluster;
-        let segment = &segments(cluster.folder(leader))?[0];
+        let segment = &segments(cluster.directory(leader))?[0];
         let _fault = cluster.node(leader)?.fail_reads(segment, interval)?;
         queue.check(&format!("one of {interval} reads fails"))?;
     }
@@ -500,9 +502,9 @@ fn node_that_has_lost_its_id_repairs_the_only_other_copy() -> Result<()> {
     queue.publish()?;
     queue.cluster.kill(leader)?;
     queue.cluster.kill(followers[1])?;
-    zero_block(queue.cluster.folder(leader), 150)?;
+    zero_block(queue.cluster.directory(leader), 150)?;
     fs::write(
-        queue.cluster.folder(followers[1]).path().join("members"),
+        queue.cluster.directory(followers[1]).path().join("members"),
         [],
     )?;
     (0..3).try_for_each(|node| queue.cluster.start_node(node))?;
@@ -515,7 +517,7 @@ fn new_node_is_not_ready_with_a_damaged_copy() -> Result<()> {
     let leader = cluster.leader()?;
     let mut client = Connection::with_channel(cluster.node(leader)?.address)?;
     // The first segment is larger than the others, and would not pass the connections below.
-    while segments(cluster.folder(leader))?[0].ends_with("wal-00000000") {
+    while segments(cluster.directory(leader))?[0].ends_with("wal-00000000") {
         publish(cluster.node(leader)?, 0)?;
         client.purge_queue(QUEUE)?;
     }
@@ -531,16 +533,15 @@ fn new_node_is_not_ready_with_a_damaged_copy() -> Result<()> {
     cluster.wait_until_complete()?;
     let new = cluster.followers()?[0];
     cluster.kill(new)?;
-    cluster.empty_folder(new)?;
+    cluster.empty_directory(new)?;
     cluster.network()?.end_connections_after(900_000);
     cluster.start_node(new)?;
 
-    let folder = cluster.folder(new);
-    wait_until(
-        HANG,
-        || Ok(segments(folder).is_ok_and(|all| all.len() > 12)),
-    )?;
-    let copied = segments(folder)?.remove(11);
+    let directory = cluster.directory(new);
+    wait_until(HANG, || {
+        Ok(segments(directory).is_ok_and(|all| all.len() > 12))
+    })?;
+    let copied = segments(directory)?.remove(11);
     // This block follows the two copies of the header.
     let block = 8192..12_288;
     let intact = fs::read(&copied)?;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use warren_amqp::{ToServer, basic};
-use warren_testkit::{Broker, Connection, DataFolder, HANG, to_queue};
+use warren_testkit::{Broker, Connection, DataDirectory, HANG, to_queue};
 
 const VOLUME_MIB: u32 = 64;
 const BODY_BYTES: usize = 16 << 10;
@@ -83,8 +83,8 @@ fn consume_all(broker: &Broker, queue: &str) -> Result<()> {
 
 #[test]
 fn dead_letters_wait_for_space_on_the_volume() -> Result<()> {
-    let folder = DataFolder::on_volume(VOLUME_MIB)?;
-    let mut broker = Broker::start(&folder)?;
+    let directory = DataDirectory::on_volume(VOLUME_MIB)?;
+    let mut broker = Broker::start(&directory)?;
     reject_all(&broker)?;
     let mut connection = Connection::with_channel(broker.address)?;
     // Some messages are dead-lettered. Then routing stops for lack of space. On a busy machine this loop
@@ -103,7 +103,7 @@ fn dead_letters_wait_for_space_on_the_volume() -> Result<()> {
     }
     println!(
         "{last} copies, {} KiB occupied",
-        folder.occupied_bytes()? >> 10
+        directory.occupied_bytes()? >> 10
     );
     ensure!(
         last < MESSAGES * QUEUES.len() as u64,

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use anyhow::{Context, Result, ensure};
 use warren_testkit::sample::sample_size;
-use warren_testkit::{Broker, Connection, DataFolder, Settings, to_queue};
+use warren_testkit::{Broker, Connection, DataDirectory, Settings, to_queue};
 
 use crate::shared_state::{Outgoing, STOP, SharedState, in_thread, join};
 
@@ -27,9 +27,9 @@ fn failed_write_ends_the_process_and_loses_no_confirmed_message() -> Result<()> 
         takes_file_limit: true,
         ..Settings::default()
     };
-    let folder = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
     let shared = Arc::new(SharedState::default());
-    let mut broker = Broker::start_with(&folder, settings)?;
+    let mut broker = Broker::start_with(&directory, settings)?;
     Connection::with_channel(broker.address)?.declare_queue(QUEUE, true, false)?;
     shared.broker_runs(broker.address);
     let publishers = (0..PUBLISHERS).map(|publisher| {
@@ -56,7 +56,7 @@ fn failed_write_ends_the_process_and_loses_no_confirmed_message() -> Result<()> 
             log.contains("File too large"),
             "the reason is missing: {log}"
         );
-        broker = Broker::start_with(&folder, settings)?;
+        broker = Broker::start_with(&directory, settings)?;
         shared.broker_runs(broker.address);
     }
     shared.publishers_stop.store(true, Ordering::Relaxed);

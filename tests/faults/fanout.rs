@@ -5,7 +5,7 @@ use std::thread;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use warren_amqp::{Table, ToServer, basic};
-use warren_testkit::{Broker, Connection, DataFolder, MemoryGroup, to_exchange, to_queue};
+use warren_testkit::{Broker, Connection, DataDirectory, MemoryGroup, to_exchange, to_queue};
 
 use crate::memory::small_broker;
 
@@ -42,8 +42,8 @@ fn receive_all(broker: &Broker, queues: &[&str]) -> Result<()> {
 #[test]
 fn large_message_for_a_thousand_queues_is_in_memory_and_in_the_log_once() -> Result<()> {
     let group = MemoryGroup::new(256 * MIB as u64)?;
-    let folder = DataFolder::new()?;
-    let broker = small_broker(&folder, &group)?;
+    let directory = DataDirectory::new()?;
+    let broker = small_broker(&directory, &group)?;
     let mut publisher = Connection::with_channel(broker.address)?;
     let names: Vec<String> = (0..1_000).map(|number| format!("copy-{number}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -63,7 +63,7 @@ fn large_message_for_a_thousand_queues_is_in_memory_and_in_the_log_once() -> Res
     receive_all(&broker, &names[..16])?;
 
     broker.kill()?;
-    let broker = small_broker(&folder, &group)?;
+    let broker = small_broker(&directory, &group)?;
     receive_all(&broker, &names[984..])?;
     ensure!(group.kills()? == 0);
     Ok(())
@@ -72,8 +72,8 @@ fn large_message_for_a_thousand_queues_is_in_memory_and_in_the_log_once() -> Res
 #[test]
 fn clients_cannot_hold_many_copies_of_a_large_message() -> Result<()> {
     let group = MemoryGroup::new(256 * MIB as u64)?;
-    let folder = DataFolder::new()?;
-    let broker = small_broker(&folder, &group)?;
+    let directory = DataDirectory::new()?;
+    let broker = small_broker(&directory, &group)?;
     let mut publisher = Connection::with_channel(broker.address)?;
     let names: Vec<String> = (0..64).map(|number| format!("copy-{number}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -136,8 +136,8 @@ fn clients_cannot_hold_many_copies_of_a_large_message() -> Result<()> {
 #[test]
 fn slow_clients_do_not_stop_the_large_messages_of_another_virtual_host() -> Result<()> {
     let group = MemoryGroup::new(256 * MIB as u64)?;
-    let folder = DataFolder::new()?;
-    let broker = small_broker(&folder, &group)?;
+    let directory = DataDirectory::new()?;
+    let broker = small_broker(&directory, &group)?;
     let mut publisher = Connection::with_channel(broker.address)?;
     publisher.declare_queues(["a", "b"])?;
     publisher.declare_fanout("all", &["a", "b"])?;

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use warren_replication::SLOT_LEN;
 use warren_storage::Random;
 use warren_testkit::sample::sample_size;
-use warren_testkit::{Broker, Cluster, Connection, DataFolder, Settings, to_queue};
+use warren_testkit::{Broker, Cluster, Connection, DataDirectory, Settings, to_queue};
 
 use crate::cluster::Trial;
 use crate::kills::CONFIG;
@@ -26,9 +26,9 @@ fn settings() -> Settings<'static> {
 }
 
 /// Returns the files in the log directory whose names begin with `prefix`.
-fn log_files(folder: &Path, prefix: &str) -> Result<Vec<PathBuf>> {
+fn log_files(directory: &Path, prefix: &str) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
-    for entry in fs::read_dir(folder.join("log"))? {
+    for entry in fs::read_dir(directory.join("log"))? {
         let entry = entry?;
         if entry.file_name().to_string_lossy().starts_with(prefix) {
             files.push(entry.path());
@@ -44,11 +44,11 @@ fn file_len(file: &Path) -> u64 {
 }
 
 /// Flips a random bit in the files of a node of a cluster. Returns false if the node has deleted the file meanwhile.
-pub(crate) fn flip_bit(folder: &Path, random: &mut Random) -> Result<bool> {
+pub(crate) fn flip_bit(directory: &Path, random: &mut Random) -> Result<bool> {
     // No other node has a copy of the member file, so its second slot stays intact.
-    let mut parts = vec![(folder.join("members"), SLOT_LEN as u64)];
+    let mut parts = vec![(directory.join("members"), SLOT_LEN as u64)];
     for prefix in ["wal-", "checkpoint", "synced-end"] {
-        for file in log_files(folder, prefix)? {
+        for file in log_files(directory, prefix)? {
             let len = file_len(&file);
             parts.push((file, len));
         }
@@ -77,14 +77,15 @@ fn flip_bit_at(path: &Path, at: u64, random: &mut Random) -> Result<bool> {
 }
 
 /// Flips a bit in one copy of the checkpoint, and in one copy of each segment's header.
-fn flip_bits_with_a_copy(folder: &Path, random: &mut Random) -> Result<()> {
-    let checkpoints = ["checkpoint", "checkpoint.copy"].map(|name| folder.join("log").join(name));
+fn flip_bits_with_a_copy(directory: &Path, random: &mut Random) -> Result<()> {
+    let checkpoints =
+        ["checkpoint", "checkpoint.copy"].map(|name| directory.join("log").join(name));
     if checkpoints.iter().all(|file| file.exists()) {
         let file = &checkpoints[random.below(2)];
         let at = random.below(usize::try_from(file_len(file))?);
         flip_bit_at(file, at as u64, random)?;
     }
-    for segment in log_files(folder, "wal-")? {
+    for segment in log_files(directory, "wal-")? {
         let at = random.pick(&[0, 4096]) + random.below(84);
         flip_bit_at(&segment, at as u64, random)?;
     }
@@ -92,8 +93,8 @@ fn flip_bits_with_a_copy(folder: &Path, random: &mut Random) -> Result<()> {
 }
 
 /// Flips `count` bits in the bodies of messages, which are filled with one letter each.
-fn flip_bits_of_bodies(folder: &Path, count: u64, random: &mut Random) -> Result<()> {
-    let files = log_files(folder, "wal-")?;
+fn flip_bits_of_bodies(directory: &Path, count: u64, random: &mut Random) -> Result<()> {
+    let files = log_files(directory, "wal-")?;
     let contents: Vec<Vec<u8>> = files.iter().map(fs::read).collect::<Result<_, _>>()?;
     let mut flipped = 0;
     while flipped < count {
@@ -113,8 +114,8 @@ fn damage_with_a_second_copy_costs_a_single_broker_nothing() -> Result<()> {
     let seed = start_seed();
     println!("seed {seed}");
     let mut random = Random(seed);
-    let folder = DataFolder::new()?;
-    let mut broker = Broker::start_with(&folder, settings())?;
+    let directory = DataDirectory::new()?;
+    let mut broker = Broker::start_with(&directory, settings())?;
     let load = MixedLoad::start(vec![broker.address])?;
     let flips = sample_size(15, 1_000);
     for flip in 0..flips {
@@ -125,8 +126,8 @@ fn damage_with_a_second_copy_costs_a_single_broker_nothing() -> Result<()> {
         } else {
             broker.stop()?;
         }
-        flip_bits_with_a_copy(folder.path(), &mut random)?;
-        broker = Broker::start_with(&folder, settings())
+        flip_bits_with_a_copy(directory.path(), &mut random)?;
+        broker = Broker::start_with(&directory, settings())
             .with_context(|| format!("after flip {flip} with seed {seed}"))?;
         load.shared.broker_runs(broker.address);
     }
@@ -143,8 +144,8 @@ fn heavy_damage_costs_a_single_broker_only_damaged_messages() -> Result<()> {
     println!("seed {seed}");
     let mut random = Random(seed);
     for round in 0..sample_size(3, 100) {
-        let folder = DataFolder::new()?;
-        let broker = Broker::start_with(&folder, settings())?;
+        let directory = DataDirectory::new()?;
+        let broker = Broker::start_with(&directory, settings())?;
         let mut connection = Connection::with_channel(broker.address)?;
         connection.declare_queues(["damaged"])?;
         connection.confirm_select()?;
@@ -153,9 +154,9 @@ fn heavy_damage_costs_a_single_broker_only_damaged_messages() -> Result<()> {
             .publish_all(numbers.map(|number| (to_queue("damaged"), true, body(round, number))))?;
         while next_confirm(&mut connection)?.delivery_tag < MESSAGES {}
         broker.stop()?;
-        flip_bits_of_bodies(folder.path(), 200, &mut random)?;
+        flip_bits_of_bodies(directory.path(), 200, &mut random)?;
 
-        let broker = Broker::start_with(&folder, settings())?;
+        let broker = Broker::start_with(&directory, settings())?;
         let mut connection = Connection::with_channel(broker.address)?;
         let mut next = 0;
         let mut missing = 0;
@@ -193,8 +194,8 @@ fn flipped_bits_of_one_node_cost_a_cluster_nothing() -> Result<()> {
     for round in 0..rounds {
         trial.wait_for_next_fault()?;
         for _ in 0..FLIPS {
-            let folder = trial.cluster.folder(node).path().to_owned();
-            flip_bit(&folder, &mut trial.random)?;
+            let directory = trial.cluster.directory(node).path().to_owned();
+            flip_bit(&directory, &mut trial.random)?;
         }
         if round % 2 == 0 {
             trial.cluster.kill(node)?;

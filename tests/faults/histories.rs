@@ -16,7 +16,7 @@ use warren_storage::Random;
 use warren_testkit::command::output_with_input;
 use warren_testkit::machine::programs::Programs;
 use warren_testkit::sample::sample_size;
-use warren_testkit::{Cluster, Connection, DataFolder, to_queue};
+use warren_testkit::{Cluster, Connection, DataDirectory, to_queue};
 
 use crate::flipped_bits::{FLIPS, flip_bit};
 use crate::kills::CONFIG;
@@ -80,8 +80,8 @@ impl Fault {
             FaultKind::Kill | FaultKind::FlippedBits => cluster.kill(node)?,
             FaultKind::PowerCut => {
                 cluster.kill(node)?;
-                let folder = cluster.folder(node).after_power_cut()?;
-                cluster.replace_folder(node, folder);
+                let directory = cluster.directory(node).after_power_cut()?;
+                cluster.replace_directory(node, directory);
             }
             FaultKind::Pause => cluster.node(node)?.freeze()?,
             FaultKind::Stall => {
@@ -105,7 +105,7 @@ impl Fault {
             FaultKind::Kill | FaultKind::PowerCut => cluster.start_node(self.node)?,
             FaultKind::FlippedBits => {
                 for _ in 0..FLIPS {
-                    flip_bit(cluster.folder(self.node).path(), random)?;
+                    flip_bit(cluster.directory(self.node).path(), random)?;
                 }
                 cluster.start_node(self.node)?;
             }
@@ -352,7 +352,7 @@ fn histories_are_linearizable_during_faults() -> Result<()> {
     let seed = start_seed();
     println!("seed {seed}");
     let mut random = Random(seed);
-    let volumes = (0..NODES).map(|_| DataFolder::on_disk(VOLUME_MIB));
+    let volumes = (0..NODES).map(|_| DataDirectory::on_disk(VOLUME_MIB));
     let volumes = volumes.collect::<Result<_>>()?;
     let mut cluster = Cluster::start_on_with_network(volumes, CONFIG, "")?;
     let times = sample_size(2, 40);

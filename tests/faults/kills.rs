@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use warren_storage::Random;
 use warren_testkit::sample::sample_size;
-use warren_testkit::{Broker, Connection, DataFolder, Settings};
+use warren_testkit::{Broker, Connection, DataDirectory, Settings};
 
 use crate::load::{MixedLoad, QUEUES};
 use crate::shared_state::start_seed;
@@ -22,7 +22,7 @@ const PROGRESS: u64 = 100;
 pub(crate) const CONFIG: &str = "[log]\nsegment_bytes = 262144\ncheckpoint_bytes = 524288\n";
 /// Limit of the data directory: some segments, the same number for a long backlog, and spare ones. All
 /// written data would take many times as much.
-const FOLDER_BYTES: u64 = 64 << 20;
+const DIRECTORY_BYTES: u64 = 64 << 20;
 
 fn settings() -> Settings<'static> {
     Settings {
@@ -36,8 +36,8 @@ fn kills_under_mixed_load_lose_no_confirmed_message() -> Result<()> {
     let start = Instant::now();
     let seed = start_seed();
     println!("seed {seed}");
-    let folder = DataFolder::new()?;
-    let mut broker = Broker::start_with(&folder, settings())?;
+    let directory = DataDirectory::new()?;
+    let mut broker = Broker::start_with(&directory, settings())?;
     let load = MixedLoad::start(vec![broker.address])?;
 
     let mut random = Random(seed);
@@ -54,10 +54,10 @@ fn kills_under_mixed_load_lose_no_confirmed_message() -> Result<()> {
         broker.kill()?;
         if kill.is_multiple_of(KILLS_PER_EARLY_KILL) {
             let delay = Duration::from_micros(random.below(20_000) as u64);
-            Broker::kill_while_it_starts(&folder, settings(), delay)?;
+            Broker::kill_while_it_starts(&directory, settings(), delay)?;
         }
-        most = most.max(folder.occupied_bytes()?);
-        broker = Broker::start_with(&folder, settings())?;
+        most = most.max(directory.occupied_bytes()?);
+        broker = Broker::start_with(&directory, settings())?;
         slowest = slowest.max(broker.start_duration);
         load.shared.broker_runs(broker.address);
     }
@@ -69,14 +69,17 @@ fn kills_under_mixed_load_lose_no_confirmed_message() -> Result<()> {
         start.elapsed().as_secs_f64(),
         most >> 10,
     );
-    ensure!(most <= FOLDER_BYTES, "the directory occupied {most} bytes");
-    queues_stay_empty(broker, &folder)
+    ensure!(
+        most <= DIRECTORY_BYTES,
+        "the directory occupied {most} bytes"
+    );
+    queues_stay_empty(broker, &directory)
 }
 
 /// Checks that messages that were acknowledged before a clean stop do not return.
-fn queues_stay_empty(broker: Broker, folder: &DataFolder) -> Result<()> {
+fn queues_stay_empty(broker: Broker, directory: &DataDirectory) -> Result<()> {
     broker.stop()?;
-    let broker = Broker::start_with(folder, settings())?;
+    let broker = Broker::start_with(directory, settings())?;
     let mut connection = Connection::with_channel(broker.address)?;
     for queue in QUEUES {
         let left = connection.declare_queue(queue, true, true)?;

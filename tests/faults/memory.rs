@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use anyhow::{Result, ensure};
 use warren_amqp::ToClient;
-use warren_testkit::{Broker, Connection, DataFolder, MemoryGroup, Settings, to_queue};
+use warren_testkit::{Broker, Connection, DataDirectory, MemoryGroup, Settings, to_queue};
 
 use crate::flood::{BODY_BYTES, Flood, QUEUE, start_consumer, stop_consumer};
 use crate::shared_state::{SharedState, wait_until};
@@ -17,9 +17,9 @@ const MIB: u64 = 1 << 20;
 const LIMIT: u64 = 128 * MIB;
 
 /// Starts a broker with a queue in this control group.
-pub(crate) fn small_broker(folder: &DataFolder, group: &MemoryGroup) -> Result<Broker> {
+pub(crate) fn small_broker(directory: &DataDirectory, group: &MemoryGroup) -> Result<Broker> {
     let broker = Broker::start_with(
-        folder,
+        directory,
         Settings {
             memory: Some(group),
             ..Settings::default()
@@ -48,9 +48,9 @@ fn count_log_lines(broker: &Broker, words: &str) -> usize {
 #[test]
 fn backlog_that_cannot_go_to_disk_raises_the_memory_alarm_until_it_is_consumed() -> Result<()> {
     let group = MemoryGroup::new(LIMIT)?;
-    let folder = DataFolder::new()?;
-    folder.prevent_paging()?;
-    let mut broker = small_broker(&folder, &group)?;
+    let directory = DataDirectory::new()?;
+    directory.prevent_paging()?;
+    let mut broker = small_broker(&directory, &group)?;
     let shared = Arc::<SharedState>::default();
     let mut bystander = Connection::with_channel(broker.address)?;
     ensure!(!has_memory_alarm(&broker)?);
@@ -103,9 +103,9 @@ fn backlog_that_cannot_go_to_disk_raises_the_memory_alarm_until_it_is_consumed()
 fn broker_stops_reading_from_publishers_at_very_low_memory() -> Result<()> {
     // The first limit only has to hold the messages beside the program, whose pages need about 30 MiB in a debug build.
     let group = MemoryGroup::new(2 * LIMIT)?;
-    let folder = DataFolder::new()?;
-    folder.prevent_paging()?;
-    let broker = small_broker(&folder, &group)?;
+    let directory = DataDirectory::new()?;
+    directory.prevent_paging()?;
+    let broker = small_broker(&directory, &group)?;
     let mut publisher = Connection::with_channel(broker.address)?;
     publisher.confirm_select()?;
     let mut consumer = Connection::with_channel(broker.address)?;
@@ -156,8 +156,8 @@ fn broker_stops_reading_from_publishers_at_very_low_memory() -> Result<()> {
 #[test]
 fn largest_messages_fit_into_a_small_node_and_leave_no_alarm() -> Result<()> {
     let group = MemoryGroup::new(LIMIT)?;
-    let folder = DataFolder::new()?;
-    let broker = small_broker(&folder, &group)?;
+    let directory = DataDirectory::new()?;
+    let broker = small_broker(&directory, &group)?;
     let body = vec![b'x'; 16 * MIB as usize];
     let mut publisher = Connection::with_channel(broker.address)?;
     publisher.confirm_select()?;

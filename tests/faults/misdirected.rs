@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail, ensure};
 use warren_core::limits::MESSAGE_CACHE_BYTES;
-use warren_testkit::{Broker, Cluster, Connection, DataFolder, HANG, to_queue, wait_until};
+use warren_testkit::{Broker, Cluster, Connection, DataDirectory, HANG, to_queue, wait_until};
 
 /// A small segment, so that a repair is quick. It still contains all messages.
 const CONFIG: &str = "[log]\nsegment_bytes = 4194304\n";
@@ -45,8 +45,8 @@ fn publish(broker: &Broker) -> Result<Connection> {
 }
 
 /// Returns the segment and the range of the publish command with `body`.
-fn find(folder: &Path, body: &[u8]) -> Result<(PathBuf, Range<usize>)> {
-    for entry in fs::read_dir(folder.join("log"))? {
+fn find(directory: &Path, body: &[u8]) -> Result<(PathBuf, Range<usize>)> {
+    for entry in fs::read_dir(directory.join("log"))? {
         let entry = entry?;
         if !entry.file_name().to_string_lossy().starts_with("wal-") {
             continue;
@@ -63,12 +63,12 @@ fn find(folder: &Path, body: &[u8]) -> Result<(PathBuf, Range<usize>)> {
 }
 
 /// Replaces order 2 by a message of the other queue, and order 4 by an older order.
-fn misdirect(folder: &Path) -> Result<()> {
+fn misdirect(directory: &Path) -> Result<()> {
     for (source, target) in [(body("salary", 1), 2), (body("orders", 0), 4)] {
-        let (segment, range) = find(folder, &source)?;
+        let (segment, range) = find(directory, &source)?;
         let mut bytes = vec![0; range.len()];
         File::open(segment)?.read_exact_at(&mut bytes, range.start as u64)?;
-        let (segment, range) = find(folder, &body("orders", target))?;
+        let (segment, range) = find(directory, &body("orders", target))?;
         let file = File::options().write(true).open(segment)?;
         file.write_all_at(&bytes, range.start as u64)?;
     }
@@ -90,10 +90,10 @@ fn expect_orders(connection: &mut Connection, numbers: &[u64]) -> Result<()> {
 
 #[test]
 fn single_broker_reports_misdirected_messages_as_lost() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start_with_config(&folder, CONFIG)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start_with_config(&directory, CONFIG)?;
     let mut connection = publish(&broker)?;
-    misdirect(folder.path())?;
+    misdirect(directory.path())?;
     expect_orders(&mut connection, &[0, 1, 3, 5])?;
     wait_until(HANG, || {
         Ok(broker.metric("warren_log_damaged_messages_total")? >= 2.0)
@@ -102,12 +102,12 @@ fn single_broker_reports_misdirected_messages_as_lost() -> Result<()> {
 
 #[test]
 fn single_broker_starts_without_misdirected_messages() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start_with_config(&folder, CONFIG)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start_with_config(&directory, CONFIG)?;
     publish(&broker)?.close()?;
     broker.kill()?;
-    misdirect(folder.path())?;
-    let broker = Broker::start_with_config(&folder, CONFIG)?;
+    misdirect(directory.path())?;
+    let broker = Broker::start_with_config(&directory, CONFIG)?;
     let mut connection = Connection::with_channel(broker.address)?;
     let (salaries, _) = connection.declare_queue("salary", true, true)?;
     ensure!(u64::from(salaries) == MESSAGES, "{salaries} salaries");
@@ -120,21 +120,21 @@ fn leader_replaces_misdirected_messages_with_those_of_another_node() -> Result<(
     let leader = cluster.leader()?;
     let mut connection = publish(cluster.node(leader)?)?;
     cluster.wait_until_complete()?;
-    misdirect(cluster.folder(leader).path())?;
+    misdirect(cluster.directory(leader).path())?;
     expect_orders(&mut connection, &[0, 1, 2, 3, 4, 5])
 }
 
 /// Both brokers have messages of the same sizes at the same locations.
 #[test]
 fn segment_of_another_broker_is_not_delivered() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let other_folder = DataFolder::new()?;
-    let other = Broker::start_with_config(&other_folder, CONFIG)?;
+    let directory = DataDirectory::new()?;
+    let other_directory = DataDirectory::new()?;
+    let other = Broker::start_with_config(&other_directory, CONFIG)?;
     publish(&other)?;
-    let broker = Broker::start_with_config(&folder, CONFIG)?;
+    let broker = Broker::start_with_config(&directory, CONFIG)?;
     let mut connection = publish(&broker)?;
-    let (source, _) = find(other_folder.path(), &body("orders", 0))?;
-    let (target, _) = find(folder.path(), &body("orders", 0))?;
+    let (source, _) = find(other_directory.path(), &body("orders", 0))?;
+    let (target, _) = find(directory.path(), &body("orders", 0))?;
     let file = File::options().write(true).open(target)?;
     file.write_all_at(&fs::read(source)?, 0)?;
     let first = connection.get_to_acknowledge("orders")?;

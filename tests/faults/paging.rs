@@ -1,7 +1,7 @@
 //! Backlogs of transient messages that exceed the memory limit.
 
 use anyhow::{Result, ensure};
-use warren_testkit::{Broker, Connection, DataFolder, MemoryGroup, to_exchange, to_queue};
+use warren_testkit::{Broker, Connection, DataDirectory, MemoryGroup, to_exchange, to_queue};
 
 use crate::flood::{Flood, QUEUE, start_consumer, stop_consumer};
 use crate::memory::small_broker;
@@ -49,8 +49,8 @@ fn expect_in_order(broker: &Broker, queue: &str, count: u64, len: usize) -> Resu
 #[test]
 fn backlog_above_the_memory_limit_is_accepted_and_delivered_in_order() -> Result<()> {
     let group = MemoryGroup::new(128 * MIB)?;
-    let folder = DataFolder::new()?;
-    let broker = small_broker(&folder, &group)?;
+    let directory = DataDirectory::new()?;
+    let broker = small_broker(&directory, &group)?;
     let mut client = Connection::with_channel(broker.address)?;
     // Persistent messages in a queue that is not durable are transient, too.
     for (queue, is_durable, len) in [("durable", true, 4 << 10), ("other", false, 4 << 20)] {
@@ -77,8 +77,8 @@ fn backlog_above_the_memory_limit_is_accepted_and_delivered_in_order() -> Result
 #[test]
 fn backlog_of_many_queues_is_on_the_disk_once() -> Result<()> {
     let group = MemoryGroup::new(128 * MIB)?;
-    let folder = DataFolder::new()?;
-    let broker = small_broker(&folder, &group)?;
+    let directory = DataDirectory::new()?;
+    let broker = small_broker(&directory, &group)?;
     let mut client = Connection::with_channel(broker.address)?;
     let names: Vec<String> = (0..100).map(|number| format!("copy-{number}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -101,8 +101,8 @@ fn backlog_of_many_queues_is_on_the_disk_once() -> Result<()> {
 #[test]
 fn backlog_that_fills_the_volume_blocks_its_publisher_until_it_is_consumed() -> Result<()> {
     let group = MemoryGroup::new(128 * MIB)?;
-    let folder = DataFolder::on_disk(64)?;
-    let mut broker = small_broker(&folder, &group)?;
+    let directory = DataDirectory::on_disk(64)?;
+    let mut broker = small_broker(&directory, &group)?;
     let shared = std::sync::Arc::<SharedState>::default();
     let flood = Flood::start(&shared, &broker, false)?;
     flood.wait_until_blocked(128 * MIB)?;

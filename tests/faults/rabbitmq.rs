@@ -23,7 +23,7 @@ const KILLS: usize = 50;
 struct Cluster {
     chroot: Chroot,
     ports: ClusterPorts,
-    folders: Vec<TempDir>,
+    directories: Vec<TempDir>,
     port_mapper: Child,
     servers: Vec<Child>,
 }
@@ -34,7 +34,7 @@ impl Cluster {
         let ports = ClusterPorts::free(SERVERS)?;
         let mut cluster = Self {
             port_mapper: spawn(chroot.port_mapper(&ports))?,
-            folders: (0..SERVERS).map(|_| folder()).collect::<Result<_>>()?,
+            directories: (0..SERVERS).map(|_| directory()).collect::<Result<_>>()?,
             servers: Vec::new(),
             chroot,
             ports,
@@ -48,8 +48,11 @@ impl Cluster {
     }
 
     fn start_server(&self, number: usize) -> Result<Child> {
-        let folder = self.folders[number].path();
-        spawn(self.chroot.clustered_server(folder, &self.ports, number)?)
+        let directory = self.directories[number].path();
+        spawn(
+            self.chroot
+                .clustered_server(directory, &self.ports, number)?,
+        )
     }
 
     fn wait_for(&self, number: usize) -> Result<()> {
@@ -74,10 +77,10 @@ impl Drop for Cluster {
 }
 
 /// A directory for the user of RabbitMQ.
-fn folder() -> Result<TempDir> {
-    let folder = tempfile::tempdir()?;
-    std::fs::set_permissions(folder.path(), Permissions::from_mode(0o777))?;
-    Ok(folder)
+fn directory() -> Result<TempDir> {
+    let directory = tempfile::tempdir()?;
+    std::fs::set_permissions(directory.path(), Permissions::from_mode(0o777))?;
+    Ok(directory)
 }
 
 fn spawn(mut command: Command) -> Result<Child> {

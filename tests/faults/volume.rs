@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use anyhow::{Result, bail, ensure};
-use warren_testkit::{Broker, Connection, DataFolder};
+use warren_testkit::{Broker, Connection, DataDirectory};
 
 use crate::flood::{BODY_BYTES, Flood, MESSAGES, QUEUE, start_consumer, stop_consumer};
 use crate::shared_state::{SharedState, join};
@@ -12,16 +12,16 @@ use crate::shared_state::{SharedState, join};
 const VOLUME_MIB: u32 = 64;
 
 /// Starts a broker with a queue on a volume of 64 MiB.
-fn small_broker() -> Result<(DataFolder, Broker, Arc<SharedState>)> {
-    let folder = DataFolder::on_volume(VOLUME_MIB)?;
-    let broker = Broker::start(&folder)?;
+fn small_broker() -> Result<(DataDirectory, Broker, Arc<SharedState>)> {
+    let directory = DataDirectory::on_volume(VOLUME_MIB)?;
+    let broker = Broker::start(&directory)?;
     Connection::with_channel(broker.address)?.declare_queue(QUEUE, true, false)?;
-    Ok((folder, broker, Arc::default()))
+    Ok((directory, broker, Arc::default()))
 }
 
 #[test]
 fn full_volume_blocks_publishers_until_messages_are_consumed() -> Result<()> {
-    let (_folder, mut broker, shared) = small_broker()?;
+    let (_directory, mut broker, shared) = small_broker()?;
     let flood = Flood::start(&shared, &broker, true)?;
     flood.wait_until_blocked(u64::from(VOLUME_MIB) << 20)?;
     let sent = flood.sent.load(Ordering::Relaxed);
@@ -44,7 +44,7 @@ fn full_volume_blocks_publishers_until_messages_are_consumed() -> Result<()> {
 
 #[test]
 fn broker_restarts_on_a_full_volume_without_loss() -> Result<()> {
-    let (folder, broker, shared) = small_broker()?;
+    let (directory, broker, shared) = small_broker()?;
     let flood = Flood::start(&shared, &broker, true)?;
     flood.wait_until_blocked(u64::from(VOLUME_MIB) << 20)?;
     broker.kill()?;
@@ -55,15 +55,15 @@ fn broker_restarts_on_a_full_volume_without_loss() -> Result<()> {
     let Ok(_) = flood.reading.join() else {
         bail!("the reading thread panicked")
     };
-    let broker = Broker::start(&folder)?;
+    let broker = Broker::start(&directory)?;
     let consumer = start_consumer(&shared, &broker)?;
     stop_consumer(&shared, &broker, consumer)
 }
 
 #[test]
 fn volume_full_of_other_files_blocks_publishers() -> Result<()> {
-    let (folder, mut broker, shared) = small_broker()?;
-    let filler = folder.path().join("filler");
+    let (directory, mut broker, shared) = small_broker()?;
+    let filler = directory.path().join("filler");
     // The copy fails when the volume is full, as intended.
     ensure!(
         std::io::copy(

@@ -14,7 +14,7 @@ use load::{Load, Tenant};
 use neighbour::Neighbour;
 use warren_storage::Random;
 use warren_testkit::sample::{first_seed, sample_size};
-use warren_testkit::{Broker, DataFolder, HANG, MemoryGroup, Settings, request_as, wait_until};
+use warren_testkit::{Broker, DataDirectory, HANG, MemoryGroup, Settings, request_as, wait_until};
 
 const MIB: u64 = 1 << 20;
 
@@ -58,8 +58,8 @@ fn delete(broker: &Broker, object: &str) -> Result<()> {
 /// Runs kinds of load at once, each on several connections. Returns a summary.
 fn run(limit: u64, loads: &[Load], seed: u64) -> Result<String> {
     let group = MemoryGroup::new(limit)?;
-    let folder = DataFolder::new()?;
-    let files = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
+    let files = DataDirectory::new()?;
     let path = files.path().join("definitions.json");
     std::fs::write(&path, DEFINITIONS)?;
     let config = format!("definitions = {:?}\n", path.display().to_string());
@@ -68,14 +68,14 @@ fn run(limit: u64, loads: &[Load], seed: u64) -> Result<String> {
         memory: Some(&group),
         ..Settings::default()
     };
-    let mut broker = Broker::start_with(&folder, settings)?;
+    let mut broker = Broker::start_with(&directory, settings)?;
     let (peak, wait) = match survive(&mut broker, loads, seed) {
         Ok(measured) => measured,
         Err(error) => return Err(error.context(describe(&mut broker, &group)?)),
     };
     broker.kill()?;
     // A start loads all remaining queues and messages. The memory limit must be sufficient for that too.
-    let broker = Broker::start_with(&folder, settings)?;
+    let broker = Broker::start_with(&directory, settings)?;
     ensure!(
         broker.http("/livez")?.0.contains("200"),
         "the broker is not alive after a restart"
@@ -114,8 +114,8 @@ fn survive(broker: &mut Broker, loads: &[Load], seed: u64) -> Result<(u64, Durat
 /// memory must return. Another tenant may wait up to `max_wait` for a confirm.
 fn spend_in_order(limit: u64, loads: &[Load], seed: u64, max_wait: Duration) -> Result<()> {
     let group = MemoryGroup::new(limit)?;
-    let folder = DataFolder::new()?;
-    let files = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
+    let files = DataDirectory::new()?;
     let path = files.path().join("definitions.json");
     std::fs::write(&path, DEFINITIONS)?;
     let config = format!("definitions = {:?}\n", path.display().to_string());
@@ -124,7 +124,7 @@ fn spend_in_order(limit: u64, loads: &[Load], seed: u64, max_wait: Duration) -> 
         memory: Some(&group),
         ..Settings::default()
     };
-    let mut broker = Broker::start_with(&folder, settings)?;
+    let mut broker = Broker::start_with(&directory, settings)?;
     // The first connection and message need some memory that stays.
     Neighbour::start(broker.address)?.stop()?;
     let before = broker.anonymous_bytes()?;
@@ -140,7 +140,7 @@ fn spend_in_order(limit: u64, loads: &[Load], seed: u64, max_wait: Duration) -> 
         }
         if random.below(2) == 0 {
             broker.kill()?;
-            broker = Broker::start_with(&folder, settings)?;
+            broker = Broker::start_with(&directory, settings)?;
         }
     }
     delete(&broker, "vhosts/tenant")?;

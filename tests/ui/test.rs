@@ -10,7 +10,7 @@ use base64::prelude::BASE64_STANDARD;
 use serde_json::Value;
 use warren_amqp::{ToServer, basic};
 use warren_testkit::{
-    AUDIENCE, Broker, Browser, Connection, DataFolder, HANG, IdentityProvider, Key, Screen,
+    AUDIENCE, Broker, Browser, Connection, DataDirectory, HANG, IdentityProvider, Key, Screen,
     to_queue, wait_until,
 };
 
@@ -25,7 +25,7 @@ struct UiSession {
     client: Connection,
     browser: Browser,
     broker: Broker,
-    folder: DataFolder,
+    directory: DataDirectory,
 }
 
 impl UiSession {
@@ -36,23 +36,23 @@ impl UiSession {
 
     /// [`Self::start`] with this configuration of the broker.
     fn start_with(config: &str) -> Result<Self> {
-        Self::log_in_to(DataFolder::new()?, config)
+        Self::log_in_to(DataDirectory::new()?, config)
     }
 
     /// [`Self::start_with`] on the broker of this directory.
-    fn log_in_to(folder: DataFolder, config: &str) -> Result<Self> {
-        let ui = Self::start_in(folder, config)?;
+    fn log_in_to(directory: DataDirectory, config: &str) -> Result<Self> {
+        let ui = Self::start_in(directory, config)?;
         ui.log_in("guest")?;
         ui.browser.wait_for("Log out guest")?;
         Ok(ui)
     }
 
     fn start_logged_out(config: &str) -> Result<Self> {
-        Self::start_in(DataFolder::new()?, config)
+        Self::start_in(DataDirectory::new()?, config)
     }
 
-    fn start_in(folder: DataFolder, config: &str) -> Result<Self> {
-        let broker = Broker::start_with_config(&folder, config)?;
+    fn start_in(directory: DataDirectory, config: &str) -> Result<Self> {
+        let broker = Broker::start_with_config(&directory, config)?;
         let browser = Browser::start()?;
         browser.show_on(DESKTOP)?;
         let problems = browser.open(&format!("http://{}/", broker.management))?;
@@ -61,7 +61,7 @@ impl UiSession {
             client: Connection::with_channel(broker.address)?,
             browser,
             broker,
-            folder,
+            directory,
         })
     }
 
@@ -146,7 +146,7 @@ fn wrong_password_is_refused_and_no_address_contains_it() -> Result<()> {
 #[test]
 fn token_in_the_address_logs_in_and_disappears() -> Result<()> {
     let ui = UiSession::start_logged_out("")?;
-    let access = std::fs::read(ui.folder.path().join("local-access.json"))?;
+    let access = std::fs::read(ui.directory.path().join("local-access.json"))?;
     let access: Value = serde_json::from_slice(&access)?;
     let token = access["token"].as_str().context("a token")?;
     let page = format!("http://{}/", ui.broker.management);
@@ -273,15 +273,15 @@ fn names_of_clients_are_shown_as_text() -> Result<()> {
 #[test]
 fn memory_alarm_names_the_queue_and_the_publisher() -> Result<()> {
     let config = "[memory]\nhigh_watermark = 67108864\n";
-    let folder = DataFolder::new()?;
-    folder.prevent_paging()?;
-    let mut ui = UiSession::log_in_to(folder, config)?;
+    let directory = DataDirectory::new()?;
+    directory.prevent_paging()?;
+    let mut ui = UiSession::log_in_to(directory, config)?;
     alarm_names_its_cause(&mut ui, false, "memory is low")
 }
 
 #[test]
 fn disk_alarm_names_the_queue_and_the_publisher() -> Result<()> {
-    let mut ui = UiSession::log_in_to(DataFolder::on_volume(64)?, "")?;
+    let mut ui = UiSession::log_in_to(DataDirectory::on_volume(64)?, "")?;
     alarm_names_its_cause(&mut ui, true, "disk space is low")
 }
 

@@ -41,9 +41,9 @@ impl ControlGroup {
                 io: root.join("blkio").join(&name),
             }
         };
-        for folder in [&group.memory, &group.io] {
-            std::fs::create_dir_all(folder)
-                .with_context(|| format!("create the control group {}", folder.display()))?;
+        for directory in [&group.memory, &group.io] {
+            std::fs::create_dir_all(directory)
+                .with_context(|| format!("create the control group {}", directory.display()))?;
         }
         let (limit, swap) = if group.is_version_2() {
             ("memory.max", "memory.swap.max")
@@ -104,16 +104,16 @@ impl ControlGroup {
 
 impl Drop for ControlGroup {
     fn drop(&mut self) {
-        for folder in [&self.memory, &self.io] {
-            let is_removed = || Ok(!folder.exists() || std::fs::remove_dir(folder).is_ok());
+        for directory in [&self.memory, &self.io] {
+            let is_removed = || Ok(!directory.exists() || std::fs::remove_dir(directory).is_ok());
             if wait_until(REMOVAL_TIMEOUT, is_removed).is_err() {
-                eprintln!("cannot remove the control group {}", folder.display());
+                eprintln!("cannot remove the control group {}", directory.display());
             }
         }
     }
 }
 
-fn set(folder: &Path, file: &str, value: &str) -> Result<()> {
-    let path = folder.join(file);
+fn set(directory: &Path, file: &str, value: &str) -> Result<()> {
+    let path = directory.join(file);
     std::fs::write(&path, value).with_context(|| format!("write {value} to {}", path.display()))
 }

@@ -61,12 +61,12 @@ pub(crate) struct SyncTime {
 pub(crate) struct SyncFile(File);
 
 impl SyncFile {
-    /// Creates an unnamed file in `folder`.
+    /// Creates an unnamed file in `directory`.
     ///
     /// # Errors
     /// The disk fails or is full.
-    pub(crate) fn new(folder: &Path) -> Result<Self> {
-        let mut file = tempfile::tempfile_in(folder).context("make a file to sync")?;
+    pub(crate) fn new(directory: &Path) -> Result<Self> {
+        let mut file = tempfile::tempfile_in(directory).context("make a file to sync")?;
         let zeros = vec![0; 1 << 20];
         for _ in 0..FILE_LEN >> 20 {
             file.write_all(&zeros).context("write a file to sync")?;

@@ -54,7 +54,7 @@ use usage::{Disk, processor_time};
 use warren_testkit::command::find_installed;
 use warren_testkit::machine::packages::install_missing;
 use warren_testkit::machine::sandbox;
-use warren_testkit::release::{Profile, Release, target_folder, workspace};
+use warren_testkit::release::{Profile, Release, target_directory, workspace};
 use warren_testkit::services::rabbitmq::Chroot;
 
 /// Measure brokers.
@@ -115,7 +115,7 @@ struct RunArguments {
     #[arg(long, conflicts_with = "publish")]
     warren: Option<PathBuf>,
     /// Directory for results, and for the brokers' data during the run.
-    #[arg(long, default_value_os_t = target_folder().join("bench"))]
+    #[arg(long, default_value_os_t = target_directory().join("bench"))]
     results: PathBuf,
     /// Write docs/benchmarks.md and its chart.
     #[arg(long)]

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use warren_testkit::cache::{Lock, cache_folder};
+use warren_testkit::cache::{Lock, cache_directory};
 use warren_testkit::command::output_of;
 use warren_testkit::machine::packages::install_missing;
 use warren_testkit::release::workspace;
@@ -21,7 +21,7 @@ const WARM_UP_FACTOR: f64 = 4.0;
 #[derive(Debug, Clone)]
 pub(crate) struct PerfTest {
     /// Directory of the jars.
-    folder: PathBuf,
+    directory: PathBuf,
     /// Version.
     pub(crate) version: String,
 }
@@ -51,24 +51,24 @@ impl PerfTest {
         let version = version(&text)
             .context("pom.xml names no version of perf-test")?
             .to_owned();
-        let folder = cache_folder()?.join(format!("perf-test-{version}"));
+        let directory = cache_directory()?.join(format!("perf-test-{version}"));
         let _lock = Lock::of(
-            &folder.with_extension("lock"),
+            &directory.with_extension("lock"),
             "another run fetches PerfTest",
         )?;
         install_missing(&[("java", "default-jre-headless")])?;
-        if !folder.is_dir() {
+        if !directory.is_dir() {
             eprintln!("fetching PerfTest {version}");
             install_missing(&[("mvn", "maven")])?;
-            let unfinished = folder.with_extension("unfinished");
+            let unfinished = directory.with_extension("unfinished");
             let mut maven = Command::new("mvn");
             maven
                 .args(["--quiet", "--batch-mode", "dependency:copy-dependencies"])
                 .current_dir(&pom);
             output_of(maven.arg(format!("-DoutputDirectory={}", unfinished.display())))?;
-            std::fs::rename(&unfinished, &folder).context("keep PerfTest")?;
+            std::fs::rename(&unfinished, &directory).context("keep PerfTest")?;
         }
-        Ok(Self { folder, version })
+        Ok(Self { directory, version })
     }
 
     /// Runs `load` on the queue `queue` of the broker at `address`.
@@ -80,7 +80,7 @@ impl PerfTest {
         let seconds = (warm_up + load.seconds.ceil()) as u64;
         let mut java = Command::new("java");
         java.arg("-cp")
-            .arg(format!("{}/*", self.folder.display()))
+            .arg(format!("{}/*", self.directory.display()))
             .arg("com.rabbitmq.perf.PerfTest");
         java.args(["-h", &format!("amqp://guest:guest@{address}")])
             .args(arguments(load, queue, seconds));

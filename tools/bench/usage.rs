@@ -21,18 +21,19 @@ const WRITTEN_SECTORS: usize = 6;
 /// megabyte for one byte if the file system uses large folios.
 #[derive(Debug)]
 pub(crate) struct Disk {
-    folder: File,
+    directory: File,
     /// Directory of the disk or partition in sysfs.
     sysfs: PathBuf,
 }
 
 impl Disk {
-    /// Finds the disk of `folder`. Returns `None` for file systems in memory or on several disks.
+    /// Finds the disk of `directory`. Returns `None` for file systems in memory or on several disks.
     ///
     /// # Errors
     /// The directory does not exist.
-    pub(crate) fn under(folder: &Path) -> Result<Option<Self>> {
-        let file = File::open(folder).with_context(|| format!("open {}", folder.display()))?;
+    pub(crate) fn under(directory: &Path) -> Result<Option<Self>> {
+        let file =
+            File::open(directory).with_context(|| format!("open {}", directory.display()))?;
         let device = file
             .metadata()
             .context("find the disk of a directory")?
@@ -43,7 +44,7 @@ impl Disk {
             minor(device)
         ));
         Ok(sysfs.exists().then_some(Self {
-            folder: file,
+            directory: file,
             sysfs,
         }))
     }
@@ -70,7 +71,7 @@ impl Disk {
     /// # Errors
     /// The disk fails.
     pub(crate) fn sync(&self) -> Result<()> {
-        syncfs(&self.folder).context("sync the disk")
+        syncfs(&self.directory).context("sync the disk")
     }
 
     /// `<major>:<minor>` of the whole disk, because control groups cannot throttle a partition.

@@ -11,13 +11,13 @@ use warren_testkit::release::workspace;
 
 /// Packages the chart. Its default images are those of the registry and path `images`.
 pub(crate) fn package(images: &str, dist: &Path) -> Result<()> {
-    let folder = tempfile::tempdir().context("create a directory for the chart")?;
+    let directory = tempfile::tempdir().context("create a directory for the chart")?;
     let mut copy = Command::new("cp");
     copy.arg("--recursive")
         .arg(workspace().join("charts/warren"))
-        .arg(folder.path());
+        .arg(directory.path());
     output_of(&mut copy)?;
-    let chart = folder.path().join("warren");
+    let chart = directory.path().join("warren");
     // The README lists the defaults of values.yaml.
     for file in ["values.yaml", "README.md"] {
         let path = chart.join(file);

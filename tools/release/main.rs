@@ -37,7 +37,7 @@ use clap::Parser;
 use names::{PARTS, repository};
 use warren_images::Architecture;
 use warren_testkit::command::output_of;
-use warren_testkit::release::{BuiltImage, VERSION, target_folder, workspace};
+use warren_testkit::release::{BuiltImage, VERSION, target_directory, workspace};
 
 /// Build all files of a release into target/distrib.
 #[derive(Parser)]
@@ -58,7 +58,7 @@ fn main() -> Result<()> {
             "the tag {tag} does not match the version {VERSION} in Cargo.toml"
         );
     }
-    let dist = empty_folder()?;
+    let dist = empty_directory()?;
     for architecture in [Architecture::Amd64, Architecture::Arm64] {
         if let Some(reason) = programs::missing(architecture)? {
             eprintln!("linux/{} is left out: {reason}", architecture.name());
@@ -78,9 +78,9 @@ fn main() -> Result<()> {
 }
 
 /// Returns `target/distrib` without the files of an earlier run.
-fn empty_folder() -> Result<PathBuf> {
+fn empty_directory() -> Result<PathBuf> {
     // `target/dist` belongs to cargo's profile of that name.
-    let dist = target_folder().join("distrib");
+    let dist = target_directory().join("distrib");
     if dist.exists() {
         fs::remove_dir_all(&dist).with_context(|| format!("remove {}", dist.display()))?;
     }
@@ -89,21 +89,21 @@ fn empty_folder() -> Result<PathBuf> {
 }
 
 fn build(architecture: Architecture, images: &str, dist: &Path) -> Result<()> {
-    let folder = programs::compile(architecture)?;
+    let directory = programs::compile(architecture)?;
     let platform = format!("{VERSION}-linux-{}", architecture.name());
-    programs::pack(&folder, &dist.join(format!("warren-{platform}.tar.gz")))?;
+    programs::pack(&directory, &dist.join(format!("warren-{platform}.tar.gz")))?;
     for part in PARTS {
         let archive = dist.join(format!("image-{part}-{platform}.tar"));
-        BuiltImage::write(images, part, architecture, &folder, archive)?;
+        BuiltImage::write(images, part, architecture, &directory, archive)?;
     }
     Ok(())
 }
 
 /// Joins all files of `crds/` into one that `kubectl apply` takes.
 fn write_definitions(dist: &Path) -> Result<()> {
-    let folder = workspace().join("crds");
-    let mut files: Vec<PathBuf> = fs::read_dir(&folder)
-        .with_context(|| format!("list {}", folder.display()))?
+    let directory = workspace().join("crds");
+    let mut files: Vec<PathBuf> = fs::read_dir(&directory)
+        .with_context(|| format!("list {}", directory.display()))?
         .map(|entry| Ok(entry?.path()))
         .collect::<Result<_>>()?;
     files.sort();

@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use warren_images::Architecture;
 use warren_testkit::command::{is_installed, output_of};
-use warren_testkit::release::{target_folder, workspace};
+use warren_testkit::release::{target_directory, workspace};
 
 /// Links and compiles C for arm64 on another architecture. Debian's package is `gcc-aarch64-linux-gnu`.
 const ARM64_COMPILER: &str = "aarch64-linux-gnu-gcc";
@@ -40,7 +40,7 @@ pub(crate) fn missing(architecture: Architecture) -> Result<Option<String>> {
 
 /// Compiles both programs and returns their directory. This takes about 25 minutes on one CPU core.
 pub(crate) fn compile(architecture: Architecture) -> Result<PathBuf> {
-    let target = target_folder();
+    let target = target_directory();
     let triple = triple(architecture);
     let status = Command::new("cargo")
         .args(["build", "--profile", "dist", "--locked", "--target", triple])
@@ -64,7 +64,7 @@ fn linker() -> &'static str {
 }
 
 /// Packs both programs and the licence. Equal files give an equal archive.
-pub(crate) fn pack(folder: &Path, archive: &Path) -> Result<()> {
+pub(crate) fn pack(directory: &Path, archive: &Path) -> Result<()> {
     let mut tar = Command::new("tar");
     tar.args(["--create", "--use-compress-program", "gzip -9n", "--file"])
         .arg(archive)
@@ -76,7 +76,7 @@ pub(crate) fn pack(folder: &Path, archive: &Path) -> Result<()> {
             "--numeric-owner",
         ])
         .arg("--directory")
-        .arg(folder)
+        .arg(directory)
         .args(["warren-broker", "warren-operator", "--directory"])
         .arg(workspace())
         .arg("LICENSE");

@@ -124,11 +124,11 @@ pub(crate) const LIST_PART: usize = 200;
 pub(crate) const COLUMNS: usize = 100;
 
 /// Concurrent readers of `/api/warren/statistics`. Another one gets status 503. The operator's namespaces share
-/// readers, each with up to [`FIGURES_QUEUES`] queues.
-pub(crate) const FIGURES_AT_ONCE: usize = 128;
+/// readers, each with up to [`STATISTICS_QUEUES`] queues.
+pub(crate) const STATISTICS_AT_ONCE: usize = 128;
 
 /// Names and patterns of queues in a drain, or for a reader of `/api/warren/statistics`. A request with more gets status 400.
-pub(crate) const FIGURES_QUEUES: usize = 256;
+pub(crate) const STATISTICS_QUEUES: usize = 256;
 
 /// Queues of one pattern in `/api/warren/statistics`. The line of a pattern with more has the flag `truncated`.
 pub(crate) const PATTERN_QUEUES: usize = 256;
@@ -137,7 +137,7 @@ pub(crate) const PATTERN_QUEUES: usize = 256;
 pub(crate) const SELECTOR_BYTES: usize = 1_024;
 
 /// Time after which a response of `/api/warren/statistics` ends. The reader has to log in again.
-pub(crate) const FIGURES_LIFETIME: Duration = Duration::from_secs(600);
+pub(crate) const STATISTICS_LIFETIME: Duration = Duration::from_secs(600);
 
 /// Seconds for which a client may be drained. Other values get status 400. An hour is longer than
 /// the usual time for a pod to end.

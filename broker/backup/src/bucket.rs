@@ -91,8 +91,8 @@ impl Bucket {
     }
 
     /// Lists the objects of a directory in any order. Skips those that Warren has not written.
-    pub(crate) fn list(&self, folder: &str) -> BoxStream<'static, anyhow::Result<Listed>> {
-        self.listed(self.store.list(Some(&Path::from(folder))))
+    pub(crate) fn list(&self, directory: &str) -> BoxStream<'static, anyhow::Result<Listed>> {
+        self.listed(self.store.list(Some(&Path::from(directory))))
     }
 
     /// Lists the manifests after a number. A store may ignore the number, and list all of them.
@@ -100,9 +100,9 @@ impl Bucket {
         &self,
         number: u64,
     ) -> BoxStream<'static, anyhow::Result<Listed>> {
-        let folder = Path::from(MANIFESTS);
+        let directory = Path::from(MANIFESTS);
         let offset = path(MANIFESTS, &numbered(number));
-        self.listed(self.store.list_with_offset(Some(&folder), &offset))
+        self.listed(self.store.list_with_offset(Some(&directory), &offset))
     }
 
     fn listed(
@@ -260,8 +260,13 @@ impl Bucket {
         Ok(bytes)
     }
 
-    pub(crate) async fn put(&self, folder: &str, name: &str, bytes: Vec<u8>) -> anyhow::Result<()> {
-        self.store.put(&path(folder, name), bytes.into()).await?;
+    pub(crate) async fn put(
+        &self,
+        directory: &str,
+        name: &str,
+        bytes: Vec<u8>,
+    ) -> anyhow::Result<()> {
+        self.store.put(&path(directory, name), bytes.into()).await?;
         Ok(())
     }
 
@@ -286,8 +291,8 @@ impl Bucket {
     }
 
     /// Deletes objects of a directory in any order.
-    pub(crate) async fn delete(&self, folder: &str, names: &[String]) -> anyhow::Result<()> {
-        let paths: Vec<_> = names.iter().map(|name| Ok(path(folder, name))).collect();
+    pub(crate) async fn delete(&self, directory: &str, names: &[String]) -> anyhow::Result<()> {
+        let paths: Vec<_> = names.iter().map(|name| Ok(path(directory, name))).collect();
         let mut results = self
             .store
             .delete_stream(futures::stream::iter(paths).boxed());
@@ -301,14 +306,14 @@ impl Bucket {
     }
 
     /// Downloads an object of up to `limit` bytes. The error for a longer one is [`TooLarge`] or [`Damaged`].
-    async fn get(&self, folder: &str, name: &str, limit: u64) -> anyhow::Result<Option<Bytes>> {
+    async fn get(&self, directory: &str, name: &str, limit: u64) -> anyhow::Result<Option<Bytes>> {
         let mut options = GetOptions::default();
         options.extensions.insert(ObjectLimit(limit));
-        let bytes = match self.store.get_opts(&path(folder, name), options).await {
+        let bytes = match self.store.get_opts(&path(directory, name), options).await {
             Ok(object) if object.meta.size > limit => {
                 let bytes = object.meta.size;
-                let object = format!("{folder}/{name}");
-                if folder == MANIFESTS && bytes <= MANIFEST_BYTES {
+                let object = format!("{directory}/{name}");
+                if directory == MANIFESTS && bytes <= MANIFEST_BYTES {
                     bail!(TooLarge {
                         object,
                         bytes,
@@ -360,8 +365,8 @@ fn part_name(number: u64) -> String {
     format!("{}-{:016x}", numbered(number), random() as u64)
 }
 
-fn path(folder: &str, name: &str) -> Path {
-    Path::from_iter([folder, name])
+fn path(directory: &str, name: &str) -> Path {
+    Path::from_iter([directory, name])
 }
 
 /// Returns the compressed bytes if that saves a tenth.
@@ -387,14 +392,14 @@ mod tests {
 
     #[tokio::test]
     async fn object_that_is_too_large_for_its_kind_is_not_read() {
-        let (folder, bucket) = backup().await;
+        let (directory, bucket) = backup().await;
         let (part, _) = bucket.put_part(1, 0, vec![1]).await.unwrap();
         let objects = [
             format!("{MANIFESTS}/{}", numbered(5)),
             format!("{PARTS}/{}", part.object),
         ];
         for object in &objects {
-            let file = File::create(folder.path().join(object)).unwrap();
+            let file = File::create(directory.path().join(object)).unwrap();
             file.set_len(MANIFEST_BYTES + 1).unwrap();
         }
         let errors = [

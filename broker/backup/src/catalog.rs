@@ -359,17 +359,17 @@ pub(crate) mod tests {
     use crate::manifest::{Part, StoredFile};
 
     pub(crate) fn empty_bucket() -> (tempfile::TempDir, Bucket) {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let location = Location {
-            url: format!("file://{}", folder.path().display()),
+            url: format!("file://{}", directory.path().display()),
             credentials: None,
         };
-        (folder, Bucket::open(&location).unwrap())
+        (directory, Bucket::open(&location).unwrap())
     }
 
     /// Returns a backup with the bases 1, 3 and 5, and a gap before the last one.
     pub(crate) async fn backup() -> (tempfile::TempDir, Bucket) {
-        let (folder, bucket) = empty_bucket();
+        let (directory, bucket) = empty_bucket();
         let after_gap = Manifest {
             follows_gap: true,
             ..manifest(5, 5, &[90])
@@ -385,7 +385,7 @@ pub(crate) mod tests {
             assert!(bucket.create_manifest(manifest).await.unwrap().is_some());
             assert!(bucket.create_manifest(manifest).await.unwrap().is_none());
         }
-        (folder, bucket)
+        (directory, bucket)
     }
 
     async fn restored(catalog: &Catalog, time: u64) -> Result<u64, String> {
@@ -397,7 +397,7 @@ pub(crate) mod tests {
 
     #[tokio::test]
     async fn restore_uses_the_last_moment_up_to_its_time() {
-        let (_folder, bucket) = backup().await;
+        let (_directory, bucket) = backup().await;
         let catalog = Catalog::read(&bucket).await.unwrap();
         let moments = [10, 12, 16, 20, 25, 30, 40, 90];
         for time in (10..=40).chain([90]) {
@@ -417,7 +417,7 @@ pub(crate) mod tests {
 
     #[tokio::test]
     async fn times_before_the_first_moment_of_a_restart_are_refused() {
-        let (_folder, bucket) = backup().await;
+        let (_directory, bucket) = backup().await;
         let restarted = Manifest {
             follows_restart: true,
             ..manifest(6, 5, &[95, 99])
@@ -447,10 +447,10 @@ pub(crate) mod tests {
             (90, &[5]),
         ];
         for faults in 0..3_u64.pow(5) {
-            let (folder, bucket) = backup().await;
+            let (directory, bucket) = backup().await;
             let fault = |number: u64| faults / 3_u64.pow(number as u32 - 1) % 3;
             for number in 1..=5 {
-                let path = folder.path().join(MANIFESTS).join(numbered(number));
+                let path = directory.path().join(MANIFESTS).join(numbered(number));
                 match fault(number) {
                     1 => std::fs::remove_file(path).unwrap(),
                     2 => std::fs::write(path, "damaged").unwrap(),
@@ -468,7 +468,7 @@ pub(crate) mod tests {
 
     #[tokio::test]
     async fn window_keeps_the_newest_base_before_its_start() {
-        let (_folder, bucket) = backup().await;
+        let (_directory, bucket) = backup().await;
         let catalog = Catalog::read(&bucket).await.unwrap();
         for (time, base) in [(0, 1), (10, 1), (29, 1), (30, 3), (89, 3), (1_000, 5)] {
             assert_eq!(catalog.base_for(time).await.unwrap().number, base, "{time}");
@@ -477,7 +477,7 @@ pub(crate) mod tests {
 
     #[tokio::test]
     async fn window_begins_with_the_first_base_after_a_missing_manifest() {
-        let (_folder, bucket) = backup().await;
+        let (_directory, bucket) = backup().await;
         bucket.delete(MANIFESTS, &[numbered(3)]).await.unwrap();
         let catalog = Catalog::read(&bucket).await.unwrap();
         assert_eq!(catalog.missing(), Some(3));
@@ -486,8 +486,8 @@ pub(crate) mod tests {
 
     #[tokio::test]
     async fn window_begins_after_a_damaged_oldest_base() {
-        let (folder, bucket) = backup().await;
-        std::fs::write(folder.path().join(MANIFESTS).join(numbered(1)), "").unwrap();
+        let (directory, bucket) = backup().await;
+        std::fs::write(directory.path().join(MANIFESTS).join(numbered(1)), "").unwrap();
         let catalog = Catalog::read(&bucket).await.unwrap();
         assert_eq!(catalog.first_base().await.unwrap().number, 3);
         assert_eq!(catalog.base_for(1_000).await.unwrap().number, 5);
@@ -495,7 +495,7 @@ pub(crate) mod tests {
 
     #[tokio::test]
     async fn manifest_after_the_listing_counts_for_a_restore() {
-        let (_folder, bucket) = backup().await;
+        let (_directory, bucket) = backup().await;
         let catalog = Catalog::read(&bucket).await.unwrap();
         bucket
             .create_manifest(&manifest(6, 5, &[95, 99]))
@@ -507,8 +507,8 @@ pub(crate) mod tests {
 
     #[tokio::test]
     async fn last_manifest_is_found_with_any_holes() {
-        let (folder, bucket) = empty_bucket();
-        let manifests = folder.path().join(MANIFESTS);
+        let (directory, bucket) = empty_bucket();
+        let manifests = directory.path().join(MANIFESTS);
         for present in 0..512_u64 {
             std::fs::create_dir(&manifests).unwrap();
             let numbers = (1..=9).filter(|number| (present >> (number - 1)) & 1 == 1);
@@ -522,7 +522,7 @@ pub(crate) mod tests {
 
     #[tokio::test]
     async fn parts_of_many_manifests_are_limited_together() {
-        let (_folder, mut bucket) = empty_bucket();
+        let (_directory, mut bucket) = empty_bucket();
         bucket.manifest_bytes = 16 << 10;
         let part = Part {
             object: "x".to_owned(),

@@ -7,13 +7,13 @@ use std::path::Path;
 use anyhow::Context;
 
 /// Replaces a file in a directory durably and at once.
-pub(crate) fn replace_file(folder: &Path, name: &str, content: &[u8]) -> anyhow::Result<()> {
-    let path = folder.join(name);
-    let unfinished = folder.join(format!("{name}.new"));
+pub(crate) fn replace_file(directory: &Path, name: &str, content: &[u8]) -> anyhow::Result<()> {
+    let path = directory.join(name);
+    let unfinished = directory.join(format!("{name}.new"));
     fs::write(&unfinished, content)
         .and_then(|()| File::open(&unfinished)?.sync_all())
         .and_then(|()| fs::rename(&unfinished, &path))
-        .and_then(|()| File::open(folder)?.sync_all())
+        .and_then(|()| File::open(directory)?.sync_all())
         .with_context(|| format!("cannot write {}", path.display()))
 }
 

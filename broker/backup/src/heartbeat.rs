@@ -125,7 +125,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn writer_is_silent_after_four_periods_without_a_heartbeat() {
-        let (_folder, bucket) = empty_bucket();
+        let (_directory, bucket) = empty_bucket();
         let mut heartbeat = Heartbeat::new(20);
         let mut watch = WriterWatch::default();
         for minute in 0..20 {

@@ -115,10 +115,11 @@ impl Location {
 
     /// Creates the directory of a `file://` URL.
     pub(crate) fn create(&self) -> anyhow::Result<()> {
-        if let Ok(BackupUrl::Folder(folder)) = BackupUrl::parse(&self.url) {
+        if let Ok(BackupUrl::Directory(directory)) = BackupUrl::parse(&self.url) {
             let mut builder = DirBuilder::new();
-            let created = builder.recursive(true).mode(0o700).create(folder);
-            created.with_context(|| format!("cannot create the directory {}", folder.display()))?;
+            let created = builder.recursive(true).mode(0o700).create(directory);
+            created
+                .with_context(|| format!("cannot create the directory {}", directory.display()))?;
         }
         Ok(())
     }
@@ -126,9 +127,10 @@ impl Location {
     /// Reads the credentials, and returns a client of the store. Sends no request.
     pub(crate) fn open(&self) -> anyhow::Result<Arc<dyn ObjectStore>> {
         match BackupUrl::parse(&self.url).map_err(|reason| anyhow!("the URL {reason}"))? {
-            BackupUrl::Folder(folder) => {
-                let store = LocalFileSystem::new_with_prefix(folder)
-                    .with_context(|| format!("cannot open the directory {}", folder.display()))?;
+            BackupUrl::Directory(directory) => {
+                let store = LocalFileSystem::new_with_prefix(directory).with_context(|| {
+                    format!("cannot open the directory {}", directory.display())
+                })?;
                 Ok(Arc::new(store.with_fsync(true)))
             }
             BackupUrl::Bucket {
@@ -196,24 +198,27 @@ impl Location {
     }
 
     fn authorities(&self) -> Authorities {
-        let file = self.credentials.as_ref().map(|folder| folder.join(CA_FILE));
+        let file = self
+            .credentials
+            .as_ref()
+            .map(|directory| directory.join(CA_FILE));
         file.filter(|file| file.exists())
             .map_or(Authorities::System, Authorities::File)
     }
 
     /// Reads and checks the files whose names begin with `prefix`.
     fn settings(&self, prefix: &str) -> anyhow::Result<Settings> {
-        let Some(folder) = &self.credentials else {
+        let Some(directory) = &self.credentials else {
             return Ok(Settings::new());
         };
         let unreadable = |path: &Path| format!("cannot read the credentials in {}", path.display());
-        for entry in fs::read_dir(folder).with_context(|| unreadable(folder))? {
-            let name = entry.with_context(|| unreadable(folder))?.file_name();
+        for entry in fs::read_dir(directory).with_context(|| unreadable(directory))? {
+            let name = entry.with_context(|| unreadable(directory))?.file_name();
             check_name(&name.to_string_lossy(), prefix)?;
         }
         let mut settings = Settings::new();
         for name in SETTINGS.into_iter().filter(|name| name.starts_with(prefix)) {
-            let file = folder.join(name);
+            let file = directory.join(name);
             match fs::read_to_string(&file) {
                 Ok(value) => {
                     check_setting(name, value.trim())?;
@@ -317,13 +322,13 @@ mod tests {
 
     /// Returns the error of a store with these credentials, or an empty text.
     fn refusal(url: &str, settings: &[(&str, &str)]) -> String {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         for (name, value) in settings {
-            fs::write(folder.path().join(name), value).unwrap();
+            fs::write(directory.path().join(name), value).unwrap();
         }
         let location = Location {
             url: url.to_owned(),
-            credentials: Some(folder.path().to_owned()),
+            credentials: Some(directory.path().to_owned()),
         };
         let error = location.open().err();
         error.map(|error| error.to_string()).unwrap_or_default()

@@ -303,7 +303,7 @@ mod tests {
 
     #[tokio::test]
     async fn missing_manifest_stops_deletions_until_earlier_moments_expire() {
-        let (_folder, bucket) = backup().await;
+        let (_directory, bucket) = backup().await;
         assert_eq!(window(&bucket, 100, 80).await, (Some(1), String::new()));
         bucket.delete(MANIFESTS, &[numbered(3)]).await.unwrap();
         let (base, problem) = window(&bucket, 100, 80).await;
@@ -314,7 +314,7 @@ mod tests {
 
     #[tokio::test]
     async fn clock_that_is_ahead_does_not_move_the_window() {
-        let (_folder, bucket) = empty_bucket();
+        let (_directory, bucket) = empty_bucket();
         let now = wall_clock_ms();
         for (number, days) in [(1, 30), (2, 20), (3, 10), (4, 1)] {
             add_base(&bucket, number, now - days * DAY).await;

@@ -24,7 +24,7 @@ use tokio::task::block_in_place;
 use tokio_util::task::AbortOnDropHandle;
 use warren_node::alarms::memory_limit::process_memory_limit;
 use warren_node::cluster::found_with_log;
-use warren_node::node_log::data_folder;
+use warren_node::node_log::data_directory;
 use warren_platform::random::random;
 use warren_platform::wall_clock::rfc3339;
 use warren_storage::segment::file_name;
@@ -39,10 +39,10 @@ use crate::parameters::{Predecessor, Restored, Takeover};
 use crate::salvage;
 use crate::verify::{Verified, replay};
 
-const STAGING_FOLDER: &str = "restoring";
+const STAGING_DIRECTORY: &str = "restoring";
 const STATE_FILE: &str = "restoring.json";
 const SOURCE_FILE: &str = "restoring.url";
-const REPLACEMENT_FOLDER: &str = "replacement";
+const REPLACEMENT_DIRECTORY: &str = "replacement";
 
 /// Memory limit of the process for each part that is downloaded at once, in bytes. A download needs up to 12 MiB.
 const MEMORY_PER_DOWNLOAD: u64 = 64 << 20;
@@ -69,10 +69,10 @@ pub async fn restore(
     );
     let bucket = Bucket::open(location)?;
     let salvaged = salvage::find(&bucket, time, accepts_loss).await?;
-    let mut folder = RestoredFolder::open(data_dir)?;
-    folder.download(&bucket, &salvaged.point).await?;
+    let mut directory = RestoredDirectory::open(data_dir)?;
+    directory.download(&bucket, &salvaged.point).await?;
     block_in_place(|| {
-        let cluster_id = folder.finish(location, Takeover::Restore)?;
+        let cluster_id = directory.finish(location, Takeover::Restore)?;
         let log = FileDisk::open(data_dir.join("log"))?;
         let has_faults = !salvaged.losses.is_empty() || !inspect(&log)?.faults.is_empty();
         replay(log, cluster_id, &salvaged, has_faults)
@@ -87,7 +87,7 @@ pub(crate) fn has_data(data_dir: &Path) -> bool {
 
 /// Returns whether a restore has begun in a data directory.
 pub(crate) fn is_unfinished(data_dir: &Path) -> bool {
-    data_dir.join(STAGING_FOLDER).exists() && !data_dir.join("log").exists()
+    data_dir.join(STAGING_DIRECTORY).exists() && !data_dir.join("log").exists()
 }
 
 /// Returns whether a broker has begun to download this backup to a data directory.
@@ -97,14 +97,14 @@ pub(crate) fn is_download_from(data_dir: &Path, source: &str) -> bool {
 }
 
 /// A data directory during a restore. No other process can open it meanwhile.
-pub(crate) struct RestoredFolder {
+pub(crate) struct RestoredDirectory {
     data_dir: PathBuf,
     disk: FileDisk,
     /// `None`: the directory has no complete moment.
     state: Option<State>,
     /// Objects that were written to the files since the last complete moment.
     written: BTreeSet<String>,
-    /// The unfinished download in [`REPLACEMENT_FOLDER`].
+    /// The unfinished download in [`REPLACEMENT_DIRECTORY`].
     replacement: Option<Box<Self>>,
 }
 
@@ -121,13 +121,13 @@ struct State {
     used: BTreeMap<String, u64>,
 }
 
-impl RestoredFolder {
+impl RestoredDirectory {
     /// Begins a restore, or continues one.
     pub(crate) fn open(data_dir: &Path) -> anyhow::Result<Self> {
-        data_folder::create(data_dir)?;
+        data_directory::create(data_dir)?;
         let is_continued = is_unfinished(data_dir);
-        let disk = FileDisk::open(data_dir.join(STAGING_FOLDER))?;
-        let mut folder = Self {
+        let disk = FileDisk::open(data_dir.join(STAGING_DIRECTORY))?;
+        let mut directory = Self {
             data_dir: data_dir.to_owned(),
             disk,
             state: State::read(data_dir)?,
@@ -135,13 +135,13 @@ impl RestoredFolder {
             replacement: None,
         };
         if is_continued {
-            folder.adopt_replacement()?;
+            directory.adopt_replacement()?;
         }
-        folder.remove_replacement()?;
-        if !is_continued || folder.state.is_none() {
-            folder.save(None)?;
+        directory.remove_replacement()?;
+        if !is_continued || directory.state.is_none() {
+            directory.save(None)?;
         }
-        Ok(folder)
+        Ok(directory)
     }
 
     /// See [`is_download_from`].
@@ -162,7 +162,7 @@ impl RestoredFolder {
     /// Returns the number of parts that were downloaded for the next moment.
     pub(crate) fn pending_parts(&self) -> usize {
         let replacement = self.replacement.as_ref();
-        self.written.len() + replacement.map_or(0, |folder| folder.written.len())
+        self.written.len() + replacement.map_or(0, |directory| directory.written.len())
     }
 
     /// Like [`download`](Self::download), but always keeps the last moment until `point` is complete.
@@ -183,7 +183,7 @@ impl RestoredFolder {
         }
         let replacement = match self.replacement.take() {
             Some(replacement) => replacement,
-            None => Box::new(Self::open(&self.data_dir.join(REPLACEMENT_FOLDER))?),
+            None => Box::new(Self::open(&self.data_dir.join(REPLACEMENT_DIRECTORY))?),
         };
         self.replacement
             .insert(replacement)
@@ -194,14 +194,14 @@ impl RestoredFolder {
 
     /// Moves the files of a complete replacement to this directory. Can be repeated after a crash or an error.
     fn adopt_replacement(&mut self) -> anyhow::Result<()> {
-        let folder = self.data_dir.join(REPLACEMENT_FOLDER);
-        let Some(state) = State::read(&folder)? else {
+        let directory = self.data_dir.join(REPLACEMENT_DIRECTORY);
+        let Some(state) = State::read(&directory)? else {
             return Ok(());
         };
         // Until all files are moved, they belong to two moments.
         self.state = None;
         for name in state.used.keys() {
-            let source = folder.join(STAGING_FOLDER).join(name);
+            let source = directory.join(STAGING_DIRECTORY).join(name);
             if source.try_exists()? {
                 fs::rename(source, self.disk.path().join(name))?;
             }
@@ -213,9 +213,9 @@ impl RestoredFolder {
 
     fn remove_replacement(&mut self) -> anyhow::Result<()> {
         self.replacement = None;
-        let folder = self.data_dir.join(REPLACEMENT_FOLDER);
-        if folder.try_exists()? {
-            fs::remove_dir_all(folder)?;
+        let directory = self.data_dir.join(REPLACEMENT_DIRECTORY);
+        if directory.try_exists()? {
+            fs::remove_dir_all(directory)?;
             File::open(&self.data_dir)?.sync_all()?;
         }
         Ok(())
@@ -261,8 +261,8 @@ impl RestoredFolder {
             Ok(file) if self.disk.len(&file)? == len => Ok(file),
             _ => self.disk.create(name, len),
         };
-        let folder = self.disk.path().display();
-        let file = file.with_context(|| format!("cannot create {name} in {folder}"))?;
+        let directory = self.disk.path().display();
+        let file = file.with_context(|| format!("cannot create {name} in {directory}"))?;
         Ok(Arc::new(file))
     }
 
@@ -462,10 +462,10 @@ mod tests {
     }
 
     #[track_caller]
-    fn assert_has(folder: &RestoredFolder, origin: u8) {
-        assert_eq!(folder.moment().unwrap().time, u64::from(origin));
+    fn assert_has(directory: &RestoredDirectory, origin: u8) {
+        assert_eq!(directory.moment().unwrap().time, u64::from(origin));
         for seq in 0..2 {
-            let bytes = fs::read(folder.disk.path().join(file_name(seq))).unwrap();
+            let bytes = fs::read(directory.disk.path().join(file_name(seq))).unwrap();
             assert!(bytes == [origin; 4096], "segment {seq}");
         }
     }
@@ -473,37 +473,37 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn standby_keeps_its_moment_until_a_new_origin_is_complete() {
         let ((_store, bucket), data) = (empty_bucket(), tempfile::tempdir().unwrap());
-        let mut folder = RestoredFolder::open(data.path()).unwrap();
-        folder
+        let mut directory = RestoredDirectory::open(data.path()).unwrap();
+        directory
             .follow(&bucket, &point(&bucket, 1).await)
             .await
             .unwrap();
         let broken = point(&bucket, 2).await;
         let lost = broken.contents.parts().last().unwrap().object.clone();
         bucket.delete(PARTS, &[lost]).await.unwrap();
-        folder.follow(&bucket, &broken).await.unwrap_err();
-        assert_has(&folder, 1);
-        folder
+        directory.follow(&bucket, &broken).await.unwrap_err();
+        assert_has(&directory, 1);
+        directory
             .follow(&bucket, &point(&bucket, 3).await)
             .await
             .unwrap();
-        assert_has(&folder, 3);
-        assert!(!data.path().join(REPLACEMENT_FOLDER).exists());
+        assert_has(&directory, 3);
+        assert!(!data.path().join(REPLACEMENT_DIRECTORY).exists());
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn replacement_is_completed_after_a_crash() {
         let ((_store, bucket), data) = (empty_bucket(), tempfile::tempdir().unwrap());
-        let replacement = data.path().join(REPLACEMENT_FOLDER);
+        let replacement = data.path().join(REPLACEMENT_DIRECTORY);
         for (path, origin) in [(data.path(), 1), (replacement.as_path(), 2)] {
-            let mut folder = RestoredFolder::open(path).unwrap();
-            folder
+            let mut directory = RestoredDirectory::open(path).unwrap();
+            directory
                 .download(&bucket, &point(&bucket, origin).await)
                 .await
                 .unwrap();
         }
-        let moved = Path::new(STAGING_FOLDER).join(file_name(0));
+        let moved = Path::new(STAGING_DIRECTORY).join(file_name(0));
         fs::rename(replacement.join(&moved), data.path().join(&moved)).unwrap();
-        assert_has(&RestoredFolder::open(data.path()).unwrap(), 2);
+        assert_has(&RestoredDirectory::open(data.path()).unwrap(), 2);
     }
 }

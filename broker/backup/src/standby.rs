@@ -39,7 +39,7 @@ use crate::destination::{Destination, Finding};
 use crate::heartbeat::WriterWatch;
 use crate::location::Location;
 use crate::parameters::Takeover;
-use crate::restore::{RestoredFolder, has_data, is_download_from, is_unfinished};
+use crate::restore::{RestoredDirectory, has_data, is_download_from, is_unfinished};
 use crate::salvage::{self, Salvaged};
 use crate::status::{catch_panic, reason};
 
@@ -177,7 +177,7 @@ impl Standby {
     /// The data directory cannot be changed.
     pub async fn run(&self, data_dir: &std::path::Path) -> anyhow::Result<bool> {
         let mut destination = self.destination.clone();
-        let (folder, takeover) = loop {
+        let (directory, takeover) = loop {
             if let Some(destination) = &mut destination {
                 self.is_waiting.store(true, Ordering::Relaxed);
                 if destination.wait(|reason| self.set_problem(reason)).await == Finding::Empty {
@@ -186,23 +186,23 @@ impl Standby {
                 self.is_waiting.store(false, Ordering::Relaxed);
                 self.metrics.problems.clear(ProblemKind::RestoreFailed);
             }
-            let mut folder = RestoredFolder::open(data_dir)?;
-            folder.record_source(&self.config.source)?;
-            self.report(&folder);
+            let mut directory = RestoredDirectory::open(data_dir)?;
+            directory.record_source(&self.config.source)?;
+            self.report(&directory);
             if self.config.standby && self.config.accept_loss {
-                self.follow_while_possible(&mut folder).await;
-                break (folder, Takeover::Forced);
+                self.follow_while_possible(&mut directory).await;
+                break (directory, Takeover::Forced);
             }
-            let takeover = self.follow(&mut folder).await;
+            let takeover = self.follow(&mut directory).await;
             // The writer may have returned during the download.
             if let Some(destination) = &mut destination
                 && destination.examine().await != Finding::Abandoned
             {
                 continue;
             }
-            break (folder, takeover);
+            break (directory, takeover);
         };
-        block_in_place(|| folder.finish(&Location::of_restore(&self.config), takeover))?;
+        block_in_place(|| directory.finish(&Location::of_restore(&self.config), takeover))?;
         let source = &self.config.source;
         let time = self.time.lock().map(rfc3339);
         match takeover {
@@ -221,12 +221,12 @@ impl Standby {
     }
 
     /// Downloads moments until this broker may serve clients.
-    async fn follow(&self, folder: &mut RestoredFolder) -> Takeover {
+    async fn follow(&self, directory: &mut RestoredDirectory) -> Takeover {
         let mut source = None;
         let mut delay = POLL_INTERVAL;
         let mut watch = WriterWatch::default();
         loop {
-            let downloaded = self.download(folder, &mut source).await;
+            let downloaded = self.download(directory, &mut source).await;
             match downloaded.and_then(|token| self.takeover(token.as_deref())) {
                 Ok(Some(takeover)) => return takeover,
                 Ok(None) => match catch_panic(check_writer(source.as_ref(), &mut watch)).await {
@@ -244,17 +244,17 @@ impl Standby {
     }
 
     /// Downloads the latest moment. If the source fails, the last downloaded one is sufficient.
-    async fn follow_while_possible(&self, folder: &mut RestoredFolder) {
+    async fn follow_while_possible(&self, directory: &mut RestoredDirectory) {
         let mut source = None;
         let mut failures = 0;
-        while failures < FORCED_ATTEMPTS || folder.moment().is_none() {
-            let limit = folder.moment().map_or(Duration::MAX, |_| FORCED_TIMEOUT);
-            let parts = folder.pending_parts();
-            match while_reading(&self.reads, limit, self.download(folder, &mut source)).await {
+        while failures < FORCED_ATTEMPTS || directory.moment().is_none() {
+            let limit = directory.moment().map_or(Duration::MAX, |_| FORCED_TIMEOUT);
+            let parts = directory.pending_parts();
+            match while_reading(&self.reads, limit, self.download(directory, &mut source)).await {
                 Some(Ok(_)) => return,
                 Some(Err(error)) => {
                     self.failed(&error);
-                    let has_advanced = folder.pending_parts() > parts;
+                    let has_advanced = directory.pending_parts() > parts;
                     failures = if has_advanced {
                         1
                     } else {
@@ -276,17 +276,17 @@ impl Standby {
     /// Downloads the configured moment, or the latest one. Returns the token of its manifest.
     async fn download(
         &self,
-        folder: &mut RestoredFolder,
+        directory: &mut RestoredDirectory,
         known: &mut Option<Source>,
     ) -> anyhow::Result<Option<String>> {
-        let token = catch_panic(self.download_next(folder, known)).await;
-        self.report(folder);
+        let token = catch_panic(self.download_next(directory, known)).await;
+        self.report(directory);
         token
     }
 
     async fn download_next(
         &self,
-        folder: &mut RestoredFolder,
+        directory: &mut RestoredDirectory,
         known: &mut Option<Source>,
     ) -> anyhow::Result<Option<String>> {
         let source = match known.take() {
@@ -294,16 +294,20 @@ impl Standby {
             None => Source::open(&self.config, &self.reads).await?,
         };
         let manifest = &source.point.manifest;
-        if self.config.standby && folder.cluster().is_some_and(|own| own != manifest.cluster) {
+        if self.config.standby
+            && directory
+                .cluster()
+                .is_some_and(|own| own != manifest.cluster)
+        {
             bail!(
                 "the source now has the backup of another cluster. This standby keeps its messages. To follow the other \
                  cluster, start it with an empty volume"
             );
         }
         if self.config.standby {
-            folder.follow(&source.bucket, &source.point).await?;
+            directory.follow(&source.bucket, &source.point).await?;
         } else {
-            folder.download(&source.bucket, &source.point).await?;
+            directory.download(&source.bucket, &source.point).await?;
         }
         let token = manifest.token();
         *known = Some(source);
@@ -328,8 +332,8 @@ impl Standby {
         }
     }
 
-    fn report(&self, folder: &RestoredFolder) {
-        let time = folder.moment().map(|moment| moment.time);
+    fn report(&self, directory: &RestoredDirectory) {
+        let time = directory.moment().map(|moment| moment.time);
         *self.time.lock() = time;
         let seconds = time.unwrap_or_default() / 1_000;
         self.metrics.backup.restored.set(seconds as i64);
@@ -478,7 +482,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn forced_promotion_waits_while_requests_succeed() {
-        let (reads, (_folder, bucket)) = (Arc::<Notify>::default(), backup().await);
+        let (reads, (_directory, bucket)) = (Arc::<Notify>::default(), backup().await);
         let bucket = bucket.notifying(Arc::clone(&reads));
         for (pause, expected) in [(29, Some(())), (31, None)] {
             let download = async {
@@ -496,7 +500,7 @@ mod tests {
 
     #[tokio::test]
     async fn standby_continues_behind_a_missing_manifest_or_fails() {
-        let (_folder, bucket) = backup().await;
+        let (_directory, bucket) = backup().await;
         let at = async |number| Source {
             bucket: bucket.clone(),
             point: RestorePoint::at_end(&bucket, number).await.unwrap(),

@@ -434,11 +434,11 @@ mod tests {
     #[tokio::test]
     async fn survey_names_exactly_the_times_that_a_restore_accepts() {
         for seed in 0..60 {
-            let (folder, bucket) = empty_bucket();
+            let (directory, bucket) = empty_bucket();
             let mut random = Random(seed);
             write_backup(&bucket, &mut random).await;
-            for directory in [MANIFESTS, PARTS] {
-                let entries = fs::read_dir(folder.path().join(directory)).unwrap();
+            for prefix in [MANIFESTS, PARTS] {
+                let entries = fs::read_dir(directory.path().join(prefix)).unwrap();
                 let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
                 paths.sort();
                 for path in paths {
@@ -469,7 +469,7 @@ mod tests {
 
     #[tokio::test]
     async fn manifests_that_the_maintenance_has_deleted_are_no_damage() {
-        let (_folder, bucket) = crate::catalog::tests::backup().await;
+        let (_directory, bucket) = crate::catalog::tests::backup().await;
         bucket.delete(MANIFESTS, &[numbered(1)]).await.unwrap();
         let survey = Survey::of(&bucket, Depth::Listing).await.unwrap();
         assert_eq!(survey.period, Some((30, 90)));

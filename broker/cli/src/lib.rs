@@ -16,11 +16,11 @@
 //! | `rabbitmq`, `kubectl` | `rabbitmqctl`, `rabbitmqadmin` and their kin; the plugin of `kubectl` |
 //! | `commands` | a file for each command of `warren-broker` |
 //! | `management_client`, `manual` | requests with their logins; completions and the manual page |
-//! | `data_folder`, `output`, `stdout` | the flags that name a data directory; tables and JSON; standard output |
+//! | `data_directory`, `output`, `stdout` | the flags that name a data directory; tables and JSON; standard output |
 //! | `error` | errors and exit codes |
 
 pub mod commands;
-pub mod data_folder;
+pub mod data_directory;
 pub mod error;
 pub mod kubectl;
 pub mod management_client;

@@ -15,7 +15,7 @@ use serde_json::Value;
 use warren_contract::local_access::LOCAL_TOKEN_HEADER;
 use warren_platform::https_client::{Authorities, HttpsClient, HttpsError, PlainHttp};
 
-use crate::data_folder::DataFolder;
+use crate::data_directory::DataDirectory;
 use crate::error::{self, CommandError};
 
 /// The maximum size of a response in bytes.
@@ -56,7 +56,7 @@ pub struct ManagementClient {
     )]
     timeout: u64,
     #[command(flatten, next_help_heading = "Connection")]
-    data_folder: DataFolder,
+    data_directory: DataDirectory,
 }
 
 /// The user tags that permit most requests.
@@ -126,7 +126,7 @@ impl ManagementClient {
             password: None,
             ca: None,
             timeout,
-            data_folder: DataFolder::from_settings(),
+            data_directory: DataDirectory::from_settings(),
         }
     }
 
@@ -196,7 +196,7 @@ impl ManagementClient {
         let access = if has_flags {
             None
         } else {
-            self.data_folder.local_access().map_err(|error| {
+            self.data_directory.local_access().map_err(|error| {
                 let hint = "correct the settings, or name the node with --url";
                 call.error(2, error, hint)
             })?
@@ -208,8 +208,8 @@ impl ManagementClient {
                 local_token: Some(access.token),
             });
         }
-        if let (false, Some(folder)) = (has_flags, self.data_folder.named()) {
-            let reason = format!("no running node is accessible in {}", folder.display());
+        if let (false, Some(directory)) = (has_flags, self.data_directory.named()) {
+            let reason = format!("no running node is accessible in {}", directory.display());
             let hint = "start the node, run the command as the node's user or root, or use --url and --user. A node of a \
                         cluster also needs a leader: see `warren-broker cluster inspect`";
             return Err(call.error(error::NOT_REACHABLE, reason, hint));

@@ -9,10 +9,10 @@ use crate::stdout;
 /// The name of the binary in completions and in the manual page.
 pub const NAME: &str = "warren-broker";
 
-/// Prints a shell's completions for all commands and flags. `program`: the file name of the program.
-pub fn completions(shell: Shell, mut command: clap::Command, program: &str) -> anyhow::Result<()> {
+/// Prints a shell's completions for all commands and flags. `binary`: the file name of the binary.
+pub fn completions(shell: Shell, mut command: clap::Command, binary: &str) -> anyhow::Result<()> {
     let mut text = Vec::new();
-    clap_complete::generate(shell, &mut command, program, &mut text);
+    clap_complete::generate(shell, &mut command, binary, &mut text);
     Ok(stdout::print(&text)?)
 }
 

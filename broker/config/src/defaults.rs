@@ -1,4 +1,4 @@
-//! The lowest configuration layer: defaults for a program on a host, or for a container.
+//! The lowest configuration layer: defaults for a binary on a host, or for a container.
 
 use std::ffi::{OsStr, OsString};
 

@@ -15,8 +15,8 @@ fn load(
     variables: &[(&str, &str)],
     flags: &[(&str, &str)],
 ) -> Result<Settings, ConfigError> {
-    let folder = tempfile::tempdir().expect("a directory");
-    let file = folder.path().join("warren.toml");
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = directory.path().join("warren.toml");
     std::fs::write(&file, text).expect("written");
     let flag = |(key, value): &(&str, &str)| Flag {
         name: "--set",
@@ -685,8 +685,8 @@ fn path_prefix_is_a_plain_path_that_the_broker_does_not_use() {
 fn rabbitmq_setting_that_restricts_tokens_is_refused_beside_an_issuer() {
     const ISSUER: &str = "[[authentication.issuers]]\nissuer = 'https://a.example'\naudience = 'a'";
     const BOTH: &str = "auth_backends.1 = internal\nauth_backends.2 = oauth2";
-    let folder = tempfile::tempdir().expect("a directory");
-    let path = folder.path().join("rabbitmq.conf");
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().join("rabbitmq.conf");
     let variables = [
         CONTAINER,
         ("RABBITMQ_CONFIG_FILE", path.to_str().expect("UTF-8")),

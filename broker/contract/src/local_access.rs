@@ -88,17 +88,17 @@ mod tests {
 
     #[test]
     fn file_is_readable_by_its_owner_only() {
-        let folder = tempfile::tempdir().expect("a directory");
-        assert!(LocalAccess::read(folder.path()).is_err());
+        let directory = tempfile::tempdir().expect("a directory");
+        assert!(LocalAccess::read(directory.path()).is_err());
         for token in ["first", "second"] {
             let access = LocalAccess::new((Ipv4Addr::LOCALHOST, 1).into(), token.to_owned());
-            access.write(folder.path()).expect("written");
-            let read = LocalAccess::read(folder.path()).expect("read");
+            access.write(directory.path()).expect("written");
+            let read = LocalAccess::read(directory.path()).expect("read");
             assert_eq!((read.url, read.token), (access.url, access.token));
-            let file = fs::metadata(folder.path().join(FILE)).expect("a file");
+            let file = fs::metadata(directory.path().join(FILE)).expect("a file");
             assert_eq!(file.permissions().mode() & 0o777, 0o600);
         }
-        LocalAccess::remove(folder.path());
-        assert!(LocalAccess::read(folder.path()).is_err());
+        LocalAccess::remove(directory.path());
+        assert!(LocalAccess::read(directory.path()).is_err());
     }
 }

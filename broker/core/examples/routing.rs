@@ -1,6 +1,6 @@
 //! Measures routing and changes of a large topology: `cargo run --release -p warren-core --example routing`.
 //!
-//! Each lookup goes to a different queue, so that the CPU's caches do not distort the figures. The
+//! Each lookup goes to a different queue, so that the CPU's caches do not distort the measurements. The
 //! example prints the mean of the fastest of 20 rounds, which other programs disturbed least.
 
 #![expect(clippy::print_stdout, reason = "a measurement is for reading")]

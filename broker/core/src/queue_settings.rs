@@ -13,13 +13,13 @@
 //!
 //! A reader skips fields with unknown tags, so a new setting does not change the machine version:
 //!
-//! - A newer program reads older data: the field is missing, and the setting has its default value.
-//! - An older program reads newer data: it skips the field and does not apply the setting.
+//! - A newer binary reads older data: the field is missing, and the setting has its default value.
+//! - An older binary reads newer data: it skips the field and does not apply the setting.
 //!
 //! To add a setting, add a field to [`QueueSettings`] and [`QueueSettings::DEFAULT`], and a row
 //! with a new tag to [`FIELDS`]. Never reuse the tag of a removed setting.
 //!
-//! A new variant of an existing enumeration needs a new machine version. Older programs reject its
+//! A new variant of an existing enumeration needs a new machine version. Older binaries reject its
 //! value, because they apply the setting.
 
 use alloc::boxed::Box;

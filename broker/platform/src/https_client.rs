@@ -445,8 +445,8 @@ mod tests {
 
     #[test]
     fn invalid_certificate_is_an_error_in_a_configured_file_and_skipped_in_a_system_file() {
-        let folder = tempfile::tempdir().expect("a directory");
-        let path = folder.path().join("authorities.pem");
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("authorities.pem");
         let key = rcgen::KeyPair::generate().expect("a key");
         let good = rcgen::CertificateParams::default()
             .self_signed(&key)

@@ -1,4 +1,4 @@
-//! The memory for messages. All programs share it.
+//! The memory for messages. All applications share it.
 
 use std::future::pending;
 use std::sync::Arc;

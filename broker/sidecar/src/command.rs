@@ -67,7 +67,7 @@ impl Flags {
         } else {
             self.listen.clone()
         };
-        // One core serves all programs of a pod, and the process stays small.
+        // One core serves all applications of a pod, and the process stays small.
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -84,7 +84,7 @@ impl Flags {
     }
 
     fn options(self, listen: Vec<SocketAddr>) -> Options {
-        // Lists of connections show this name, unless the program has its own.
+        // Lists of connections show this name, unless the application has its own.
         let pod = std::env::var("WARREN_POD_NAME").ok();
         let properties = pod.map(|name| ("connection_name".to_owned(), name));
         Options {

@@ -18,10 +18,10 @@ use crate::relay::{Relay, Shared};
 use crate::token::Token;
 use crate::upstream::Upstream;
 
-/// The port of AMQP, on which programs expect their broker.
+/// The port of AMQP, on which applications expect their broker.
 const PORT: u16 = 5672;
 
-/// Programs' connections that are open at the same time. Others wait. An idle one needs 15 KB.
+/// Applications' connections that are open at the same time. Others wait. An idle one needs 15 KB.
 const CONNECTIONS: usize = 2_048;
 
 /// The time to wait after the system had no file descriptor for a connection.
@@ -32,7 +32,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) struct Options {
     /// Host and port of the broker, such as `orders.shop.svc:5671`.
     pub(crate) upstream: String,
-    /// Addresses for programs.
+    /// Addresses for applications.
     pub(crate) listen: Vec<SocketAddr>,
     /// User name at the broker. Empty for a token, which names its user.
     pub(crate) user: String,
@@ -40,7 +40,7 @@ pub(crate) struct Options {
     pub(crate) token: PathBuf,
     /// PEM file with the CAs of the broker.
     pub(crate) ca: PathBuf,
-    /// Virtual host of programs that open the default `/`.
+    /// Virtual host of applications that open the default `/`.
     pub(crate) vhost: String,
     /// See [`Settings::accept_millis`].
     pub(crate) accept_millis: u64,
@@ -48,11 +48,11 @@ pub(crate) struct Options {
     pub(crate) buffer_bytes: usize,
     /// Maximum size of a message body in bytes.
     pub(crate) message_bytes: u64,
-    /// Client properties that programs do not have themselves.
+    /// Client properties that applications do not have themselves.
     pub(crate) properties: Vec<(String, String)>,
 }
 
-/// Returns the loopback addresses on which programs expect their broker.
+/// Returns the loopback addresses on which applications expect their broker.
 pub(crate) fn default_addresses() -> Vec<SocketAddr> {
     vec![
         (Ipv4Addr::LOCALHOST, PORT).into(),
@@ -71,7 +71,7 @@ pub(crate) async fn is_ready(addresses: &[SocketAddr]) -> bool {
     false
 }
 
-/// Serves programs until `stop` completes, they have left, and the broker has confirmed their
+/// Serves applications until `stop` completes, they have left, and the broker has confirmed their
 /// publishes.
 ///
 /// # Errors
@@ -161,8 +161,8 @@ async fn accept(
             return;
         };
         match listener.accept().await {
-            Ok((program, _)) => {
-                let relay = Relay::new(Arc::clone(shared), program, is_stopping.clone());
+            Ok((application, _)) => {
+                let relay = Relay::new(Arc::clone(shared), application, is_stopping.clone());
                 relays.spawn(async move {
                     let _permit = permit;
                     relay.run().await;

@@ -1,4 +1,4 @@
-//! Moves bytes between a program, its state machine and the broker.
+//! Moves bytes between an application, its state machine and the broker.
 
 use std::future::pending;
 use std::io::ErrorKind;
@@ -43,12 +43,12 @@ pub(crate) struct Shared {
     pub(crate) started: Instant,
 }
 
-/// Serves one connection of a program.
+/// Serves one connection of an application.
 pub(crate) struct Relay {
     shared: Arc<Shared>,
     connection: Connection,
     output: Output,
-    program: Option<Peer<TcpStream>>,
+    application: Option<Peer<TcpStream>>,
     broker: Broker,
     replacement: Option<Replacement>,
     attempts: u32,
@@ -76,7 +76,7 @@ enum Replacement {
 
 /// The event that woke a relay.
 enum WakeReason {
-    Program(SocketEvent),
+    Application(SocketEvent),
     Broker(SocketEvent),
     Connected(Result<Connected, String>),
     ReplacementAnswered(Connected),
@@ -92,15 +92,15 @@ enum WakeReason {
 impl Relay {
     pub(crate) fn new(
         shared: Arc<Shared>,
-        program: TcpStream,
+        application: TcpStream,
         is_stopping: watch::Receiver<bool>,
     ) -> Self {
-        let _ = program.set_nodelay(true);
+        let _ = application.set_nodelay(true);
         let now = millis_since(shared.started);
         Self {
             connection: Connection::new(Arc::clone(&shared.settings), random(), now),
             output: Output::default(),
-            program: Some(Peer::new(program)),
+            application: Some(Peer::new(application)),
             broker: Broker::Disconnected,
             replacement: None,
             attempts: 0,
@@ -135,14 +135,14 @@ impl Relay {
         self.turn = None;
         let none = UsedMemory::default();
         self.shared.buffer.update(&mut self.share, none);
-        if let Some(program) = self.program {
-            program.socket.close(true).await;
+        if let Some(application) = self.application {
+            application.socket.close(true).await;
         }
     }
 
-    /// Returns true if the program has got all output, or has left.
+    /// Returns true if the application has got all output, or has left.
     fn is_flushed(&self) -> bool {
-        self.program.is_none() || self.output.program.is_empty()
+        self.application.is_none() || self.output.application.is_empty()
     }
 
     async fn wait(&mut self) -> WakeReason {
@@ -152,7 +152,10 @@ impl Relay {
         } else {
             READ_BYTES
         };
-        let program_reads = self.connection.reads_program(&self.output).then_some(most);
+        let application_reads = self
+            .connection
+            .reads_application(&self.output)
+            .then_some(most);
         let broker_reads = self.connection.reads_broker(&self.output).then_some(most);
         let needs_turn = self.connection.needs_turn(&self.output);
         let deadline = self
@@ -160,7 +163,7 @@ impl Relay {
             .next_deadline()
             .map(|at| self.shared.started + Duration::from_millis(at));
         let Self {
-            program,
+            application,
             broker,
             replacement,
             output,
@@ -173,7 +176,7 @@ impl Relay {
         } = self;
         let other = async {
             tokio::select! {
-                event = poll_peer(program.as_mut(), output.program.first(), program_reads) => WakeReason::Program(event),
+                event = poll_peer(application.as_mut(), output.application.first(), application_reads) => WakeReason::Application(event),
                 wake = wait_for_broker(broker, output.broker.first(), broker_reads) => wake,
                 wake = wait_for_replacement(replacement.as_mut()) => wake,
                 Ok(()) = token.changed() => WakeReason::Token,
@@ -193,7 +196,7 @@ impl Relay {
     fn wake(&mut self, wake: WakeReason) {
         let now = millis_since(self.shared.started);
         match wake {
-            WakeReason::Program(event) => self.program_event(event, now),
+            WakeReason::Application(event) => self.application_event(event, now),
             WakeReason::Broker(event) => self.broker_event(event, now),
             WakeReason::Connected(Ok(connected)) => self.use_connection(connected),
             WakeReason::Connected(Err(reason)) => {
@@ -233,26 +236,26 @@ impl Relay {
         }
     }
 
-    fn program_event(&mut self, event: SocketEvent, now: u64) {
-        let Some(program) = &mut self.program else {
+    fn application_event(&mut self, event: SocketEvent, now: u64) {
+        let Some(application) = &mut self.application else {
             return;
         };
         match event {
             SocketEvent::Wrote(len) => {
-                program.socket.mark_written();
-                self.output.program.remove(len);
+                application.socket.mark_written();
+                self.output.application.remove(len);
             }
             SocketEvent::Read(len) => {
                 let connection = &mut self.connection;
                 let output = &mut self.output;
-                program.consume(len, |bytes| connection.read_program(bytes, now, output));
-                program.is_held = !connection.reads_program(output);
+                application.consume(len, |bytes| connection.read_application(bytes, now, output));
+                application.is_held = !connection.reads_application(output);
             }
             SocketEvent::Lost(error) => {
                 debug!(%error, "the application has closed its socket");
-                self.program = None;
-                self.output.program.clear();
-                self.connection.program_left(&mut self.output);
+                self.application = None;
+                self.output.application.clear();
+                self.connection.application_left(&mut self.output);
             }
         }
     }
@@ -281,19 +284,19 @@ impl Relay {
         }
     }
 
-    /// Handles bytes of the program that were received before the state machine stopped reading.
+    /// Handles bytes of the application that were received before the state machine stopped reading.
     fn resume(&mut self) {
-        if let Some(program) = &mut self.program
-            && program.is_held
-            && self.connection.reads_program(&self.output)
+        if let Some(application) = &mut self.application
+            && application.is_held
+            && self.connection.reads_application(&self.output)
         {
             let now = millis_since(self.shared.started);
             let connection = &mut self.connection;
             let output = &mut self.output;
-            let bytes = std::mem::take(&mut program.partial);
-            let consumed = connection.read_program(&bytes, now, output);
-            program.partial = bytes[consumed..].to_vec();
-            program.is_held = !connection.reads_program(output);
+            let bytes = std::mem::take(&mut application.partial);
+            let consumed = connection.read_application(&bytes, now, output);
+            application.partial = bytes[consumed..].to_vec();
+            application.is_held = !connection.reads_application(output);
         }
     }
 
@@ -303,12 +306,12 @@ impl Relay {
         for notice in self.output.notices.drain(..) {
             warn!("{notice}");
         }
-        if self.connection.has_program_left() {
-            self.program = None;
+        if self.connection.has_application_left() {
+            self.application = None;
         }
-        if self.program.is_none() {
-            // Unread output would stop the confirms for the program's last publishes.
-            self.output.program.clear();
+        if self.application.is_none() {
+            // Unread output would stop the confirms for the application's last publishes.
+            self.output.application.clear();
         }
         if let Some(reason) = self.output.close_broker.take() {
             self.close_broker(&reason);

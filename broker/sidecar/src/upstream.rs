@@ -66,7 +66,7 @@ impl Upstream {
         self.token.renewals()
     }
 
-    /// Connects to the broker. The error is a sentence for the program and the log.
+    /// Connects to the broker. The error is a sentence for the application and the log.
     ///
     /// A Service leads to the pod of a failed machine for a while, and the broker waits only 10 seconds for claims. So if the first
     /// attempt is slow, short ones run beside it. The first one continues, because the network or the broker may just be slow.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use serde_json::json;
 use warren_cli::commands::cluster::MembersCommand;
-use warren_cli::data_folder::DataFolder;
+use warren_cli::data_directory::DataDirectory;
 use warren_cli::error::{CONFLICT, CommandError, NOT_REACHABLE, TIMEOUT};
 use warren_cli::output::{Format, OutputFlags, table};
 use warren_cli::stdout;
@@ -50,7 +50,7 @@ pub(super) struct Inspect {
     #[command(flatten)]
     output: OutputFlags,
     #[command(flatten)]
-    data_folder: DataFolder,
+    data_directory: DataDirectory,
 }
 
 #[derive(Debug, Args)]
@@ -62,7 +62,7 @@ pub(super) struct Recover {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    data_folder: DataFolder,
+    data_directory: DataDirectory,
 }
 
 impl ClusterCommand {
@@ -77,9 +77,9 @@ impl ClusterCommand {
 
 impl Inspect {
     fn run(&self) -> anyhow::Result<()> {
-        let folder = self.data_folder.path()?;
-        let Some(NodeAnswer { survey, .. }) = NodeRequest::Survey.send(&folder)? else {
-            let why = format!("no node of a cluster runs in {}", folder.display());
+        let directory = self.data_directory.path()?;
+        let Some(NodeAnswer { survey, .. }) = NodeRequest::Survey.send(&directory)? else {
+            let why = format!("no node of a cluster runs in {}", directory.display());
             let hint = "name the data directory with --data-dir. For a stopped node, use `warren-broker log inspect`";
             return Err(
                 CommandError::new("the nodes cannot be asked", NOT_REACHABLE, why, hint).into(),
@@ -104,8 +104,8 @@ impl Inspect {
 
 impl Recover {
     fn run(&self) -> anyhow::Result<()> {
-        let folder = self.data_folder.path()?;
-        match (NodeRequest::Recover { force: self.force }).send(&folder)? {
+        let directory = self.data_directory.path()?;
+        match (NodeRequest::Recover { force: self.force }).send(&directory)? {
             Some(NodeAnswer {
                 refusal: Some(why),
                 survey,
@@ -114,8 +114,8 @@ impl Recover {
                 let hint = format!("the nodes have answered: {survey}");
                 return Err(CommandError::new(NOT_RECOVERED, CONFLICT, why, &hint).into());
             }
-            Some(accepted) => wait_for_recovery(&folder, accepted.process)?,
-            None => recover_cluster(&folder).map_err(|error| {
+            Some(accepted) => wait_for_recovery(&directory, accepted.process)?,
+            None => recover_cluster(&directory).map_err(|error| {
                 let hint = "name the data directory of the remaining node with --data-dir";
                 CommandError::new(NOT_RECOVERED, 1, format!("{error:#}"), hint)
             })?,
@@ -125,14 +125,14 @@ impl Recover {
     }
 }
 
-/// Waits until the node in `folder` has recovered and leads. `process`: the process that has accepted the request.
-fn wait_for_recovery(folder: &Path, process: u128) -> Result<(), CommandError> {
+/// Waits until the node in `directory` has recovered and leads. `process`: the process that has accepted the request.
+fn wait_for_recovery(directory: &Path, process: u128) -> Result<(), CommandError> {
     const HINT: &str = "read the log of the node";
     let begin = Instant::now();
     while begin.elapsed() < RECOVERY_TIMEOUT {
         thread::sleep(POLL_INTERVAL);
         // The node does not answer while it restarts.
-        let Ok(Some(answer)) = NodeRequest::Survey.send(folder) else {
+        let Ok(Some(answer)) = NodeRequest::Survey.send(directory) else {
             continue;
         };
         let has_restarted = answer.process != process;

@@ -6,13 +6,13 @@ use std::path::Path;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use warren_admin::management::export_set_aside;
-use warren_cli::data_folder::DataFolder;
+use warren_cli::data_directory::DataDirectory;
 use warren_cli::error::CommandError;
 use warren_cli::output::{Format, OutputFlags};
 use warren_cli::stdout;
 use warren_storage::inspection::Tail;
 use warren_storage::segment::file_name;
-use warren_storage::{Inspection, OpenError, ReadOnlyFolder, inspect, set_aside_names};
+use warren_storage::{Inspection, OpenError, ReadOnlyDirectory, inspect, set_aside_names};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -50,13 +50,13 @@ pub(super) struct Export {
     /// Name of the records, as `warren-broker log inspect` prints it.
     name: String,
     #[command(flatten)]
-    data_folder: DataFolder,
+    data_directory: DataDirectory,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct Inspect {
     #[command(flatten)]
-    data_folder: DataFolder,
+    data_directory: DataDirectory,
     #[command(flatten)]
     output: OutputFlags,
 }
@@ -72,11 +72,16 @@ impl LogCommand {
 
 impl Export {
     fn run(&self) -> anyhow::Result<()> {
-        let folder = self.data_folder.path()?.join("log");
-        let files = ReadOnlyFolder::open(&folder).map_err(|error| missing(&folder, &error))?;
-        let names = set_aside_names(&files).map_err(|error| missing(&folder, &error))?;
+        let directory = self.data_directory.path()?.join("log");
+        let files =
+            ReadOnlyDirectory::open(&directory).map_err(|error| missing(&directory, &error))?;
+        let names = set_aside_names(&files).map_err(|error| missing(&directory, &error))?;
         if !names.contains(&self.name) {
-            let why = format!("{} has no records named {:?}", folder.display(), self.name);
+            let why = format!(
+                "{} has no records named {:?}",
+                directory.display(),
+                self.name
+            );
             let hint = "`warren-broker log inspect` prints the names";
             return Err(CommandError::new("no messages were exported", 3, why, hint).into());
         }
@@ -99,13 +104,14 @@ impl Export {
 
 impl Inspect {
     fn run(&self) -> anyhow::Result<()> {
-        let folder = self.data_folder.path()?.join("log");
-        let files = ReadOnlyFolder::open(&folder).map_err(|error| missing(&folder, &error))?;
+        let directory = self.data_directory.path()?.join("log");
+        let files =
+            ReadOnlyDirectory::open(&directory).map_err(|error| missing(&directory, &error))?;
         let found = inspect(&files).map_err(unreadable)?;
-        let set_aside = set_aside_names(&files).map_err(|error| missing(&folder, &error))?;
+        let set_aside = set_aside_names(&files).map_err(|error| missing(&directory, &error))?;
         let report = match self.output.format() {
-            Format::Text => text(&folder, &found, &set_aside),
-            Format::Json => format!("{:#}\n", report_json(&folder, &found, &set_aside)),
+            Format::Text => text(&directory, &found, &set_aside),
+            Format::Json => format!("{:#}\n", report_json(&directory, &found, &set_aside)),
         };
         stdout::print(report.as_bytes())?;
         if found.fault_count == 0 {
@@ -117,8 +123,8 @@ impl Inspect {
     }
 }
 
-fn missing(folder: &Path, error: &io::Error) -> CommandError {
-    let why = format!("cannot read the log in {}: {error}", folder.display());
+fn missing(directory: &Path, error: &io::Error) -> CommandError {
+    let why = format!("cannot read the log in {}: {error}", directory.display());
     if error.kind() == io::ErrorKind::NotFound {
         let hint =
             "set --data-dir to the data directory of the node, which contains the directory `log`";
@@ -135,7 +141,7 @@ fn unreadable(error: OpenError) -> CommandError {
     CommandError::new(WHAT, code, error, hint)
 }
 
-fn text(folder: &Path, found: &Inspection, set_aside: &[String]) -> String {
+fn text(directory: &Path, found: &Inspection, set_aside: &[String]) -> String {
     let end = found
         .tail
         .as_ref()
@@ -146,7 +152,7 @@ fn text(folder: &Path, found: &Inspection, set_aside: &[String]) -> String {
     };
     let mut text = format!(
         "directory  {}\nend        {end}\ndamage     {damage}\n",
-        folder.display()
+        directory.display()
     );
     for fault in &found.faults {
         text += &format!("  {} at {}: {}\n", fault.file, fault.offset, fault.reason);
@@ -168,7 +174,7 @@ fn end_text(tail: &Tail) -> String {
     text
 }
 
-fn report_json(folder: &Path, found: &Inspection, set_aside: &[String]) -> Value {
+fn report_json(directory: &Path, found: &Inspection, set_aside: &[String]) -> Value {
     let tail = found.tail.map(|tail| {
         json!({
             "file": file_name(tail.point.segment),
@@ -186,7 +192,7 @@ fn report_json(folder: &Path, found: &Inspection, set_aside: &[String]) -> Value
     json!({
         "apiVersion": "warren/v1",
         "log": {
-            "directory": folder.display().to_string(),
+            "directory": directory.display().to_string(),
             "sound": found.fault_count == 0,
             "tail": tail,
             "fault_count": found.fault_count,

@@ -89,7 +89,7 @@ pub(super) fn run(flags: &SettingsFlags) -> anyhow::Result<()> {
     ran
 }
 
-/// Runs a node until a signal stops it. The program starts again if the node has lost its leadership.
+/// Runs a node until a signal stops it. The binary starts again if the node has lost its leadership.
 async fn serve(sources: Sources, config: Config) -> anyhow::Result<()> {
     let mut signals = StopSignals::new()?;
     let grace = config.shutdown.grace();
@@ -142,10 +142,10 @@ fn missing_nodes(error: &anyhow::Error) -> CommandError {
 fn report_rabbitmq_data(data_dir: &Path) {
     let volume = data_dir.parent().and_then(|parent| parent.read_dir().ok());
     let is_of_rabbitmq = |name: &str| name == "mnesia" || name.starts_with("rabbit@");
-    let mut folders = volume.into_iter().flatten().flatten().filter(|entry| {
+    let mut directories = volume.into_iter().flatten().flatten().filter(|entry| {
         entry.file_name().to_str().is_some_and(is_of_rabbitmq) && entry.path().is_dir()
     });
-    if let Some(data) = folders.next() {
+    if let Some(data) = directories.next() {
         warn!(
             directory = %data.path().display(),
             "the volume contains messages and definitions of RabbitMQ. This broker does not read or change them. To move them, \
@@ -193,12 +193,12 @@ async fn force_exit(grace: Duration, mut signals: StopSignals) {
     std::process::exit(code);
 }
 
-/// Starts the program again in the same process, with further variables. Returns the error if this is not
+/// Starts the binary again in the same process, with further variables. Returns the error if this is not
 /// possible.
 fn restart(variables: &[(&str, &str)]) -> anyhow::Error {
     logging::flush();
     let mut arguments = env::args_os();
-    // The program understands other arguments under another name, such as `rabbitmq-server`.
+    // The binary understands other arguments under another name, such as `rabbitmq-server`.
     let name = arguments.next().unwrap_or_default();
     let error = Command::new("/proc/self/exe")
         .arg0(name)

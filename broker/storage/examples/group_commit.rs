@@ -2,7 +2,7 @@
 //! with `fdatasync` alone. Also measures the latency of single records without their sync.
 //!
 //! Run it with `cargo run --release -p warren-storage --example group_commit [DIRECTORY]`. The default
-//! is a directory in the target directory, which it deletes afterwards. Each figure is the best of
+//! is a directory in the target directory, which it deletes afterwards. Each measurement is the best of
 //! three rounds of two seconds, because other users of the disk can only make it slower. The last
 //! column shows all rounds.
 
@@ -50,19 +50,19 @@ impl Completion for Counter {
 
 fn main() -> anyhow::Result<()> {
     let default = || PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../target/group_commit");
-    let folder = std::env::args_os()
+    let directory = std::env::args_os()
         .nth(1)
         .map_or_else(default, PathBuf::from);
-    let folder = folder.join(format!("{}", std::process::id()));
-    let result = measure(&folder);
-    remove(&folder)?;
+    let directory = directory.join(format!("{}", std::process::id()));
+    let result = measure(&directory);
+    remove(&directory)?;
     result
 }
 
-fn measure(folder: &Path) -> anyhow::Result<()> {
-    opening(folder)?;
-    bare_syncs(folder)?;
-    single_records(folder)?;
+fn measure(directory: &Path) -> anyhow::Result<()> {
+    opening(directory)?;
+    bare_syncs(directory)?;
+    single_records(directory)?;
     println!(
         "\n{:>8} {:>9} {:>12} {:>9} {:>8} {:>9} {:>12}   records/s of all rounds",
         "payload", "in flight", "records/s", "MB/s", "syncs/s", "sync µs", "reopen MB/s"
@@ -72,7 +72,7 @@ fn measure(folder: &Path) -> anyhow::Result<()> {
             let mut rounds = Vec::new();
             for number in 0..ROUNDS {
                 rounds.push(round(
-                    &folder.join(format!("log-{len}-{in_flight}-{number}")),
+                    &directory.join(format!("log-{len}-{in_flight}-{number}")),
                     len,
                     in_flight,
                 )?);
@@ -84,11 +84,11 @@ fn measure(folder: &Path) -> anyhow::Result<()> {
 }
 
 /// Measures the time for opening an empty directory, and for opening it again.
-fn opening(folder: &Path) -> anyhow::Result<()> {
+fn opening(directory: &Path) -> anyhow::Result<()> {
     for description in ["an empty directory", "it again"] {
         let begun = Instant::now();
         let log = Log::open(
-            FileDisk::open(folder.join("open"))?,
+            FileDisk::open(directory.join("open"))?,
             Options::default(),
             |_| {},
         )?;
@@ -102,8 +102,8 @@ fn opening(folder: &Path) -> anyhow::Result<()> {
 }
 
 /// Measures sequential writes with one sync each. This is the upper limit for one record in flight.
-fn bare_syncs(folder: &Path) -> anyhow::Result<()> {
-    let disk = FileDisk::open(folder.join("bare"))?;
+fn bare_syncs(directory: &Path) -> anyhow::Result<()> {
+    let disk = FileDisk::open(directory.join("bare"))?;
     for (name, filled) in [("new", false), ("zero-filled", true)] {
         let len = 8 << 20;
         let file = disk.create(name, len)?;
@@ -135,9 +135,9 @@ fn bare_syncs(folder: &Path) -> anyhow::Result<()> {
 }
 
 /// Measures the latency of single records, in total and without the sync.
-fn single_records(folder: &Path) -> anyhow::Result<()> {
+fn single_records(directory: &Path) -> anyhow::Result<()> {
     let log = Log::open(
-        FileDisk::open(folder.join("single"))?,
+        FileDisk::open(directory.join("single"))?,
         Options::default(),
         |_| {},
     )?;
@@ -175,7 +175,7 @@ fn single_records(folder: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-struct Figures {
+struct Measurements {
     records: f64,
     bytes: f64,
     syncs: f64,
@@ -184,8 +184,8 @@ struct Figures {
     reopened: f64,
 }
 
-fn round(folder: &Path, len: usize, in_flight: usize) -> anyhow::Result<Figures> {
-    let log = Log::open(FileDisk::open(folder)?, Options::default(), |_| {})?;
+fn round(directory: &Path, len: usize, in_flight: usize) -> anyhow::Result<Measurements> {
+    let log = Log::open(FileDisk::open(directory)?, Options::default(), |_| {})?;
     let (sender, synced) = channel();
     let writer = LogWriter::spawn(log, Counter(sender))?;
     let (records, elapsed) = keep_in_flight(&writer, &synced, &vec![7; len].into(), in_flight)?;
@@ -194,13 +194,13 @@ fn round(folder: &Path, len: usize, in_flight: usize) -> anyhow::Result<Figures>
     let begun = Instant::now();
     let mut found = 0;
     drop(Log::open(
-        FileDisk::open(folder)?,
+        FileDisk::open(directory)?,
         Options::default(),
         |recovered| found += payload_len(&recovered),
     )?);
     let reopened = found as f64 / begun.elapsed().as_secs_f64();
-    remove(folder)?;
-    Ok(Figures {
+    remove(directory)?;
+    Ok(Measurements {
         records: records as f64 / elapsed,
         bytes: (records * len) as f64 / elapsed,
         syncs: counters.syncs as f64 / elapsed,
@@ -240,7 +240,7 @@ fn keep_in_flight(
     Ok((done, begun.elapsed().as_secs_f64()))
 }
 
-fn print_rounds(len: usize, in_flight: usize, mut rounds: Vec<Figures>) {
+fn print_rounds(len: usize, in_flight: usize, mut rounds: Vec<Measurements>) {
     rounds.sort_by(|one, other| other.records.total_cmp(&one.records));
     let all: Vec<String> = rounds
         .iter()
@@ -259,6 +259,7 @@ fn print_rounds(len: usize, in_flight: usize, mut rounds: Vec<Figures>) {
 }
 
 #[expect(clippy::disallowed_methods, reason = "the example's own directory")]
-fn remove(folder: &Path) -> anyhow::Result<()> {
-    std::fs::remove_dir_all(folder).with_context(|| format!("cannot remove {}", folder.display()))
+fn remove(directory: &Path) -> anyhow::Result<()> {
+    std::fs::remove_dir_all(directory)
+        .with_context(|| format!("cannot remove {}", directory.display()))
 }

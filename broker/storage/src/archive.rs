@@ -35,7 +35,7 @@ impl<D: Disk> Retention<D> {
     /// # Errors
     /// The disk fails, or the head of the checkpoint is damaged.
     pub fn recovery_files(&self) -> Result<RecoveryFiles<D>, OpenError> {
-        let checkpoints = self.folder().checkpoints();
+        let checkpoints = self.directory().checkpoints();
         let mut files = RecoveryFiles {
             checkpoint: self.open_checkpoint(&checkpoints)?,
             number: 0,
@@ -43,7 +43,7 @@ impl<D: Disk> Retention<D> {
             retained: BTreeSet::new(),
         };
         if let Some(last) = checkpoints.last {
-            let head = CheckpointReader::open(&self.folder().disk)?.head;
+            let head = CheckpointReader::open(&self.directory().disk)?.head;
             files.retained = head.retained.into_keys().collect();
             files.number = last.number;
             files.replay_from = last.replay_from;
@@ -56,7 +56,7 @@ impl<D: Disk> Retention<D> {
     /// # Errors
     /// The segment was deleted.
     pub fn segment_len(&self, segment: u32) -> Result<u32, ReadError> {
-        match self.folder().segment(segment) {
+        match self.directory().segment(segment) {
             Some(found) => Ok(found.len),
             None => Err(ReadError::Deleted { segment }),
         }
@@ -69,11 +69,11 @@ impl<D: Disk> Retention<D> {
     pub fn read_bytes(&self, position: Position) -> Result<Vec<u8>, ReadError> {
         let segment = position.segment;
         let found = self
-            .folder()
+            .directory()
             .segment(segment)
             .ok_or(ReadError::Deleted { segment })?;
         let mut bytes = vec![0; position.len as usize];
-        let disk = &self.folder().disk;
+        let disk = &self.directory().disk;
         disk.read_at(&found.file, &mut bytes, position.offset.into())
             .map_err(|source| ReadError::Io { position, source })?;
         Ok(bytes)
@@ -85,10 +85,10 @@ impl<D: Disk> Retention<D> {
     /// # Errors
     /// The disk fails.
     pub fn digest(&self, end: LogPoint) -> Result<Option<u32>, OpenError> {
-        let Some(segment) = self.folder().segment(end.segment) else {
+        let Some(segment) = self.directory().segment(end.segment) else {
             return Ok(None);
         };
-        let mut reader = SegmentReader::new(&self.folder().disk, &segment);
+        let mut reader = SegmentReader::new(&self.directory().disk, &segment);
         let mut digest = crc32c::crc32c(&segment.epoch.to_le_bytes());
         let mut offset = SEGMENT_HEADER_LEN;
         while offset < end.offset

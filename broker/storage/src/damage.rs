@@ -60,18 +60,18 @@ impl<D: Disk> LogReader<D> {
         segment: u32,
         mut pause: impl FnMut(u32),
     ) -> Result<Vec<DamagedPart>, LogError> {
-        let folder = self.folder();
-        let Some(segment) = folder.segment(segment) else {
+        let directory = self.directory();
+        let Some(segment) = directory.segment(segment) else {
             return Ok(Vec::new());
         };
-        repair_header(&folder.disk, &segment.file, &segment.header())?;
-        let written = folder.ends().written.point;
+        repair_header(&directory.disk, &segment.file, &segment.header())?;
+        let written = directory.ends().written.point;
         let end = if written.segment == segment.seq {
             written.offset
         } else {
             segment.len
         };
-        let mut segment_reader = SegmentReader::new(&folder.disk, &segment);
+        let mut segment_reader = SegmentReader::new(&directory.disk, &segment);
         let mut parts: Vec<DamagedPart> = Vec::new();
         let mut offset = SEGMENT_HEADER_LEN;
         while offset < end {
@@ -103,7 +103,7 @@ impl<D: Disk> LogReader<D> {
             part.last = self.known_last(&segment, part.end);
             part.next = record_at(&mut segment_reader, part.end)?;
             if part.last.is_none() && part.end == segment.len {
-                let later = folder
+                let later = directory
                     .segments()
                     .into_iter()
                     .find(|it| it.seq > segment.seq);
@@ -115,11 +115,11 @@ impl<D: Disk> LogReader<D> {
 
     /// Returns the [`DamagedPart::last`] of a part that ends at `offset`, if the log or the segment ends there.
     fn known_last(&self, segment: &Segment<D::File>, offset: u32) -> Option<RecordId> {
-        let written = self.folder().ends().written;
+        let written = self.directory().ends().written;
         if written.point == segment.point(offset) {
             return Some(written.last);
         }
-        let next = self.folder().segment(segment.seq.saturating_add(1))?;
+        let next = self.directory().segment(segment.seq.saturating_add(1))?;
         if offset != segment.len || !next.continues(segment) {
             return None;
         }
@@ -130,7 +130,7 @@ impl<D: Disk> LogReader<D> {
     /// Returns whether this log may get the records of a part later.
     pub fn is_before(&self, part: &DamagedPart) -> bool {
         let end = part.end_point();
-        let written = self.folder().ends().written;
+        let written = self.directory().ends().written;
         if written.point < end {
             return true;
         }
@@ -152,9 +152,9 @@ impl<D: Disk> LogReader<D> {
         let Some((later, previous)) = part.later_segment else {
             return false;
         };
-        let folder = self.folder();
-        let last = folder.segments().pop().map_or(0, |last| last.seq);
-        if folder
+        let directory = self.directory();
+        let last = directory.segments().pop().map_or(0, |last| last.seq);
+        if directory
             .segment(later)
             .is_some_and(|segment| segment.previous == previous)
         {
@@ -163,7 +163,7 @@ impl<D: Disk> LogReader<D> {
         // After a checkpoint of this log, its own segment is committed, too.
         [later, part.segment.saturating_add(1)]
             .into_iter()
-            .any(|seq| seq < last && folder.segment(seq).is_none())
+            .any(|seq| seq < last && directory.segment(seq).is_none())
     }
 
     /// Returns the records at this place for a node on whose disk they are damaged. Returns `None` if
@@ -178,7 +178,7 @@ impl<D: Disk> LogReader<D> {
         if self.is_before(part) {
             return Ok(None);
         }
-        let mut segment_reader = SegmentReader::new(&self.folder().disk, &segment);
+        let mut segment_reader = SegmentReader::new(&self.directory().disk, &segment);
         let Some(records) = disk_error(segment_reader.bytes(part.start, part.len()))? else {
             return Ok(None);
         };
@@ -207,12 +207,12 @@ impl<D: Disk> LogReader<D> {
         if self.is_before(part) {
             return Ok(Err(Missing::Behind));
         }
-        let checkpoint = self.folder().checkpoints().last;
+        let checkpoint = self.directory().checkpoints().last;
         if checkpoint.is_some_and(|checkpoint| part.end_point() <= checkpoint.replay_from.point) {
             return Ok(Err(Missing::Checkpointed));
         }
         // A log without a known end waits for a copy. Without that end, damaged records look like unused space.
-        let has_end = self.folder().ends().written.point != UNKNOWN_END;
+        let has_end = self.directory().ends().written.point != UNKNOWN_END;
         if has_end && self.segment_of(part).is_some() {
             let own_parts = self.damaged_parts(part.segment)?;
             if own_parts
@@ -230,7 +230,7 @@ impl<D: Disk> LogReader<D> {
         let Some(segment) = self.segment_of(part) else {
             return Ok(None);
         };
-        let mut segment_reader = SegmentReader::new(&self.folder().disk, &segment);
+        let mut segment_reader = SegmentReader::new(&self.directory().disk, &segment);
         let Some(bytes) = disk_error(segment_reader.bytes(part.start, part.len()))? else {
             return Ok(None);
         };
@@ -260,15 +260,15 @@ impl<D: Disk> LogReader<D> {
     /// # Errors
     /// The disk fails.
     pub fn replace(&self, part: &DamagedPart, records: &[u8]) -> Result<bool, LogError> {
-        let folder = self.folder();
+        let directory = self.directory();
         // Checkpoints and cuts hold this lock, too. They could otherwise delete or shorten the segment between the checks
         // below and the writes.
-        let _checkpoints = folder.checkpoints();
+        let _checkpoints = directory.checkpoints();
         let Some(segment) = self.segment_of(part) else {
             return Ok(false);
         };
         // The log may have been cut meanwhile. Records behind its end could return after a power cut.
-        let is_behind_end = part.end_point() > folder.ends().written.point;
+        let is_behind_end = part.end_point() > directory.ends().written.point;
         if is_behind_end || records.len() != part.len() as usize {
             return Ok(false);
         }
@@ -285,12 +285,12 @@ impl<D: Disk> LogReader<D> {
         let name = file_name(part.segment);
         for range in ranges {
             let offset = u64::from(part.start) + range.start as u64;
-            folder
+            directory
                 .disk
                 .write_at(&segment.file, &mut [IoSlice::new(&records[range])], offset)
                 .map_err(LogError::io("repair", &name))?;
         }
-        folder
+        directory
             .disk
             .sync_data(&segment.file)
             .map_err(LogError::io("repair", &name))?;
@@ -307,16 +307,16 @@ impl<D: Disk> LogReader<D> {
     /// # Errors
     /// The disk fails.
     pub fn is_intact_behind_checkpoint(&self) -> Result<bool, LogError> {
-        Ok(disk_error(is_replayable(self.folder()))? == Some(true))
+        Ok(disk_error(is_replayable(self.directory()))? == Some(true))
     }
 
     /// Returns whether this log has a segment with an intact header.
     pub fn has_segment(&self, segment: u32) -> bool {
-        self.folder().segment(segment).is_some()
+        self.directory().segment(segment).is_some()
     }
 
     fn segment_of(&self, part: &DamagedPart) -> Option<Arc<Segment<D::File>>> {
-        let segment = self.folder().segment(part.segment)?;
+        let segment = self.directory().segment(part.segment)?;
         let is_inside =
             part.start >= SEGMENT_HEADER_LEN && part.start < part.end && part.end <= segment.len;
         (segment.epoch == part.epoch && is_inside).then_some(segment)
@@ -393,7 +393,7 @@ fn next_record<D: Disk>(
     Ok(next.map_or(end, |(next, _)| next.min(end)))
 }
 
-/// Returns `None` for content that this program has not written.
+/// Returns `None` for content that this binary has not written.
 fn disk_error<T>(result: Result<T, OpenError>) -> Result<Option<T>, LogError> {
     match result {
         Ok(found) => Ok(Some(found)),

@@ -1,5 +1,5 @@
 //! The file operations of the log: the traits [`Files`] and [`Disk`], and two implementations for
-//! real directories. [`FileDisk`] reads and writes, and [`ReadOnlyFolder`] only reads.
+//! real directories. [`FileDisk`] reads and writes, and [`ReadOnlyDirectory`] only reads.
 //!
 //! No other module of this package accesses the file system. Tests use
 //! [`FaultyDisk`](crate::faulty::FaultyDisk), which simulates power cuts.
@@ -163,7 +163,7 @@ pub(crate) fn read_around_bad_sectors<F: Files>(
 
 /// Errors from opening a directory.
 #[derive(Debug, thiserror::Error)]
-pub enum FolderError {
+pub enum DirectoryError {
     /// Another process, or another log in this process, has locked the directory.
     #[error(
         "the data directory {} is in use by another broker. Two brokers would corrupt a shared directory. \
@@ -193,29 +193,29 @@ pub enum FolderError {
 #[derive(Debug)]
 pub struct FileDisk {
     path: PathBuf,
-    folder: File,
+    directory: File,
     reads: RunningReads,
     _lock: File,
 }
 
 impl FileDisk {
     /// Creates the directory and its parents if they are missing, and locks it.
-    pub fn open(path: impl Into<PathBuf>) -> Result<Self, FolderError> {
+    pub fn open(path: impl Into<PathBuf>) -> Result<Self, DirectoryError> {
         let path = path.into();
-        create_folder(&path)?;
+        create_directory(&path)?;
         let lock = lock(&path)?;
         let user = lock
             .metadata()
-            .map_err(folder_error("read the lock file's owner in", &path))?
+            .map_err(directory_error("read the lock file's owner in", &path))?
             .uid();
-        for name in list(&path).map_err(folder_error("list the files of", &path))? {
+        for name in list(&path).map_err(directory_error("list the files of", &path))? {
             restrict_permissions(&path.join(name), user);
         }
         restrict_permissions(&path, user);
-        let folder = File::open(&path).map_err(folder_error("open the directory", &path))?;
+        let directory = File::open(&path).map_err(directory_error("open the directory", &path))?;
         Ok(Self {
             path,
-            folder,
+            directory,
             reads: RunningReads::default(),
             _lock: lock,
         })
@@ -231,7 +231,7 @@ impl FileDisk {
     /// # Errors
     /// The file system does not report the directory's permissions.
     pub fn is_private(&self) -> io::Result<bool> {
-        let mode = self.folder.metadata()?.mode();
+        let mode = self.directory.metadata()?.mode();
         Ok(mode & GROUP_AND_OTHERS == 0)
     }
 }
@@ -271,57 +271,57 @@ fn private_mode(owner: u32, mode: u32, user: u32) -> Option<u32> {
     clippy::disallowed_types,
     reason = "only this module creates directories"
 )]
-fn create_folder(path: &Path) -> Result<(), FolderError> {
+fn create_directory(path: &Path) -> Result<(), DirectoryError> {
     let missing: Vec<&Path> = path
         .ancestors()
-        .take_while(|folder| !folder.exists())
+        .take_while(|directory| !directory.exists())
         .collect();
     std::fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(path)
-        .map_err(folder_error("create the directory", path))?;
-    for folder in missing {
-        if let Some(parent) = folder.parent() {
-            sync_folder(parent)?;
+        .map_err(directory_error("create the directory", path))?;
+    for directory in missing {
+        if let Some(parent) = directory.parent() {
+            sync_directory(parent)?;
         }
     }
     Ok(())
 }
 
 /// Syncs a directory. The empty path is the current directory.
-fn sync_folder(path: &Path) -> Result<(), FolderError> {
+fn sync_directory(path: &Path) -> Result<(), DirectoryError> {
     let path = if path.as_os_str().is_empty() {
         Path::new(".")
     } else {
         path
     };
     File::open(path)
-        .and_then(|folder| folder.sync_all())
-        .map_err(folder_error("sync the directory", path))
+        .and_then(|directory| directory.sync_all())
+        .map_err(directory_error("sync the directory", path))
 }
 
-fn lock(folder: &Path) -> Result<File, FolderError> {
-    let path = folder.join("lock");
+fn lock(directory: &Path) -> Result<File, DirectoryError> {
+    let path = directory.join("lock");
     let file = File::options()
         .create(true)
         .truncate(false)
         .write(true)
         .mode(0o600)
         .open(&path)
-        .map_err(folder_error("open the lock file", &path))?;
+        .map_err(directory_error("open the lock file", &path))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(FolderError::InUse {
-            path: folder.to_owned(),
+        Err(TryLockError::WouldBlock) => Err(DirectoryError::InUse {
+            path: directory.to_owned(),
         }),
-        Err(TryLockError::Error(source)) => Err(folder_error("lock the file", &path)(source)),
+        Err(TryLockError::Error(source)) => Err(directory_error("lock the file", &path)(source)),
     }
 }
 
-fn folder_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FolderError {
+fn directory_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DirectoryError {
     let path = path.to_owned();
-    move |source| FolderError::Io {
+    move |source| DirectoryError::Io {
         action,
         path,
         source,
@@ -331,23 +331,23 @@ fn folder_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> 
 /// A real directory with read access only. It takes no lock and opens no file for writing, so it can
 /// be used while a broker runs in the directory.
 #[derive(Debug)]
-pub struct ReadOnlyFolder {
+pub struct ReadOnlyDirectory {
     path: PathBuf,
 }
 
-impl ReadOnlyFolder {
+impl ReadOnlyDirectory {
     /// Opens an existing directory.
     ///
     /// # Errors
     /// The path does not exist, is not a directory, or is not readable.
     pub fn open(path: impl Into<PathBuf>) -> io::Result<Self> {
-        let folder = Self { path: path.into() };
-        folder.list()?;
-        Ok(folder)
+        let directory = Self { path: path.into() };
+        directory.list()?;
+        Ok(directory)
     }
 }
 
-impl Files for ReadOnlyFolder {
+impl Files for ReadOnlyDirectory {
     type File = File;
 
     fn list(&self) -> io::Result<Vec<String>> {
@@ -371,9 +371,9 @@ impl Files for ReadOnlyFolder {
     clippy::disallowed_methods,
     reason = "only this module lists directories"
 )]
-fn list(folder: &Path) -> io::Result<Vec<String>> {
+fn list(directory: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(directory)? {
         // The log's own file names are all UTF-8, so skip others.
         names.extend(entry?.file_name().into_string());
     }
@@ -553,11 +553,11 @@ impl Disk for FileDisk {
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        self.folder.sync_all()
+        self.directory.sync_all()
     }
 
     fn space(&self) -> io::Result<Space> {
-        let volume = rustix::fs::fstatvfs(&self.folder)?;
+        let volume = rustix::fs::fstatvfs(&self.directory)?;
         Ok(Space {
             available: volume.f_bavail.saturating_mul(volume.f_frsize),
             total: volume.f_blocks.saturating_mul(volume.f_frsize),

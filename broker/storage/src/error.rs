@@ -94,7 +94,7 @@ pub enum OpenError {
         /// Owner in the options.
         expected: u128,
     },
-    /// Another version of this program wrote the directory.
+    /// Another version of this binary wrote the directory.
     #[error("{file} was written by another version of Warren ({reason}): start that version")]
     Version {
         /// The unsupported file.

@@ -32,7 +32,7 @@
 //! | [`piece`], `log_files`, [`damage`] | records for a follower; all files for a new node; the repair of damaged records |
 //! | [`recovery`], [`retention`] | reading the directory after a crash; writing checkpoints and deleting segments |
 //! | [`reader`] | reading payloads by [`Position`], from any thread |
-//! | `folder` | the open directory with its segments and spare files |
+//! | `directory` | the open directory with its segments and spare files |
 //! | [`checkpoint`], [`synced_end`], `options` | the file of snapshots; the file that reveals a lost end of the log; [`Options`] |
 //! | `damaged_part` | [`DamagedPart`], the description of damaged records |
 //! | [`segment`] | the format of the log, and a single open segment |
@@ -44,10 +44,10 @@ mod archive;
 pub mod checkpoint;
 pub mod damage;
 mod damaged_part;
+mod directory;
 pub mod disk;
 mod error;
 pub mod faulty;
-mod folder;
 pub mod inspection;
 pub mod log;
 mod log_files;
@@ -68,7 +68,7 @@ pub use checkpoint::{Checkpoint, CheckpointPlan, Reclaimed, Retained, Snapshot};
 pub use damage::Missing;
 pub use damaged_part::DamagedPart;
 pub use disk::{
-    Disk, FileDisk, Files, FolderError, ReadOnlyFolder, Space, is_bad_sector, is_no_space,
+    DirectoryError, Disk, FileDisk, Files, ReadOnlyDirectory, Space, is_bad_sector, is_no_space,
 };
 pub use error::{CopyError, LogError, OpenError};
 pub use faulty::FaultyDisk;

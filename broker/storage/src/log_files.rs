@@ -8,9 +8,9 @@ use std::io::{self, ErrorKind, Read};
 use std::sync::Arc;
 
 use crate::checkpoint::copy::COPY_NAME;
+use crate::directory::{Checkpoints, Directory};
 use crate::disk::{Disk, write_synced};
 use crate::error::LogError;
-use crate::folder::{Checkpoints, Folder};
 use crate::retention::Retention;
 use crate::segment::{Segment, file_name, parse_file_name};
 use crate::{checkpoint, synced_end};
@@ -25,7 +25,7 @@ pub struct LogFile<D: Disk> {
     len: u64,
     used: u64,
     offset: u64,
-    folder: Arc<Folder<D>>,
+    directory: Arc<Directory<D>>,
     source: Source<D::File>,
 }
 
@@ -65,7 +65,7 @@ impl<D: Disk> Read for LogFile<D> {
             Source::Checkpoint(file) => file,
             Source::Segment(segment) => &segment.file,
         };
-        let disk = &self.folder.disk;
+        let disk = &self.directory.disk;
         disk.read_at(file, &mut buf[..count], self.offset)?;
         self.offset += count as u64;
         Ok(count)
@@ -76,7 +76,7 @@ impl<D: Disk> Retention<D> {
     /// Opens the last checkpoint, for [`install`](Self::install) on a follower. Returns `None` if
     /// there is none.
     pub fn checkpoint_file(&self) -> Result<Option<LogFile<D>>, LogError> {
-        self.open_checkpoint(&self.folder().checkpoints())
+        self.open_checkpoint(&self.directory().checkpoints())
     }
 
     pub(crate) fn open_checkpoint(
@@ -87,14 +87,17 @@ impl<D: Disk> Retention<D> {
             return Ok(None);
         };
         let name = checkpoint::FILE_NAME;
-        let folder = self.folder();
-        let file = folder.disk.open(name).map_err(LogError::io("open", name))?;
+        let directory = self.directory();
+        let file = directory
+            .disk
+            .open(name)
+            .map_err(LogError::io("open", name))?;
         Ok(Some(LogFile {
             name: name.to_owned(),
             len: checkpoint.len,
             used: checkpoint.len,
             offset: 0,
-            folder: Arc::clone(folder),
+            directory: Arc::clone(directory),
             source: Source::Checkpoint(file),
         }))
     }
@@ -104,12 +107,12 @@ impl<D: Disk> Retention<D> {
     /// # Errors
     /// The checkpoint cannot be opened.
     pub fn files(&self) -> Result<Vec<LogFile<D>>, LogError> {
-        let folder = self.folder();
+        let directory = self.directory();
         // No other checkpoint deletes segments until all of them are listed.
-        let checkpoints = folder.checkpoints();
+        let checkpoints = directory.checkpoints();
         let mut files = Vec::from_iter(self.open_checkpoint(&checkpoints)?);
-        let segments = folder.segments();
-        let written = folder.ends().written.point;
+        let segments = directory.segments();
+        let written = directory.ends().written.point;
         for segment in segments {
             let used = if segment.seq == written.segment {
                 written.offset
@@ -121,7 +124,7 @@ impl<D: Disk> Retention<D> {
                 len: segment.len.into(),
                 used: used.into(),
                 offset: 0,
-                folder: Arc::clone(folder),
+                directory: Arc::clone(directory),
                 source: Source::Segment(segment),
             });
         }

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use warren_consensus::{Members, RecordId};
 
+use crate::directory::Directory;
 use crate::disk::Disk;
 use crate::error::LogError;
-use crate::folder::Folder;
 use crate::reader::{LogReader, ReadError};
 use crate::segment::{
     Decoded, Kind, LogPoint, Position, RECORD_HEADER_LEN, RecordHeader, RecordHeaders,
@@ -46,7 +46,7 @@ pub struct Piece {
 
 /// Reads the records after a certain one, in their order.
 pub struct PieceReader<D: Disk> {
-    folder: Arc<Folder<D>>,
+    directory: Arc<Directory<D>>,
     segment: Arc<Segment<D::File>>,
     end: End,
 }
@@ -76,7 +76,7 @@ impl<D: Disk> LogReader<D> {
     /// Returns the segment that should contain a record. If [`pieces_after`](Self::pieces_after) does not find the record, an
     /// earlier one in this segment may be damaged.
     pub fn segment_with(&self, record: RecordId) -> Option<u32> {
-        self.folder()
+        self.directory()
             .continuous_segments()
             .iter()
             .rfind(|segment| segment.previous.index < record.index)
@@ -85,7 +85,7 @@ impl<D: Disk> LogReader<D> {
 
     /// Returns the last record of a segment. `None`: the log writes to the segment, or has deleted it.
     pub fn end_of_segment(&self, seq: u32) -> Option<RecordId> {
-        let segments = self.folder().continuous_segments();
+        let segments = self.directory().continuous_segments();
         let segment = segments.iter().position(|segment| segment.seq == seq)?;
         Some(segments.get(segment + 1)?.previous)
     }
@@ -93,9 +93,9 @@ impl<D: Disk> LogReader<D> {
     /// Returns a reader for the records after `last`. Returns `None` if the log does not contain
     /// `last`, or has deleted a later record. The follower then needs a checkpoint.
     pub fn pieces_after(&self, last: RecordId) -> Result<Option<PieceReader<D>>, LogError> {
-        let place = self.folder().find(last)?;
+        let place = self.directory().find(last)?;
         Ok(place.map(|place| PieceReader {
-            folder: Arc::clone(self.folder()),
+            directory: Arc::clone(self.directory()),
             end: End {
                 offset: place.end,
                 last,
@@ -133,7 +133,7 @@ impl<D: Disk> PieceReader<D> {
 
     /// `can_wait`: whether a read may wait for the disk. Otherwise it fails with [`ErrorKind::WouldBlock`].
     fn read_next(&mut self, max_bytes: u32, can_wait: bool) -> Result<Option<Piece>, ReadError> {
-        let written = self.folder.ends().written.point;
+        let written = self.directory.ends().written.point;
         if self.end.is_sealed && self.segment.seq < written.segment {
             self.begin_next_segment()?;
         }
@@ -176,7 +176,7 @@ impl<D: Disk> PieceReader<D> {
     fn begin_next_segment(&mut self) -> Result<(), ReadError> {
         let segment = self.segment.seq + 1;
         self.segment = self
-            .folder
+            .directory
             .segment(segment)
             .ok_or(ReadError::Deleted { segment })?;
         self.end.offset = SEGMENT_HEADER_LEN;
@@ -285,7 +285,7 @@ impl<D: Disk> PieceReader<D> {
 
     fn read(&self, offset: u32, len: u32, can_wait: bool) -> Result<Bytes, ReadError> {
         let mut bytes = BytesMut::zeroed(len as usize);
-        let disk = &self.folder.disk;
+        let disk = &self.directory.disk;
         let file = &self.segment.file;
         let is_read = if can_wait {
             disk.read_at(file, &mut bytes, offset.into()).map(|()| true)

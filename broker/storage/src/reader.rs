@@ -7,8 +7,8 @@ use bytes::{Bytes, BytesMut};
 use warren_consensus::RecordId;
 
 use crate::checkpoint::CheckpointReader;
+use crate::directory::Directory;
 use crate::disk::Disk;
-use crate::folder::Folder;
 use crate::segment::{
     Decoded, Position, RECORD_HEADER_LEN, RecordHeader, SEGMENT_HEADER_LEN, Segment, StampedRange,
     file_name, stamp,
@@ -23,13 +23,13 @@ const LOAD_STEP: u32 = 128 << 10;
 /// A position is readable when its record was reported as synced or recovered, and until
 /// [`Retention::checkpoint`](crate::Retention::checkpoint) deletes its segment.
 pub struct LogReader<D: Disk> {
-    folder: Arc<Folder<D>>,
+    directory: Arc<Directory<D>>,
 }
 
 impl<D: Disk> Clone for LogReader<D> {
     fn clone(&self) -> Self {
         Self {
-            folder: Arc::clone(&self.folder),
+            directory: Arc::clone(&self.directory),
         }
     }
 }
@@ -69,12 +69,12 @@ pub enum ReadError {
 }
 
 impl<D: Disk> LogReader<D> {
-    pub(crate) fn new(folder: Arc<Folder<D>>) -> Self {
-        Self { folder }
+    pub(crate) fn new(directory: Arc<Directory<D>>) -> Self {
+        Self { directory }
     }
 
-    pub(crate) fn folder(&self) -> &Arc<Folder<D>> {
-        &self.folder
+    pub(crate) fn directory(&self) -> &Arc<Directory<D>> {
+        &self.directory
     }
 
     /// Returns the payload of a record and verifies its checksums. `position` must be the one that
@@ -84,7 +84,7 @@ impl<D: Disk> LogReader<D> {
         let start = position.offset - RECORD_HEADER_LEN;
         let header_len = RECORD_HEADER_LEN as usize;
         let mut record = BytesMut::zeroed(header_len + position.len as usize);
-        self.folder
+        self.directory
             .disk
             .read_at(&segment.file, &mut record, start.into())
             .map_err(|source| ReadError::Io { position, source })?;
@@ -109,7 +109,7 @@ impl<D: Disk> LogReader<D> {
     pub fn read_part(&self, part: Position) -> Result<Bytes, ReadError> {
         let segment = self.segment(part)?;
         let mut bytes = BytesMut::zeroed(part.len as usize);
-        self.folder
+        self.directory
             .disk
             .read_at(self.random_file(&segment), &mut bytes, part.offset.into())
             .map_err(|source| ReadError::Io {
@@ -126,7 +126,7 @@ impl<D: Disk> LogReader<D> {
         let segment = self.segment(part)?;
         let mut bytes = BytesMut::zeroed(part.len as usize);
         let is_cached = self
-            .folder
+            .directory
             .disk
             .read_cached_at(self.random_file(&segment), &mut bytes, part.offset.into())
             .map_err(|source| ReadError::Io {
@@ -143,7 +143,7 @@ impl<D: Disk> LogReader<D> {
     pub fn start_read(&self, range: Position) {
         if let Ok(segment) = self.segment(range) {
             let file = self.random_file(&segment);
-            let disk = &self.folder.disk;
+            let disk = &self.directory.disk;
             disk.start_read(file, range.offset.into(), range.len.into());
         }
     }
@@ -164,7 +164,7 @@ impl<D: Disk> LogReader<D> {
     /// Returns the stamp with which the log has [placed](crate::Record::placed) `part`, and all bytes with the same one. Does
     /// not read the disk. `None`: the log has no record there, or has lost it.
     pub fn stamp(&self, part: Position) -> Option<StampedRange> {
-        let segment = self.folder.segment(part.segment)?;
+        let segment = self.directory.segment(part.segment)?;
         let (term, bytes) = segment.terms().at(part.offset)?;
         Some(StampedRange {
             stamp: stamp(segment.epoch, term),
@@ -178,12 +178,12 @@ impl<D: Disk> LogReader<D> {
 
     /// See [`Disk::has_stalled_read`].
     pub fn has_stalled_read(&self) -> bool {
-        self.folder.disk.has_stalled_read()
+        self.directory.disk.has_stalled_read()
     }
 
     /// Returns the length of a segment in bytes.
     pub fn segment_len(&self, segment: u32) -> Result<u32, ReadError> {
-        match self.folder.segment(segment) {
+        match self.directory.segment(segment) {
             Some(segment) => Ok(segment.len),
             None => Err(ReadError::Deleted { segment }),
         }
@@ -192,13 +192,13 @@ impl<D: Disk> LogReader<D> {
     /// Returns the last record that the checkpoint contains, or `None` without a readable checkpoint. Reads only headers, but
     /// waits for the disk.
     pub fn last_in_checkpoint(&self) -> Option<RecordId> {
-        CheckpointReader::open(&self.folder.disk)
+        CheckpointReader::open(&self.directory.disk)
             .and_then(CheckpointReader::last_record)
             .ok()
     }
 
     fn random_file<'a>(&self, segment: &'a Segment<D::File>) -> &'a D::File {
-        let disk = &self.folder.disk;
+        let disk = &self.directory.disk;
         let file = segment.random_file.get_or_init(|| {
             let name = file_name(segment.seq);
             let file = disk.open_for_random_reads(&name)?;
@@ -209,7 +209,7 @@ impl<D: Disk> LogReader<D> {
 
     fn segment(&self, position: Position) -> Result<Arc<Segment<D::File>>, ReadError> {
         let segment = self
-            .folder
+            .directory
             .segment(position.segment)
             .ok_or(ReadError::Deleted {
                 segment: position.segment,

@@ -14,9 +14,9 @@ use std::io;
 
 use warren_consensus::RecordId;
 
+use crate::directory::Directory;
 use crate::disk::{Disk, Files, is_no_space, write_synced};
 use crate::error::{LogError, OpenError};
-use crate::folder::Folder;
 use crate::log::Log;
 use crate::log_files::{is_local_file, is_log_file, is_unused_file};
 use crate::recovery::{Recovered, read_header_of};
@@ -45,13 +45,13 @@ impl<D: Disk> Log<D> {
         let last = self.last();
         let first = after.index + 1;
         let name = format!("{PREFIX}{first}-{}-term-{}", last.index, last.term);
-        let folder = self.folder();
-        let existing = folder
+        let directory = self.directory();
+        let existing = directory
             .disk
             .list()
             .map_err(LogError::io("list the files of", "the log directory"))?;
-        let end = folder.ends().written.point;
-        for segment in folder.segments().iter().rev() {
+        let end = directory.ends().written.point;
+        for segment in directory.segments().iter().rev() {
             let target = format!("{name}.{}", file_name(segment.seq));
             // A file gets this name only when it is complete, so a repeated call can skip it.
             if !existing.contains(&target) {
@@ -60,26 +60,26 @@ impl<D: Disk> Log<D> {
                 } else {
                     segment.len
                 };
-                copy_records(folder, segment, used, after, &target)?;
+                copy_records(directory, segment, used, after, &target)?;
             }
             if segment.previous.index <= after.index {
                 break;
             }
         }
-        folder.sync_name(&name)?;
+        directory.sync_name(&name)?;
         Ok(name)
     }
 }
 
 /// Writes the records behind `after` from the first `used` bytes of a segment to the file `target`.
 fn copy_records<D: Disk>(
-    folder: &Folder<D>,
+    directory: &Directory<D>,
     segment: &Segment<D::File>,
     used: u32,
     after: RecordId,
     target: &str,
 ) -> Result<(), LogError> {
-    let mut segment_reader = SegmentReader::new(&folder.disk, segment);
+    let mut segment_reader = SegmentReader::new(&directory.disk, segment);
     let mut records = record_headers(&mut segment_reader, used).map_err(read_error)?;
     records.retain(|(_, record)| record.id.index > after.index);
     let (Some((start, _)), Some((last_offset, last))) = (records.first(), records.last()) else {
@@ -91,20 +91,23 @@ fn copy_records<D: Disk>(
         previous: segment.previous.max(after),
         ..segment.header()
     };
-    let unfinished = folder.unfinished_name();
-    let write_error = |source| folder.creation_error(&unfinished, "write", target, source);
-    let file = folder
+    let unfinished = directory.unfinished_name();
+    let write_error = |source| directory.creation_error(&unfinished, "write", target, source);
+    let file = directory
         .create_with_reserve(&unfinished, header.segment_len.into())
         .map_err(write_error)?;
-    write_synced(&folder.disk, &file, &header.encode(), 0).map_err(write_error)?;
+    write_synced(&directory.disk, &file, &header.encode(), 0).map_err(write_error)?;
     // The records keep their offsets, because their checksums and those of their messages depend on them.
     for offset in (*start..end).step_by(STEP as usize) {
         let bytes = segment_reader
             .bytes(offset, STEP.min(end - offset))
             .map_err(read_error)?;
-        write_synced(&folder.disk, &file, &bytes, offset.into()).map_err(write_error)?;
+        write_synced(&directory.disk, &file, &bytes, offset.into()).map_err(write_error)?;
     }
-    folder.disk.rename(&unfinished, target).map_err(write_error)
+    directory
+        .disk
+        .rename(&unfinished, target)
+        .map_err(write_error)
 }
 
 /// Returns the offsets and headers of the readable records in the first `used` bytes of a segment.

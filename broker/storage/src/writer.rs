@@ -22,9 +22,9 @@ use std::time::{Duration, Instant};
 
 use warren_consensus::RecordId;
 
+use crate::directory::{Directory, Preparation};
 use crate::disk::Disk;
 use crate::error::LogError;
-use crate::folder::{Folder, Preparation};
 use crate::log::{Log, Record};
 use crate::segment::{Kind, LogEnd, Position, Tag};
 
@@ -156,7 +156,7 @@ impl LogWriter {
             has_work: AtomicBool::new(false),
             counters: Counters::default(),
         });
-        let preparer = SegmentPreparer::spawn(Arc::clone(log.folder()))?;
+        let preparer = SegmentPreparer::spawn(Arc::clone(log.directory()))?;
         let worker = Worker {
             log,
             completion,
@@ -644,7 +644,7 @@ impl<D: Disk, C> Drop for Worker<D, C> {
     /// Also runs if a callback panics, so that no other thread waits for the stopped log thread.
     fn drop(&mut self) {
         self.shared.close();
-        self.log.folder().close();
+        self.log.directory().close();
     }
 }
 
@@ -655,7 +655,7 @@ struct SegmentPreparer {
 }
 
 impl SegmentPreparer {
-    fn spawn<D: Disk>(folder: Arc<Folder<D>>) -> io::Result<Self> {
+    fn spawn<D: Disk>(directory: Arc<Directory<D>>) -> io::Result<Self> {
         let (requests, received): (_, Receiver<Preparation>) = sync_channel(1);
         let thread = thread::Builder::new()
             .name("log-prepare".to_owned())
@@ -663,7 +663,7 @@ impl SegmentPreparer {
                 for preparation in received {
                     // If this fails, the log thread creates the file when it needs it, and reports
                     // any error.
-                    let _ = folder.prepare_spare(preparation, thread::sleep);
+                    let _ = directory.prepare_spare(preparation, thread::sleep);
                 }
             })?;
         Ok(Self {

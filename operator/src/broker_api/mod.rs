@@ -4,8 +4,8 @@
 //! limits and streams.
 
 pub mod credentials;
-pub(crate) mod figures;
 mod queue_selector;
+pub(crate) mod statistics;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -28,8 +28,8 @@ use x509_parser::pem::Pem;
 
 use crate::platform::pacer::Pacer;
 use credentials::Credentials;
-use figures::Figures;
 pub use queue_selector::QueueSelector;
+use statistics::Statistics;
 
 /// Port of the broker's health checks and Prometheus metrics.
 pub(crate) const METRICS_PORT: i32 = 15692;
@@ -47,13 +47,13 @@ const ANSWER_LENGTH_MAX: usize = 1 << 20;
 /// Limit for the reason of an error, in bytes.
 const REASON_LENGTH_MAX: usize = 512;
 
-const FIGURES_PATH: &str = "/api/warren/statistics";
+const STATISTICS_PATH: &str = "/api/warren/statistics";
 
-/// The broker's limit of queues in one stream of figures.
-const FIGURES_QUEUES_MAX: usize = 256;
+/// The broker's limit of queues in one stream of statistics.
+const STATISTICS_QUEUES_MAX: usize = 256;
 
 /// Limit for the query of such a stream, in bytes. The broker accepts 16 KiB for the whole head of a request.
-const FIGURES_QUERY_LENGTH_MAX: usize = 12 << 10;
+const STATISTICS_QUERY_LENGTH_MAX: usize = 12 << 10;
 
 /// Address of a broker's management API, and the credentials for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,10 +84,10 @@ pub enum BrokerError {
         "the operator cannot verify the broker without a CA certificate: add it as ca.crt to the Secret with the certificate"
     )]
     NoCa,
-    /// A stream of figures was interrupted.
+    /// A stream of statistics was interrupted.
     #[error("the broker interrupted its answer: {0}")]
     Interrupted(#[source] LinesCodecError),
-    /// A line of figures cannot be decoded.
+    /// A line of statistics cannot be decoded.
     #[error("the broker's queue statistics have a format that this release does not know: {0}")]
     InvalidLine(#[source] serde_json::Error),
     /// The broker cannot serve the call now, for example because it is stopping or its volume is
@@ -127,19 +127,19 @@ impl BrokerError {
     }
 }
 
-/// A line in the stream of figures.
+/// A line in the stream of statistics.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Line {
-    /// The figures of a queue changed.
+    /// The statistics of a queue changed.
     Queue {
         /// Virtual host of the queue.
         vhost: String,
         /// Name of the queue.
         name: String,
-        /// Figures of the queue, or `None` if it does not exist.
-        figures: Option<Figures>,
+        /// Statistics of the queue, or `None` if it does not exist.
+        statistics: Option<Statistics>,
     },
-    /// The queues of a pattern changed. The figures of new ones have preceded this line.
+    /// The queues of a pattern changed. The statistics of new ones have preceded this line.
     Pattern {
         /// The pattern.
         selector: QueueSelector,
@@ -148,7 +148,7 @@ pub enum Line {
         /// True if the broker leaves out further queues.
         is_truncated: bool,
     },
-    /// The figures of all queues are unchanged.
+    /// The statistics of all queues are unchanged.
     Alive,
 }
 
@@ -230,7 +230,7 @@ impl BrokerApi {
             .map_err(BrokerError::invalid_endpoint)?;
         let mut config = Config::new(uri);
         config.connect_timeout = Some(CONNECT_TIMEOUT);
-        // The stream of figures has no end. All other calls have CALL_TIMEOUT.
+        // The stream of statistics has no end. All other calls have CALL_TIMEOUT.
         config.read_timeout = None;
         // The callers try again at their own pace.
         config.default_retry = false;
@@ -277,18 +277,18 @@ impl BrokerApi {
         self
     }
 
-    /// Streams the figures of `queues` whenever they change. A broker of an earlier release ignores patterns.
+    /// Streams the statistics of `queues` whenever they change. A broker of an earlier release ignores patterns.
     ///
     /// # Errors
     /// The broker cannot be reached, or rejects the call. The stream ends after its first error.
-    pub async fn figures(
+    pub async fn statistics(
         &self,
         queues: &[&QueueSelector],
     ) -> Result<BoxStream<'static, Result<Line, BrokerError>>, BrokerError> {
-        let request = Request::get(format!("{FIGURES_PATH}?{}", figures_query(queues)))
+        let request = Request::get(format!("{STATISTICS_PATH}?{}", statistics_query(queues)))
             .body(Body::empty())
             .map_err(BrokerError::invalid_endpoint)?;
-        let body = timeout(CALL_TIMEOUT, self.open_figures(request))
+        let body = timeout(CALL_TIMEOUT, self.open_statistics(request))
             .await
             .unwrap_or(Err(BrokerError::Timeout))?;
         let bytes = StreamReader::new(BodyDataStream::new(body).map_err(std::io::Error::other));
@@ -299,13 +299,13 @@ impl BrokerApi {
             .boxed())
     }
 
-    async fn open_figures(&self, request: Request<Body>) -> Result<Body, BrokerError> {
+    async fn open_statistics(&self, request: Request<Body>) -> Result<Body, BrokerError> {
         let response = self.send(request).await?;
         if response.status().is_success() {
             return Ok(response.into_body());
         }
-        let answer = read_answer(FIGURES_PATH, response).await?;
-        Err(unexpected(FIGURES_PATH, &answer))
+        let answer = read_answer(STATISTICS_PATH, response).await?;
+        Err(unexpected(STATISTICS_PATH, &answer))
     }
 
     /// Sends one call with `body` as JSON. An HTTP error is an answer, except 401.
@@ -535,7 +535,7 @@ enum EncodedLine {
         vhost: String,
         name: String,
         #[serde(flatten)]
-        figures: Option<Figures>,
+        statistics: Option<Statistics>,
     },
     Pattern {
         vhost: String,
@@ -556,11 +556,11 @@ fn decode_line(line: &str) -> Result<Option<Line>, BrokerError> {
         EncodedLine::Queue {
             vhost,
             name,
-            figures,
+            statistics,
         } => Some(Line::Queue {
             vhost,
             name,
-            figures,
+            statistics,
         }),
         EncodedLine::Pattern {
             vhost,
@@ -577,12 +577,13 @@ fn decode_line(line: &str) -> Result<Option<Line>, BrokerError> {
     })
 }
 
-/// Returns whether the broker accepts these queues in one call of [`BrokerApi::figures`].
+/// Returns whether the broker accepts these queues in one call of [`BrokerApi::statistics`].
 pub(crate) fn fits_one_stream(queues: &[&QueueSelector]) -> bool {
-    queues.len() <= FIGURES_QUEUES_MAX && figures_query(queues).len() <= FIGURES_QUERY_LENGTH_MAX
+    queues.len() <= STATISTICS_QUEUES_MAX
+        && statistics_query(queues).len() <= STATISTICS_QUERY_LENGTH_MAX
 }
 
-fn figures_query(queues: &[&QueueSelector]) -> String {
+fn statistics_query(queues: &[&QueueSelector]) -> String {
     let parameters: Vec<String> = queues
         .iter()
         .map(|selector| {
@@ -614,8 +615,8 @@ pub(crate) fn encoded(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use figures::Peer;
     use futures::StreamExt;
+    use statistics::Peer;
     use tokio_util::codec::LinesCodecError;
 
     #[test]
@@ -647,7 +648,7 @@ mod tests {
             prefetch: 20,
             unacked: 2,
         };
-        let figures = Figures {
+        let statistics = Statistics {
             at_ms: 7,
             since_ms: 5,
             ready: 1,
@@ -657,14 +658,14 @@ mod tests {
             completed: 1,
             unacked_message_ms: 9,
             peers: vec![peer],
-            ..Figures::default()
+            ..Statistics::default()
         };
         let vhost = "/".to_owned();
         let name = "q".to_owned();
         let expected = Line::Queue {
             vhost: vhost.clone(),
             name: name.clone(),
-            figures: Some(figures),
+            statistics: Some(statistics),
         };
         assert_eq!(decode_line(queue).unwrap(), Some(expected));
         let gone = r#"{"kind":"queue","vhost":"/","name":"q","at_ms":7,"since_ms":5}"#;
@@ -673,7 +674,7 @@ mod tests {
             Some(Line::Queue {
                 vhost,
                 name,
-                figures: None
+                statistics: None
             })
         );
         assert_eq!(
@@ -688,7 +689,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_line_without_end_breaks_the_figures_off() {
+    async fn a_line_without_end_breaks_the_statistics_off() {
         let endless = || async {
             axum::body::Body::from_stream(futures::stream::repeat_with(|| {
                 Ok::<_, std::io::Error>(vec![b' '; 65_536])
@@ -710,7 +711,7 @@ mod tests {
         })
         .unwrap();
         let queue = QueueSelector::name("/", "q");
-        let mut lines = broker.figures(&[&queue]).await.unwrap();
+        let mut lines = broker.statistics(&[&queue]).await.unwrap();
         let broken = lines.next().await.unwrap().unwrap_err();
         assert!(
             matches!(

@@ -220,7 +220,7 @@ impl Transition<'_> {
     /// The Event for a problem with consumers, unless [`Self::degraded_event`] reports it.
     fn consumers_event(self) -> Option<Event> {
         let previous = self.previous?;
-        // Before the first condition the broker has not started yet, so missing figures are
+        // Before the first condition the broker has not started yet, so missing statistics are
         // expected.
         find(previous, CONSUMERS_READY)?;
         problem_event(consumer_problem(previous), consumer_problem(self.next))

@@ -26,7 +26,7 @@ use crate::metrics::Metrics;
 use crate::platform::Shutdown;
 use crate::platform::leader::Candidate;
 use crate::platform::scope::Scope;
-use crate::scaling::{Claims, FigureStreams};
+use crate::scaling::{Claims, StatisticsStreams};
 use crate::teams::{self, TeamsOptions};
 use config::Config;
 use health::Health;
@@ -142,7 +142,7 @@ impl Operator {
             scopes: self.scopes.clone(),
             brokers: brokers.clone(),
             claims: claims.clone(),
-            streams: FigureStreams::default(),
+            streams: StatisticsStreams::default(),
             metrics: self.metrics.clone(),
             recorder: self.recorder.clone(),
         });

@@ -1,6 +1,6 @@
 //! Detection of pods that do not consume, for example because they crash.
 
-use crate::broker_api::figures::Figures;
+use crate::broker_api::statistics::Statistics;
 
 /// Time that requested pods have to start and to connect, in milliseconds.
 const START_MAX_MS: u64 = 50_000;
@@ -22,18 +22,18 @@ pub(super) struct ConsumerAbsence {
 
 impl ConsumerAbsence {
     /// Returns whether no consumer works although `replicas` pods are requested and messages wait.
-    pub(super) fn update(&mut self, figures: &Figures, replicas: u32, now_ms: u64) -> bool {
-        let has_progress = self.completed != figures.completed;
-        if has_progress || figures.depth() == 0 || replicas == 0 {
+    pub(super) fn update(&mut self, statistics: &Statistics, replicas: u32, now_ms: u64) -> bool {
+        let has_progress = self.completed != statistics.completed;
+        if has_progress || statistics.depth() == 0 || replicas == 0 {
             *self = Self {
-                completed: figures.completed,
+                completed: statistics.completed,
                 ..Self::default()
             };
         }
-        if figures.depth() == 0 || replicas == 0 {
+        if statistics.depth() == 0 || replicas == 0 {
             return false;
         }
-        if figures.peers.iter().all(|peer| peer.consumers == 0) {
+        if statistics.peers.iter().all(|peer| peer.consumers == 0) {
             self.present_since_ms = None;
         } else {
             let present_since_ms = *self.present_since_ms.get_or_insert(now_ms);
@@ -50,31 +50,34 @@ impl ConsumerAbsence {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::broker_api::figures::Peer;
+    use crate::broker_api::statistics::Peer;
 
-    fn figures(completed: u64, consumers: u64) -> Figures {
+    fn statistics(completed: u64, consumers: u64) -> Statistics {
         let peer = Peer {
             consumers,
             ..Peer::default()
         };
-        Figures {
+        Statistics {
             ready: 100,
             completed,
             peers: vec![peer],
-            ..Figures::default()
+            ..Statistics::default()
         }
     }
 
     #[test]
     fn pods_have_a_limited_time_to_connect() {
         let mut absence = ConsumerAbsence::default();
-        assert!(!absence.update(&figures(0, 0), 0, 0), "no pod is requested");
-        assert!(!absence.update(&figures(0, 0), 4, 100_000));
-        assert!(!absence.update(&figures(0, 0), 4, 149_999));
-        assert!(absence.update(&figures(0, 0), 4, 150_000));
-        assert!(absence.update(&figures(0, 1), 4, 151_000));
-        assert!(!absence.update(&figures(0, 1), 4, 161_000), "a slow job");
-        let idle = Figures::default();
+        assert!(
+            !absence.update(&statistics(0, 0), 0, 0),
+            "no pod is requested"
+        );
+        assert!(!absence.update(&statistics(0, 0), 4, 100_000));
+        assert!(!absence.update(&statistics(0, 0), 4, 149_999));
+        assert!(absence.update(&statistics(0, 0), 4, 150_000));
+        assert!(absence.update(&statistics(0, 1), 4, 151_000));
+        assert!(!absence.update(&statistics(0, 1), 4, 161_000), "a slow job");
+        let idle = Statistics::default();
         assert!(!absence.update(&idle, 4, 900_000), "the queue is empty");
     }
 
@@ -83,7 +86,7 @@ mod tests {
         let mut absence = ConsumerAbsence::default();
         let is_absent = (0..60).map(|second| {
             let is_connected = second % 10 == 0;
-            absence.update(&figures(0, u64::from(is_connected)), 1, second * 1_000)
+            absence.update(&statistics(0, u64::from(is_connected)), 1, second * 1_000)
         });
         assert_eq!(is_absent.filter(|is_absent| *is_absent).count(), 10);
     }
@@ -92,7 +95,7 @@ mod tests {
     fn completed_messages_prove_that_consumers_work() {
         let mut absence = ConsumerAbsence::default();
         for second in 0..200 {
-            assert!(!absence.update(&figures(second / 40, 0), 1, second * 1_000));
+            assert!(!absence.update(&statistics(second / 40, 0), 1, second * 1_000));
         }
     }
 }

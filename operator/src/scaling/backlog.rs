@@ -1,6 +1,6 @@
 //! Waiting messages of a queue: the time that pods have had for them, and bursts.
 
-use crate::broker_api::figures::Figures;
+use crate::broker_api::statistics::Statistics;
 
 /// A backlog has grown if it exceeds the previous one by this part, and by [`GROWTH_MIN`].
 const GROWTH_PART: u64 = 10;
@@ -34,15 +34,21 @@ struct Burst {
 }
 
 impl Backlog {
-    /// Records figures at `now_ms`, `passed_ms` after the last ones, while `replicas` pods are
+    /// Records statistics at `now_ms`, `passed_ms` after the last ones, while `replicas` pods are
     /// requested.
-    pub(super) fn record(&mut self, figures: &Figures, replicas: u32, passed_ms: u64, now_ms: u64) {
-        let depth = figures.depth();
-        let has_all_pods = replicas > 0 && figures.peers.len() as u64 >= u64::from(replicas);
+    pub(super) fn record(
+        &mut self,
+        statistics: &Statistics,
+        replicas: u32,
+        passed_ms: u64,
+        now_ms: u64,
+    ) {
+        let depth = statistics.depth();
+        let has_all_pods = replicas > 0 && statistics.peers.len() as u64 >= u64::from(replicas);
         if has_all_pods {
             self.served_ms = self.served_ms.saturating_add(passed_ms);
         }
-        if figures.ready == 0 {
+        if statistics.ready == 0 {
             self.served_ms = 0;
         } else if has_grown(self.depth, depth) {
             // New messages have their whole time left, so the mean of all messages decreases.

@@ -1,6 +1,6 @@
 //! The scaler of one workload: gives its target the number of pods that its queues need.
 //!
-//! Additional pods are requested as soon as the figures show that they are needed. Fewer pods are
+//! Additional pods are requested as soon as the statistics show that they are needed. Fewer pods are
 //! requested when the pods to remove have no messages. Without a target, the scaler only publishes
 //! the number. Scaling and draining have separate retries, so that a target can grow while its pods
 //! cannot be drained.
@@ -14,7 +14,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use tracing::{info, warn};
 
 use super::ConsumerRef;
-use super::desired_replicas::{DesiredReplicas, FIGURES_AGE_MAX_MS};
+use super::desired_replicas::{DesiredReplicas, STATISTICS_AGE_MAX_MS};
 use super::drains::{Drains, ScaledQueues};
 use super::listener::{Clock, Load, RETRY_DELAY_MAX, ScalerInput, SharedLoad};
 use super::pod_watch::PodWatch;
@@ -28,11 +28,11 @@ use super::warnings::{PodFacts, warnings};
 use super::workload::{Entry, Workload};
 use crate::api::Target;
 use crate::broker_api::BrokerApi;
-use crate::broker_api::figures::Figures;
+use crate::broker_api::statistics::Statistics;
 use crate::platform::api_server::error_message;
 use crate::platform::backoff::Retry;
 
-/// Time between two decisions without new figures.
+/// Time between two decisions without new statistics.
 const PERIOD: Duration = Duration::from_secs(2);
 
 /// Limit for changes that no Event has reported yet. They wait while the API server rejects the
@@ -196,13 +196,13 @@ impl ConsumerScaler {
         };
         let mut desired = self.decide(workload, current.replicas);
         let mut replicas = desired.replicas;
-        // Without figures, the number never decreases.
+        // Without statistics, the number never decreases.
         if replicas <= current.replicas
-            && let Some(figures) = self.figures()
+            && let Some(statistics) = self.statistics()
         {
             let remaining = tokio::select! {
                 biased;
-                remaining = self.drain(workload, target, broker, &figures, replicas) => remaining,
+                remaining = self.drain(workload, target, broker, &statistics, replicas) => remaining,
                 // More pods are requested at once, and not after the drain of others.
                 () = self.needs_more_than(workload, current.replicas) => {
                     DesiredReplicas::new(current.replicas, Reason::Draining)
@@ -241,14 +241,14 @@ impl ConsumerScaler {
         workload: &Workload,
         target: &mut ScaledTarget,
         broker: Option<&BrokerApi>,
-        figures: &Figures,
+        statistics: &Statistics,
         desired: u32,
     ) -> DesiredReplicas {
         let queues = {
             let demand = &self.load.lock().demand;
             ScaledQueues {
                 selectors: &workload.selectors,
-                figures,
+                statistics,
                 acknowledges_early: demand.acknowledges_early(workload),
                 idle_time: Duration::from_millis(demand.idle_ms(self.clock.now_ms())),
             }
@@ -275,9 +275,9 @@ impl ConsumerScaler {
         let update = async {
             if !workload.protects_busy_pods {
                 protection.release(&access, pods).await;
-            } else if let Some(figures) = self.figures() {
-                // Without figures, each pod stays as it is.
-                protection.protect(&access, pods, &figures).await;
+            } else if let Some(statistics) = self.statistics() {
+                // Without statistics, each pod stays as it is.
+                protection.protect(&access, pods, &statistics).await;
             }
         };
         tokio::select! {
@@ -293,7 +293,7 @@ impl ConsumerScaler {
         };
     }
 
-    /// Resolves when new figures show that the workload needs more than `replicas` pods.
+    /// Resolves when new statistics show that the workload needs more than `replicas` pods.
     async fn needs_more_than(&self, workload: &Workload, replicas: u32) {
         loop {
             self.load.updated.notified().await;
@@ -374,10 +374,10 @@ impl ConsumerScaler {
         demand.desired_replicas(workload, current, self.clock.now_ms())
     }
 
-    /// The sum of the figures of all queues, unless they have expired.
-    fn figures(&self) -> Option<Figures> {
+    /// The sum of the statistics of all queues, unless they have expired.
+    fn statistics(&self) -> Option<Statistics> {
         let demand = &self.load.lock().demand;
-        demand.current_figures(self.clock.now_ms()).cloned()
+        demand.current_statistics(self.clock.now_ms()).cloned()
     }
 
     fn record_scale_up(&self) {
@@ -433,12 +433,12 @@ impl ConsumerScaler {
         }
     }
 
-    /// Returns whether `report` must replace the status of an entry. Shortly after the start, missing figures are no problem.
+    /// Returns whether `report` must replace the status of an entry. Shortly after the start, missing statistics are no problem.
     fn is_status_due(&self, entry: &Entry, report: &Report) -> bool {
         match self.published.get(&entry.name) {
             Some(published) => published.is_outdated_by(report, Instant::now()),
             None if report.desired.reason == Reason::StatisticsMissing => {
-                self.started.elapsed().as_millis() > FIGURES_AGE_MAX_MS.into()
+                self.started.elapsed().as_millis() > STATISTICS_AGE_MAX_MS.into()
             }
             None => true,
         }

@@ -2,12 +2,12 @@
 
 use std::collections::VecDeque;
 
-use crate::broker_api::figures::Figures;
+use crate::broker_api::statistics::Statistics;
 
 /// Recent history of a queue.
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
-    /// Time since which figures have arrived without interruption.
+    /// Time since which statistics have arrived without interruption.
     unbroken_since_ms: Option<u64>,
     /// The largest need of the remembered time, then the largest one after it, and so on.
     needs: VecDeque<Need>,
@@ -24,23 +24,23 @@ struct Need {
 }
 
 impl History {
-    /// Starts a new history after missing figures.
+    /// Starts a new history after missing statistics.
     pub(super) fn interrupt(&mut self) {
         self.unbroken_since_ms = None;
         self.needs.clear();
         self.idle_since_ms = None;
     }
 
-    /// Records figures at `now_ms`.
-    pub(super) fn record(&mut self, figures: &Figures, now_ms: u64) {
+    /// Records statistics at `now_ms`.
+    pub(super) fn record(&mut self, statistics: &Statistics, now_ms: u64) {
         self.unbroken_since_ms.get_or_insert(now_ms);
-        if figures.depth() > 0 || figures.published != self.published {
+        if statistics.depth() > 0 || statistics.published != self.published {
             self.idle_since_ms = None;
         }
-        if figures.depth() == 0 {
+        if statistics.depth() == 0 {
             self.idle_since_ms.get_or_insert(now_ms);
         }
-        self.published = figures.published;
+        self.published = statistics.published;
     }
 
     /// Records the number of pods that the load needs at `now_ms`, and forgets needs that are older

@@ -1,4 +1,4 @@
-//! Reads the figures of one broker for all consumers of its MessageQueue.
+//! Reads the statistics of one broker for all consumers of its MessageQueue.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -28,7 +28,7 @@ pub(super) const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 /// Delay before a scaler that has panicked is started again.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
-/// Reads figures for the consumers of one MessageQueue.
+/// Reads statistics for the consumers of one MessageQueue.
 pub(super) struct Listener {
     context: ScalingContext,
     queue: QueueRef,
@@ -203,9 +203,9 @@ impl Listener {
         self.scalers.insert(name, ScalerHandle { input, load });
     }
 
-    /// Records the figures of all workloads, and the errors of their streams.
+    /// Records the statistics of all workloads, and the errors of their streams.
     async fn listen(&self, spec: &ScalingSpec) -> Infallible {
-        // All queues of a workload are in one stream, so that its figures expire together.
+        // All queues of a workload are in one stream, so that its statistics expire together.
         let mut groups: Vec<(Queues, Vec<&ScalerHandle>)> = Vec::new();
         for scaler in self.scalers.values() {
             let selectors = scaler.workload().selectors.clone();

@@ -1,10 +1,10 @@
 //! Scaling of consumers by the load of their queues.
 //!
-//! The entries with the same target are a `workload`. The broker streams the figures of its queues (`queues`).
+//! The entries with the same target are a `workload`. The broker streams the statistics of its queues (`queues`).
 //! `queue_load` computes the pods that each queue needs, from its `rates`. `desired_replicas` adds them up, and decides.
 //!
 //! [`tasks`] runs a listener for each MessageQueue (`listener`) and a scaler for each of its
-//! workloads (`consumer_scaler`). Listeners of the same broker share `FigureStreams`. A scaler updates the scale subresource of its target (`scale`).
+//! workloads (`consumer_scaler`). Listeners of the same broker share `StatisticsStreams`. A scaler updates the scale subresource of its target (`scale`).
 //! It drains pods before it removes them, and those that others delete (`drains`, `pod_watch`). `protection` keeps node
 //! autoscalers away from busy pods. `report` and `warnings` format the result for the status, and `metrics` for Prometheus.
 
@@ -35,7 +35,7 @@ mod warnings;
 mod workload;
 
 use crate::api::names::QueueRef;
-pub(crate) use statistics_streams::FigureStreams;
+pub(crate) use statistics_streams::StatisticsStreams;
 pub use target_claims::Claims;
 
 /// An entry of `spec.consumers`.

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::scale::TIMEOUT;
 use crate::api::Target;
 use crate::api::names::FIELD_MANAGER;
-use crate::broker_api::figures::Figures;
+use crate::broker_api::statistics::Statistics;
 use crate::platform::api_server::with_timeout;
 
 /// Annotation with the deletion cost of a pod. ReplicaSets read it.
@@ -212,7 +212,7 @@ pub(super) struct Resize {
 pub(super) fn pods_to_remove<'a>(
     pods: &'a [Pod],
     resize: Resize,
-    figures: &Figures,
+    statistics: &Statistics,
     is_drained: impl Fn(&Pod) -> bool,
 ) -> Vec<&'a Pod> {
     let mut alive = alive(pods);
@@ -230,7 +230,7 @@ pub(super) fn pods_to_remove<'a>(
         (
             removal_rank(pod),
             !is_drained(pod),
-            unacked(pod, figures),
+            unacked(pod, statistics),
             pod.name_any(),
         )
     });
@@ -239,10 +239,10 @@ pub(super) fn pods_to_remove<'a>(
 }
 
 /// Unacknowledged messages of a pod.
-pub(super) fn unacked(pod: &Pod, figures: &Figures) -> u64 {
+pub(super) fn unacked(pod: &Pod, statistics: &Statistics) -> u64 {
     let clients = clients(pod);
     let mut unacked: u64 = 0;
-    for peer in &figures.peers {
+    for peer in &statistics.peers {
         if clients.contains(&peer.client.as_str()) {
             unacked = unacked.saturating_add(peer.unacked);
         }

@@ -13,7 +13,7 @@ use tracing::warn;
 use super::drains::is_known_to_broker;
 use super::listener::RETRY_DELAY_MAX;
 use super::pods::{CONCURRENCY, TargetPods, alive, unacked};
-use crate::broker_api::figures::Figures;
+use crate::broker_api::statistics::Statistics;
 use crate::platform::api_server::error_message;
 use crate::platform::backoff::Retry;
 
@@ -55,13 +55,13 @@ impl Protection {
         &mut self,
         target: &TargetPods<'_>,
         pods: &[Pod],
-        figures: &Figures,
+        statistics: &Statistics,
     ) {
         let now = Instant::now();
         self.busy_at
             .retain(|_, at| now.duration_since(*at) < IDLE_TIME);
         for pod in pods {
-            if unacked(pod, figures) > 0 || !is_known_to_broker(pod, pods, figures) {
+            if unacked(pod, statistics) > 0 || !is_known_to_broker(pod, pods, statistics) {
                 self.busy_at.insert(pod.name_any(), now);
             }
         }

@@ -11,7 +11,7 @@ use super::need::{Need, ceil};
 use super::rates::Rates;
 use super::reason::Reason;
 use super::workload::Goal;
-use crate::broker_api::figures::Figures;
+use crate::broker_api::statistics::Statistics;
 
 /// Planned load of a pod. The rest covers random peaks and the start time of pods.
 const UTILISATION: f64 = 0.8;
@@ -39,10 +39,10 @@ const SHORT_JOBS_RATE: f64 = 10.0;
 /// Load of a queue over time.
 #[derive(Debug, Default)]
 pub(super) struct QueueLoad {
-    /// The last figures, in which a paused queue has no ready messages and no arrivals. `None`: the queue does not exist.
-    pub(super) figures: Option<Figures>,
-    /// The last figures as the broker has sent them.
-    reported: Option<Figures>,
+    /// The last statistics, in which a paused queue has no ready messages and no arrivals. `None`: the queue does not exist.
+    pub(super) statistics: Option<Statistics>,
+    /// The last statistics as the broker has sent them.
+    reported: Option<Statistics>,
     /// Time of the last report by the clock of the operator, or `None` before the first one.
     pub(super) reported_ms: Option<u64>,
     pub(super) rates: Rates,
@@ -70,21 +70,26 @@ struct Job {
 #[derive(Clone, Copy)]
 pub(super) struct Moment {
     pub(super) now_ms: u64,
-    /// False if figures were missing before.
+    /// False if statistics were missing before.
     pub(super) is_continuous: bool,
     /// Pods that the target requests.
     pub(super) replicas: u32,
 }
 
 impl QueueLoad {
-    /// Records figures, or that the queue does not exist. Returns whether the broker has restarted.
-    pub(super) fn record(&mut self, reported: Option<Figures>, goal: Goal, moment: Moment) -> bool {
+    /// Records statistics, or that the queue does not exist. Returns whether the broker has restarted.
+    pub(super) fn record(
+        &mut self,
+        reported: Option<Statistics>,
+        goal: Goal,
+        moment: Moment,
+    ) -> bool {
         let Moment {
             now_ms, replicas, ..
         } = moment;
         let before_ms = self.reported_ms.replace(now_ms).unwrap_or(now_ms);
         let last = self.reported.take();
-        self.figures = None;
+        self.statistics = None;
         let Some(reported) = reported else {
             self.lacks_consumers = false;
             return false;
@@ -92,54 +97,57 @@ impl QueueLoad {
         let has_restarted = last
             .as_ref()
             .is_some_and(|last| last.since_ms != reported.since_ms);
-        let mut figures = reported.clone();
-        if figures.paused == Some(true) {
-            figures.ready = 0;
+        let mut statistics = reported.clone();
+        if statistics.paused == Some(true) {
+            statistics.ready = 0;
         }
         let horizon = match goal {
             Goal::DepthPerReplica(_) => HORIZON_SECONDS,
             Goal::DrainWithin(within_ms) => within_ms as f64 / 1000.0,
         };
         self.rates
-            .record(&figures, horizon, self.share.unwrap_or(1.0));
-        if figures.paused == Some(true) {
-            figures.published = 0;
+            .record(&statistics, horizon, self.share.unwrap_or(1.0));
+        if statistics.paused == Some(true) {
+            statistics.published = 0;
         }
         let passed_ms = if moment.is_continuous && !has_restarted {
             now_ms.saturating_sub(before_ms)
         } else {
             0
         };
-        self.backlog.record(&figures, replicas, passed_ms, now_ms);
-        let is_starved = last.as_ref().is_some_and(|last| is_starved(last, &figures));
+        self.backlog
+            .record(&statistics, replicas, passed_ms, now_ms);
+        let is_starved = last
+            .as_ref()
+            .is_some_and(|last| is_starved(last, &statistics));
         self.starved_ms = if is_starved {
             self.starved_ms + passed_ms
         } else {
             0
         };
-        self.lacks_consumers = self.absence.update(&figures, replicas, now_ms);
+        self.lacks_consumers = self.absence.update(&statistics, replicas, now_ms);
         self.record_job(now_ms);
         // The counters of a restarted broker begin at zero.
         let baseline = if has_restarted {
-            Figures::default()
+            Statistics::default()
         } else {
             last.unwrap_or_default()
         };
-        self.record_settlements(&baseline, &figures);
-        self.figures = Some(figures);
+        self.record_settlements(&baseline, &statistics);
+        self.statistics = Some(statistics);
         self.reported = Some(reported);
         has_restarted
     }
 
-    /// Records that the figures are unchanged since the last report.
+    /// Records that the statistics are unchanged since the last report.
     pub(super) fn record_unchanged(&mut self, goal: Goal, moment: Moment) {
-        if let (Some(figures), Some(reported_ms)) = (&self.reported, self.reported_ms) {
+        if let (Some(statistics), Some(reported_ms)) = (&self.reported, self.reported_ms) {
             let passed_ms = moment.now_ms.saturating_sub(reported_ms);
-            let figures = Figures {
-                at_ms: figures.at_ms.saturating_add(passed_ms),
-                ..figures.clone()
+            let statistics = Statistics {
+                at_ms: statistics.at_ms.saturating_add(passed_ms),
+                ..statistics.clone()
             };
-            self.record(Some(figures), goal, moment);
+            self.record(Some(statistics), goal, moment);
         }
     }
 
@@ -154,11 +162,11 @@ impl QueueLoad {
         }
     }
 
-    fn record_settlements(&mut self, last: &Figures, now: &Figures) {
+    fn record_settlements(&mut self, last: &Statistics, now: &Statistics) {
         let growth =
-            |counter: fn(&Figures) -> u64| counter(now).saturating_sub(counter(last)) as f64;
-        let immediate = growth(|figures| figures.immediate_first_settlements);
-        let all = immediate + growth(|figures| figures.later_first_settlements);
+            |counter: fn(&Statistics) -> u64| counter(now).saturating_sub(counter(last)) as f64;
+        let immediate = growth(|statistics| statistics.immediate_first_settlements);
+        let all = immediate + growth(|statistics| statistics.later_first_settlements);
         if all > 0.0 {
             let part = immediate / all;
             let earlier = self.immediate_part.unwrap_or(part);
@@ -166,8 +174,8 @@ impl QueueLoad {
         }
     }
 
-    /// The last figures as the broker has sent them.
-    pub(super) fn reported(&self) -> Option<&Figures> {
+    /// The last statistics as the broker has sent them.
+    pub(super) fn reported(&self) -> Option<&Statistics> {
         self.reported.as_ref()
     }
 
@@ -188,26 +196,26 @@ impl QueueLoad {
 
     /// The pods that the queue needs. `arrivals_part` of its steady arrivals count.
     pub(super) fn need(&self, goal: Goal, arrivals_part: f64) -> Need {
-        let Some(figures) = &self.figures else {
+        let Some(statistics) = &self.statistics else {
             return Need::none(Reason::Idle);
         };
-        if figures.paused == Some(true) {
-            return match figures.unacked {
+        if statistics.paused == Some(true) {
+            return match statistics.unacked {
                 0 => Need::none(Reason::Paused),
                 _ => Need::any_pod(Reason::Unacked),
             };
         }
         let mut need = match goal {
-            Goal::DepthPerReplica(depth) => need_for_depth(figures, depth),
+            Goal::DepthPerReplica(depth) => need_for_depth(statistics, depth),
             Goal::DrainWithin(within_ms) => {
                 let arrivals = self.rates.steady_arrivals() * arrivals_part;
-                self.need_to_drain(figures, within_ms, arrivals)
+                self.need_to_drain(statistics, within_ms, arrivals)
             }
         };
-        if figures.single_active_consumer {
+        if statistics.single_active_consumer {
             need.limit(1, Reason::SingleActiveConsumer);
         }
-        if let Some(parallel) = figures.parallel.and_then(|it| u32::try_from(it).ok()) {
+        if let Some(parallel) = statistics.parallel.and_then(|it| u32::try_from(it).ok()) {
             need.limit(parallel, Reason::OrderingKeys);
         }
         need
@@ -219,9 +227,9 @@ impl QueueLoad {
         matches!(goal, Goal::DrainWithin(within_ms) if self.starved_ms > within_ms / 2)
     }
 
-    fn need_to_drain(&self, figures: &Figures, within_ms: u64, arrivals: f64) -> Need {
+    fn need_to_drain(&self, statistics: &Statistics, within_ms: u64, arrivals: f64) -> Need {
         let rate = self.rates.pod_rate();
-        let mut need = match (figures.depth(), rate) {
+        let mut need = match (statistics.depth(), rate) {
             (0, _) => Need::none(Reason::Idle),
             (_, None) => Need::any_pod(Reason::Measuring),
             (_, Some(_)) => Need::any_pod(Reason::Unacked),
@@ -229,20 +237,21 @@ impl QueueLoad {
         if let Some(rate) = rate {
             need.raise(arrivals / (rate * UTILISATION), Reason::Load);
         }
-        if figures.ready == 0 {
+        if statistics.ready == 0 {
             return need;
         }
         let within = within_ms.max(1) as f64 / 1000.0;
         let served = self.backlog.served_ms() as f64 / 1000.0;
         let remaining = (within - served).max(within * REMAINING_PART_MIN);
-        let per_second = arrivals + figures.ready as f64 / remaining;
+        let per_second = arrivals + statistics.ready as f64 / remaining;
         // More pods than messages are of no use.
-        let pods_at = |rate: f64| (per_second / (rate * UTILISATION)).min(figures.depth() as f64);
+        let pods_at =
+            |rate: f64| (per_second / (rate * UTILISATION)).min(statistics.depth() as f64);
         if let Some(rate) = rate {
             need.raise(pods_at(rate), Reason::Backlog);
         }
         if let Some(rate_max) = self.rates.pod_rate_max() {
-            let pods = pods_at(rate_max).min(figures.busy_peers() as f64 * LONG_JOBS_FACTOR);
+            let pods = pods_at(rate_max).min(statistics.busy_peers() as f64 * LONG_JOBS_FACTOR);
             need.raise(pods * self.share.unwrap_or(1.0), Reason::Backlog);
         }
         need
@@ -250,22 +259,22 @@ impl QueueLoad {
 
     /// Smallest number of pods that can hold the unacknowledged messages.
     pub(super) fn pods_with_messages(&self) -> u32 {
-        let Some(figures) = &self.figures else {
+        let Some(statistics) = &self.statistics else {
             return 0;
         };
-        let capacities = figures
+        let capacities = statistics
             .peers
             .iter()
             .map(|peer| peer.unacked.max(peer.prefetch));
         match capacities.max().unwrap_or(0) {
-            0 => u32::from(figures.unacked > 0),
-            capacity => ceil(figures.unacked as f64 / capacity as f64),
+            0 => u32::from(statistics.unacked > 0),
+            capacity => ceil(statistics.unacked as f64 / capacity as f64),
         }
     }
 }
 
 /// Returns whether a message that a free pod could take has waited between two reports without any delivery.
-fn is_starved(last: &Figures, now: &Figures) -> bool {
+fn is_starved(last: &Statistics, now: &Statistics) -> bool {
     let is_available =
         !now.single_active_consumer && now.parallel.is_none_or(|keys| keys > now.unacked);
     is_available
@@ -274,12 +283,12 @@ fn is_starved(last: &Figures, now: &Figures) -> bool {
         && !now.peers.is_empty()
 }
 
-fn need_for_depth(figures: &Figures, depth_per_replica: u64) -> Need {
-    if figures.depth() == 0 {
+fn need_for_depth(statistics: &Statistics, depth_per_replica: u64) -> Need {
+    if statistics.depth() == 0 {
         return Need::none(Reason::Idle);
     }
     let mut need = Need::any_pod(Reason::Depth);
-    let pods = figures.depth() as f64 / depth_per_replica.max(1) as f64;
+    let pods = statistics.depth() as f64 / depth_per_replica.max(1) as f64;
     need.raise(pods, Reason::Depth);
     need
 }

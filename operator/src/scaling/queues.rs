@@ -58,12 +58,12 @@ impl Queues {
             Line::Queue {
                 vhost,
                 name,
-                figures,
+                statistics,
             } => {
                 let queue = QueueSelector::name(vhost, name);
                 if let Some(entry) = workload.entry_of(&queue) {
                     let load = self.loads.entry(queue).or_default();
-                    return load.record(figures.clone(), entry.rule.goal, moment);
+                    return load.record(statistics.clone(), entry.rule.goal, moment);
                 }
             }
             Line::Pattern {
@@ -119,7 +119,10 @@ impl Queues {
             let matches = self.patterns.get(selector).into_iter();
             for queue in matches.flat_map(|it| &it.queues).chain([selector]) {
                 if let Some((queue, load)) = self.loads.get_key_value(queue)
-                    && load.figures.as_ref().is_some_and(|figures| !figures.stream)
+                    && load
+                        .statistics
+                        .as_ref()
+                        .is_some_and(|statistics| !statistics.stream)
                 {
                     selected.insert(queue, load);
                 }
@@ -158,9 +161,9 @@ impl Queues {
         else {
             return Some(Reason::StatisticsMissing);
         };
-        match &load.figures {
+        match &load.statistics {
             None => Some(Reason::QueueMissing),
-            Some(figures) if figures.stream => Some(Reason::StreamQueue),
+            Some(statistics) if statistics.stream => Some(Reason::StreamQueue),
             Some(_) => None,
         }
     }
@@ -168,7 +171,10 @@ impl Queues {
 
 /// The clients that hold messages of a queue.
 fn busy_clients(load: &QueueLoad) -> impl Iterator<Item = &str> {
-    let peers = load.figures.iter().flat_map(|figures| &figures.peers);
+    let peers = load
+        .statistics
+        .iter()
+        .flat_map(|statistics| &statistics.peers);
     peers
         .filter(|peer| peer.unacked > 0)
         .map(|peer| peer.client.as_str())

@@ -8,7 +8,7 @@
 //! Long jobs would leave the rate unknown for a long time. Until they end, their age bounds it.
 
 use super::backlog::has_grown;
-use crate::broker_api::figures::Figures;
+use crate::broker_api::statistics::Statistics;
 
 /// Time constant for values that must follow a burst, in seconds.
 const FAST_SECONDS: f64 = 2.0;
@@ -77,7 +77,7 @@ impl Measurement {
     }
 
     /// Bounds the rate of a pod by the age of the unfinished jobs.
-    fn bound_rate(&mut self, now: &Figures) {
+    fn bound_rate(&mut self, now: &Statistics) {
         if self.stalled_seconds < STALLED_SECONDS || now.unacked == 0 {
             return;
         }
@@ -88,10 +88,10 @@ impl Measurement {
     }
 }
 
-/// Rates that follow from consecutive [`Figures`] of a queue.
+/// Rates that follow from consecutive [`Statistics`] of a queue.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rates {
-    last: Option<Figures>,
+    last: Option<Statistics>,
     arrivals: Mean,
     steady_arrivals: Mean,
     completions: Mean,
@@ -146,38 +146,38 @@ impl Rates {
     /// Seconds that one of the current jobs takes at least.
     pub(crate) fn job_seconds_min(&self) -> f64 {
         let work = &self.measurement;
-        let running = self.last.as_ref().map_or(0, Figures::busy_peers) as f64;
+        let running = self.last.as_ref().map_or(0, Statistics::busy_peers) as f64;
         let mean = work.pod_seconds / (work.completed + running).max(1.0);
         work.stalled_seconds.max(mean)
     }
 
-    /// Records new figures of messages that may wait for `horizon` seconds. The queue gets the part `share` of its busy pods'
-    /// time. Figures that are not newer than the last ones are ignored.
-    pub(crate) fn record(&mut self, figures: &Figures, horizon: f64, share: f64) {
-        let Some(last) = self.last.replace(figures.clone()) else {
+    /// Records new statistics of messages that may wait for `horizon` seconds. The queue gets the part `share` of its busy pods'
+    /// time. Statistics that are not newer than the last ones are ignored.
+    pub(crate) fn record(&mut self, statistics: &Statistics, horizon: f64, share: f64) {
+        let Some(last) = self.last.replace(statistics.clone()) else {
             return;
         };
-        if last.since_ms != figures.since_ms {
+        if last.since_ms != statistics.since_ms {
             self.measurement = Measurement::default();
             return;
         }
-        if figures.at_ms <= last.at_ms {
+        if statistics.at_ms <= last.at_ms {
             self.last = Some(last);
             return;
         }
-        let seconds = (figures.at_ms - last.at_ms) as f64 / 1000.0;
-        let arrivals = figures.published.saturating_sub(last.published) as f64 / seconds;
+        let seconds = (statistics.at_ms - last.at_ms) as f64 / 1000.0;
+        let arrivals = statistics.published.saturating_sub(last.published) as f64 / seconds;
         self.arrivals.add(arrivals, seconds, FAST_SECONDS);
-        if !has_grown(last.depth(), figures.depth()) {
+        if !has_grown(last.depth(), statistics.depth()) {
             // The first arrivals are not a rate yet, so the mean begins at 0.
             self.steady_arrivals.0.get_or_insert(0.0);
             let time_constant = horizon.clamp(FAST_SECONDS, SLOW_SECONDS);
             self.steady_arrivals.add(arrivals, seconds, time_constant);
         }
-        self.record_work(&last, figures, seconds, share);
+        self.record_work(&last, statistics, seconds, share);
     }
 
-    fn record_work(&mut self, last: &Figures, now: &Figures, seconds: f64, share: f64) {
+    fn record_work(&mut self, last: &Statistics, now: &Statistics, seconds: f64, share: f64) {
         let completed = now.completed.saturating_sub(last.completed) as f64;
         let delivered = now.delivered.saturating_sub(last.delivered) as f64;
         let redelivered = now.redelivered.saturating_sub(last.redelivered) as f64;
@@ -249,12 +249,12 @@ impl Rates {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::broker_api::figures::Peer;
+    use crate::broker_api::statistics::Peer;
 
     impl Rates {
-        /// Records figures that cover ten seconds.
-        fn record_ten_seconds(&mut self, figures: Figures) {
-            self.record(&figures, 10.0, 1.0);
+        /// Records statistics that cover ten seconds.
+        fn record_ten_seconds(&mut self, statistics: Statistics) {
+            self.record(&statistics, 10.0, 1.0);
         }
     }
 
@@ -275,7 +275,7 @@ mod tests {
         for step in 1..=seconds * 5 {
             let elapsed = step * 200;
             let done = pods as u64 * elapsed / service_ms;
-            rates.record_ten_seconds(Figures {
+            rates.record_ten_seconds(Statistics {
                 at_ms: first.at_ms + elapsed,
                 ready: 1_000,
                 unacked: pods as u64,
@@ -284,7 +284,7 @@ mod tests {
                 completed: first.completed + done,
                 unacked_message_ms: first.unacked_message_ms + pods as u64 * elapsed,
                 peers: busy(pods),
-                ..Figures::default()
+                ..Statistics::default()
             });
         }
     }
@@ -316,7 +316,7 @@ mod tests {
         saturated(&mut rates, 4, 100, 70, 20);
         let last = rates.last.clone().unwrap();
         for step in 1..=50 {
-            rates.record_ten_seconds(Figures {
+            rates.record_ten_seconds(Statistics {
                 at_ms: last.at_ms + step * 1_000,
                 ready: 0,
                 unacked: 0,
@@ -326,7 +326,7 @@ mod tests {
                 // A small load lets the pods keep their messages for long.
                 unacked_message_ms: last.unacked_message_ms + step * 900,
                 peers: busy(4),
-                ..Figures::default()
+                ..Statistics::default()
             });
         }
         assert!(is_near(rates.pod_rate().unwrap(), 10.0), "{rates:?}");
@@ -339,7 +339,7 @@ mod tests {
         let mut rates = Rates::default();
         for step in 0..=60 {
             let done = step / 5;
-            let now = Figures {
+            let now = Statistics {
                 at_ms: step * 1_000,
                 ready,
                 unacked: 1,
@@ -348,10 +348,10 @@ mod tests {
                 completed: done,
                 unacked_message_ms: step * 1_000,
                 peers: busy(1),
-                ..Figures::default()
+                ..Statistics::default()
             };
             rates.record_ten_seconds(now.clone());
-            rates.record_ten_seconds(Figures {
+            rates.record_ten_seconds(Statistics {
                 at_ms: now.at_ms + 300,
                 unacked_message_ms: now.unacked_message_ms + 300,
                 ..now
@@ -372,21 +372,21 @@ mod tests {
     fn repeated_reports_do_not_restart_the_measurement_of_a_long_job() {
         let mut rates = Rates::default();
         for second in 0..=100 {
-            let now = Figures {
+            let now = Statistics {
                 at_ms: second * 1_000,
                 ready: 100,
                 unacked: 1,
                 completed: second / 100,
                 unacked_message_ms: second * 1_000,
                 peers: busy(1),
-                ..Figures::default()
+                ..Statistics::default()
             };
             if second == 100 {
                 assert!(is_near(rates.pod_rate_max().unwrap(), 0.01), "{rates:?}");
                 assert!(is_near(rates.job_seconds_min(), 100.0), "{rates:?}");
             }
             rates.record_ten_seconds(now.clone());
-            rates.record_ten_seconds(Figures {
+            rates.record_ten_seconds(Statistics {
                 at_ms: now.at_ms + 1,
                 ..now
             });
@@ -400,7 +400,7 @@ mod tests {
         let mut rates = Rates::default();
         for second in 0..=60 {
             let done = second / 5;
-            rates.record_ten_seconds(Figures {
+            rates.record_ten_seconds(Statistics {
                 at_ms: second * 1_000,
                 unacked: 10,
                 published: done + 10,
@@ -408,7 +408,7 @@ mod tests {
                 completed: done,
                 unacked_message_ms: second * 10_000,
                 peers: busy(1),
-                ..Figures::default()
+                ..Statistics::default()
             });
         }
         assert!(is_near(rates.pod_rate().unwrap(), 0.2), "{rates:?}");
@@ -417,7 +417,7 @@ mod tests {
     #[test]
     fn the_first_completed_job_does_not_set_the_rate() {
         let mut rates = Rates::default();
-        let at = |at_ms, done| Figures {
+        let at = |at_ms, done| Statistics {
             at_ms,
             ready: 100,
             unacked: 4,
@@ -425,7 +425,7 @@ mod tests {
             completed: done,
             unacked_message_ms: at_ms * 4,
             peers: busy(4),
-            ..Figures::default()
+            ..Statistics::default()
         };
         for (at_ms, done) in [(0, 0), (400, 1), (1_000, 1)] {
             rates.record_ten_seconds(at(at_ms, done));
@@ -441,7 +441,7 @@ mod tests {
         saturated(&mut rates, 4, 100, 70, 20);
         let last = rates.last.clone().unwrap();
         for step in 1..=50 {
-            rates.record_ten_seconds(Figures {
+            rates.record_ten_seconds(Statistics {
                 at_ms: last.at_ms + step * 1_000,
                 ready: 100,
                 delivered: last.delivered + step * 100,
@@ -451,7 +451,7 @@ mod tests {
                 published: last.published,
                 unacked: 4,
                 peers: busy(4),
-                ..Figures::default()
+                ..Statistics::default()
             });
         }
         assert!(is_near(rates.pod_rate().unwrap(), 10.0), "{rates:?}");
@@ -461,7 +461,7 @@ mod tests {
     fn redelivered_messages_after_a_restart_measure_the_rate_of_a_pod() {
         let mut rates = Rates::default();
         for step in 0..=50 {
-            rates.record_ten_seconds(Figures {
+            rates.record_ten_seconds(Statistics {
                 at_ms: step * 1_000,
                 since_ms: 1,
                 ready: 1_000,
@@ -471,28 +471,28 @@ mod tests {
                 completed: step * 40,
                 unacked_message_ms: step * 4_000,
                 peers: busy(4),
-                ..Figures::default()
+                ..Statistics::default()
             });
         }
         assert!(is_near(rates.pod_rate().unwrap(), 10.0), "{rates:?}");
     }
 
     #[test]
-    fn a_restart_of_the_broker_and_figures_out_of_order_change_no_rate() {
+    fn a_restart_of_the_broker_and_statistics_out_of_order_change_no_rate() {
         let mut rates = Rates::default();
         saturated(&mut rates, 4, 100, 70, 20);
         let before = (rates.arrivals(), rates.completions(), rates.pod_rate());
         let last = rates.last.clone().unwrap();
-        rates.record_ten_seconds(Figures {
+        rates.record_ten_seconds(Statistics {
             at_ms: last.at_ms - 1,
             published: 1 << 40,
             ..last.clone()
         });
-        rates.record_ten_seconds(Figures {
+        rates.record_ten_seconds(Statistics {
             at_ms: last.at_ms + 1_000,
             since_ms: last.at_ms,
             published: 3,
-            ..Figures::default()
+            ..Statistics::default()
         });
         assert_eq!(
             (rates.arrivals(), rates.completions(), rates.pod_rate()),

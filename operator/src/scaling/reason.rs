@@ -38,7 +38,7 @@ pub(crate) enum Reason {
     RollingOut,
     /// The queue is empty, but not for `cooldown` yet.
     CoolingDown,
-    /// The broker sends no figures.
+    /// The broker sends no statistics.
     StatisticsMissing,
     /// A queue does not exist, or a pattern selects none.
     QueueMissing,

@@ -8,8 +8,8 @@ use super::workload::{Entry, Workload};
 use crate::api::{ConsumerStatus, ConsumerWarning, Target};
 use crate::broker_api::QueueSelector;
 
-/// Time between two updates of the figures in the status, while the consumer has work.
-const FIGURES_PERIOD: Duration = Duration::from_secs(60);
+/// Time between two updates of the statistics in the status, while the consumer has work.
+const STATISTICS_PERIOD: Duration = Duration::from_secs(60);
 
 /// Shortest time between two updates of the reason alone. Without a problem, it can change every
 /// second.
@@ -53,14 +53,14 @@ impl Traffic {
     pub(super) fn of(demand: &Demand, entry: &Entry, now_ms: u64) -> Option<Self> {
         let mut sum = None;
         for load in demand.current_queues(&entry.selectors, now_ms).values() {
-            let figures = load.reported()?;
+            let statistics = load.reported()?;
             let sum: &mut Self = sum.get_or_insert_default();
-            sum.ready = sum.ready.saturating_add(figures.ready);
-            sum.unacked = sum.unacked.saturating_add(figures.unacked);
+            sum.ready = sum.ready.saturating_add(statistics.ready);
+            sum.unacked = sum.unacked.saturating_add(statistics.unacked);
             sum.arrivals += load.rates.arrivals();
             sum.completions += load.rates.completions();
-            let arrival_ms = figures.oldest_arrival_ms;
-            let age = arrival_ms.map(|at| figures.at_ms.saturating_sub(at) / 1_000);
+            let arrival_ms = statistics.oldest_arrival_ms;
+            let age = arrival_ms.map(|at| statistics.at_ms.saturating_sub(at) / 1_000);
             sum.oldest_seconds = sum.oldest_seconds.max(age);
         }
         sum
@@ -118,14 +118,14 @@ impl PublishedReport {
         Self { report, at }
     }
 
-    /// Returns whether `report` must replace this one at `now`. The figures of an idle consumer
+    /// Returns whether `report` must replace this one at `now`. The statistics of an idle consumer
     /// need no update.
     pub(super) fn is_outdated_by(&self, report: &Report, now: Instant) -> bool {
         let age = now.duration_since(self.at);
         let has_work = report.has_work() || self.report.has_work();
         report.has_urgent_change(&self.report)
             || self.report.desired != report.desired && age >= REASON_PERIOD
-            || has_work && age >= FIGURES_PERIOD
+            || has_work && age >= STATISTICS_PERIOD
     }
 }
 
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_are_published_once_a_minute_while_there_is_work() {
+    fn statistics_are_published_once_a_minute_while_there_is_work() {
         let start = Instant::now();
         let is_told = |before: Report, after: Report, seconds| {
             PublishedReport::new(before, start)
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_has_the_figures_that_are_known() {
+    fn a_status_has_the_statistics_that_are_known() {
         let status = report(3, Reason::Depth, 300).status("c", None);
         assert_eq!(
             (status.messages_ready, status.arrivals_per_second.as_deref()),

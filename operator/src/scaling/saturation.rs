@@ -1,7 +1,7 @@
 //! Detects that more pods do not increase the throughput, because all of them wait for a database
 //! or another service.
 
-use crate::broker_api::figures::Figures;
+use crate::broker_api::statistics::Statistics;
 
 /// Shortest time for which pods must work before their throughput is compared.
 const SETTLED_MS: u64 = 3_000;
@@ -54,7 +54,7 @@ impl Throughput {
 }
 
 impl Saturation {
-    /// Starts new measurements after missing figures.
+    /// Starts new measurements after missing statistics.
     pub(super) fn interrupt(&mut self) {
         *self = Self {
             found_ms: self.found_ms,
@@ -62,16 +62,16 @@ impl Saturation {
         };
     }
 
-    /// Records figures at `now_ms`, while a pod completes `pod_rate` messages per second.
-    pub(super) fn record(&mut self, figures: &Figures, pod_rate: Option<f64>, now_ms: u64) {
-        if figures.ready == 0 {
+    /// Records statistics at `now_ms`, while a pod completes `pod_rate` messages per second.
+    pub(super) fn record(&mut self, statistics: &Statistics, pod_rate: Option<f64>, now_ms: u64) {
+        if statistics.ready == 0 {
             *self = Self::default();
             return;
         }
-        let pods = figures.busy_peers();
+        let pods = statistics.busy_peers();
         let now = Completed {
             at_ms: now_ms,
-            messages: figures.completed,
+            messages: statistics.completed,
         };
         let last = self.last.replace(now).unwrap_or(now);
         let message_ms = pod_rate.map_or(0.0, |rate| 1000.0 / rate);

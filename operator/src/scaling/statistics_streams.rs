@@ -1,4 +1,4 @@
-//! Streams of figures that the listeners of one broker share.
+//! Streams of statistics that the listeners of one broker share.
 //!
 //! A broker serves a limited number of streams, and each needs a connection. Each namespace with scaled consumers has a
 //! listener. A listener therefore joins a stream whose request has room for its queues.
@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
-use super::desired_replicas::FIGURES_AGE_MAX_MS;
+use super::desired_replicas::STATISTICS_AGE_MAX_MS;
 use super::listener::RETRY_DELAY_MAX;
 use crate::broker_api::{BrokerApi, BrokerError, Endpoint, Line, QueueSelector, fits_one_stream};
 use crate::platform::backoff::Retry;
@@ -23,7 +23,7 @@ use crate::platform::backoff::Retry;
 const RESPONSE_TIME_MIN: Duration = Duration::from_secs(60);
 
 /// Time for which a response continues after a listener has joined. Further listeners share the next request, and the
-/// others get figures however often one of them changes.
+/// others get statistics however often one of them changes.
 const JOIN_DELAY: Duration = Duration::from_secs(1);
 
 /// Updates that can wait for a listener.
@@ -31,7 +31,7 @@ pub(super) const UPDATES: usize = 64;
 
 /// The open streams of all brokers. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct FigureStreams(Arc<Mutex<Vec<Weak<Stream>>>>);
+pub(crate) struct StatisticsStreams(Arc<Mutex<Vec<Weak<Stream>>>>);
 
 /// Names and patterns of queues.
 pub(super) type Queues = BTreeSet<QueueSelector>;
@@ -56,8 +56,8 @@ struct Subscriber {
     updates: mpsc::Sender<Update>,
 }
 
-impl FigureStreams {
-    /// Subscribes to the figures of `queues`. The first updates are the current figures of each queue.
+impl StatisticsStreams {
+    /// Subscribes to the statistics of `queues`. The first updates are the current statistics of each queue.
     pub(super) fn subscribe(&self, endpoint: &Endpoint, queues: Queues) -> Subscription {
         let (sender, updates) = mpsc::channel(UPDATES);
         let subscriber = Subscriber {
@@ -125,7 +125,7 @@ fn queues_of<'s>(subscribers: impl Iterator<Item = &'s Subscriber>) -> Vec<&'s Q
     queues.into_iter().collect()
 }
 
-/// Reads figures until the stream is dropped. Sends a new request after listeners have joined.
+/// Reads statistics until the stream is dropped. Sends a new request after listeners have joined.
 async fn run(endpoint: Endpoint, mut changes: watch::Receiver<Vec<Subscriber>>) {
     loop {
         let subscribers = changes.borrow_and_update().clone();
@@ -168,9 +168,9 @@ async fn read_response(
     retry: &mut Retry,
 ) -> Result<(), BrokerError> {
     let queues = queues_of(subscribers.iter());
-    let mut lines = BrokerApi::new(endpoint)?.figures(&queues).await?;
+    let mut lines = BrokerApi::new(endpoint)?.statistics(&queues).await?;
     // If the broker's node is lost, the connection reports no error.
-    let silence_max = Duration::from_millis(FIGURES_AGE_MAX_MS);
+    let silence_max = Duration::from_millis(STATISTICS_AGE_MAX_MS);
     while let Some(line) = timeout(silence_max, lines.next())
         .await
         .map_err(|_| BrokerError::Timeout)?

@@ -33,7 +33,7 @@ use crate::api::{ForeignExchange, MessageQueueRef, NamespaceQueue, QueueAccess};
 use crate::message_queue::shared_brokers::{SharedBroker, SharedBrokers};
 use crate::metrics::Metrics;
 use crate::platform::scope::Scope;
-use crate::scaling::{Claims, FigureStreams};
+use crate::scaling::{Claims, StatisticsStreams};
 pub(crate) use dispatcher::run;
 
 /// Clients and settings of all teams.
@@ -47,8 +47,8 @@ pub(crate) struct TeamsOptions {
     pub(crate) brokers: SharedBrokers,
     /// Targets that the consumers of all MessageQueues and Queues scale.
     pub(crate) claims: Claims,
-    /// Streams of figures for the consumers of all teams.
-    pub(crate) streams: FigureStreams,
+    /// Streams of statistics for the consumers of all teams.
+    pub(crate) streams: StatisticsStreams,
     /// Metrics of the operator.
     pub(crate) metrics: Arc<Metrics>,
     /// Publisher of Events.

@@ -1,4 +1,4 @@
-//! Scaling of consumers by the figures of a broker in the test.
+//! Scaling of consumers by the statistics of a broker in the test.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -28,17 +28,17 @@ use warren_operator::scaling::tasks::ScalingSpec;
 use crate::kubernetes::within;
 use crate::test_namespace::TestNamespace;
 
-/// One or more lines of figures, and the number of unacknowledged messages of each drained address.
+/// One or more lines of statistics, and the number of unacknowledged messages of each drained address.
 #[derive(Clone)]
 struct Said {
-    figures: watch::Receiver<Value>,
+    statistics: watch::Receiver<Value>,
     unacked: Arc<Mutex<u64>>,
     reported: watch::Sender<Value>,
     drains: watch::Sender<BTreeMap<String, Value>>,
 }
 
 struct Broker {
-    figures: watch::Sender<Value>,
+    statistics: watch::Sender<Value>,
     unacked: Arc<Mutex<u64>>,
     /// The last report of the operator about its consumers.
     reported: watch::Sender<Value>,
@@ -50,10 +50,10 @@ struct Broker {
 
 impl Broker {
     async fn start() -> Self {
-        let (figures, receiver) = watch::channel(figures(1, 0, 0));
+        let (statistics, receiver) = watch::channel(statistics(1, 0, 0));
         let unacked = Arc::new(Mutex::new(0));
         let said = Said {
-            figures: receiver,
+            statistics: receiver,
             unacked: Arc::clone(&unacked),
             reported: watch::Sender::default(),
             drains: watch::Sender::default(),
@@ -77,7 +77,7 @@ impl Broker {
             password: "p".into(),
         };
         Self {
-            figures,
+            statistics,
             unacked,
             reported,
             drains,
@@ -93,24 +93,27 @@ impl Broker {
 
 /// Sends a line for each change, and at least every half second.
 async fn tell(State(said): State<Said>) -> Body {
-    let lines = stream::unfold((said.figures, 0_u64), |(mut figures, number)| async move {
-        if number > 0 {
-            // A line follows a change or a timeout.
-            timeout(Duration::from_millis(500), figures.changed())
-                .await
-                .ok();
-        }
-        let lines = match figures.borrow_and_update().clone() {
-            Value::Array(lines) => lines,
-            line => vec![line],
-        };
-        let mut text = String::new();
-        for mut line in lines {
-            line["at_ms"] = json!(1_000_000 + number * 500);
-            text += &format!("{line}\n");
-        }
-        Some((Ok::<_, std::io::Error>(text), (figures, number + 1)))
-    });
+    let lines = stream::unfold(
+        (said.statistics, 0_u64),
+        |(mut statistics, number)| async move {
+            if number > 0 {
+                // A line follows a change or a timeout.
+                timeout(Duration::from_millis(500), statistics.changed())
+                    .await
+                    .ok();
+            }
+            let lines = match statistics.borrow_and_update().clone() {
+                Value::Array(lines) => lines,
+                line => vec![line],
+            };
+            let mut text = String::new();
+            for mut line in lines {
+                line["at_ms"] = json!(1_000_000 + number * 500);
+                text += &format!("{line}\n");
+            }
+            Some((Ok::<_, std::io::Error>(text), (statistics, number + 1)))
+        },
+    );
     Body::from_stream(lines)
 }
 
@@ -126,7 +129,7 @@ async fn drain(State(said): State<Said>, Path(client): Path<String>, body: Strin
     json!({"unacked": *said.unacked.lock().unwrap()}).to_string()
 }
 
-fn figures(published: u64, ready: u64, unacked: u64) -> Value {
+fn statistics(published: u64, ready: u64, unacked: u64) -> Value {
     json!({
         "kind": "queue", "vhost": "/", "name": "work", "at_ms": 0, "since_ms": 1, "ready": ready, "unacked": unacked,
         "published": published, "delivered": 0, "redelivered": 0, "completed": 0, "unacked_message_ms": 0,
@@ -134,11 +137,11 @@ fn figures(published: u64, ready: u64, unacked: u64) -> Value {
     })
 }
 
-/// The figures of another queue than `work`.
-fn figures_of(queue: &str, ready: u64) -> Value {
-    let mut figures = figures(ready, ready, 0);
-    figures["name"] = json!(queue);
-    figures
+/// The statistics of another queue than `work`.
+fn statistics_of(queue: &str, ready: u64) -> Value {
+    let mut statistics = statistics(ready, ready, 0);
+    statistics["name"] = json!(queue);
+    statistics
 }
 
 struct Fleet {
@@ -258,10 +261,13 @@ impl Fleet {
 }
 
 #[tokio::test]
-async fn pods_are_requested_at_once_and_kept_while_figures_are_missing() {
+async fn pods_are_requested_at_once_and_kept_while_statistics_are_missing() {
     let fleet = Fleet::of("silence", 0).await;
     fleet.until_reason("Idle").await;
-    fleet.broker.figures.send_replace(figures(250, 250, 0));
+    fleet
+        .broker
+        .statistics
+        .send_replace(statistics(250, 250, 0));
     let scaled = fleet.until_replicas(3).await;
     assert_eq!(scaled.metadata.generation, Some(2), "it was changed once");
     let mut reported = fleet.broker.reported.subscribe();
@@ -273,7 +279,7 @@ async fn pods_are_requested_at_once_and_kept_while_figures_are_missing() {
     );
 
     fleet.broker.server.abort();
-    drop(fleet.broker.figures.send_replace(Value::Null));
+    drop(fleet.broker.statistics.send_replace(Value::Null));
     let status = fleet.until_reason("StatisticsMissing").await;
     assert_eq!((status.current_replicas, status.wanted_replicas), (3, 3));
     assert_eq!(fleet.replicas().await, Some(3));
@@ -284,12 +290,12 @@ async fn pods_are_requested_at_once_and_kept_while_figures_are_missing() {
 async fn a_pod_with_unacknowledged_messages_is_removed_after_their_completion() {
     let fleet = Fleet::of("finish", 2).await;
     *fleet.broker.unacked.lock().unwrap() = 1;
-    fleet.broker.figures.send_replace(figures(5, 0, 1));
+    fleet.broker.statistics.send_replace(statistics(5, 0, 1));
     fleet.until_reason("Draining").await;
     assert_eq!(fleet.replicas().await, Some(2));
     *fleet.broker.unacked.lock().unwrap() = 0;
     fleet.until_replicas(1).await;
-    fleet.broker.figures.send_replace(figures(5, 0, 0));
+    fleet.broker.statistics.send_replace(statistics(5, 0, 0));
     fleet.until_replicas(0).await;
     fleet.setup.end().await;
 }
@@ -321,7 +327,10 @@ async fn a_target_belongs_to_its_first_consumer_until_that_is_removed() {
     );
     scaling.remove(&fleet.setup.queue("hello"));
     fleet.setup.until_reason(&other, "Idle").await;
-    fleet.broker.figures.send_replace(figures(250, 250, 0));
+    fleet
+        .broker
+        .statistics
+        .send_replace(statistics(250, 250, 0));
     fleet.until_replicas(3).await;
     fleet.setup.end().await;
 }
@@ -344,7 +353,10 @@ async fn without_a_target_the_number_is_only_reported() {
         .context
         .scaling
         .set(&fleet.setup.queue("hello"), spec, &[]);
-    fleet.broker.figures.send_replace(figures(250, 250, 0));
+    fleet
+        .broker
+        .statistics
+        .send_replace(statistics(250, 250, 0));
     let status = fleet.until_reason("Depth").await;
     assert_eq!(
         (
@@ -362,14 +374,18 @@ async fn without_a_target_the_number_is_only_reported() {
 async fn entries_with_names_and_a_pattern_scale_one_target_together() {
     let mut fleet = Fleet::of("several", 0).await;
     let pattern = |queues: &[&str]| json!({"kind": "pattern", "vhost": "/", "pattern": "t.*", "queues": queues, "truncated": false});
-    let idle = [figures(0, 0, 0), figures_of("t.a", 0), pattern(&["t.a"])];
-    fleet.broker.figures.send_replace(json!(idle));
+    let idle = [
+        statistics(0, 0, 0),
+        statistics_of("t.a", 0),
+        pattern(&["t.a"]),
+    ];
+    fleet.broker.statistics.send_replace(json!(idle));
     fleet.scale_with(json!([{"name": "one", "queue": "work"}, {"name": "two", "queues": ["t.*"]}]));
     fleet.until_reason("Idle").await;
-    let mut new = figures_of("t.new", 250);
+    let mut new = statistics_of("t.new", 250);
     new["oldest_arrival_ms"] = json!(0);
-    let busy = [figures(150, 150, 0), new, pattern(&["t.a", "t.new"])];
-    fleet.broker.figures.send_replace(json!(busy));
+    let busy = [statistics(150, 150, 0), new, pattern(&["t.a", "t.new"])];
+    fleet.broker.statistics.send_replace(json!(busy));
     fleet.until_replicas(4).await;
     let mut reported = fleet.broker.reported.subscribe();
     let report = reported.wait_for(|report| report["consumers"][2]["current_replicas"] == 4);
@@ -401,7 +417,7 @@ async fn pod_that_an_administrator_deletes_is_drained_from_the_scaled_queues() {
     within(await_condition(deployments, "workers", is_observed))
         .await
         .unwrap();
-    fleet.broker.figures.send_replace(figures(1, 1, 0));
+    fleet.broker.statistics.send_replace(statistics(1, 1, 0));
     let pod = fleet.pod().await;
     let pods = fleet.setup.api::<Pod>();
     pods.delete(&pod.name_any(), &DeleteParams::default())
@@ -421,19 +437,19 @@ async fn pod_is_protected_while_it_holds_a_message() {
     let consumer = |protects| json!([{"name": "workers", "queue": "work", "minReplicas": 1, "protectBusyPods": protects}]);
     fleet.scale_with(consumer(true));
     let pod = fleet.pod().await;
-    let mut busy = figures(1, 0, 1);
+    let mut busy = statistics(1, 0, 1);
     busy["peers"] = json!([{"client": pod.uid(), "consumers": 1, "prefetch": 1, "unacked": 1}]);
-    fleet.broker.figures.send_replace(busy.clone());
+    fleet.broker.statistics.send_replace(busy.clone());
     let annotations = fleet.until_annotations(&pod, 3).await;
     assert_eq!(annotations["karpenter.sh/do-not-disrupt"], "true");
     assert_eq!(
         annotations["cluster-autoscaler.kubernetes.io/safe-to-evict"],
         "false"
     );
-    fleet.broker.figures.send_replace(figures(1, 0, 0));
+    fleet.broker.statistics.send_replace(statistics(1, 0, 0));
     fleet.until_annotations(&pod, 0).await;
 
-    fleet.broker.figures.send_replace(busy);
+    fleet.broker.statistics.send_replace(busy);
     fleet.until_annotations(&pod, 3).await;
     fleet.scale_with(consumer(false));
     fleet.until_annotations(&pod, 0).await;

@@ -13,7 +13,7 @@ pub(super) use secrets::{administer, basic};
 use serde_json::{Value, json};
 use warren_amqp::{ToClient, ToServer, basic, connection};
 use warren_testkit::{
-    Broker, Connection, DataFolder, Event, HANG, IdentityProvider, Key, Settings, http_request,
+    Broker, Connection, DataDirectory, Event, HANG, IdentityProvider, Key, Settings, http_request,
     to_queue, wait_until,
 };
 
@@ -27,14 +27,14 @@ const SHORT: Duration = Duration::from_secs(10);
 pub(crate) fn broker_with_providers(
     providers: &[&IdentityProvider],
     log: &str,
-) -> Result<(DataFolder, Broker)> {
-    let folder = DataFolder::new()?;
+) -> Result<(DataDirectory, Broker)> {
+    let directory = DataDirectory::new()?;
     let config: String = providers
         .iter()
         .map(|provider| provider.section())
         .collect();
     let broker = Broker::start_with(
-        &folder,
+        &directory,
         Settings {
             config: &config,
             log,
@@ -42,7 +42,7 @@ pub(crate) fn broker_with_providers(
         },
     )?;
     wait_for_keys(&broker, providers.len())?;
-    Ok((folder, broker))
+    Ok((directory, broker))
 }
 
 /// Waits until the broker has the keys of `issuers` issuers, or has failed to fetch them. Otherwise a login
@@ -95,7 +95,7 @@ fn token_grants_only_its_scopes() -> Result<()> {
     let rsa = Key::rsa("r")?;
     let elliptic = Key::ed25519("e")?;
     let provider = IdentityProvider::start(&[&rsa, &elliptic])?;
-    let (_folder, broker) = broker_with_providers(&[&provider], "")?;
+    let (_directory, broker) = broker_with_providers(&[&provider], "")?;
     let mut guest = Connection::with_channel(broker.address)?;
     guest.declare_queue("orders", true, false)?;
     guest.declare_queue("secrets", true, false)?;
@@ -130,12 +130,12 @@ fn token_grants_only_its_scopes() -> Result<()> {
 fn each_form_of_scopes_grants_only_the_own_queues() -> Result<()> {
     let key = Key::ed25519("k")?;
     let provider = IdentityProvider::start(&[&key])?;
-    let folder = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
     let config = format!(
         "{}additional_scopes_keys = ['realm_access.roles', 'grants']\nresource_server_type = 'broker'\n",
         provider.section()
     );
-    let broker = Broker::start_with_config(&folder, &config)?;
+    let broker = Broker::start_with_config(&directory, &config)?;
     wait_for_keys(&broker, 1)?;
     let own = "rabbitmq.configure:%2F/alice.*";
     let detail = json!({"type": "broker", "locations": "cluster:rabbitmq/queue:alice.*", "actions": "configure"});
@@ -184,7 +184,7 @@ fn invalid_tokens_are_rejected() -> Result<()> {
     let key = Key::rsa("k")?;
     let stranger = Key::rsa("k")?;
     let provider = IdentityProvider::start(&[&key])?;
-    let (_folder, broker) = broker_with_providers(&[&provider], "")?;
+    let (_directory, broker) = broker_with_providers(&[&provider], "")?;
     let good = provider.claims(HOUR, ALL);
     let with = |name: &str, value: Value| {
         let mut claims = good.clone();
@@ -237,7 +237,7 @@ fn invalid_tokens_are_rejected() -> Result<()> {
 fn expired_token_closes_its_connections() -> Result<()> {
     let key = Key::ed25519("k")?;
     let provider = IdentityProvider::start(&[&key])?;
-    let (_folder, broker) = broker_with_providers(&[&provider], "")?;
+    let (_directory, broker) = broker_with_providers(&[&provider], "")?;
     let claims = provider.claims(SHORT, ALL);
     let token = key.token(&claims)?;
     let mut idle = connect_with_token(&broker, &token)?;
@@ -314,8 +314,8 @@ fn logins_after_a_start_wait_for_the_keys() -> Result<()> {
     let key = Key::ed25519("k")?;
     let provider = IdentityProvider::start(&[&key])?;
     let held = provider.hold_keys();
-    let folder = DataFolder::new()?;
-    let broker = Broker::start_with_config(&folder, &provider.section())?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start_with_config(&directory, &provider.section())?;
     let token = key.token(&provider.claims(HOUR, ALL))?;
     thread::scope(|scope| {
         let clients: Vec<_> = (0..CLIENTS)
@@ -339,7 +339,7 @@ fn rotated_issuer_key_works_without_a_restart() -> Result<()> {
     let old = Key::ed25519("old")?;
     let new = Key::rsa("new")?;
     let provider = IdentityProvider::start(&[&old])?;
-    let (_folder, broker) = broker_with_providers(&[&provider], "")?;
+    let (_directory, broker) = broker_with_providers(&[&provider], "")?;
     connect_with_token(&broker, &old.token(&provider.claims(HOUR, ALL))?)?;
     provider.publish(&[&new]);
     connect_with_token(&broker, &new.token(&provider.claims(HOUR, ALL))?)?;
@@ -375,7 +375,7 @@ fn broker_keeps_keys_if_an_issuer_fails() -> Result<()> {
         .iter()
         .map(|_| IdentityProvider::start(&[&key]))
         .collect::<Result<_>>()?;
-    let (_folder, broker) = broker_with_providers(&providers.iter().collect::<Vec<_>>(), "")?;
+    let (_directory, broker) = broker_with_providers(&providers.iter().collect::<Vec<_>>(), "")?;
     for (provider, (status, body)) in providers.iter().zip(&answers) {
         connect_with_token(&broker, &key.token(&provider.claims(HOUR, ALL))?)?;
         provider.answer(*status, body.clone());
@@ -433,7 +433,7 @@ fn broker_keeps_keys_if_an_issuer_fails() -> Result<()> {
 fn renewed_token_keeps_the_connection_and_changes_its_permissions() -> Result<()> {
     let key = Key::ed25519("k")?;
     let provider = IdentityProvider::start(&[&key])?;
-    let (_folder, broker) = broker_with_providers(&[&provider], "")?;
+    let (_directory, broker) = broker_with_providers(&[&provider], "")?;
     let short = key.token(&provider.claims(SHORT, ALL))?;
     let mut alice = connect_with_token(&broker, &short)?;
     let mut other = connect_with_token(&broker, &short)?;
@@ -479,7 +479,7 @@ fn passwords_work_while_the_issuer_is_unavailable() -> Result<()> {
     let key = Key::ed25519("k")?;
     let provider = IdentityProvider::start(&[&key])?;
     provider.answer(503, Vec::new());
-    let (_folder, broker) = broker_with_providers(&[&provider], "")?;
+    let (_directory, broker) = broker_with_providers(&[&provider], "")?;
     Connection::open(broker.address)?;
     let token = key.token(&provider.claims(HOUR, ALL))?;
     ensure!(error_text(connect_with_token(&broker, &token))?.contains("Login was refused"));
@@ -491,9 +491,9 @@ fn passwords_work_while_the_issuer_is_unavailable() -> Result<()> {
 #[test]
 fn byte_rate_limit_applies_to_all_connections_of_a_user() -> Result<()> {
     const BYTES: usize = 32 << 10;
-    let folder = DataFolder::new()?;
+    let directory = DataDirectory::new()?;
     let config = "limits.user_bytes_per_second = 262144\n";
-    let broker = Broker::start_with_config(&folder, config)?;
+    let broker = Broker::start_with_config(&directory, config)?;
     let begin = Instant::now();
     let mut connections = [
         Connection::with_channel(broker.address)?,
@@ -516,14 +516,14 @@ fn byte_rate_limit_applies_to_all_connections_of_a_user() -> Result<()> {
         config: "limits.user_bytes_per_second = 65535\n",
         ..Settings::default()
     };
-    let text = error_text(Broker::start_with(&DataFolder::new()?, settings))?;
+    let text = error_text(Broker::start_with(&DataDirectory::new()?, settings))?;
     ensure!(text.contains("must be at least 65536"), "{text}");
     Ok(())
 }
 
 #[test]
 fn deleting_a_user_closes_its_connections() -> Result<()> {
-    let (_folder, broker) = super::broker()?;
+    let (_directory, broker) = super::broker()?;
     let user = r#"{"password": "secret", "tags": ""}"#;
     let rights = |read: &str| format!(r#"{{"configure": ".*", "write": ".*", "read": "{read}"}}"#);
     let put = |path: &str, body: &str| administer(&broker, &format!("PUT /api/{path}"), body);
@@ -548,7 +548,7 @@ fn deleting_a_user_closes_its_connections() -> Result<()> {
 fn token_of_16_kib_publishes_over_http() -> Result<()> {
     let key = Key::ed25519("k")?;
     let provider = IdentityProvider::start(&[&key])?;
-    let (_folder, broker) = broker_with_providers(&[&provider], "")?;
+    let (_directory, broker) = broker_with_providers(&[&provider], "")?;
     let mut claims = provider.claims(HOUR, &format!("{ALL} rabbitmq.tag:management"));
     claims["groups"] = json!("g".repeat(11_000));
     let token = key.token(&claims)?;

@@ -32,7 +32,7 @@ fn removed_issuer_closes_only_its_own_connections() -> Result<()> {
     let key = Key::ed25519("k")?;
     let first = IdentityProvider::start(&[&key])?;
     let second = IdentityProvider::start(&[&key])?;
-    let (folder, broker) = broker_with_providers(&[&first], "")?;
+    let (directory, broker) = broker_with_providers(&[&first], "")?;
     let token = |provider: &IdentityProvider| key.token(&provider.claims(HOUR, ALL));
     let mut guest = Connection::with_channel(broker.address)?;
     guest.declare_queue("q", true, false)?;
@@ -41,7 +41,7 @@ fn removed_issuer_closes_only_its_own_connections() -> Result<()> {
         error_text(connect_with_token(&broker, &token(&second)?))?.contains("Login was refused")
     );
 
-    folder.configure(&format!("{}{}", first.section(), second.section()))?;
+    directory.configure(&format!("{}{}", first.section(), second.section()))?;
     wait_for_change(&broker, &format!("issuer {} added", second.issuer))?;
     wait_for_keys(&broker, 2)?;
     let mut other = connect_with_token(&broker, &token(&second)?)?;
@@ -50,7 +50,7 @@ fn removed_issuer_closes_only_its_own_connections() -> Result<()> {
         "a client of the remaining issuer gets no answer"
     );
 
-    folder.configure(&second.section())?;
+    directory.configure(&second.section())?;
     let (code, text) = wait_for_close(&mut alice)?;
     ensure!(
         code == 320 && text.ends_with("its issuer is not trusted any more"),
@@ -85,8 +85,8 @@ fn changed_issuer_settings_close_only_affected_connections() -> Result<()> {
             provider.section()
         )
     };
-    let folder = DataFolder::new()?;
-    let broker = Broker::start_with_config(&folder, &with("read:*/*"))?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start_with_config(&directory, &with("read:*/*"))?;
     wait_for_keys(&broker, 1)?;
     let token = |scope: &str| key.token(&provider.claims(HOUR, scope));
     let mut alice = connect_with_token(&broker, &token(ALL)?)?;
@@ -94,7 +94,7 @@ fn changed_issuer_settings_close_only_affected_connections() -> Result<()> {
     alice.declare_queue("q", true, false)?;
     ensure!(bob.get("q")?.is_none());
 
-    folder.configure(&with("write:*/*"))?;
+    directory.configure(&with("write:*/*"))?;
     let (code, text) = wait_for_close(&mut bob)?;
     ensure!(
         code == 320 && text.ends_with("the settings for its issuer have changed"),
@@ -115,7 +115,7 @@ fn invalid_file_changes_nothing_and_settings_that_need_a_restart_are_logged_once
     let key = Key::ed25519("k")?;
     let first = IdentityProvider::start(&[&key])?;
     let second = IdentityProvider::start(&[&key])?;
-    let (folder, broker) = broker_with_providers(&[&first], "")?;
+    let (directory, broker) = broker_with_providers(&[&first], "")?;
     let token = |provider: &IdentityProvider| key.token(&provider.claims(HOUR, ALL));
     let mut alice = connect_with_token(&broker, &token(&first)?)?;
     let refused = |expected: &str| -> Result<bool> {
@@ -126,7 +126,7 @@ fn invalid_file_changes_nothing_and_settings_that_need_a_restart_are_logged_once
             .any(|line| line == format!("warren_config_refused {expected}")))
     };
 
-    folder.configure(&format!("max_message_bytes = 0\n{}", second.section()))?;
+    directory.configure(&format!("max_message_bytes = 0\n{}", second.section()))?;
     wait_until(HANG, || refused("1"))?;
     let errors = || {
         logged_values(
@@ -146,12 +146,12 @@ fn invalid_file_changes_nothing_and_settings_that_need_a_restart_are_logged_once
     );
     connect_with_token(&broker, &token(&first)?)?;
 
-    folder.configure(&format!("max_message_bytes = 1000\n{}", first.section()))?;
+    directory.configure(&format!("max_message_bytes = 1000\n{}", first.section()))?;
     wait_until(HANG, || refused("0"))?;
     wait_until(HANG, || {
         Ok(!logged_values(&broker, RESTART, "sections").is_empty())
     })?;
-    folder.configure(&format!(
+    directory.configure(&format!(
         "max_message_bytes = 1000\n{}{}",
         first.section(),
         second.section()

@@ -16,7 +16,7 @@ fn renewals_succeed_directly_after_a_login_with_an_unknown_key() -> Result<()> {
     let first = Key::ed25519("first")?;
     let withdrawn = Key::ed25519("withdrawn")?;
     let provider = IdentityProvider::start(&[&first])?;
-    let (_folder, broker) = broker_with_providers(&[&provider], "")?;
+    let (_directory, broker) = broker_with_providers(&[&provider], "")?;
     let claims = provider.claims(HOUR, ALL);
     let mut connections = (0..10)
         .map(|_| connect_with_token(&broker, &first.token(&claims)?))
@@ -42,7 +42,7 @@ fn management_api_accepts_a_new_key_directly_after_an_unknown_one() -> Result<()
     let old = Key::ed25519("old")?;
     let new = Key::ed25519("new")?;
     let provider = IdentityProvider::start(&[&old])?;
-    let (_folder, broker) = broker_with_providers(&[&provider], "")?;
+    let (_directory, broker) = broker_with_providers(&[&provider], "")?;
     let token = new.token(&provider.claims(HOUR, "rabbitmq.tag:management"))?;
     let bearer = format!("Bearer {token}");
     let answer = http_request(broker.management, "GET /api/whoami", &bearer, "")?;
@@ -58,7 +58,7 @@ fn renewal_outlasts_a_failure_of_the_issuer_and_a_change_of_its_settings() -> Re
     let old = Key::ed25519("old")?;
     let new = Key::ed25519("new")?;
     let provider = IdentityProvider::start(&[&old])?;
-    let (folder, broker) = broker_with_providers(&[&provider], "")?;
+    let (directory, broker) = broker_with_providers(&[&provider], "")?;
     let claims = provider.claims(HOUR, ALL);
     let mut alice = connect_with_token(&broker, &old.token(&claims)?)?;
     provider.answer(503, Vec::new());
@@ -67,7 +67,7 @@ fn renewal_outlasts_a_failure_of_the_issuer_and_a_change_of_its_settings() -> Re
         Ok(broker.metric("warren_issuer_refresh_failures_total")? >= 1.0)
     })?;
     let section = provider.section();
-    folder.configure(&format!("{section}scope_prefix = '{AUDIENCE}.'\n"))?;
+    directory.configure(&format!("{section}scope_prefix = '{AUDIENCE}.'\n"))?;
     wait_until(HANG, || Ok(broker.has_logged("the new settings apply")))?;
     provider.publish(&[&new]);
     expect_renewal(&mut alice)

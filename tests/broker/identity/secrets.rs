@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use warren_amqp::ToClient;
 use warren_testkit::{
-    Broker, Connection, DataFolder, IdentityProvider, Key, Settings, http_request,
+    Broker, Connection, DataDirectory, IdentityProvider, Key, Settings, http_request,
 };
 
 use super::{ALL, HOUR, update_secret};
@@ -69,7 +69,7 @@ fn all_pages(broker: &Broker) -> Result<String> {
 fn logs_metrics_and_responses_contain_no_secret() -> Result<()> {
     let key = Key::ed25519("k")?;
     let provider = IdentityProvider::start(&[&key])?;
-    let (_folder, broker) = super::broker_with_providers(&[&provider], "trace")?;
+    let (_directory, broker) = super::broker_with_providers(&[&provider], "trace")?;
     let scope = format!("{ALL} rabbitmq.tag:administrator");
     let [token, renewed, expired] = [HOUR, 2 * HOUR, Duration::ZERO].map(|lifetime| {
         // Signatures differ with the claims, so the test can search for each token.
@@ -155,8 +155,8 @@ fn logs_metrics_and_responses_contain_no_secret() -> Result<()> {
 
 #[test]
 fn secret_in_place_of_a_file_is_not_logged() -> Result<()> {
-    let folder = DataFolder::new()?;
-    let file = |name: &str| folder.path().join(name).display().to_string();
+    let directory = DataDirectory::new()?;
+    let file = |name: &str| directory.path().join(name).display().to_string();
     std::fs::write(file("password"), CANARY)?;
     std::fs::write(
         file("definitions.json"),
@@ -164,7 +164,7 @@ fn secret_in_place_of_a_file_is_not_logged() -> Result<()> {
     )?;
     // The broker starts with users of which it cannot apply all.
     let config = format!("definitions = {:?}", file("definitions.json"));
-    let data = DataFolder::new()?;
+    let data = DataDirectory::new()?;
     let broker = Broker::start_with(
         &data,
         Settings {
@@ -182,7 +182,7 @@ fn secret_in_place_of_a_file_is_not_logged() -> Result<()> {
     ];
     for config in configs {
         let started = Broker::start_with(
-            &folder,
+            &directory,
             Settings {
                 config: &config,
                 log: "trace",

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use warren_storage::Random;
 use warren_testkit::services::rabbitmq::{Chroot, Server};
-use warren_testkit::{Broker, Connection, DataFolder, request_as, to_exchange, wait_until};
+use warren_testkit::{Broker, Connection, DataDirectory, request_as, to_exchange, wait_until};
 
 const MESSAGES: u64 = 1_000_000;
 const KEYS: usize = 10_000;
@@ -48,8 +48,8 @@ fn measure_ordering_keys() -> Result<()> {
 }
 
 fn measure_warren(load: Load, is_ordered: bool) -> Result<()> {
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     let mut connection = Connection::with_channel(broker.address)?;
     connection.declare_queue_with(EXCHANGE, |arguments| {
         if is_ordered {

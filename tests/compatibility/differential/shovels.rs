@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use warren_amqp::{Header, Table};
 use warren_testkit::services::rabbitmq::{Chroot, Server};
-use warren_testkit::{Broker, Connection, DataFolder, HANG, request_as, to_queue, wait_until};
+use warren_testkit::{Broker, Connection, DataDirectory, HANG, request_as, to_queue, wait_until};
 
 const GUEST: &str = "guest:guest";
 const SHOVEL: &str = "/api/parameters/shovel/%2F/test";
@@ -42,8 +42,8 @@ impl Node {
 #[test]
 fn shovels_behave_as_in_rabbitmq() -> Result<()> {
     let rabbitmq = Server::start_with_management(&Chroot::of_rabbitmq()?)?;
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     let nodes = [
         Node {
             name: "RabbitMQ",

@@ -24,7 +24,7 @@ use script::Step;
 use warren_storage::Random;
 use warren_testkit::sample::{first_seed, sample_size};
 use warren_testkit::services::rabbitmq::{Chroot, Server};
-use warren_testkit::{Broker, DataFolder};
+use warren_testkit::{Broker, DataDirectory};
 
 /// Seed of the first script. Each next script adds one.
 const SEED: u64 = 1;
@@ -137,8 +137,8 @@ fn random_scripts_get_the_same_answers_as_from_rabbitmq() -> Result<()> {
     let scripts = number("WARREN_SCRIPTS").unwrap_or_else(|| sample_size(SCRIPTS.0, SCRIPTS.1));
     println!("seed {seed}; to repeat: WARREN_SEED={seed} cargo test --test differential");
     let rabbitmq = Server::start_with_management_and(&Chroot::of_rabbitmq()?, CONFIG)?;
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     let mut pair = Brokers {
         warren: Addresses {
             amqp: broker.address,

@@ -131,7 +131,7 @@ fn install(installation: &Installation<'_>) -> Result<()> {
 }
 
 fn run(run: &Run<'_>) -> Result<Vec<Case>> {
-    let mut tests = Command::new(run.folder.join("rabbit-hole.test"));
+    let mut tests = Command::new(run.directory.join("rabbit-hole.test"));
     // Objects of the tests' own setup script.
     api::put("/api/vhosts/rabbit%2Fhole", "{}")?;
     api::put(

@@ -25,7 +25,7 @@ pub(crate) const SUITE: Suite = Suite {
     manages: true,
     install,
     recipe: &[MODULE, PROGRAM],
-    run: |run| cases_of(&mut Command::new(run.folder.join("telegraf"))),
+    run: |run| cases_of(&mut Command::new(run.directory.join("telegraf"))),
 };
 
 const MODULE: &str = "module telegraf\n\ngo 1.25\n\nrequire (\n\tgithub.com/influxdata/telegraf v1.37.2\n\
@@ -34,11 +34,11 @@ const PROGRAM: &str = include_str!("programs/telegraf.go");
 
 fn install(installation: &Installation<'_>) -> Result<()> {
     install_missing(&[("go", "golang-go")])?;
-    put(installation.folder, "go.mod", MODULE)?;
-    put(installation.folder, "main.go", PROGRAM)?;
+    put(installation.directory, "go.mod", MODULE)?;
+    put(installation.directory, "main.go", PROGRAM)?;
     eprintln!("compiling Telegraf's plugin: about two minutes");
     go::go(
-        installation.folder,
+        installation.directory,
         &["build", "-mod=mod", "-o", "telegraf", "."],
     )
 }

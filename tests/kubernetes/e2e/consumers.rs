@@ -32,7 +32,7 @@ pub(crate) struct SampleSizes {
     scale_ins: u32,
     /// Deployments of these pods.
     groups: u32,
-    /// Time without figures from the broker, after the operator has noticed the gap.
+    /// Time without statistics from the broker, after the operator has noticed the gap.
     silence: Duration,
 }
 
@@ -90,8 +90,8 @@ pub(crate) fn check(kubernetes: &Kubernetes, samples: SampleSizes) -> Result<()>
     step("pods are removed at work", || {
         jobs.busy_pods_are_not_removed(samples.groups, samples.scale_ins)
     })?;
-    step("figures are missing", || {
-        jobs.no_pod_is_removed_without_figures(samples.silence)
+    step("statistics are missing", || {
+        jobs.no_pod_is_removed_without_statistics(samples.silence)
     })?;
     jobs.kubectl(&["delete", "mq", "jobs", TIMEOUT]).map(drop)
 }
@@ -339,8 +339,8 @@ impl<'a> Jobs<'a> {
         Ok(())
     }
 
-    /// The number of pods stays while figures are missing, and grows afterwards.
-    fn no_pod_is_removed_without_figures(&self, silence: Duration) -> Result<()> {
+    /// The number of pods stays while statistics are missing, and grows afterwards.
+    fn no_pod_is_removed_without_statistics(&self, silence: Duration) -> Result<()> {
         let work = Work {
             seconds: 1.0,
             prefetch: 1,
@@ -379,7 +379,7 @@ impl<'a> Jobs<'a> {
         Ok(())
     }
 
-    /// Raises the number of pods, which shows that the operator gets figures and acts on them.
+    /// Raises the number of pods, which shows that the operator gets statistics and acts on them.
     fn scale_up(&self, groups: &mut [WorkerGroup<'_>; 2], most: u32) -> Result<()> {
         let rules = [json!({"depthPerReplica": 1}), json!({"drainWithin": "1s"})];
         let consumers = groups.iter().zip(rules).map(|(group, mut rule)| {

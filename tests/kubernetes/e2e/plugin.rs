@@ -85,7 +85,7 @@ pub(crate) fn warren(kubernetes: &Kubernetes, arguments: &[&str]) -> Result<Comm
 pub(crate) fn plugin(kubernetes: &Kubernetes) -> Result<Command> {
     let program = Release::broker_program(Profile::Dev)?;
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let folders = [kubernetes.bin().to_owned()]
+    let directories = [kubernetes.bin().to_owned()]
         .into_iter()
         .chain(std::env::split_paths(&path));
     let mut command = Command::new(program);
@@ -93,6 +93,6 @@ pub(crate) fn plugin(kubernetes: &Kubernetes) -> Result<Command> {
     command
         .arg0("kubectl-warren")
         .env("KUBECONFIG", kubernetes.kubeconfig())
-        .env("PATH", std::env::join_paths(folders)?);
+        .env("PATH", std::env::join_paths(directories)?);
     Ok(command)
 }

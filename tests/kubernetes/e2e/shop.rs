@@ -68,8 +68,8 @@ struct Shop<'a>(Replicas<'a>);
 
 impl Shop<'_> {
     fn deploy(self) -> Result<()> {
-        let folder = tempfile::tempdir()?;
-        let archive = folder.path().join("shop.tar");
+        let directory = tempfile::tempdir()?;
+        let archive = directory.path().join("shop.tar");
         write_image(&archive)?;
         self.0.kubernetes.load_image(&archive)?;
         let manifests = workspace().join("deploy/shop/kubernetes.yaml");

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use warren_testkit::applications::pika_image;
-use warren_testkit::cache::cache_folder;
+use warren_testkit::cache::cache_directory;
 use warren_testkit::kubernetes::{Kubernetes, KubernetesGuard, Options};
 
 /// The address of the program in test.yaml.
@@ -100,13 +100,13 @@ fn node_containers(kubernetes: &str) -> Vec<String> {
 /// Traces of the cluster outside its directory: containers, processes that use its files, mounts,
 /// control groups, interfaces.
 fn traces(name: &str, node: Ipv4Addr) -> Result<Vec<String>> {
-    let folder = cache_folder()?
+    let directory = cache_directory()?
         .join("cluster")
         .join(name)
         .display()
         .to_string();
-    let list = |folder: &Path| {
-        std::fs::read_dir(folder)
+    let list = |directory: &Path| {
+        std::fs::read_dir(directory)
             .into_iter()
             .flatten()
             .flatten()
@@ -115,13 +115,13 @@ fn traces(name: &str, node: Ipv4Addr) -> Result<Vec<String>> {
     let commands = list(Path::new("/proc"))
         .filter_map(|path| std::fs::read_to_string(path.join("cmdline")).ok());
     let mut traces: Vec<String> = commands
-        .filter(|command| command.contains(&folder))
+        .filter(|command| command.contains(&directory))
         .collect();
     let mounts = std::fs::read_to_string("/proc/self/mounts")?;
     traces.extend(
         mounts
             .lines()
-            .filter(|mount| mount.contains(&folder))
+            .filter(|mount| mount.contains(&directory))
             .map(str::to_owned),
     );
     let root = Path::new("/sys/fs/cgroup");

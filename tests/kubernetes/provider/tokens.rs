@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use warren_operator::broker_api::credentials::Credentials;
 use warren_operator::broker_api::{BrokerApi, Endpoint, QueueSelector};
 use warren_testkit::kubernetes::{Kubernetes, KubernetesGuard, Options};
-use warren_testkit::{Broker, Connection, DataFolder, Event};
+use warren_testkit::{Broker, Connection, DataDirectory, Event};
 
 /// The broker's ServiceAccount may only create TokenReviews.
 const ACCOUNTS: &str = "
@@ -60,11 +60,11 @@ fn token(kubernetes: &Kubernetes, account: &str, more: &[&str]) -> Result<String
 }
 
 /// Starts a broker outside Kubernetes with a user for the ServiceAccount `billing`, and the administrator `guest`.
-fn broker(kubernetes: &Kubernetes, folder: &DataFolder) -> Result<Broker> {
+fn broker(kubernetes: &Kubernetes, directory: &DataDirectory) -> Result<Broker> {
     let config: Value =
         serde_json::from_str(&kubernetes.kubectl(&["config", "view", "--raw", "-o", "json"])?)?;
     let server = &config["clusters"][0]["cluster"];
-    let file = |name: &str| folder.path().join(name).display().to_string();
+    let file = |name: &str| directory.path().join(name).display().to_string();
     match (
         &server["certificate-authority-data"],
         &server["certificate-authority"],
@@ -96,7 +96,7 @@ fn broker(kubernetes: &Kubernetes, folder: &DataFolder) -> Result<Broker> {
         file("ca.crt"),
         file("token")
     );
-    Broker::start_with_config(folder, &config)
+    Broker::start_with_config(directory, &config)
 }
 
 fn base64(text: &str) -> Result<Vec<u8>> {
@@ -116,8 +116,8 @@ fn service_account_token_logs_in_until_the_account_is_deleted() -> Result<()> {
         ..Options::default()
     })?;
     kubernetes.apply(ACCOUNTS)?;
-    let folder = DataFolder::new()?;
-    let broker = broker(&kubernetes, &folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = broker(&kubernetes, &directory)?;
     let log_in = |token: &str| Connection::open_as(broker.address, "ignored", token, "/");
     let good = token(&kubernetes, "billing", &["--audience=warren"])?;
     log_in(&good)?.declare_queue("billing", true, false)?;
@@ -207,8 +207,8 @@ async fn pod_is_drained_by_the_uid_in_its_token() -> Result<()> {
     ];
     let token_of_pod = token(&kubernetes, "billing", &bound)?;
     let token_of_account = token(&kubernetes, "billing", &["--audience=warren"])?;
-    let folder = DataFolder::new()?;
-    let broker = broker(&kubernetes, &folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = broker(&kubernetes, &directory)?;
     let api = api(&broker)?;
     let consume = |token: &str| {
         let mut consumer = Connection::open_as(broker.address, "ignored", token, "/")?;

@@ -40,9 +40,9 @@ impl Pod {
     /// Passes all bytes between the application and the sidecar.
     pub(super) fn exchange(&mut self, now: u64, ledger: &mut Ledger) {
         let output = &mut self.application.output;
-        let read = self.sidecar.read_program(output, now, &mut self.output);
+        let read = self.sidecar.read_application(output, now, &mut self.output);
         output.drain(..read);
-        let bytes = take(&mut self.output.program, usize::MAX);
+        let bytes = take(&mut self.output.application, usize::MAX);
         self.application.read(&bytes, ledger);
     }
 

@@ -1,9 +1,9 @@
 //! The library of the tests in `tests/` and of the binaries in `tools/`.
 //!
-//! Most tests start a [`Broker`] or a [`Cluster`] of brokers on a [`DataFolder`], and use it through a [`Connection`].
+//! Most tests start a [`Broker`] or a [`Cluster`] of brokers on a [`DataDirectory`], and use it through a [`Connection`].
 //! Tests of the operator start a [`kubernetes::Kubernetes`], and [install](installation::install) Warren in it.
 //!
-//! The library stores its files in the [cache](cache::cache_folder), never in the work tree. Some
+//! The library stores its files in the [cache](cache::cache_directory), never in the work tree. Some
 //! functions need root; their documentation states it.
 //!
 //! # Modules
@@ -33,7 +33,7 @@ pub mod pki;
 pub mod services;
 pub mod third_party;
 
-pub use broker::{Broker, DataFolder, DiskFault, HTTP_OK, PodFiles, PodSidecar, Settings};
+pub use broker::{Broker, DataDirectory, DiskFault, HTTP_OK, PodFiles, PodSidecar, Settings};
 pub use cluster::{Cluster, Network, Service};
 pub use connection::{Connection, Event, Message, to_exchange, to_queue};
 pub use history::{History, Verdict};

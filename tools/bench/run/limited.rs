@@ -72,10 +72,10 @@ impl Bench {
     }
 }
 
-/// Evicts all files below `folder` from the page cache, except for pages that a process has mapped.
-fn evict_from_page_cache(folder: &Path) -> Result<()> {
+/// Evicts all files below `directory` from the page cache, except for pages that a process has mapped.
+fn evict_from_page_cache(directory: &Path) -> Result<()> {
     let entries =
-        std::fs::read_dir(folder).with_context(|| format!("list {}", folder.display()))?;
+        std::fs::read_dir(directory).with_context(|| format!("list {}", directory.display()))?;
     // The broker may delete files meanwhile.
     for entry in entries.flatten() {
         let path = entry.path();

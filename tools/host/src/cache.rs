@@ -12,34 +12,34 @@ use anyhow::{Context, Result, bail};
 /// # Errors
 /// None of the three variables is set, or nodes of the local Kubernetes mount their own directory over
 /// it.
-pub fn cache_folder() -> Result<PathBuf> {
+pub fn cache_directory() -> Result<PathBuf> {
     let variable = |name| {
         std::env::var_os(name)
             .filter(|value| !value.is_empty())
             .map(PathBuf::from)
     };
-    let folder = variable("WARREN_CACHE")
+    let directory = variable("WARREN_CACHE")
         .or_else(|| Some(variable("XDG_CACHE_HOME")?.join("warren")))
         .or_else(|| Some(variable("HOME")?.join(".cache/warren")))
         .context("no place for the cache: set WARREN_CACHE to a directory")?;
     for covered in [
         "/run", "/var/run", "/var/lib", "/var/log", "/proc", "/sys", "/dev",
     ] {
-        if folder.starts_with(covered) {
+        if directory.starts_with(covered) {
             bail!(
                 "the cache cannot be in {covered}, where each node mounts a directory of its own: set WARREN_CACHE to another directory"
             );
         }
     }
-    std::path::absolute(&folder).with_context(|| format!("find {}", folder.display()))
+    std::path::absolute(&directory).with_context(|| format!("find {}", directory.display()))
 }
 
 /// The directory of the cache that has a directory for each Kubernetes cluster.
 ///
 /// # Errors
-/// As for [`cache_folder`].
+/// As for [`cache_directory`].
 pub fn clusters_directory() -> Result<PathBuf> {
-    Ok(cache_folder()?.join("cluster"))
+    Ok(cache_directory()?.join("cluster"))
 }
 
 /// A lock on a file among all processes of the machine. Dropping the value releases it.
@@ -80,8 +80,8 @@ impl Lock {
 
     fn open(path: &Path) -> Result<Self> {
         let failed = || format!("open the lock {}", path.display());
-        if let Some(folder) = path.parent() {
-            std::fs::create_dir_all(folder).with_context(failed)?;
+        if let Some(directory) = path.parent() {
+            std::fs::create_dir_all(directory).with_context(failed)?;
         }
         let file = File::options()
             .create(true)

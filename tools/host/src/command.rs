@@ -38,16 +38,16 @@ pub fn output_with_input(command: &mut Command, input: File) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Returns whether a folder of `PATH` contains `program`.
+/// Returns whether a directory of `PATH` contains `program`.
 pub fn is_installed(program: &str) -> bool {
     find_installed(program).is_some()
 }
 
-/// Finds `program` in the folders of `PATH`.
+/// Finds `program` in the directories of `PATH`.
 pub fn find_installed(program: &str) -> Option<PathBuf> {
-    let folders = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&folders)
-        .map(|folder| folder.join(program))
+    let directories = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&directories)
+        .map(|directory| directory.join(program))
         .find(|path| path.is_file())
 }
 

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::cache::{Lock, cache_folder};
+use crate::cache::{Lock, cache_directory};
 use crate::command::{find_installed, is_installed, output_of};
 
 /// The programs that can install a package.
@@ -69,11 +69,11 @@ impl CondaPackage {
             version,
             program,
         } = self;
-        let folder = self.directory()?;
-        let lock = cache_folder()?.join(format!("{name}.lock"));
+        let directory = self.directory()?;
+        let lock = cache_directory()?.join(format!("{name}.lock"));
         let _lock = Lock::of(&lock, &format!("another run installs {name}"))?;
-        let path = folder.join("bin").join(program);
-        let complete = folder.join("complete");
+        let path = directory.join("bin").join(program);
+        let complete = directory.join("complete");
         if complete.exists() {
             return Ok(path);
         }
@@ -83,16 +83,16 @@ impl CondaPackage {
             });
         };
         eprintln!("installing {name} {version} from conda-forge");
-        fs::remove_dir_all(&folder).ok();
+        fs::remove_dir_all(&directory).ok();
         let mut create = Command::new(installer);
         create.args(["create", "--yes", "--quiet", "--channel", "conda-forge"]);
-        create.arg("--prefix").arg(&folder);
+        create.arg("--prefix").arg(&directory);
         output_of(create.arg(format!("{name}={version}")))?;
         File::create(complete)?;
         Ok(path)
     }
 
     fn directory(&self) -> Result<PathBuf> {
-        Ok(cache_folder()?.join(format!("{}-{}", self.name, self.version)))
+        Ok(cache_directory()?.join(format!("{}-{}", self.name, self.version)))
     }
 }

@@ -80,7 +80,7 @@ impl Image {
         let mut layer = Layer::default();
         layer.tree(root)?;
         layer.user(USER);
-        layer.folder("tmp", 0o1777, 0);
+        layer.directory("tmp", 0o1777, 0);
         Ok(Self {
             name: name.to_owned(),
             architecture: Architecture::host()?,
@@ -263,20 +263,20 @@ mod tests {
         bytes
     }
 
-    fn folder(test: &str) -> std::path::PathBuf {
-        let folder =
+    fn directory(test: &str) -> std::path::PathBuf {
+        let directory =
             std::env::temp_dir().join(format!("warren-image-{test}-{}", std::process::id()));
-        std::fs::create_dir_all(&folder).unwrap();
-        folder
+        std::fs::create_dir_all(&directory).unwrap();
+        directory
     }
 
     #[test]
     fn equal_input_gives_equal_bytes() {
-        let folder = folder("same");
-        let binary = folder.join("tool");
+        let directory = directory("same");
+        let binary = directory.join("tool");
         std::fs::write(&binary, program(1)).unwrap();
         let write = |file: &str| {
-            let path = folder.join(file);
+            let path = directory.join(file);
             let image = Image::of_binary("example/tool:1", &binary, Architecture::Amd64).unwrap();
             (image.write(&path).unwrap(), std::fs::read(&path).unwrap())
         };
@@ -285,15 +285,15 @@ mod tests {
         assert!(first == second);
         std::fs::write(&binary, [program(1), vec![0]].concat()).unwrap();
         assert_ne!(write("third.tar").0, first.0);
-        std::fs::remove_dir_all(folder).unwrap();
+        std::fs::remove_dir_all(directory).unwrap();
     }
 
     #[test]
     fn archive_contains_every_referenced_blob() {
-        let folder = folder("digests");
-        let binary = folder.join("tool");
+        let directory = directory("digests");
+        let binary = directory.join("tool");
         std::fs::write(&binary, program(1)).unwrap();
-        let path = folder.join("tool.tar");
+        let path = directory.join("tool.tar");
         Image::of_binary("example/tool:1", &binary, Architecture::Arm64)
             .unwrap()
             .write(&path)
@@ -332,7 +332,7 @@ mod tests {
         assert_eq!(json("manifest.json"), expected);
         assert_eq!(json(&config)["config"]["User"], "65532:65532");
         assert_eq!(json(&config)["config"]["Entrypoint"], json!(["/tool"]));
-        std::fs::remove_dir_all(folder).unwrap();
+        std::fs::remove_dir_all(directory).unwrap();
     }
 
     #[test]

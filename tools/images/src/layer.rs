@@ -16,7 +16,7 @@ pub struct Layer {
 
 #[derive(Debug)]
 enum Entry {
-    Folder {
+    Directory {
         mode: u32,
         owner: u32,
     },
@@ -68,8 +68,8 @@ impl Layer {
     }
 
     /// Adds an empty directory with the permissions `mode` and the user and group `owner`.
-    pub fn folder(&mut self, path: &str, mode: u32, owner: u32) {
-        self.insert(PathBuf::from(path), Entry::Folder { mode, owner });
+    pub fn directory(&mut self, path: &str, mode: u32, owner: u32) {
+        self.insert(PathBuf::from(path), Entry::Directory { mode, owner });
     }
 
     /// Adds `/etc/passwd` and `/etc/group` with the user number `id`.
@@ -94,18 +94,18 @@ impl Layer {
         self.tree_below(root, Path::new(""))
     }
 
-    fn tree_below(&mut self, root: &Path, folder: &Path) -> Result<()> {
-        let here = root.join(folder);
+    fn tree_below(&mut self, root: &Path, directory: &Path) -> Result<()> {
+        let here = root.join(directory);
         for entry in std::fs::read_dir(&here).with_context(|| format!("list {}", here.display()))? {
             let entry = entry?;
-            let path = folder.join(entry.file_name());
+            let path = directory.join(entry.file_name());
             let source = entry.path();
             let metadata = entry
                 .metadata()
                 .with_context(|| format!("look at {}", source.display()))?;
             let mode = metadata.permissions().mode() & 0o7777;
             if metadata.is_dir() {
-                self.insert(path.clone(), Entry::Folder { mode, owner: 0 });
+                self.insert(path.clone(), Entry::Directory { mode, owner: 0 });
                 self.tree_below(root, &path)?;
             } else if metadata.is_symlink() {
                 self.insert(
@@ -136,7 +136,7 @@ impl Layer {
         {
             self.entries
                 .entry(above.to_owned())
-                .or_insert(Entry::Folder {
+                .or_insert(Entry::Directory {
                     mode: 0o755,
                     owner: 0,
                 });
@@ -168,7 +168,7 @@ impl Entry {
         header.set_gid(0);
         header.set_mtime(0);
         match self {
-            Self::Folder { mode, owner } => {
+            Self::Directory { mode, owner } => {
                 header.set_uid(u64::from(*owner));
                 header.set_gid(u64::from(*owner));
                 header.set_entry_type(EntryType::Directory);
@@ -248,10 +248,10 @@ mod tests {
     }
 
     #[test]
-    fn folders_precede_their_files() {
+    fn directories_precede_their_files() {
         let mut layer = Layer::default();
         layer.file("usr/share/z", 0o644, b"z".to_vec());
-        layer.folder("tmp", 0o1777, 0);
+        layer.directory("tmp", 0o1777, 0);
         let bytes = layer.to_tar().unwrap();
         let mut archive = tar::Archive::new(bytes.as_slice());
         let entries: Vec<_> = archive

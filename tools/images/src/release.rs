@@ -115,7 +115,7 @@ impl Release {
     /// A program does not compile, or an archive cannot be written. The error contains cargo's
     /// output.
     pub fn build(profile: Profile) -> Result<Self> {
-        let target = target_folder();
+        let target = target_directory();
         let programs = compile(&target, profile, &[BROKER, SIDECAR, OPERATOR])?;
         let mut images = target.join("images");
         // The images have the same tag, so a test must not replace those that a user is about to push.
@@ -134,7 +134,8 @@ impl Release {
     /// # Errors
     /// The program does not compile.
     pub fn broker_program(profile: Profile) -> Result<PathBuf> {
-        compile(&target_folder(), profile, &[BROKER, SIDECAR]).map(|programs| programs.join(BROKER))
+        compile(&target_directory(), profile, &[BROKER, SIDECAR])
+            .map(|programs| programs.join(BROKER))
     }
 
     /// Returns 24 hexadecimal digits that identify this state of the sources.
@@ -177,7 +178,7 @@ impl BuiltImage {
         for volume in &image.configuration.volumes {
             image
                 .layer
-                .folder(volume.trim_start_matches('/'), 0o755, USER);
+                .directory(volume.trim_start_matches('/'), 0o755, USER);
         }
         if part == "broker" {
             image.add_program(&programs.join(SIDECAR))?;
@@ -188,8 +189,8 @@ impl BuiltImage {
                     .layer
                     .privileged_program(VOLUME, program, capabilities);
             }
-            image.layer.folder("var/lib/rabbitmq", 0o755, USER);
-            image.layer.folder("tmp", 0o1777, 0);
+            image.layer.directory("var/lib/rabbitmq", 0o755, USER);
+            image.layer.directory("tmp", 0o1777, 0);
             for (path, lines) in USERS {
                 image
                     .layer
@@ -228,7 +229,7 @@ pub fn workspace() -> PathBuf {
 }
 
 /// cargo's target directory, which may be outside the checkout.
-pub fn target_folder() -> PathBuf {
+pub fn target_directory() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| workspace().join("target"), PathBuf::from)
 }
 
@@ -236,8 +237,8 @@ pub fn target_folder() -> PathBuf {
 ///
 /// A test runner that has compiled the programs sets `WARREN_PROGRAMS` to their directory.
 fn compile(target: &Path, profile: Profile, packages: &[&str]) -> Result<PathBuf> {
-    if let (Profile::Dev, Some(folder)) = (profile, std::env::var_os("WARREN_PROGRAMS")) {
-        return Ok(folder.into());
+    if let (Profile::Dev, Some(directory)) = (profile, std::env::var_os("WARREN_PROGRAMS")) {
+        return Ok(directory.into());
     }
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     match profile {
@@ -283,12 +284,12 @@ fn compile(target: &Path, profile: Profile, packages: &[&str]) -> Result<PathBuf
     if !cargo.wait().context("wait for cargo")?.success() {
         bail!("the binaries of the images do not compile:{errors}");
     }
-    Ok(programs_folder(target, profile.directory()))
+    Ok(programs_directory(target, profile.directory()))
 }
 
 /// Returns the directory of the programs that cargo has built with `profile`. cargo adds a directory for the target that the
 /// checkout's cargo configuration names.
-pub fn programs_folder(target: &Path, profile: &str) -> PathBuf {
+pub fn programs_directory(target: &Path, profile: &str) -> PathBuf {
     let triple = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
     target.join(triple).join(profile)
 }

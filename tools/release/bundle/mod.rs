@@ -35,16 +35,16 @@ const VALUES: [&str; 6] = [
 pub(crate) fn write(images: &str, dist: &Path) -> Result<()> {
     let temporary = tempfile::tempdir().context("create a directory for the bundle")?;
     // The validator skips hidden directories.
-    let folder = temporary.path().join("bundle");
+    let directory = temporary.path().join("bundle");
     let mut layer = Layer::default();
     for (path, text) in files(&rendered_chart(dist)?, images)? {
-        let file = folder.join(&path);
+        let file = directory.join(&path);
         fs::create_dir_all(file.parent().context("a file is in a directory")?)?;
         fs::write(&file, &text).with_context(|| format!("write {}", file.display()))?;
         layer.file(&path, 0o644, text.into_bytes());
     }
     let validator = Programs::bundle_validator()?.path("bundle-validator");
-    output_of(Command::new(validator).arg(folder)).context("the OLM bundle is invalid")?;
+    output_of(Command::new(validator).arg(directory)).context("the OLM bundle is invalid")?;
     let image = Image {
         name: format!("{images}/bundle:{VERSION}"),
         // The image contains no program, so nodes of any architecture can use it.

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use warren_host::cache::cache_folder;
-use warren_images::release::target_folder;
+use warren_host::cache::cache_directory;
+use warren_images::release::target_directory;
 
 const GIB: u64 = 1 << 30;
 
@@ -14,8 +14,8 @@ const GIB: u64 = 1 << 30;
 /// # Errors
 /// A disk is nearly full.
 pub(crate) fn check() -> Result<()> {
-    require(&target_folder(), 5, "CARGO_TARGET_DIR")?;
-    require(&cache_folder()?, 5, "WARREN_CACHE")?;
+    require(&target_directory(), 5, "CARGO_TARGET_DIR")?;
+    require(&cache_directory()?, 5, "WARREN_CACHE")?;
     require(&std::env::temp_dir(), 2, "TMPDIR")
 }
 

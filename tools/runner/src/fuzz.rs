@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use warren_host::cache::cache_folder;
+use warren_host::cache::cache_directory;
 use warren_images::release::workspace;
 
 use crate::result::TestResult;
@@ -27,7 +27,7 @@ const TARGETS: [(&str, &str, u32); 4] = [
 /// # Errors
 /// cargo-fuzz cannot be installed, or a target does not compile.
 pub(crate) fn run() -> Result<Vec<TestResult>> {
-    let cache = cache_folder()?;
+    let cache = cache_directory()?;
     let cargo_fuzz = tool::compile("cargo-fuzz", "0.13.2")?;
     for (package, target, _) in TARGETS {
         let built = command(&cargo_fuzz, &cache, package)

@@ -8,7 +8,7 @@ use std::time::Instant;
 use std::{env, fs};
 
 use anyhow::{Context, Result, bail, ensure};
-use warren_host::cache::{Lock, cache_folder};
+use warren_host::cache::{Lock, cache_directory};
 use warren_images::release::workspace;
 
 use crate::result::{Failure, TestResult};
@@ -97,7 +97,7 @@ pub(crate) fn run(command: &str) -> Result<Vec<TestResult>> {
         !mistakes.is_empty(),
         "no mistake in {LIST} has `{filter}` in its name"
     );
-    let lock = cache_folder()?.join("mistakes.lock");
+    let lock = cache_directory()?.join("mistakes.lock");
     let _lock = Lock::of(&lock, "another run plants mistakes")?;
     let copy = copy_checkout()?;
     if let Some(failure) = simulate(&copy)? {
@@ -156,7 +156,7 @@ fn parse(list: &str) -> Result<Vec<Mistake>> {
 
 /// Copies the sources to the cache, and adds the package with the simulation. Returns the root of the copy.
 fn copy_checkout() -> Result<PathBuf> {
-    let copy = cache_folder()?.join("mistakes/checkout");
+    let copy = cache_directory()?.join("mistakes/checkout");
     if copy.exists() {
         fs::remove_dir_all(&copy).with_context(|| format!("remove {}", copy.display()))?;
     }

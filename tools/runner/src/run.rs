@@ -10,7 +10,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use warren_host::conda::HELM;
 use warren_host::{sample, test_logs};
-use warren_images::release::{Profile, Release, programs_folder, target_folder, workspace};
+use warren_images::release::{Profile, Release, programs_directory, target_directory, workspace};
 
 use crate::artifacts::RunDirectory;
 use crate::interrupt::Interrupt;
@@ -42,13 +42,13 @@ const INTERRUPTED: &str = "Ctrl-C has ended the run. The remaining tests did not
 /// # Errors
 /// A disk is nearly full, a tool cannot be installed, or the workspace does not compile.
 pub(crate) fn run(parts: &[&Part], options: Options) -> Result<Vec<StepResult>> {
-    let binaries = programs_folder(&target_folder(), "debug");
+    let binaries = programs_directory(&target_directory(), "debug");
     // The data of a killed run may be the reason for a full disk.
     clean_up(&binaries);
     if parts.iter().any(|part| uses_binaries(part)) {
         disk::check()?;
     }
-    let directory = RunDirectory::create(&target_folder().join("test-runs"))?;
+    let directory = RunDirectory::create(&target_directory().join("test-runs"))?;
     let mut runner = Runner {
         variables: variables(&options),
         options,
@@ -283,7 +283,7 @@ impl Runner {
                     .args(["run", "--smoke-test", "--warren"])
                     .arg(self.binaries.join("warren-broker"))
                     .arg("--results")
-                    .arg(target_folder().join("bench-smoke-test"));
+                    .arg(target_directory().join("bench-smoke-test"));
                 Ok(vec![command::run("bench run --smoke-test", bench, &log)?])
             }
             Work::Fuzz => fuzz::run(),
@@ -303,7 +303,7 @@ impl Runner {
         let mut result = command::run(name, suites, log)?;
         if let Some(failure) = &mut result.failure {
             // The binary keeps the logs of each suite and of its broker there.
-            failure.logs.push(target_folder().join(name));
+            failure.logs.push(target_directory().join(name));
         }
         Ok(vec![result])
     }

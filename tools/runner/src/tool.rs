@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use warren_host::cache::{Lock, cache_folder};
+use warren_host::cache::{Lock, cache_directory};
 use warren_host::command::output_of;
 use warren_host::conda::CondaPackage;
 use warren_images::release::workspace;
@@ -58,7 +58,7 @@ pub(crate) fn nextest() -> Result<PathBuf> {
 /// # Errors
 /// The crate cannot be downloaded or compiled.
 pub(crate) fn compile(name: &str, version: &str) -> Result<PathBuf> {
-    let tools = cache_folder()?.join("tools");
+    let tools = cache_directory()?.join("tools");
     let root = tools.join(format!("{name}-{version}"));
     let reason = format!("another run compiles {name}");
     let _lock = Lock::of(&tools.join(format!("{name}.lock")), &reason)?;

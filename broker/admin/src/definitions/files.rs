@@ -72,10 +72,10 @@ fn change_time_ms(path: &Path) -> Result<i64, DefinitionsFileError> {
     Ok(metadata.ctime() * 1000 + metadata.ctime_nsec() / 1_000_000)
 }
 
-/// Returns the files of a directory. Kubernetes keeps the versions of a mounted ConfigMap in hidden subfolders.
-fn files_of(folder: &Path) -> io::Result<Vec<PathBuf>> {
+/// Returns the files of a directory. Kubernetes keeps the versions of a mounted ConfigMap in hidden subdirectories.
+fn files_of(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
-    for entry in folder.read_dir()? {
+    for entry in directory.read_dir()? {
         let entry = entry?;
         let is_hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
         if !is_hidden && entry.path().is_file() {

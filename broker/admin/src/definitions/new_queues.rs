@@ -10,7 +10,7 @@ impl Definitions {
     /// Keeps the definitions of these queues, of their bindings and of the bound exchanges, and all definitions in virtual
     /// hosts that `topology` lacks. Each queue is a virtual host and a name.
     ///
-    /// Other definitions would bring back objects that programs have deleted.
+    /// Other definitions would bring back objects that applications have deleted.
     pub(crate) fn retain_for_queues(
         &mut self,
         queues: &BTreeSet<(String, String)>,

@@ -423,8 +423,8 @@ fn existing_queue_with_other_arguments_stays() {
 
 #[test]
 fn file_is_read_up_to_its_maximum_size() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let path = folder.path().join("definitions.json");
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().join("definitions.json");
     let error = load(&path).expect_err("not there yet").to_string();
     assert!(
         error.starts_with(&format!(
@@ -452,10 +452,10 @@ fn file_is_read_up_to_its_maximum_size() {
 }
 
 #[test]
-fn files_of_a_folder_apply_in_the_order_of_their_names() {
-    let folder = tempfile::tempdir().expect("a directory");
+fn files_of_a_directory_apply_in_the_order_of_their_names() {
+    let directory = tempfile::tempdir().expect("a directory");
     let write =
-        |name: &str, text: &str| std::fs::write(folder.path().join(name), text).expect(name);
+        |name: &str, text: &str| std::fs::write(directory.path().join(name), text).expect(name);
     write(
         "01-users.json",
         r#"{"users": [{"name": "bob", "password_hash": ""}]}"#,
@@ -464,16 +464,18 @@ fn files_of_a_folder_apply_in_the_order_of_their_names() {
         {"user": "bob", "vhost": "/", "configure": "", "write": "", "read": ".*"},
         {"user": "eve", "vhost": "/", "configure": "", "write": "", "read": ".*"}]}"#;
     write("02-permissions.json", permissions);
-    std::fs::create_dir(folder.path().join("..2026_01_01")).expect("a directory");
+    std::fs::create_dir(directory.path().join("..2026_01_01")).expect("a directory");
     write(".definitions.json.swp", "no JSON");
-    let skipped = check_files(folder.path()).expect("valid");
+    let skipped = check_files(directory.path()).expect("valid");
     let skipped: Vec<_> = skipped.iter().map(ToString::to_string).collect();
     let expected = "02-permissions.json: permissions of user 'eve' in vhost '/' (permissions[1]): skipped: \
                     no user 'eve'; add it to the definitions";
     assert_eq!(skipped, [expected]);
 
     write("03-wrong.json", "{");
-    let error = check_files(folder.path()).expect_err("no JSON").to_string();
+    let error = check_files(directory.path())
+        .expect_err("no JSON")
+        .to_string();
     assert!(error.contains("03-wrong.json: EOF"), "{error}");
 }
 

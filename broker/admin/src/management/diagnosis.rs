@@ -7,7 +7,7 @@ use warren_node::statistics::{QueueReport, Rates};
 /// Time without settlements after which consumers are stuck while messages wait, in milliseconds.
 const STUCK_MS: u64 = 30_000;
 
-/// Time without settlements after which consumers are stuck while no message waits, in milliseconds. Some programs
+/// Time without settlements after which consumers are stuck while no message waits, in milliseconds. Some applications
 /// work for minutes on a message.
 const STUCK_ALONE_MS: u64 = 300_000;
 
@@ -37,13 +37,13 @@ pub(super) struct ExplainedDiagnosis {
     #[serde(flatten)]
     diagnosis: Diagnosis,
     severity: Severity,
-    /// A sentence with the figures.
+    /// A sentence with the numbers.
     explanation: String,
     /// The next step for an operator, or an empty text.
     remedy: &'static str,
 }
 
-/// The figures of a queue that its diagnosis depends on.
+/// The statistics of a queue that its diagnosis depends on.
 #[derive(Debug, Clone, Default)]
 pub(super) struct QueueCondition {
     pub(super) settings: QueueSettings,
@@ -189,7 +189,7 @@ impl QueueCondition {
         }
     }
 
-    /// Returns the sentence for people, which names the figures.
+    /// Returns the sentence for people, which names the numbers.
     pub(super) fn explanation(&self) -> String {
         let ready = messages(self.messages.ready);
         let unacked = messages(self.messages.unacked);

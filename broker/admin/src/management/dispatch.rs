@@ -29,8 +29,8 @@ use super::response::{
 use super::route_types::{Access, Handler, Method, ResponseSize, Route};
 use crate::json::size::parsed_bytes;
 use crate::limits::{
-    ANSWERS_AT_ONCE, BODY_BYTES, FIGURES_AT_ONCE, INTERNAL_CLIENTS, OBJECTS_AT_ONCE, REQUEST_RATES,
-    RESPONSE_OWN_BYTES,
+    ANSWERS_AT_ONCE, BODY_BYTES, INTERNAL_CLIENTS, OBJECTS_AT_ONCE, REQUEST_RATES,
+    RESPONSE_OWN_BYTES, STATISTICS_AT_ONCE,
 };
 
 /// Serves requests within the limits that all of them share.
@@ -39,8 +39,8 @@ pub(super) struct Dispatcher {
     request_rates: Option<RequestRates>,
     /// Limits requests that use an AMQP client inside the broker.
     amqp_clients: Arc<KeyedPermits<Arc<str>>>,
-    /// Limits readers of queue figures.
-    figure_readers: Arc<Semaphore>,
+    /// Limits readers of queue statistics.
+    statistics_readers: Arc<Semaphore>,
     /// Limit large responses: see [`ResponseSize`].
     lists: KeyedPermits<Arc<str>>,
     objects: KeyedPermits<Arc<str>>,
@@ -72,7 +72,7 @@ impl Dispatcher {
         Self {
             handles,
             request_rates: RequestRates::new(requests_per_second),
-            figure_readers: Arc::new(Semaphore::new(FIGURES_AT_ONCE)),
+            statistics_readers: Arc::new(Semaphore::new(STATISTICS_AT_ONCE)),
             // One tenant gets at most half of the permits, so that others do not wait for it.
             amqp_clients: Arc::new(KeyedPermits::new(INTERNAL_CLIENTS, INTERNAL_CLIENTS / 2)),
             lists: KeyedPermits::new(ANSWERS_AT_ONCE, ANSWERS_AT_ONCE / 2),
@@ -162,7 +162,7 @@ impl Dispatcher {
             peer: request.client.address,
             via: request.client.via,
             amqp_clients: Arc::clone(&self.amqp_clients),
-            figure_readers: Arc::clone(&self.figure_readers),
+            statistics_readers: Arc::clone(&self.statistics_readers),
             permit: None,
             memory: Arc::clone(&memory),
         };

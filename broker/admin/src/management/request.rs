@@ -44,8 +44,8 @@ pub(super) struct ApiRequest {
     pub(super) via: Option<NodeId>,
     /// Limits AMQP clients inside the broker.
     pub(super) amqp_clients: Arc<KeyedPermits<Arc<str>>>,
-    /// Limits readers of queue figures.
-    pub(super) figure_readers: Arc<Semaphore>,
+    /// Limits readers of queue statistics.
+    pub(super) statistics_readers: Arc<Semaphore>,
     /// The permit to make a large response. Blocking work for the request holds it too.
     pub(super) permit: Option<Arc<KeyedPermit>>,
     /// The memory for the body, for messages and for the response.

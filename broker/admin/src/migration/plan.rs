@@ -1,6 +1,6 @@
 //! Selects the queues of the source that move now.
 //!
-//! Programs work on both brokers while the migration runs. Messages stay while consumers of the source need them. Consumers
+//! Applications work on both brokers while the migration runs. Messages stay while consumers of the source need them. Consumers
 //! switch first, and publishers later.
 
 use super::source::SourceQueue;
@@ -10,7 +10,7 @@ use crate::shovel::{Blockage, State};
 /// Progress of a queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Progress {
-    /// Programs still consume from the source.
+    /// Applications still consume from the source.
     Waiting,
     Moving,
     /// The source has no messages. New ones move at once.
@@ -33,7 +33,7 @@ impl Progress {
 
 /// Polls of the source for which a queue must have been without consumers, after it has had some. They are five seconds apart.
 ///
-/// Consumers that restart or reconnect would otherwise lose messages to this broker, where no program consumes them yet.
+/// Consumers that restart or reconnect would otherwise lose messages to this broker, where no application consumes them yet.
 const POLLS_WITHOUT_CONSUMERS: u32 = 12;
 
 /// Decides whether the messages of one queue move.
@@ -44,7 +44,7 @@ pub(super) struct QueuePlan {
 }
 
 impl QueuePlan {
-    /// Records a poll of the source, and returns whether the messages should move. `is_consumed_here`: a program consumes the
+    /// Records a poll of the source, and returns whether the messages should move. `is_consumed_here`: an application consumes the
     /// queue with the same name in this broker.
     pub(super) fn should_move(&mut self, source: &SourceQueue, is_consumed_here: bool) -> bool {
         self.polls_left = match source.is_consumed {
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_stay_while_programs_consume_them_at_the_source() {
+    fn messages_stay_while_applications_consume_them_at_the_source() {
         for (kind, is_consumed, is_consumed_here, expected) in [
             ("classic", false, false, true),
             ("classic", true, false, false),

@@ -183,10 +183,10 @@ impl Source {
         let consumers: Vec<Consumer> = self
             .list("/api/consumers?columns=consumer_tag,queue")
             .await?;
-        let of_programs = consumers
+        let of_applications = consumers
             .iter()
             .filter(|it| it.consumer_tag != CONSUMER_TAG);
-        let consumed: BTreeSet<_> = of_programs.map(|it| it.queue.key()).collect();
+        let consumed: BTreeSet<_> = of_applications.map(|it| it.queue.key()).collect();
         for queue in &mut queues {
             queue.is_consumed = consumed.contains(&queue.key());
         }

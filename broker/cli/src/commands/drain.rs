@@ -1,4 +1,4 @@
-//! `warren-broker drain`: lets consumers finish their messages before their programs stop.
+//! `warren-broker drain`: lets consumers finish their messages before their applications stop.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};

@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use crate::data_folder::DataFolder;
+use crate::data_directory::DataDirectory;
 use crate::error::CommandError;
 use crate::stdout;
 
@@ -15,13 +15,13 @@ Example:
 #[derive(Debug, Args)]
 pub struct Token {
     #[command(flatten)]
-    data_folder: DataFolder,
+    data_directory: DataDirectory,
 }
 
 impl Token {
     /// Prints the token that the node has written into its data directory.
     pub fn run(&self) -> anyhow::Result<()> {
-        let access = self.data_folder.local_access()?.ok_or_else(|| {
+        let access = self.data_directory.local_access()?.ok_or_else(|| {
             let what = "the token cannot be read";
             let reason = "no running node is accessible on this host";
             let hint = "start the node, run the command as the node's user or root, or name the directory with --data-dir";

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_consumer_has_its_figures_and_a_sentence() {
+    fn each_consumer_has_its_statistics_and_a_sentence() {
         let consumers = json!([
             {"name": "mail", "currentReplicas": 2, "wantedReplicas": 5, "reason": "Backlog", "messagesReady": 900},
             {"name": "pdf", "currentReplicas": 1, "wantedReplicas": 1, "reason": "TargetMissing", "message": "create it",

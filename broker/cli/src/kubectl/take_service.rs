@@ -1,4 +1,4 @@
-//! `kubectl warren take-service`: programs reach a MessageQueue under the name of their old broker.
+//! `kubectl warren take-service`: applications reach a MessageQueue under the name of their old broker.
 
 use std::io::Write;
 use std::process::{ExitCode, Stdio};

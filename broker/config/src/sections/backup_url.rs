@@ -6,7 +6,7 @@ use std::path::Path;
 #[derive(Debug, PartialEq, Eq)]
 pub enum BackupUrl<'a> {
     /// A directory of this host.
-    Folder(&'a Path),
+    Directory(&'a Path),
     /// A place in an object store.
     Bucket {
         /// The protocol of the store.
@@ -39,7 +39,7 @@ impl<'a> BackupUrl<'a> {
             "must be s3://bucket/path, gs://bucket/path, az://container/path or file:///path";
         let (scheme, rest) = url.split_once("://").ok_or(EXPECTED)?;
         let provider = match scheme {
-            "file" if rest.starts_with('/') => return Ok(Self::Folder(Path::new(rest))),
+            "file" if rest.starts_with('/') => return Ok(Self::Directory(Path::new(rest))),
             "s3" => Provider::S3,
             "gs" => Provider::Google,
             "az" => Provider::Azure,

@@ -243,7 +243,7 @@ pub enum MemberFileError {
          and start it with an empty data directory"
     )]
     Damaged,
-    /// Another version of this program wrote the file.
+    /// Another version of this binary wrote the file.
     #[error(
         "the member file has format version {0}, but this binary supports version {VERSION}. Start the version that wrote it"
     )]

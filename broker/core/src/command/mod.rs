@@ -135,8 +135,8 @@ const CLAIM_WINDOW: u8 = 13;
 const CONTINUE_CLAIMANT: u8 = 14;
 const POSTPONE_EXPIRY: u8 = 15;
 
-/// Names the program that can read data of version `written` if this program reads version `read`.
-pub(crate) fn program_for_version<V: Ord>(written: V, read: V) -> &'static str {
+/// Names the binary that can read data of version `written` if this binary reads version `read`.
+pub(crate) fn binary_for_version<V: Ord>(written: V, read: V) -> &'static str {
     if written > read {
         "a newer warren-broker"
     } else {
@@ -153,8 +153,8 @@ pub enum EntryError {
     Truncated,
     /// Another version wrote the entry.
     #[error(
-        "entry has machine version {0}, this binary applies {MACHINE_VERSION}; run {program}",
-        program = program_for_version(*.0, MACHINE_VERSION)
+        "entry has machine version {0}, this binary applies {MACHINE_VERSION}; run {binary}",
+        binary = binary_for_version(*.0, MACHINE_VERSION)
     )]
     Version(u16),
     /// The kind of a command is unknown.

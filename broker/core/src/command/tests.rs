@@ -178,7 +178,7 @@ fn entry_header_round_trips_and_other_versions_are_rejected() {
 }
 
 #[test]
-fn version_error_names_the_right_program() {
+fn version_error_names_the_right_binary() {
     let version_error = |version| std::format!("{}", EntryError::Version(version));
     let versions = |version| {
         std::format!("entry has machine version {version}, this binary applies {MACHINE_VERSION}")

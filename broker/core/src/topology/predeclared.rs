@@ -1,6 +1,6 @@
 //! Virtual hosts whose queues, exchanges and bindings an administrator declares.
 //!
-//! Most programs declare their queues when they start. In a virtual host with the tag `predeclared`, a user without the
+//! Most applications declare their queues when they start. In a virtual host with the tag `predeclared`, a user without the
 //! permission to declare may repeat the declaration of an existing object. It has no effect, and the object keeps its arguments.
 //! For an object with the argument `x-managed-by`, this applies to all users but administrators.
 //!

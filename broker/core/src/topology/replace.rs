@@ -1,4 +1,4 @@
-//! Replaces a queue by one of another type or with other arguments, while programs use it.
+//! Replaces a queue by one of another type or with other arguments, while applications use it.
 //!
 //! The new queue gets the name and the bindings, so that it receives all further messages. The old one keeps its messages and
 //! its consumers under another name, until the caller has moved the messages.

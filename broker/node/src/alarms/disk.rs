@@ -244,8 +244,8 @@ mod tests {
 
     #[test]
     fn alarm_is_on_while_less_than_the_reserve_is_free() {
-        let folder = tempfile::tempdir().expect("a directory");
-        let disk = FileDisk::open(folder.path().join("log")).expect("created");
+        let directory = tempfile::tempdir().expect("a directory");
+        let disk = FileDisk::open(directory.path().join("log")).expect("created");
         let log = Log::open(disk, Options::default(), |_| {}).expect("an empty log");
         let alarms = Arc::new(Alarms::new(Metrics::new().expect("names differ")));
         for (reserve, is_on) in [(u64::MAX / 2, true), (1, false)] {

@@ -141,7 +141,7 @@ fn group_limit(root: &Path) -> Option<u64> {
 #[derive(Debug)]
 struct LimitingGroup {
     version: Version,
-    folder: PathBuf,
+    directory: PathBuf,
     limit: u64,
 }
 
@@ -170,7 +170,7 @@ impl SocketCounter {
 
     fn below(root: &Path) -> Option<Self> {
         let group = limiting_group(root)?;
-        let statistics = group.folder.join("memory.stat");
+        let statistics = group.directory.join("memory.stat");
         (group.version == Version::Two).then_some(Self { statistics })
     }
 
@@ -212,24 +212,24 @@ impl Hierarchy {
                 .unwrap_or(&self.mounted_at),
         );
         let groups = self.group.ancestors().map(|group| mounted_at.join(group));
-        let limited = groups.filter_map(|folder| {
+        let limited = groups.filter_map(|directory| {
             Some(LimitingGroup {
                 version: self.version,
-                limit: self.limit_of(&folder)?,
-                folder,
+                limit: self.limit_of(&directory)?,
+                directory,
             })
         });
         limited.min_by_key(|group| group.limit)
     }
 
-    fn limit_of(&self, folder: &Path) -> Option<u64> {
+    fn limit_of(&self, directory: &Path) -> Option<u64> {
         match self.version {
-            Version::One => read_number(&folder.join("memory.limit_in_bytes"))
+            Version::One => read_number(&directory.join("memory.limit_in_bytes"))
                 .filter(|limit| *limit < NO_LIMIT_V1),
             // `max` means no limit and does not parse as a number. `memory.high` counts as well,
             // because the kernel slows the process down above it.
             Version::Two => ["memory.max", "memory.high"]
-                .map(|file| read_number(&folder.join(file)))
+                .map(|file| read_number(&directory.join(file)))
                 .into_iter()
                 .flatten()
                 .min(),

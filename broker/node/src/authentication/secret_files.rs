@@ -131,10 +131,10 @@ mod tests {
 
     #[tokio::test]
     async fn each_read_returns_the_present_content() {
-        let folder = tempfile::tempdir().expect("a directory");
-        let paths = ["name", "password"].map(|name| folder.path().join(name));
+        let directory = tempfile::tempdir().expect("a directory");
+        let paths = ["name", "password"].map(|name| directory.path().join(name));
         let [name, password] = paths.clone().map(SecretFile::Required);
-        let later = folder.path().join("later");
+        let later = directory.path().join("later");
         let optional = [None, Some(later.clone())].map(SecretFile::Optional);
         let files = SecretFiles::new([name, password].into_iter().chain(optional));
         for text in ["first", "second"] {
@@ -167,8 +167,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn unresponsive_volume_blocks_one_thread() {
-        let folder = tempfile::tempdir().expect("a directory");
-        let path = folder.path().join("pipe");
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("pipe");
         // Reading a pipe blocks until another process writes.
         mknodat(CWD, &path, FileType::Fifo, Mode::RWXU, 0).expect("a pipe");
         let _pipe = Pipe(path.clone());
@@ -187,7 +187,7 @@ mod tests {
             "one thread waits for it"
         );
         // When the volume responds again, readers get the present content, not that of the earlier read.
-        let next = folder.path().join("next");
+        let next = directory.path().join("next");
         std::fs::write(&next, "now").expect("written");
         let mut pipe = std::fs::OpenOptions::new()
             .write(true)

@@ -377,8 +377,8 @@ mod tests {
 
     #[test]
     fn damaged_offset_is_ignored() {
-        let folder = tempfile::tempdir().expect("a data directory");
-        let file = folder.path().join(OFFSET_FILE);
+        let directory = tempfile::tempdir().expect("a data directory");
+        let file = directory.path().join(OFFSET_FILE);
         for text in ["", "86400000", "86400000 -6400000"] {
             std::fs::write(&file, text).expect("written");
             assert_eq!(read_offset(&file), 0, "{text}");
@@ -387,12 +387,12 @@ mod tests {
 
     #[test]
     fn restart_continues_with_the_stored_offset() {
-        let folder = tempfile::tempdir().expect("a data directory");
-        let file = folder.path().join(OFFSET_FILE);
+        let directory = tempfile::tempdir().expect("a data directory");
+        let file = directory.path().join(OFFSET_FILE);
         for offset_ms in [0, 86_400_000, -86_400_000, 0] {
             store_offset(&file, offset_ms).expect("stored");
             assert_eq!(file.exists(), offset_ms != 0);
-            let clock = Clock::start(folder.path());
+            let clock = Clock::start(directory.path());
             let found_ms = offset(clock.unix_millis(), wall_clock_ms());
             assert!(found_ms.abs_diff(offset_ms) < 60_000, "{found_ms}");
         }

@@ -186,6 +186,6 @@ fn with_socket_path<T>(
     data_dir: &Path,
     use_path: impl FnOnce(PathBuf) -> io::Result<T>,
 ) -> io::Result<T> {
-    let folder = File::open(data_dir)?;
-    use_path(format!("/proc/self/fd/{}/{FILE_NAME}", folder.as_raw_fd()).into())
+    let directory = File::open(data_dir)?;
+    use_path(format!("/proc/self/fd/{}/{FILE_NAME}", directory.as_raw_fd()).into())
 }

@@ -131,11 +131,11 @@ impl LocalNode {
         self.consensus.step(|member| member.begin_copy(&history))
     }
 
-    /// Waits until the log in `folder` may be deleted. Sets it aside if it has records that the leader lacks.
+    /// Waits until the log in `directory` may be deleted. Sets it aside if it has records that the leader lacks.
     ///
     /// # Errors
     /// The disk fails.
-    pub(super) async fn prepare_copy(&self, folder: &Path) -> anyhow::Result<()> {
+    pub(super) async fn prepare_copy(&self, directory: &Path) -> anyhow::Result<()> {
         let consensus = &self.consensus;
         let pending_copy = || consensus.read(|member| member.node().pending_copy());
         while pending_copy().is_none() {
@@ -149,8 +149,8 @@ impl LocalNode {
         self.member_file_is_saved().await;
         if pending_copy() == Some(OldRecords::SetAside) {
             *self.offered_log.lock() = OfferedLog::Replaced;
-            let folder = folder.to_owned();
-            let set_aside = move || anyhow::Ok(set_aside_log(&FileDisk::open(folder)?)?);
+            let directory = directory.to_owned();
+            let set_aside = move || anyhow::Ok(set_aside_log(&FileDisk::open(directory)?)?);
             let name = blocking::run(set_aside).await??;
             warn!(name, "set aside a log whose last records the leader lacks");
             consensus.step(Member::old_log_is_set_aside);
@@ -165,9 +165,9 @@ impl LocalNode {
         }
     }
 
-    /// Replaces the log in `folder` by a copy of the leader's log. After a failure, the next attempt keeps the files that have
+    /// Replaces the log in `directory` by a copy of the leader's log. After a failure, the next attempt keeps the files that have
     /// arrived. Returns the leader's description of the log.
-    pub(super) async fn copy_log(&self, folder: &Path) -> LogFrame {
+    pub(super) async fn copy_log(&self, directory: &Path) -> LogFrame {
         let consensus = &self.consensus;
         let problems = &self.dialer.problems;
         info!("copying the log of the leader");
@@ -182,7 +182,7 @@ impl LocalNode {
                 self.copy.begin();
                 let copied_before = self.copy.copied();
                 let attempt = tokio::select! {
-                    attempt = self.copy_files(folder, &address, &mut copy) => attempt,
+                    attempt = self.copy_files(directory, &address, &mut copy) => attempt,
                     () = self.other_node_leads(leader) => Err(anyhow!("another node leads now")),
                 };
                 if self.copy.copied() > copied_before {
@@ -224,7 +224,7 @@ impl LocalNode {
     /// Begins or continues `copy`. Returns the description of the log, and its size in bytes.
     async fn copy_files(
         &self,
-        folder: &Path,
+        directory: &Path,
         address: &str,
         copy: &mut Option<LogCopy<FileDisk>>,
     ) -> anyhow::Result<(LogFrame, u64)> {
@@ -235,7 +235,7 @@ impl LocalNode {
         let copy = match copy {
             Some(copy) => copy,
             None => copy.insert(LogCopy::new(block_in_place(|| {
-                self.remove_old_log(folder)
+                self.remove_old_log(directory)
             })?)),
         };
         let report = |copied, total| {
@@ -248,9 +248,9 @@ impl LocalNode {
     }
 
     /// Removes the log that the copy replaces, and returns its directory.
-    fn remove_old_log(&self, folder: &Path) -> anyhow::Result<FileDisk> {
+    fn remove_old_log(&self, directory: &Path) -> anyhow::Result<FileDisk> {
         *self.offered_log.lock() = OfferedLog::Replaced;
-        let disk = FileDisk::open(folder)?;
+        let disk = FileDisk::open(directory)?;
         remove_log(&disk)?;
         Ok(disk)
     }

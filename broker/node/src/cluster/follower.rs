@@ -439,16 +439,16 @@ mod tests {
 
     use super::*;
 
-    /// The link of a node with an empty log in `folder`, and the work for its log.
-    fn link(folder: &Path) -> (Link, mpsc::Receiver<Work>) {
-        let (node, log) = LocalNode::alone(folder);
+    /// The link of a node with an empty log in `directory`, and the work for its log.
+    fn link(directory: &Path) -> (Link, mpsc::Receiver<Work>) {
+        let (node, log) = LocalNode::alone(directory);
         Link::new(node, log.retention())
     }
 
     #[tokio::test(start_paused = true)]
     async fn follower_reports_a_disk_that_stores_no_records() {
-        let folder = tempfile::tempdir().expect("created");
-        let (link, _work) = link(folder.path());
+        let directory = tempfile::tempdir().expect("created");
+        let (link, _work) = link(directory.path());
         let is_reported = async || {
             let watched = tokio::time::timeout(DISK_TIMEOUT * 3 / 2, link.watch_disk());
             let _ = watched.await;
@@ -493,8 +493,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn bytes_limit_the_pieces_that_wait_for_one_sync() {
         for (length, sent, waiting) in [(100, 1_000, 1_000), (3 << 20, 4, 2), (9 << 20, 2, 1)] {
-            let folder = tempfile::tempdir().expect("created");
-            let (link, work) = link(folder.path());
+            let directory = tempfile::tempdir().expect("created");
+            let (link, work) = link(directory.path());
             let bytes = encoded_piece(length).await.1.repeat(sent);
             let _ =
                 tokio::time::timeout(DISK_TIMEOUT, link.receive(&mut &bytes[..], NodeId(2))).await;
@@ -504,8 +504,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn installation_of_a_checkpoint_does_not_interrupt_a_piece() {
-        let folder = tempfile::tempdir().expect("created");
-        let (link, mut work) = link(folder.path());
+        let directory = tempfile::tempdir().expect("created");
+        let (link, mut work) = link(directory.path());
         let (piece, bytes) = encoded_piece(1_000).await;
         let (begin, rest) = bytes.split_at(bytes.len() / 2);
 

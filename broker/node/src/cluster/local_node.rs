@@ -54,11 +54,11 @@ impl LocalNode {
         }
     }
 
-    /// Returns the leader of a cluster without other nodes, and its empty log in `folder`.
+    /// Returns the leader of a cluster without other nodes, and its empty log in `directory`.
     #[cfg(test)]
-    pub(super) fn alone(folder: &std::path::Path) -> (Arc<Self>, warren_storage::Log<FileDisk>) {
-        let disk = FileDisk::open(folder.join("log")).expect("created");
-        let member = super::StoredMember::open(folder, true, false).expect("created");
+    pub(super) fn alone(directory: &std::path::Path) -> (Arc<Self>, warren_storage::Log<FileDisk>) {
+        let disk = FileDisk::open(directory.join("log")).expect("created");
+        let member = super::StoredMember::open(directory, true, false).expect("created");
         let options = warren_storage::Options {
             cluster_id: member.cluster_id(),
             ..Default::default()
@@ -69,7 +69,7 @@ impl LocalNode {
         let dialer = Dialer::new(&settings, &member.content, metrics.problems);
         let consensus = member.lead_alone(&mut log).expect("there are no others");
         (
-            Self::new(consensus, dialer, Clock::start(folder)).into(),
+            Self::new(consensus, dialer, Clock::start(directory)).into(),
             log,
         )
     }

@@ -138,8 +138,8 @@ fn create_with(path: &Path, bytes: &[u8]) -> io::Result<File> {
     let file = File::options().read(true).write(true).open(&unfinished)?;
     file.sync_all()?;
     fs::rename(&unfinished, path)?;
-    if let Some(folder) = path.parent() {
-        File::open(folder)?.sync_all()?;
+    if let Some(directory) = path.parent() {
+        File::open(directory)?.sync_all()?;
     }
     Ok(file)
 }
@@ -150,29 +150,31 @@ mod tests {
 
     #[test]
     fn new_node_founds_a_cluster_once() {
-        let folder = tempfile::tempdir().expect("created");
-        let (stored, mut content) = StoredMemberFile::open(folder.path(), true).expect("created");
+        let directory = tempfile::tempdir().expect("created");
+        let (stored, mut content) =
+            StoredMemberFile::open(directory.path(), true).expect("created");
         assert_eq!(content.membership.current.voters, [content.node]);
         content.term = 7;
         content.revision += 1;
         stored.save(&content).expect("written");
-        let (_, found) = StoredMemberFile::open(folder.path(), true).expect("read");
+        let (_, found) = StoredMemberFile::open(directory.path(), true).expect("read");
         assert_eq!(found, content);
         stored.write_second_copy().expect("written");
-        let bytes = fs::read(folder.path().join("members")).expect("read");
+        let bytes = fs::read(directory.path().join("members")).expect("read");
         assert_eq!(bytes, content.encode().repeat(2));
     }
 
     #[test]
     fn deleted_or_replaced_file_is_restored() {
-        let folder = tempfile::tempdir().expect("created");
-        let path = folder.path().join(FILE_NAME);
+        let directory = tempfile::tempdir().expect("created");
+        let path = directory.path().join(FILE_NAME);
         let read = || {
-            StoredMemberFile::open(folder.path(), false)
+            StoredMemberFile::open(directory.path(), false)
                 .expect("read")
                 .1
         };
-        let (stored, mut content) = StoredMemberFile::open(folder.path(), true).expect("created");
+        let (stored, mut content) =
+            StoredMemberFile::open(directory.path(), true).expect("created");
         fs::remove_file(&path).expect("deleted");
         stored.restore().expect("restored");
         assert_eq!(read(), content);
@@ -185,13 +187,13 @@ mod tests {
 
     #[test]
     fn damaged_file_is_an_error() {
-        let folder = tempfile::tempdir().expect("created");
+        let directory = tempfile::tempdir().expect("created");
         fs::write(
-            folder.path().join("members"),
+            directory.path().join("members"),
             [0; 2 * warren_replication::SLOT_LEN],
         )
         .expect("written");
-        let error = StoredMemberFile::open(folder.path(), true)
+        let error = StoredMemberFile::open(directory.path(), true)
             .err()
             .expect("damaged");
         assert!(format!("{error:#}").contains("damaged"), "{error:#}");

@@ -139,8 +139,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn failed_requests_do_not_block_later_ones() {
-        let folder = tempfile::tempdir().expect("created");
-        let (node, log) = LocalNode::alone(folder.path());
+        let directory = tempfile::tempdir().expect("created");
+        let (node, log) = LocalNode::alone(directory.path());
         let log = append_first_record(log, &node.consensus).expect("it leads");
         let writer = LogWriter::spawn(log, NoCompletion).expect("it starts");
         node.writer.get_or_init(|| writer.handle());

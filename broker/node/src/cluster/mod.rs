@@ -184,8 +184,8 @@ mod tests {
 
     #[tokio::test]
     async fn work_of_a_leader_ends_with_its_leadership() {
-        let folder = tempfile::tempdir().expect("created");
-        let (node, _log) = LocalNode::alone(folder.path());
+        let directory = tempfile::tempdir().expect("created");
+        let (node, _log) = LocalNode::alone(directory.path());
         let cluster = Cluster { node };
         assert!(cluster.while_leading(ready(())).await.is_ok());
         let saved = cluster.node.consensus.step(|member| {

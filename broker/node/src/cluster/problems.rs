@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use tracing::debug;
 use warren_platform::blocking;
 use warren_replication::{Member, SharedMember};
-use warren_storage::{ReadOnlyFolder, set_aside_names};
+use warren_storage::{ReadOnlyDirectory, set_aside_names};
 
 use super::LocalNode;
 use crate::observability::problems::{ProblemKind, Problems};
@@ -46,7 +46,7 @@ pub(super) async fn report_stop(node: Arc<LocalNode>) {
 pub(super) async fn report_set_aside(problems: Problems, log_dir: PathBuf) {
     loop {
         let directory = log_dir.clone();
-        let search = move || anyhow::Ok(set_aside_names(&ReadOnlyFolder::open(directory)?)?);
+        let search = move || anyhow::Ok(set_aside_names(&ReadOnlyDirectory::open(directory)?)?);
         match blocking::run(search).await {
             Ok(Ok(names)) if names.is_empty() => problems.clear(ProblemKind::RecordsSetAside),
             Ok(Ok(names)) => {

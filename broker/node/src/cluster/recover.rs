@@ -96,10 +96,10 @@ pub(super) fn recover_if_requested(data_dir: &Path) -> Result<(), String> {
 /// # Errors
 /// The node runs, has no log or an incomplete one, or the directory does not accept changes.
 pub fn recover_cluster(data_dir: &Path) -> anyhow::Result<()> {
-    let folder = data_dir.join("log");
-    ensure!(folder.exists(), "{} contains no log", data_dir.display());
+    let directory = data_dir.join("log");
+    ensure!(directory.exists(), "{} contains no log", data_dir.display());
     // This fails while the node runs.
-    let disk = FileDisk::open(folder)?;
+    let disk = FileDisk::open(directory)?;
     let StoredMember {
         stored,
         mut content,
@@ -164,8 +164,9 @@ mod tests {
 
     #[test]
     fn recovered_node_is_the_only_member_of_a_new_generation() {
-        let folder = tempfile::tempdir().expect("created");
-        let (stored, mut content) = StoredMemberFile::open(folder.path(), true).expect("created");
+        let directory = tempfile::tempdir().expect("created");
+        let (stored, mut content) =
+            StoredMemberFile::open(directory.path(), true).expect("created");
         content
             .membership
             .current
@@ -177,26 +178,26 @@ mod tests {
             cluster_id: content.cluster,
             ..Options::default()
         };
-        let disk = FileDisk::open(folder.path().join("log")).expect("created");
+        let disk = FileDisk::open(directory.path().join("log")).expect("created");
         let mut log = Log::open(disk, options, |_| {}).expect("an empty log");
         log.append(&Record::first_of_term()).expect("written");
         log.sync().expect("synced");
-        let error = recover_cluster(folder.path()).expect_err("the log is open");
+        let error = recover_cluster(directory.path()).expect_err("the log is open");
         assert!(format!("{error:#}").contains("in use"), "{error:#}");
         let last = log.last();
         drop(log);
         content.pending_copy = Some(OldRecords::Delete);
         content.revision += 1;
         stored.save(&content).expect("written");
-        let error = recover_cluster(folder.path()).expect_err("the end is missing");
+        let error = recover_cluster(directory.path()).expect_err("the end is missing");
         assert!(format!("{error:#}").contains("only a part"), "{error:#}");
         // The node has found damage, but has not begun to copy the log of another one.
         content.pending_copy = None;
         content.damage = Some(Damage { last: Some(last) });
         content.revision += 1;
         stored.save(&content).expect("written");
-        recover_cluster(folder.path()).expect("recovered");
-        let (_, recovered) = StoredMemberFile::open(folder.path(), false).expect("read");
+        recover_cluster(directory.path()).expect("recovered");
+        let (_, recovered) = StoredMemberFile::open(directory.path(), false).expect("read");
         assert_eq!(recovered.membership.current.voters, [content.node]);
         assert_eq!(recovered.membership.changed_by, last);
         assert!(recovered.generation > content.generation);
@@ -204,11 +205,11 @@ mod tests {
         assert!(!recovered.may_lead_alone, "a snapshot could contain it");
 
         // The node has given up its id, and its twin is lost before the node has joined again.
-        let (stored, mut twin) = StoredMemberFile::open(folder.path(), false).expect("read");
+        let (stored, mut twin) = StoredMemberFile::open(directory.path(), false).expect("read");
         twin.needs_new_id = true;
         twin.pending_copy = Some(OldRecords::Delete);
         twin.revision += 1;
         stored.save(&twin).expect("written");
-        recover_cluster(folder.path()).expect("its log is whole");
+        recover_cluster(directory.path()).expect("its log is whole");
     }
 }

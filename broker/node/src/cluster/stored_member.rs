@@ -155,15 +155,15 @@ mod tests {
 
     #[test]
     fn damaged_member_file_is_replaced() {
-        let folder = tempfile::tempdir().expect("created");
-        let (node, log) = crate::cluster::LocalNode::alone(folder.path());
+        let directory = tempfile::tempdir().expect("created");
+        let (node, log) = crate::cluster::LocalNode::alone(directory.path());
         drop(log);
-        let cluster = StoredMember::open(folder.path(), true, false)
+        let cluster = StoredMember::open(directory.path(), true, false)
             .expect("read")
             .cluster_id();
         for has_others in [false, true] {
-            fs::write(folder.path().join("members"), [7; 100]).expect("written");
-            let member = StoredMember::open(folder.path(), true, has_others).expect("replaced");
+            fs::write(directory.path().join("members"), [7; 100]).expect("written");
+            let member = StoredMember::open(directory.path(), true, has_others).expect("replaced");
             assert_ne!(member.content.node, node.dialer.identity.node);
             let expected = if has_others { 0 } else { cluster };
             assert_eq!(member.cluster_id(), expected);

@@ -177,12 +177,12 @@ fn problem(survey: &Survey) -> Option<(ProblemKind, String)> {
 }
 
 /// Returns the state of the log of a node that is no member. It has a log if it has lost its member file.
-fn log_of_new_node(folder: &Path) -> anyhow::Result<LogState> {
+fn log_of_new_node(directory: &Path) -> anyhow::Result<LogState> {
     // Opening would create the directory.
-    if !folder.exists() {
+    if !directory.exists() {
         return Ok(LogState::Empty);
     }
-    let disk = FileDisk::open(folder)?;
+    let disk = FileDisk::open(directory)?;
     if owner_of_log(&disk)?.is_none() {
         return Ok(LogState::Empty);
     }

@@ -152,10 +152,10 @@ impl LocalNode {
             anyhow::Ok(reader_of_segments(disk, &options)?)
         };
         block_in_place(|| self.offered_log.lock().wait_for_copy(segments))?;
-        let folder = config.data_dir.join("log");
-        self.prepare_copy(&folder).await?;
+        let directory = config.data_dir.join("log");
+        self.prepare_copy(&directory).await?;
         loop {
-            let mut frame = self.copy_log(&folder).await;
+            let mut frame = self.copy_log(&directory).await;
             let opened = self.open_copy(config, &mut frame)?;
             if let Some(opened) = opened {
                 self.copy.end();

@@ -27,7 +27,7 @@ use crate::metrics_server;
 use crate::network::port::Service;
 use crate::network::socket_memory::SOCKET_MEMORY;
 use crate::network::tls::TlsReloader;
-use crate::node_log::data_folder;
+use crate::node_log::data_directory;
 use crate::node_log::log::{self, OpenedLog};
 use crate::node_log::recovery::RecoveredState;
 use crate::observability::metrics::Metrics;
@@ -127,7 +127,7 @@ impl Startup {
     /// The data directory is in use or damaged, or the process has to start again.
     pub async fn recover(&mut self) -> anyhow::Result<Recovered> {
         let config = &self.config;
-        data_folder::create(&config.data_dir)?;
+        data_directory::create(&config.data_dir)?;
         let state = RecoveredState::empty(
             &config.limits,
             process_memory_limit()?,

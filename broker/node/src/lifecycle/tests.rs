@@ -31,8 +31,8 @@ async fn start(data_dir: &Path) -> Node {
 
 #[tokio::test]
 async fn metrics_pages_with_all_objects_are_limited() {
-    let folder = tempfile::tempdir().expect("a directory for the data");
-    let node = start(folder.path()).await;
+    let directory = tempfile::tempdir().expect("a directory for the data");
+    let node = start(directory.path()).await;
     let router = node.monitoring_router();
     let status = async || {
         let request = Request::get("/metrics/per-object").body(Body::empty());

@@ -131,15 +131,18 @@ pub(crate) fn volume(
     config: &Config,
     cluster_id: u128,
 ) -> anyhow::Result<(FileDisk, Options, LogSizes)> {
-    let folder = config.data_dir.join("log");
-    let disk = FileDisk::open(&folder)?;
+    let directory = config.data_dir.join("log");
+    let disk = FileDisk::open(&directory)?;
     if !disk.is_private().unwrap_or(true) {
-        let folder = folder.display();
-        warn!(directory = %folder, "other users may read the messages in the log directory: its permissions cannot be changed, because another user owns it or the volume has no permissions");
+        let directory = directory.display();
+        warn!(directory = %directory, "other users may read the messages in the log directory: its permissions cannot be changed, because another user owns it or the volume has no permissions");
     }
-    let volume = disk
-        .space()
-        .with_context(|| format!("cannot read the size of the volume of {}", folder.display()))?;
+    let volume = disk.space().with_context(|| {
+        format!(
+            "cannot read the size of the volume of {}",
+            directory.display()
+        )
+    })?;
     let bounds = LogSizes::new(&config.log, volume.total, process_memory_limit()?);
     let options = Options {
         cluster_id,

@@ -30,7 +30,7 @@ pub(crate) mod checkpointer;
 pub(crate) mod compaction_schedule;
 pub(crate) mod compactor;
 pub(crate) mod damage_report;
-pub mod data_folder;
+pub mod data_directory;
 pub(crate) mod loader;
 pub mod log;
 pub(crate) mod log_check;

@@ -1,4 +1,4 @@
-//! A channel of the program, and its counterpart at the broker.
+//! A channel of the application, and its counterpart at the broker.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -28,14 +28,14 @@ pub(crate) struct Channel {
     pub(crate) first_publish: u64,
     /// Number of the publish before the broker's first one since the last reconnect.
     pub(crate) before_reconnect: u64,
-    /// Number of the first publish that the program wants confirmed.
+    /// Number of the first publish that the application wants confirmed.
     pub(crate) confirms_from: Option<u64>,
     /// Requests without an answer, in their order.
     pub(crate) requests: VecDeque<Request>,
     pub(crate) mode: Mode,
     /// Set when the broker has answered `confirm.select`.
     pub(crate) is_confirming: bool,
-    /// The error with which the channel of the program closes after the last confirm.
+    /// The error with which the channel of the application closes after the last confirm.
     pub(crate) refusal: Option<Refusal>,
     pub(crate) consumers: BTreeMap<String, Consumer>,
     /// Prefetch limit of new consumers.
@@ -48,12 +48,12 @@ pub(crate) struct Channel {
     pub(crate) declaring: usize,
     /// Delivery tags up to this one belong to a lost connection. The broker's tags start behind it.
     pub(crate) lost_tags: u64,
-    /// Highest delivery tag that the program has received.
+    /// Highest delivery tag that the application has received.
     pub(crate) last_tag: u64,
     pub(crate) claims: Claims,
     /// Set when `channel.close` is among the requests.
     pub(crate) is_close_requested: bool,
-    /// A message from the program that is incomplete.
+    /// A message from the application that is incomplete.
     pub(crate) publish: Option<Assembly>,
     /// A message from the broker that is incomplete.
     pub(crate) delivery: Option<Assembly>,
@@ -62,14 +62,14 @@ pub(crate) struct Channel {
 /// The sides that know the channel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ChannelState {
-    /// The program does not know the channel. The sidecar restores declarations on it.
+    /// The application does not know the channel. The sidecar restores declarations on it.
     Restoring,
     /// `channel.open` has no answer yet.
     Opening,
     Open,
-    /// The program has sent `channel.close`. The broker gets it after the last confirm and commit.
+    /// The application has sent `channel.close`. The broker gets it after the last confirm and commit.
     Closing,
-    /// The program was sent `channel.close` and has not answered yet.
+    /// The application was sent `channel.close` and has not answered yet.
     Refused {
         /// Set while the broker waits for the answer, too.
         broker_waits: bool,
@@ -81,9 +81,9 @@ pub(crate) enum ChannelState {
 pub(crate) enum Mode {
     /// The channel has not published yet.
     Undecided,
-    /// The broker confirms publishes, whether the program wants it or not.
+    /// The broker confirms publishes, whether the application wants it or not.
     Confirms,
-    /// The program uses transactions. They end with the broker's connection.
+    /// The application uses transactions. They end with the broker's connection.
     Transactions,
 }
 
@@ -111,9 +111,9 @@ pub(crate) struct Request {
 /// Handling of the broker's answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// The program waits for it.
+    /// The application waits for it.
     Forward,
-    /// The program does not expect it.
+    /// The application does not expect it.
     Drop,
     /// It belongs to the restoration after a reconnect.
     Restored,
@@ -198,12 +198,12 @@ impl Channel {
         }
     }
 
-    /// Returns true if the program has to wait for confirms before it publishes more.
+    /// Returns true if the application has to wait for confirms before it publishes more.
     pub(crate) fn is_full(&self) -> bool {
         self.publishes.len() >= UNCONFIRMED_PUBLISHES
     }
 
-    /// Returns true if the program may send requests and publishes.
+    /// Returns true if the application may send requests and publishes.
     pub(crate) fn is_usable(&self) -> bool {
         matches!(self.state, ChannelState::Opening | ChannelState::Open)
     }
@@ -222,7 +222,7 @@ impl Channel {
         self.first_publish + self.publishes.len() as u64
     }
 
-    /// Handles a confirm of the broker. Returns the freed bytes and the tag for the program, or
+    /// Handles a confirm of the broker. Returns the freed bytes and the tag for the application, or
     /// `None` if the broker has confirmed a publish that does not exist.
     pub(crate) fn confirm(&mut self, ack: basic::Ack) -> Option<Confirmed> {
         let number = self.before_reconnect.checked_add(ack.delivery_tag)?;
@@ -255,7 +255,7 @@ impl Channel {
         !self.publishes.is_empty() || self.claims.has_uncommitted()
     }
 
-    /// Removes and returns all consumers, because the program has ended the channel or its connection.
+    /// Removes and returns all consumers, because the application has ended the channel or its connection.
     ///
     /// The channel keeps their tokens. After a reconnect, it uses them to requeue the unsettled messages without the claim timeout.
     pub(crate) fn end_consumers(&mut self) -> BTreeMap<String, Consumer> {
@@ -325,7 +325,7 @@ impl Channel {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Confirmed {
     pub(crate) freed: usize,
-    /// Tag of the confirm for the program, if it has enabled confirms.
+    /// Tag of the confirm for the application, if it has enabled confirms.
     pub(crate) tag: Option<u64>,
 }
 

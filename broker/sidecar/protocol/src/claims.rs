@@ -1,7 +1,7 @@
-//! The deliveries of a channel that the sidecar claims after a reconnect, so that the program can finish them.
+//! The deliveries of a channel that the sidecar claims after a reconnect, so that the application can finish them.
 //!
 //! A delivery is kept from its arrival until the broker has committed the settlement that removes its message. A message that
-//! the program returns is forgotten at once, because another consumer may get it.
+//! the application returns is forgotten at once, because another consumer may get it.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use warren_amqp::{ToServer, basic, claim};
 
-/// The deliveries of one channel, by the tags that the program knows.
+/// The deliveries of one channel, by the tags that the application knows.
 #[derive(Debug, Default)]
 pub(crate) struct Claims {
     /// Deliveries whose settlement the broker has not got.
@@ -20,7 +20,7 @@ pub(crate) struct Claims {
     syncing: usize,
     /// Each `claim.request` without an answer.
     requested: VecDeque<Claim>,
-    /// The queues of the tokens whose messages the program will not settle. A claim without them returns them at once.
+    /// The queues of the tokens whose messages the application will not settle. A claim without them returns them at once.
     abandoned: BTreeMap<u64, Arc<str>>,
     /// The last `claim.identity`, until the method that it belongs to.
     pub(crate) identity: Option<claim::Identity>,
@@ -33,11 +33,11 @@ struct Delivery {
     sequence: u64,
     /// Its tag on the current connection to the broker. `None` until the broker has granted the claim.
     broker_tag: Option<u64>,
-    /// The settlement with which the program has removed the message.
+    /// The settlement with which the application has removed the message.
     settlement: Option<Settlement>,
 }
 
-/// The methods with which a program settles a delivery.
+/// The methods with which an application settles a delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Settlement {
     Ack,
@@ -58,7 +58,7 @@ pub(crate) struct Claim {
 pub(crate) struct Granted {
     /// Settlements that have waited for the claim, with the broker's tags.
     pub(crate) settlements: Vec<(u64, Settlement)>,
-    /// Number of messages that the program still works on, and that the broker has not granted.
+    /// Number of messages that the application still works on, and that the broker has not granted.
     pub(crate) refused: usize,
     /// The token that the answer has replaced. The broker resolves it to the new one, so a second claim with it would requeue
     /// the granted messages.
@@ -99,7 +99,7 @@ impl Claims {
         self.held.len() + self.sent.len()
     }
 
-    /// Adds a delivery that the program knows as `tag`.
+    /// Adds a delivery that the application knows as `tag`.
     pub(crate) fn add(
         &mut self,
         tag: u64,
@@ -117,7 +117,7 @@ impl Claims {
         self.held.insert(tag, delivery);
     }
 
-    /// Records that the program has settled the deliveries from `first` to `last`. Returns the broker's tags of those up to
+    /// Records that the application has settled the deliveries from `first` to `last`. Returns the broker's tags of those up to
     /// `lost_tags`, which it has granted after a reconnect. The caller settles them one by one, because their order has changed.
     ///
     /// A settlement `in_transaction` is never repeated, because it would then take effect without its commit.
@@ -149,7 +149,7 @@ impl Claims {
         claimed
     }
 
-    /// Returns true if a settlement of the program may not be committed.
+    /// Returns true if a settlement of the application may not be committed.
     pub(crate) fn has_uncommitted(&self) -> bool {
         !self.sent.is_empty() || self.held.values().any(|it| it.settlement.is_some())
     }
@@ -169,7 +169,7 @@ impl Claims {
         self.sent = self.sent.split_off(core::mem::take(&mut self.syncing));
     }
 
-    /// Forgets the deliveries that the program has not settled, because it will not do so any more.
+    /// Forgets the deliveries that the application has not settled, because it will not do so any more.
     pub(crate) fn forget_unsettled(&mut self) {
         self.held.retain(|_, it| it.settlement.is_some());
     }
@@ -181,7 +181,7 @@ impl Claims {
         }
     }
 
-    /// Records that the program has ended a consumer together with its channel or connection. A new leader would otherwise wait for its claim.
+    /// Records that the application has ended a consumer together with its channel or connection. A new leader would otherwise wait for its claim.
     pub(crate) fn abandon(&mut self, token: u64, queue: Arc<str>) {
         self.abandoned.insert(token, queue);
     }
@@ -266,7 +266,7 @@ impl Claims {
             let broker_tag = next_tag;
             next_tag = next_tag.wrapping_add(1);
             let Some(mut delivery) = delivery else {
-                // The program has returned the message since the claim was sent.
+                // The application has returned the message since the claim was sent.
                 let requeue = Settlement::Nack { requeue: true };
                 granted.settlements.push((broker_tag, requeue));
                 continue;

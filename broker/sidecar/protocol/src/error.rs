@@ -5,7 +5,7 @@ use alloc::string::{String, ToString};
 use warren_amqp::frame::FrameError;
 use warren_amqp::{DecodeError, ReplyCode, TableError, channel, connection};
 
-/// A reply code with a text for the program or for the log.
+/// A reply code with a text for the application or for the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Refusal {
     pub(crate) code: ReplyCode,
@@ -63,7 +63,7 @@ pub(crate) const REGULAR_CLOSE: channel::Close<'static> = channel::Close {
     method_id: 0,
 };
 
-/// Returns the error for a frame on a channel that the program has not opened.
+/// Returns the error for a frame on a channel that the application has not opened.
 pub(crate) fn channel_not_open(number: u16) -> Refusal {
     let text = alloc::format!("expected 'channel.open' on channel {number}");
     Refusal::new(ReplyCode::ChannelError, text)

@@ -1,15 +1,15 @@
 //! The AMQP state machine of the sidecar.
 //!
 //! ```text
-//! program ──AMQP on loopback──▶ Connection ──AMQP over TLS──▶ broker
+//! application ──AMQP on loopback──▶ Connection ──AMQP over TLS──▶ broker
 //!                               keeps what the broker has not confirmed
 //! ```
 //!
-//! A [`Connection`] belongs to one connection of a program and outlives its connections to the
+//! A [`Connection`] belongs to one connection of an application and outlives its connections to the
 //! broker. After a reconnect it opens the channels again, restores declarations, prefetch limits and
 //! consumers, and repeats all requests and publishes without an answer. The broker applies each
 //! publish once, because every channel has a publisher ID and numbers its publishes.
-//! The consumers also claim the messages that the program still holds, so that the broker does not deliver them again.
+//! The consumers also claim the messages that the application still holds, so that the broker does not deliver them again.
 //!
 //! The crate does no IO, reads no clock and draws no random numbers.
 //!

@@ -6,9 +6,9 @@ use warren_consensus::{Members, RecordId};
 
 use super::Log;
 use super::staged::STAGED_MAX;
+use crate::directory::Place;
 use crate::disk::Disk;
 use crate::error::{CopyError, LogError, OpenError};
-use crate::folder::Place;
 use crate::piece::Piece;
 use crate::recovery::{self, Recovered};
 use crate::segment::{
@@ -60,11 +60,11 @@ impl<D: Disk> Log<D> {
         if self.failed {
             return Err(LogError::Stopped.into());
         }
-        let folder = self.folder.clone();
+        let directory = self.directory.clone();
         // The lock keeps a new checkpoint from moving the replay position behind `last` during the cut.
-        let checkpoints = folder.checkpoints();
+        let checkpoints = directory.checkpoints();
         self.sync()?;
-        let place = match self.folder.find(last)? {
+        let place = match self.directory.find(last)? {
             Some(place) if self.terms().contains(last) => place,
             _ => {
                 let reason =
@@ -90,7 +90,7 @@ impl<D: Disk> Log<D> {
     /// this when it becomes the leader.
     pub fn replay(&mut self, visit: impl FnMut(Recovered)) -> Result<(), OpenError> {
         self.sync()?;
-        let replayed = recovery::replay_open_log(&self.folder, &self.options, visit)?;
+        let replayed = recovery::replay_open_log(&self.directory, &self.options, visit)?;
         let found = replayed.records.last();
         let last = self.last();
         if found != last {
@@ -225,15 +225,15 @@ impl<D: Disk> Log<D> {
                 },
                 is_sealed: place.kind == Some(Kind::Seal),
             };
-            file.lower(&self.folder.disk, end)?;
+            file.lower(&self.directory.disk, end)?;
         }
         if place.segment.seq < self.segment.seq {
-            self.folder.delete_segments_after(place.segment.seq)?;
-            let end = self.folder.end_of_segment(&place.segment)?;
+            self.directory.delete_segments_after(place.segment.seq)?;
+            let end = self.directory.end_of_segment(&place.segment)?;
             self.end_with(end)?;
         }
         if place.end < self.tail {
-            let segment = self.folder.shorten_segment(&place.segment, place.end)?;
+            let segment = self.directory.shorten_segment(&place.segment, place.end)?;
             self.end_with(Place { segment, ..place })?;
         }
         debug_assert_eq!(self.last(), last);
@@ -242,7 +242,7 @@ impl<D: Disk> Log<D> {
 
     /// Continues after this record, which is the last one on the disk.
     fn end_with(&mut self, place: Place<D::File>) -> Result<(), LogError> {
-        let before_seal = self.folder.before_seal(&place)?;
+        let before_seal = self.directory.before_seal(&place)?;
         self.records.cut(place.id, place.kind, before_seal);
         self.term = self.last().term.max(1);
         self.segment = place.segment;

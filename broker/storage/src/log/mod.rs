@@ -8,9 +8,9 @@ use bytes::Bytes;
 use warren_consensus::{LogTerms, RecordId};
 
 use crate::checkpoint::Checkpoint;
+use crate::directory::{Directory, FILL_STEP, Preparation};
 use crate::disk::Disk;
 use crate::error::{LogError, OpenError};
-use crate::folder::{FILL_STEP, Folder, Preparation};
 use crate::options::Options;
 use crate::reader::LogReader;
 use crate::recovery::{self, Recovered};
@@ -32,7 +32,7 @@ use staged::{STAGED_MAX, Staged};
 
 /// The log of a node, with a single owner. Appended records are durable after [`sync`](Self::sync).
 pub struct Log<D: Disk> {
-    folder: Arc<Folder<D>>,
+    directory: Arc<Directory<D>>,
     options: Options,
     segment: Arc<Segment<D::File>>,
     /// Offset of the next record.
@@ -75,7 +75,7 @@ impl<D: Disk> Log<D> {
         options.check()?;
         let found = recovery::recover(disk, &options, visit)?;
         let mut log = Self {
-            folder: Arc::new(found.folder),
+            directory: Arc::new(found.directory),
             options,
             filled: found.segment.filled,
             began: Instant::now(),
@@ -92,7 +92,7 @@ impl<D: Disk> Log<D> {
             replayed: found.replayed,
             failed: false,
         };
-        log.synced_end = SyncedEndFile::open(&log.folder.disk, log.synced_end())?;
+        log.synced_end = SyncedEndFile::open(&log.directory.disk, log.synced_end())?;
         log.publish_written();
         log.publish_synced();
         Ok(log)
@@ -133,7 +133,7 @@ impl<D: Disk> Log<D> {
 
     /// Returns the log's last checkpoint.
     pub fn checkpoint(&self) -> Option<Checkpoint> {
-        self.folder.checkpoints().last
+        self.directory.checkpoints().last
     }
 
     /// Length of the records that [`open`](Self::open) found after the checkpoint, in bytes, with
@@ -144,12 +144,12 @@ impl<D: Disk> Log<D> {
 
     /// Returns a reader for payloads, which other threads can use.
     pub fn reader(&self) -> LogReader<D> {
-        LogReader::new(Arc::clone(&self.folder))
+        LogReader::new(Arc::clone(&self.directory))
     }
 
     /// Returns a handle for writing checkpoints and deleting segments, which other threads can use.
     pub fn retention(&self) -> Retention<D> {
-        Retention::new(Arc::clone(&self.folder), self.options.cluster_id)
+        Retention::new(Arc::clone(&self.directory), self.options.cluster_id)
     }
 
     /// Appends a record and returns the position of its payload. May write to the disk. Syncs when
@@ -204,7 +204,7 @@ impl<D: Disk> Log<D> {
         }
         self.unless_failed(|log| {
             let len = FILL_STEP.min(log.segment.len - start);
-            log.folder
+            log.directory
                 .fill(&log.segment.file, start, len)
                 .map_err(LogError::io("fill", &file_name(log.segment.seq)))?;
             log.filled = start + len;
@@ -233,8 +233,8 @@ impl<D: Disk> Log<D> {
             && self.room() >= RECORD_HEADER_LEN
     }
 
-    pub(crate) fn folder(&self) -> &Arc<Folder<D>> {
-        &self.folder
+    pub(crate) fn directory(&self) -> &Arc<Directory<D>> {
+        &self.directory
     }
 
     /// Returns the sequence number of the segment that the log writes to.
@@ -302,7 +302,7 @@ impl<D: Disk> Log<D> {
             return Ok(());
         }
         let mut slices = self.staged.slices(self.tail);
-        self.folder
+        self.directory
             .disk
             .write_at(&self.segment.file, &mut slices, u64::from(self.written))
             .map_err(LogError::io("write to", &file_name(self.segment.seq)))?;
@@ -313,14 +313,14 @@ impl<D: Disk> Log<D> {
     }
 
     fn publish_written(&self) {
-        self.folder.ends().written = LogEnd {
+        self.directory.ends().written = LogEnd {
             point: self.point(self.written),
             last: self.last(),
         };
     }
 
     fn publish_synced(&self) {
-        let mut ends = self.folder.ends();
+        let mut ends = self.directory.ends();
         ends.synced = self.last();
         ends.replay = self.end().point;
     }
@@ -330,14 +330,14 @@ impl<D: Disk> Log<D> {
         if self.synced == self.tail {
             return Ok(());
         }
-        self.folder
+        self.directory
             .disk
             .sync_data(&self.segment.file)
             .map_err(LogError::io("sync", &file_name(self.segment.seq)))?;
         self.synced = self.tail;
         // This follows the sync, because the file must never name a record that a power cut can remove.
         if let Some(file) = &self.synced_end {
-            file.raise(&self.folder.disk, self.synced_end())?;
+            file.raise(&self.directory.disk, self.synced_end())?;
         }
         self.publish_synced();
         Ok(())
@@ -394,7 +394,7 @@ impl<D: Disk> Log<D> {
             Preparation::Reserve
         };
         self.began = Instant::now();
-        self.segment = self.folder.create_segment(header)?;
+        self.segment = self.directory.create_segment(header)?;
         self.tail = SEGMENT_HEADER_LEN;
         self.written = self.tail;
         self.synced = self.tail;
@@ -402,7 +402,7 @@ impl<D: Disk> Log<D> {
         self.records.begin_segment();
         // The volume had no space for this file before, but has just had space for a segment.
         if self.synced_end.is_none() {
-            self.synced_end = SyncedEndFile::open(&self.folder.disk, self.synced_end())?;
+            self.synced_end = SyncedEndFile::open(&self.directory.disk, self.synced_end())?;
         }
         Ok(())
     }

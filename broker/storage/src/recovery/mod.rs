@@ -38,9 +38,9 @@ use warren_consensus::{LogTerms, RecordId};
 
 use crate::checkpoint::copy::COPY_NAME;
 use crate::checkpoint::{self, Head, RestoredCheckpoint, Snapshot};
+use crate::directory::Directory;
 use crate::disk::Disk;
 use crate::error::{LogError, OpenError};
-use crate::folder::Folder;
 use crate::options::Options;
 use crate::segment::{
     LogEnd, LogPoint, Position, RecordSequence, SEGMENT_HEADER_LEN, Segment, SegmentReader, Tag,
@@ -117,7 +117,7 @@ const ORIGIN: LogPoint = LogPoint {
 
 /// The opened log: its directory and the end of its last segment.
 pub(crate) struct RecoveredLog<D: Disk> {
-    pub(crate) folder: Folder<D>,
+    pub(crate) directory: Directory<D>,
     /// The last segment.
     pub(crate) segment: Arc<Segment<D::File>>,
     /// The end of the last record.
@@ -132,30 +132,30 @@ pub(crate) fn recover<D: Disk>(
     options: &Options,
     visit: impl FnMut(Recovered),
 ) -> Result<RecoveredLog<D>, OpenError> {
-    let (folder, names) = Folder::open(disk, options)?;
-    let found = read_folder(folder, &names, options, visit)?;
+    let (directory, names) = Directory::open(disk, options)?;
+    let found = read_directory(directory, &names, options, visit)?;
     // The copy would become outdated. While the log does not open, it may be the only intact one.
     if !options.accepts_loss && names.iter().any(|name| name == COPY_NAME) {
-        found.folder.remove(COPY_NAME)?;
+        found.directory.remove(COPY_NAME)?;
     }
     Ok(found)
 }
 
 /// Reads the log in a directory with these file `names`.
-fn read_folder<D: Disk>(
-    folder: Folder<D>,
+fn read_directory<D: Disk>(
+    directory: Directory<D>,
     names: &[String],
     options: &Options,
     mut visit: impl FnMut(Recovered),
 ) -> Result<RecoveredLog<D>, OpenError> {
     // A killed process may have left file names that are not durable yet. All later steps rely on
     // them.
-    folder
+    directory
         .disk
         .sync_dir()
         .map_err(LogError::io("sync", "the log directory"))?;
     let sequence = sequence_numbers(names);
-    let synced = SyncedEnd::read(&folder.disk)?;
+    let synced = SyncedEnd::read(&directory.disk)?;
     let has_original = names.iter().any(|name| name == checkpoint::FILE_NAME);
     let has_copy = names.iter().any(|name| name == COPY_NAME);
     // Only a log that accepts loss keeps the copy up to date.
@@ -171,20 +171,20 @@ fn read_folder<D: Disk>(
                         &mut visit,
                     )?;
                 }
-                return create_log(folder, options);
+                return create_log(directory, options);
             }
             // Only the checkpoint lists the messages in these segments.
             Some(first) if *first > 0 => return Err(missing_checkpoint(*first)),
             Some(_) => {}
         }
-        return replay(folder, options, None, &sequence, synced, visit);
+        return replay(directory, options, None, &sequence, synced, visit);
     }
-    let head = restore(&folder, options, &sequence, &mut visit)?;
+    let head = restore(&directory, options, &sequence, &mut visit)?;
     let first = sequence.partition_point(|seq| *seq < head.replay_from.segment);
     let (older, replayed) = sequence.split_at(first);
-    let found = replay(folder, options, Some(&head), replayed, synced, visit)?;
+    let found = replay(directory, options, Some(&head), replayed, synced, visit)?;
     // This comes last, so that a log which does not open keeps all its segments.
-    delete_obsolete_segments(&found.folder, older)?;
+    delete_obsolete_segments(&found.directory, older)?;
     Ok(found)
 }
 
@@ -200,10 +200,13 @@ fn missing_checkpoint(first: u32) -> OpenError {
     }
 }
 
-fn create_log<D: Disk>(folder: Folder<D>, options: &Options) -> Result<RecoveredLog<D>, OpenError> {
-    let segment = folder.create_segment(&options.first_header())?;
+fn create_log<D: Disk>(
+    directory: Directory<D>,
+    options: &Options,
+) -> Result<RecoveredLog<D>, OpenError> {
+    let segment = directory.create_segment(&options.first_header())?;
     Ok(RecoveredLog {
-        folder,
+        directory,
         segment,
         tail: SEGMENT_HEADER_LEN,
         records: RecordSequence::new(LogTerms::default()),
@@ -213,15 +216,15 @@ fn create_log<D: Disk>(folder: Folder<D>, options: &Options) -> Result<Recovered
 
 /// Reads the checkpoint, opens the older segments that it retains and visits its snapshots.
 fn restore<D: Disk>(
-    folder: &Folder<D>,
+    directory: &Directory<D>,
     options: &Options,
     sequence: &[u32],
     visit: &mut impl FnMut(Recovered),
 ) -> Result<Head, OpenError> {
     let restored = if options.accepts_loss {
-        checkpoint::copy::read(&folder.disk)?
+        checkpoint::copy::read(&directory.disk)?
     } else {
-        checkpoint::read(&folder.disk)?
+        checkpoint::read(&directory.disk)?
     };
     let RestoredCheckpoint {
         head,
@@ -229,13 +232,13 @@ fn restore<D: Disk>(
         len,
     } = restored;
     check_cluster(
-        &folder.disk,
+        &directory.disk,
         checkpoint::FILE_NAME,
         head.cluster_id,
         options,
     )?;
-    open_older_segments(folder, options, &head, sequence, visit)?;
-    folder.set_checkpoint(&mut folder.checkpoints(), head.checkpoint(len));
+    open_older_segments(directory, options, &head, sequence, visit)?;
+    directory.set_checkpoint(&mut directory.checkpoints(), head.checkpoint(len));
     for snapshot in snapshots {
         visit(Recovered::Snapshot(snapshot));
     }
@@ -245,14 +248,14 @@ fn restore<D: Disk>(
 /// Opens the segments before the replay position that the checkpoint retains or keeps for
 /// followers.
 fn open_older_segments<D: Disk>(
-    folder: &Folder<D>,
+    directory: &Directory<D>,
     options: &Options,
     head: &Head,
     sequence: &[u32],
     visit: &mut impl FnMut(Recovered),
 ) -> Result<(), OpenError> {
     for (seq, epoch) in &head.retained {
-        if let Err(error) = open_retained_segment(folder, options, *seq, *epoch, sequence) {
+        if let Err(error) = open_retained_segment(directory, options, *seq, *epoch, sequence) {
             report_lost_segment(options, *seq, error, visit)?;
         }
     }
@@ -264,15 +267,15 @@ fn open_older_segments<D: Disk>(
             continue;
         }
         // Followers can also copy a checkpoint, so the log does not need these segments.
-        if let Ok((header, file)) = open_segment(folder, *seq, options) {
-            folder.insert(Segment::new(&header, file));
+        if let Ok((header, file)) = open_segment(directory, *seq, options) {
+            directory.insert(Segment::new(&header, file));
         }
     }
     Ok(())
 }
 
 fn open_retained_segment<D: Disk>(
-    folder: &Folder<D>,
+    directory: &Directory<D>,
     options: &Options,
     seq: u32,
     epoch: u64,
@@ -282,9 +285,9 @@ fn open_retained_segment<D: Disk>(
         let reason = "the file is missing, but the checkpoint needs it";
         return Err(corrupt(seq, 0, reason));
     }
-    let (header, file) = open_segment(folder, seq, options)?;
+    let (header, file) = open_segment(directory, seq, options)?;
     check_epoch(seq, header.epoch, epoch)?;
-    folder.insert(Segment::new(&header, file));
+    directory.insert(Segment::new(&header, file));
     Ok(())
 }
 
@@ -304,10 +307,13 @@ fn report_lost_segment(
 
 /// Deletes older segments that the checkpoint does not keep. They remain if the process crashed
 /// before it deleted them.
-fn delete_obsolete_segments<D: Disk>(folder: &Folder<D>, older: &[u32]) -> Result<(), LogError> {
+fn delete_obsolete_segments<D: Disk>(
+    directory: &Directory<D>,
+    older: &[u32],
+) -> Result<(), LogError> {
     for seq in older {
-        if folder.segment(*seq).is_none() {
-            folder.remove(&file_name(*seq))?;
+        if directory.segment(*seq).is_none() {
+            directory.remove(&file_name(*seq))?;
         }
     }
     Ok(())
@@ -316,7 +322,7 @@ fn delete_obsolete_segments<D: Disk>(folder: &Folder<D>, older: &[u32]) -> Resul
 /// Reads all records from the checkpoint on, or all records without one. `sequence` has the
 /// segments from there on.
 fn replay<D: Disk>(
-    folder: Folder<D>,
+    directory: Directory<D>,
     options: &Options,
     head: Option<&Head>,
     sequence: &[u32],
@@ -325,17 +331,17 @@ fn replay<D: Disk>(
 ) -> Result<RecoveredLog<D>, OpenError> {
     let start = head.map_or(ORIGIN, |head| head.replay_from);
     let newest = check_complete(options, start.segment, sequence, synced, &mut visit)?;
-    open_replayed_segments(&folder, options, head, sequence, &mut visit)?;
+    open_replayed_segments(&directory, options, head, sequence, &mut visit)?;
     if !options.accepts_loss {
-        check_length(&folder)?;
+        check_length(&directory)?;
     }
     if let Some(head) = head {
-        restore_terms(&folder, head);
+        restore_terms(&directory, head);
     }
-    let mut replayed = Replayed::new(earlier_terms(&folder, head)?, synced);
+    let mut replayed = Replayed::new(earlier_terms(&directory, head)?, synced);
     replayed.lost_parts.clone_from(&options.lost_parts);
     replayed.accepts_loss = options.accepts_loss;
-    let mut end = visit_records(&folder, start, &mut replayed, &mut visit)?;
+    let mut end = visit_records(&directory, start, &mut replayed, &mut visit)?;
     let last = replayed.records.last();
     if last < options.required {
         let reason = format!(
@@ -344,22 +350,22 @@ fn replay<D: Disk>(
         );
         return Err(corrupt(end.segment, end.offset, reason));
     }
-    if end.segment < newest || folder.segment(end.segment).is_none() {
+    if end.segment < newest || directory.segment(end.segment).is_none() {
         // Only a log that accepts loss gets here without its newest segment.
         if last.index < synced.end.last.index {
             replayed.skip_to(synced.end.last);
         }
-        end = begin_after_lost_segment(&folder, options, newest, &mut replayed)?;
+        end = begin_after_lost_segment(&directory, options, newest, &mut replayed)?;
     } else if !synced.is_in(replayed.records.terms()) && !options.accepts_loss {
         return Err(corrupt(end.segment, end.offset, synced.lost_reason()));
     }
-    prepare_last_segment(folder, end, replayed)
+    prepare_last_segment(directory, end, replayed)
 }
 
 /// Gives the open segments the terms of their records before the replay position.
-fn restore_terms<D: Disk>(folder: &Folder<D>, head: &Head) {
+fn restore_terms<D: Disk>(directory: &Directory<D>, head: &Head) {
     for (start, term) in &head.terms {
-        if let Some(segment) = folder.segment(start.segment) {
+        if let Some(segment) = directory.segment(start.segment) {
             let end = segment.point(segment.len).min(head.replay_from);
             segment.note_term(start.offset..end.offset, *term);
         }
@@ -368,7 +374,7 @@ fn restore_terms<D: Disk>(folder: &Folder<D>, head: &Head) {
 
 /// Opens the segments from the replay position on, and checks that they belong to one log.
 fn open_replayed_segments<D: Disk>(
-    folder: &Folder<D>,
+    directory: &Directory<D>,
     options: &Options,
     head: Option<&Head>,
     sequence: &[u32],
@@ -376,7 +382,7 @@ fn open_replayed_segments<D: Disk>(
 ) -> Result<(), OpenError> {
     let mut before = None;
     for &seq in sequence {
-        let opened = open_segment(folder, seq, options).and_then(|(header, file)| {
+        let opened = open_segment(directory, seq, options).and_then(|(header, file)| {
             match (before, head) {
                 (Some((last, epoch)), _) if last + 1 == seq => {
                     check_epoch(seq, header.prev_epoch, epoch)?;
@@ -391,7 +397,7 @@ fn open_replayed_segments<D: Disk>(
         match opened {
             Ok((header, file)) => {
                 before = Some((seq, header.epoch));
-                folder.insert(Segment::new(&header, file));
+                directory.insert(Segment::new(&header, file));
             }
             Err(error) => report_lost_segment(options, seq, error, visit)?,
         }
@@ -400,11 +406,11 @@ fn open_replayed_segments<D: Disk>(
 }
 
 /// Checks that the last segment has its whole length. Without its last records, the log would look like an older one.
-fn check_length<D: Disk>(folder: &Folder<D>) -> Result<(), OpenError> {
-    let Some(last) = folder.segments().pop() else {
+fn check_length<D: Disk>(directory: &Directory<D>) -> Result<(), OpenError> {
+    let Some(last) = directory.segments().pop() else {
         return Ok(());
     };
-    let len = folder
+    let len = directory
         .disk
         .len(&last.file)
         .map_err(LogError::io("read the length of", &file_name(last.seq)))?;
@@ -416,33 +422,36 @@ fn check_length<D: Disk>(folder: &Folder<D>) -> Result<(), OpenError> {
 }
 
 /// Returns the terms of the records before the checkpoint's replay position.
-fn earlier_terms<D: Disk>(folder: &Folder<D>, head: Option<&Head>) -> Result<LogTerms, LogError> {
+fn earlier_terms<D: Disk>(
+    directory: &Directory<D>,
+    head: Option<&Head>,
+) -> Result<LogTerms, LogError> {
     let Some(head) = head else {
         return Ok(LogTerms::default());
     };
     let previous = head.previous;
     // Only followers need them, and reading them takes time.
     match head.kept_from {
-        Some(_) => folder.terms_until(previous),
+        Some(_) => directory.terms_until(previous),
         None => Ok(LogTerms::new(previous)),
     }
 }
 
 /// Visits the content of a log that is open and synced. Returns the records that it has visited.
 pub(crate) fn replay_open_log<D: Disk>(
-    folder: &Folder<D>,
+    directory: &Directory<D>,
     options: &Options,
     mut visit: impl FnMut(Recovered),
 ) -> Result<Replayed, OpenError> {
     // No other thread may delete segments meanwhile.
-    let checkpoints = folder.checkpoints();
+    let checkpoints = directory.checkpoints();
     let mut start = ORIGIN;
     let mut previous = RecordId::default();
     if checkpoints.last.is_some() {
-        let restored = checkpoint::read(&folder.disk)?;
+        let restored = checkpoint::read(&directory.disk)?;
         previous = restored.head.previous;
         start = restored.head.replay_from;
-        for seq in lost_segments(folder, &restored.head) {
+        for seq in lost_segments(directory, &restored.head) {
             let error = corrupt(
                 seq,
                 0,
@@ -454,29 +463,29 @@ pub(crate) fn replay_open_log<D: Disk>(
             visit(Recovered::Snapshot(snapshot));
         }
     }
-    let mut replayed = Replayed::of_open_log(folder, previous);
-    replayed.lost_parts.clone_from(&folder.lost_parts);
+    let mut replayed = Replayed::of_open_log(directory, previous);
+    replayed.lost_parts.clone_from(&directory.lost_parts);
     replayed.accepts_loss = options.accepts_loss;
-    visit_records(folder, start, &mut replayed, &mut visit)?;
+    visit_records(directory, start, &mut replayed, &mut visit)?;
     Ok(replayed)
 }
 
 /// Returns the segments that the checkpoint needs, and without which the log has opened.
-fn lost_segments<D: Disk>(folder: &Folder<D>, head: &Head) -> Vec<u32> {
+fn lost_segments<D: Disk>(directory: &Directory<D>, head: &Head) -> Vec<u32> {
     let retained = head.retained.keys().copied();
     retained
-        .filter(|seq| folder.segment(*seq).is_none())
+        .filter(|seq| directory.segment(*seq).is_none())
         .collect()
 }
 
 /// Returns whether an open log has all segments of its checkpoint, and can read all later records.
-pub(crate) fn is_replayable<D: Disk>(folder: &Folder<D>) -> Result<bool, OpenError> {
+pub(crate) fn is_replayable<D: Disk>(directory: &Directory<D>) -> Result<bool, OpenError> {
     // No other thread may delete segments meanwhile.
-    let checkpoints = folder.checkpoints();
+    let checkpoints = directory.checkpoints();
     let start = match checkpoints.last {
         Some(checkpoint) => {
-            let head = checkpoint::CheckpointReader::open(&folder.disk)?.head;
-            if !lost_segments(folder, &head).is_empty() {
+            let head = checkpoint::CheckpointReader::open(&directory.disk)?.head;
+            if !lost_segments(directory, &head).is_empty() {
                 return Ok(false);
             }
             checkpoint.replay_from
@@ -486,9 +495,9 @@ pub(crate) fn is_replayable<D: Disk>(folder: &Folder<D>) -> Result<bool, OpenErr
             last: RecordId::default(),
         },
     };
-    let last = folder.ends().written.last;
-    let mut replayed = Replayed::of_open_log(folder, start.last);
-    visit_records(folder, start.point, &mut replayed, &mut |_| ())?;
+    let last = directory.ends().written.last;
+    let mut replayed = Replayed::of_open_log(directory, start.last);
+    visit_records(directory, start.point, &mut replayed, &mut |_| ())?;
     Ok(replayed.records.last().index >= last.index)
 }
 
@@ -545,7 +554,7 @@ fn corrupt(seq: u32, offset: u32, reason: impl Into<String>) -> OpenError {
 
 /// Begins a new segment behind the `lost` one. Snapshots can contain places in that one, so its number is not used again.
 fn begin_after_lost_segment<D: Disk>(
-    folder: &Folder<D>,
+    directory: &Directory<D>,
     options: &Options,
     lost: u32,
     replayed: &mut Replayed,
@@ -553,7 +562,7 @@ fn begin_after_lost_segment<D: Disk>(
     let seq = lost.checked_add(1).ok_or(LogError::NumbersUsedUp)?;
     replayed.skip_to(replayed.records.last());
     replayed.unsynced = None;
-    folder.create_segment(&options.header(seq, 0, replayed.records.last(), 0))?;
+    directory.create_segment(&options.header(seq, 0, replayed.records.last(), 0))?;
     Ok(LogPoint {
         segment: seq,
         offset: SEGMENT_HEADER_LEN,
@@ -562,27 +571,30 @@ fn begin_after_lost_segment<D: Disk>(
 
 /// Truncates and syncs the last segment, so that the log can append to it.
 fn prepare_last_segment<D: Disk>(
-    mut folder: Folder<D>,
+    mut directory: Directory<D>,
     end: LogPoint,
     replayed: Replayed,
 ) -> Result<RecoveredLog<D>, OpenError> {
-    let segment = folder
+    let segment = directory
         .segment(end.segment)
         .ok_or_else(|| corrupt(end.segment, 0, "the file is missing"))?;
     if !replayed.records.is_sealed() {
         let unsynced = match replayed.unsynced {
             Some(unsynced) => unsynced,
-            None => later_records(&mut SegmentReader::new(&folder.disk, &segment), end.offset)?,
+            None => later_records(
+                &mut SegmentReader::new(&directory.disk, &segment),
+                end.offset,
+            )?,
         };
-        erase_unsynced_records(&folder.disk, &segment, end.offset, &unsynced)?;
+        erase_unsynced_records(&directory.disk, &segment, end.offset, &unsynced)?;
     }
-    folder
+    directory
         .disk
         .sync_data(&segment.file)
         .map_err(LogError::io("sync", &file_name(segment.seq)))?;
-    folder.note_opened_segments();
+    directory.note_opened_segments();
     Ok(RecoveredLog {
-        folder,
+        directory,
         segment,
         tail: end.offset,
         records: replayed.records,

@@ -9,9 +9,9 @@ use warren_consensus::{LogTerms, RecordId};
 use super::{Recovered, corrupt};
 use crate::checkpoint;
 use crate::damaged_part::DamagedPart;
+use crate::directory::Directory;
 use crate::disk::{Disk, Files};
 use crate::error::{LogError, OpenError};
-use crate::folder::Folder;
 use crate::segment::{
     LogPoint, Position, RECORD_HEADER_LEN, RecordHeader, RecordHeaderBytes, RecordSequence,
     SEGMENT_HEADER_LEN, Segment, SegmentReader, UNKNOWN_TERM, check_previous, file_name, padded,
@@ -22,13 +22,13 @@ use crate::synced_end::SyncedEnd;
 /// Visits all records of the open segments from `start` on, and adds them to `replayed`. Returns
 /// the end of the last one.
 pub(super) fn visit_records<D: Disk>(
-    folder: &Folder<D>,
+    directory: &Directory<D>,
     start: LogPoint,
     replayed: &mut Replayed,
     visit: &mut impl FnMut(Recovered),
 ) -> Result<LogPoint, OpenError> {
     let mut end = start;
-    for segment in folder
+    for segment in directory
         .segments()
         .into_iter()
         .skip_while(|segment| segment.seq < start.segment)
@@ -54,7 +54,7 @@ pub(super) fn visit_records<D: Disk>(
         }
         end = LogPoint {
             segment: segment.seq,
-            offset: scan(folder, &segment, end.offset, replayed, visit)?,
+            offset: scan(directory, &segment, end.offset, replayed, visit)?,
         };
     }
     Ok(end)
@@ -111,9 +111,9 @@ impl Replayed {
     }
 
     /// Creates the state for a log that is open. `previous`: the last record that is not replayed.
-    pub(super) fn of_open_log<D: Disk>(folder: &Folder<D>, previous: RecordId) -> Self {
+    pub(super) fn of_open_log<D: Disk>(directory: &Directory<D>, previous: RecordId) -> Self {
         let written = SyncedEnd {
-            end: folder.ends().written,
+            end: directory.ends().written,
             is_sealed: false,
         };
         Self {
@@ -153,13 +153,13 @@ impl Replayed {
 /// Visits the valid records of a segment, starting at `from`, and adds them to `replayed`. Stops at
 /// the first invalid record or after the seal, and returns the end of the last record.
 fn scan<D: Disk>(
-    folder: &Folder<D>,
+    directory: &Directory<D>,
     segment: &Segment<D::File>,
     from: u32,
     replayed: &mut Replayed,
     visit: &mut impl FnMut(Recovered),
 ) -> Result<u32, OpenError> {
-    let mut segment_reader = SegmentReader::new(&folder.disk, segment);
+    let mut segment_reader = SegmentReader::new(&directory.disk, segment);
     let mut end = from;
     replayed.records.begin_segment();
     replayed.has_lost_seal = false;
@@ -167,7 +167,7 @@ fn scan<D: Disk>(
         let point = segment.point(end);
         let Some((header, payload)) = segment_reader.record(end)? else {
             if !replayed.may_skip(point)
-                || !was_synced(folder, segment, &mut segment_reader, end, replayed)?
+                || !was_synced(directory, segment, &mut segment_reader, end, replayed)?
             {
                 break;
             }
@@ -177,7 +177,7 @@ fn scan<D: Disk>(
             end = damage.skip(segment, replayed, visit)?;
             let mut term = replayed.records.last().term;
             if replayed.has_lost_seal {
-                let next = folder.segment(segment.seq.saturating_add(1));
+                let next = directory.segment(segment.seq.saturating_add(1));
                 term = next.map_or(UNKNOWN_TERM, |next| next.previous.term);
             }
             if !has_header && term != term_before {
@@ -214,7 +214,7 @@ fn payload_position(record: LogPoint, header: &RecordHeader) -> Position {
 
 /// Returns whether the log has synced more bytes than the first `offset` ones of a segment.
 fn was_synced<D: Disk>(
-    folder: &Folder<D>,
+    directory: &Directory<D>,
     segment: &Segment<D::File>,
     segment_reader: &mut SegmentReader<'_, D>,
     offset: u32,
@@ -229,7 +229,7 @@ fn was_synced<D: Disk>(
     if replayed.is_open {
         return Ok(false);
     }
-    let segments = folder.segments();
+    let segments = directory.segments();
     // The log syncs a whole segment before it creates the next one.
     if segments.last().is_some_and(|last| last.seq > segment.seq) {
         return Ok(true);

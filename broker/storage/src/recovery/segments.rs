@@ -7,9 +7,9 @@ use warren_consensus::RecordId;
 use super::records::later_records;
 use super::{check_cluster, corrupt};
 use crate::checkpoint::CheckpointReader;
+use crate::directory::Directory;
 use crate::disk::{Disk, Files, read_around_bad_sectors, write_synced};
 use crate::error::{LogError, OpenError};
-use crate::folder::Folder;
 use crate::options::Options;
 use crate::reader::LogReader;
 use crate::segment::{
@@ -157,29 +157,29 @@ fn last_of_segment<D: Disk>(
 /// # Errors
 /// The disk fails.
 pub fn reader_of_segments<D: Disk>(disk: D, options: &Options) -> Result<LogReader<D>, LogError> {
-    let (folder, names) = Folder::open(disk, options)?;
+    let (directory, names) = Directory::open(disk, options)?;
     for seq in sequence_numbers(&names) {
-        match open_segment(&folder, seq, options) {
+        match open_segment(&directory, seq, options) {
             Ok((header, file)) => {
-                folder.insert(Segment::new(&header, file));
+                directory.insert(Segment::new(&header, file));
             }
             Err(OpenError::Disk(error)) => return Err(error),
             Err(_) => {}
         }
     }
     // The end is unknown, so only checksums and ids show which records exist.
-    folder.ends().written.point = UNKNOWN_END;
-    Ok(LogReader::new(Arc::new(folder)))
+    directory.ends().written.point = UNKNOWN_END;
+    Ok(LogReader::new(Arc::new(directory)))
 }
 
 pub(super) fn open_segment<D: Disk>(
-    folder: &Folder<D>,
+    directory: &Directory<D>,
     seq: u32,
     options: &Options,
 ) -> Result<(SegmentHeader, D::File), OpenError> {
-    let (header, file) = read_header(&folder.disk, seq)?;
-    check_cluster(&folder.disk, &file_name(seq), header.cluster_id, options)?;
-    repair_header(&folder.disk, &file, &header)?;
+    let (header, file) = read_header(&directory.disk, seq)?;
+    check_cluster(&directory.disk, &file_name(seq), header.cluster_id, options)?;
+    repair_header(&directory.disk, &file, &header)?;
     Ok((header, file))
 }
 

@@ -8,9 +8,9 @@ use warren_consensus::RecordId;
 use super::Retention;
 use crate::checkpoint::copy::verify;
 use crate::checkpoint::{self, Checkpoint, Head};
+use crate::directory::Checkpoints;
 use crate::disk::{Disk, write_synced};
 use crate::error::{CopyError, LogError, OpenError};
-use crate::folder::Checkpoints;
 use crate::reader::LogReader;
 
 /// Number of bytes that are written between two syncs.
@@ -28,14 +28,14 @@ impl<D: Disk> LogReader<D> {
         cluster_id: u128,
         last: RecordId,
     ) -> Result<Option<Retention<D>>, LogError> {
-        let folder = self.folder();
-        let is_damaged = match verify(&folder.disk, checkpoint::FILE_NAME) {
+        let directory = self.directory();
+        let is_damaged = match verify(&directory.disk, checkpoint::FILE_NAME) {
             Err(OpenError::Corrupt { .. }) => true,
             Err(OpenError::Disk(LogError::Io { source, .. }))
                 if source.kind() == io::ErrorKind::NotFound =>
             {
                 // Only a checkpoint deletes the first segment, so such a log has had one.
-                folder
+                directory
                     .continuous_segments()
                     .first()
                     .is_some_and(|first| first.seq > 0)
@@ -46,8 +46,8 @@ impl<D: Disk> LogReader<D> {
         if !is_damaged {
             return Ok(None);
         }
-        folder.ends().synced = last;
-        Ok(Some(Retention::new(Arc::clone(folder), cluster_id)))
+        directory.ends().synced = last;
+        Ok(Some(Retention::new(Arc::clone(directory), cluster_id)))
     }
 }
 
@@ -82,7 +82,7 @@ impl<D: Disk> Retention<D> {
         last: RecordId,
         wait: impl FnOnce(),
     ) -> Result<Checkpoint, CopyError> {
-        let received = self.folder.unfinished_name();
+        let received = self.directory.unfinished_name();
         let head = self.receive(&received, bytes, len);
         if head.is_ok() {
             wait();
@@ -90,7 +90,7 @@ impl<D: Disk> Retention<D> {
         let installed = head.and_then(|head| self.install_file(&received, &head, len, last));
         if installed.is_err() {
             // If the deletion fails too, the next start deletes the file.
-            let _ = self.folder.disk.remove(&received);
+            let _ = self.directory.disk.remove(&received);
         }
         installed
     }
@@ -103,7 +103,7 @@ impl<D: Disk> Retention<D> {
         len: u64,
         last: RecordId,
     ) -> Result<Checkpoint, CopyError> {
-        let mut checkpoints = self.folder.checkpoints();
+        let mut checkpoints = self.directory.checkpoints();
         if checkpoints.failed {
             return Err(LogError::Stopped.into());
         }
@@ -115,9 +115,9 @@ impl<D: Disk> Retention<D> {
 
     /// Writes the checkpoint to a new file, syncs and verifies it.
     fn receive(&self, name: &str, mut bytes: impl Read, len: u64) -> Result<Head, CopyError> {
-        let disk = &self.folder.disk;
+        let disk = &self.directory.disk;
         let file = self
-            .folder
+            .directory
             .create_with_reserve(name, len)
             .map_err(|error| self.write_error(name, error))?;
         let mut buffer = vec![0; STEP];
@@ -133,7 +133,7 @@ impl<D: Disk> Retention<D> {
 
     fn write_error(&self, name: &str, source: io::Error) -> LogError {
         let action = "write the checkpoint";
-        self.folder.creation_error(name, action, name, source)
+        self.directory.creation_error(name, action, name, source)
     }
 
     /// Checks that this log can start from a checkpoint with this head.
@@ -144,8 +144,8 @@ impl<D: Disk> Retention<D> {
         last: RecordId,
     ) -> Result<(), CopyError> {
         let replay_from = head.replay_from;
-        let synced = self.folder.ends().synced;
-        if synced.index < last.index || self.folder.find(last)?.is_none() {
+        let synced = self.directory.ends().synced;
+        if synced.index < last.index || self.directory.find(last)?.is_none() {
             return Err(CopyError::refused(format!(
                 "the checkpoint needs record {last}, and record {synced} is synced"
             )));
@@ -173,7 +173,7 @@ impl<D: Disk> Retention<D> {
     /// Returns whether this log has the checkpoint's replay position, and all segments with live
     /// records.
     fn has_segments(&self, head: &Head) -> Result<bool, LogError> {
-        let Some(place) = self.folder.find(head.previous)? else {
+        let Some(place) = self.directory.find(head.previous)? else {
             return Ok(false);
         };
         let replay_from = head.replay_from;
@@ -190,7 +190,7 @@ impl<D: Disk> Retention<D> {
     }
 
     fn has_segment(&self, seq: u32, epoch: u64) -> bool {
-        self.folder
+        self.directory
             .segment(seq)
             .is_some_and(|segment| segment.epoch == epoch)
     }
@@ -203,15 +203,15 @@ impl<D: Disk> Retention<D> {
         len: u64,
     ) -> Result<Checkpoint, LogError> {
         let name = checkpoint::FILE_NAME;
-        self.folder
+        self.directory
             .disk
             .rename(received, name)
             .map_err(LogError::io("rename the file", received))?;
         // The new name has to be durable before the segments of the old checkpoint are deleted.
-        self.folder.sync_name(name)?;
+        self.directory.sync_name(name)?;
         let checkpoint = head.checkpoint(len);
-        self.folder.set_checkpoint(checkpoints, checkpoint);
-        self.folder.delete_segments(|seq| head.keeps(seq))?;
+        self.directory.set_checkpoint(checkpoints, checkpoint);
+        self.directory.delete_segments(|seq| head.keeps(seq))?;
         Ok(checkpoint)
     }
 }

@@ -15,9 +15,9 @@ use crate::checkpoint::copy::COPY_NAME;
 use crate::checkpoint::{
     self, Checkpoint, CheckpointPlan, FILE_NAME, Head, Reclaimed, Retained, Snapshot,
 };
+use crate::directory::{Checkpoints, Directory};
 use crate::disk::{Disk, Space};
 use crate::error::{LogError, OpenError};
-use crate::folder::{Checkpoints, Folder};
 use crate::segment::{LogPoint, SEGMENT_HEADER_LEN, file_name};
 
 mod install;
@@ -25,26 +25,29 @@ mod install;
 /// Deletes segments of the log, from any thread, while the log is being written. The caller decides
 /// which segments are needed, because a segment contains records of all shards.
 pub struct Retention<D: Disk> {
-    folder: Arc<Folder<D>>,
+    directory: Arc<Directory<D>>,
     cluster_id: u128,
 }
 
 impl<D: Disk> Clone for Retention<D> {
     fn clone(&self) -> Self {
         Self {
-            folder: Arc::clone(&self.folder),
+            directory: Arc::clone(&self.directory),
             cluster_id: self.cluster_id,
         }
     }
 }
 
 impl<D: Disk> Retention<D> {
-    pub(crate) fn new(folder: Arc<Folder<D>>, cluster_id: u128) -> Self {
-        Self { folder, cluster_id }
+    pub(crate) fn new(directory: Arc<Directory<D>>, cluster_id: u128) -> Self {
+        Self {
+            directory,
+            cluster_id,
+        }
     }
 
-    pub(crate) fn folder(&self) -> &Arc<Folder<D>> {
-        &self.folder
+    pub(crate) fn directory(&self) -> &Arc<Directory<D>> {
+        &self.directory
     }
 
     /// Returns the id of the cluster that owns the log.
@@ -54,7 +57,7 @@ impl<D: Disk> Retention<D> {
 
     /// Returns the sequence numbers of all segments, oldest first. The log writes to the last one.
     pub fn segments(&self) -> Vec<u32> {
-        self.folder
+        self.directory
             .segments()
             .iter()
             .map(|segment| segment.seq)
@@ -63,7 +66,7 @@ impl<D: Disk> Retention<D> {
 
     /// Returns the length of all segment files, in bytes.
     pub fn segment_bytes(&self) -> u64 {
-        self.folder
+        self.directory
             .segments()
             .iter()
             .map(|segment| u64::from(segment.len))
@@ -72,16 +75,16 @@ impl<D: Disk> Retention<D> {
 
     /// Returns the space on the log's volume. Spare segment files are included.
     pub fn space(&self) -> io::Result<Space> {
-        self.folder.space()
+        self.directory.space()
     }
 
     /// Returns the last record before those that followers can copy. It changes with each
     /// checkpoint, after which [`Node::trimmed`](warren_consensus::Node::trimmed) needs it.
     pub fn oldest(&self) -> RecordId {
-        let segments = self.folder.continuous_segments();
+        let segments = self.directory.continuous_segments();
         match segments.first() {
             Some(first) => first.previous,
-            None => self.folder.ends().written.last,
+            None => self.directory.ends().written.last,
         }
     }
 
@@ -91,13 +94,13 @@ impl<D: Disk> Retention<D> {
     /// # Errors
     /// The disk fails.
     pub fn check_checkpoint(&self) -> Result<bool, LogError> {
-        let checkpoints = self.folder.checkpoints();
+        let checkpoints = self.directory.checkpoints();
         let Some(last) = checkpoints.last else {
             return Ok(true);
         };
-        let disk = &self.folder.disk;
+        let disk = &self.directory.disk;
         let mut checked = checkpoint::copy::verify(disk, FILE_NAME);
-        if self.folder.has_checkpoint_copy
+        if self.directory.has_checkpoint_copy
             && (checked.is_err() || checkpoint::copy::verify(disk, COPY_NAME).is_err())
         {
             // Only the repair needs the whole checkpoint in memory.
@@ -115,11 +118,11 @@ impl<D: Disk> Retention<D> {
     /// closed. Waits for the disk.
     pub fn missing_files(&self) -> Vec<String> {
         // Checkpoints and cuts hold this lock while they delete or replace files.
-        let _checkpoints = self.folder.checkpoints();
+        let _checkpoints = self.directory.checkpoints();
         let mut missing = Vec::new();
-        for segment in self.folder.segments() {
+        for segment in self.directory.segments() {
             let name = file_name(segment.seq);
-            if !self.folder.disk.has_name(&segment.file, &name) {
+            if !self.directory.disk.has_name(&segment.file, &name) {
                 missing.push(name);
             }
         }
@@ -129,7 +132,7 @@ impl<D: Disk> Retention<D> {
     /// Permits the log to use the space of its [spare segment](crate::Options::has_spare_segment), or forbids it
     /// again. A checkpoint can free space, but in a cluster it waits until the log has written its content.
     pub fn use_spare_segment(&self, is_permitted: bool) {
-        self.folder.use_spare_segment(is_permitted);
+        self.directory.use_spare_segment(is_permitted);
     }
 
     /// Keeps the segments that followers need to continue after the records with the indexes `last`. They remain
@@ -142,7 +145,7 @@ impl<D: Disk> Retention<D> {
         let mut followers = last.to_vec();
         let mut kept_from = u32::MAX;
         let mut bytes = 0;
-        for segment in self.folder.continuous_segments().iter().rev() {
+        for segment in self.directory.continuous_segments().iter().rev() {
             bytes += u64::from(segment.len);
             if bytes > bytes_max || followers.is_empty() {
                 break;
@@ -153,7 +156,7 @@ impl<D: Disk> Retention<D> {
                 kept_from = segment.seq;
             }
         }
-        *self.folder.kept_from() = (!last.is_empty()).then_some(kept_from);
+        *self.directory.kept_from() = (!last.is_empty()).then_some(kept_from);
         followers.is_empty()
     }
 
@@ -170,7 +173,7 @@ impl<D: Disk> Retention<D> {
     /// the log. A crash leaves either the old checkpoint or the new one, with all segments that it
     /// needs.
     pub fn checkpoint(&self, plan: CheckpointPlan) -> Result<Reclaimed, LogError> {
-        let mut checkpoints = self.folder.checkpoints();
+        let mut checkpoints = self.directory.checkpoints();
         if checkpoints.failed {
             return Err(LogError::Stopped);
         }
@@ -191,16 +194,16 @@ impl<D: Disk> Retention<D> {
                 return Err(error);
             }
             // A checkpoint can free whole segments, so delete spare files to make space for it.
-            if !self.folder.discard_spare() {
+            if !self.directory.discard_spare() {
                 return Err(error);
             }
         }
         // The copy comes before the deletion, because the previous copy needs segments that this checkpoint deletes.
         self.write_copy(&head, len, &plan.snapshots)?;
         let checkpoint = head.checkpoint(len);
-        self.folder.set_checkpoint(checkpoints, checkpoint);
+        self.directory.set_checkpoint(checkpoints, checkpoint);
         let first = head.replay_from.segment;
-        let deleted = self.folder.delete_segments(|seq| head.keeps(seq))?;
+        let deleted = self.directory.delete_segments(|seq| head.keeps(seq))?;
         Ok(Reclaimed {
             checkpoint,
             deleted,
@@ -211,15 +214,15 @@ impl<D: Disk> Retention<D> {
     /// Checks the plan and returns the checkpoint's head.
     fn head(&self, last: Option<Checkpoint>, plan: &CheckpointPlan) -> Result<Head, LogError> {
         let replay_from = plan.replay_from.point;
-        let Some(segment) = self.folder.segment(replay_from.segment) else {
+        let Some(segment) = self.directory.segment(replay_from.segment) else {
             let reason = format!("the segment of {replay_from:?} does not exist");
             return Err(LogError::Plan { reason });
         };
         self.check_replay_position(replay_from, last)?;
         let mut retained = BTreeMap::new();
         for (seq, _) in plan.live.range(..replay_from.segment) {
-            let Some(segment) = self.folder.segment(*seq) else {
-                if self.folder.has_opened_without(*seq) {
+            let Some(segment) = self.directory.segment(*seq) else {
+                if self.directory.has_opened_without(*seq) {
                     // The segment was lost, perhaps before this node had others. The queues remove its messages when they should deliver them.
                     continue;
                 }
@@ -228,7 +231,7 @@ impl<D: Disk> Retention<D> {
             };
             retained.insert(*seq, segment.epoch);
         }
-        let kept_from = *self.folder.kept_from();
+        let kept_from = *self.directory.kept_from();
         let mut head = Head {
             cluster_id: self.cluster_id,
             number: last.map_or(1, |last| last.number + 1),
@@ -239,7 +242,7 @@ impl<D: Disk> Retention<D> {
             retained,
             terms: BTreeMap::new(),
         };
-        for segment in self.folder.segments() {
+        for segment in self.directory.segments() {
             for (offset, term) in segment.terms().starts() {
                 let start = segment.point(*offset);
                 if head.keeps(segment.seq) && start < replay_from {
@@ -259,7 +262,7 @@ impl<D: Disk> Retention<D> {
         let is_aligned = position.offset.is_multiple_of(8);
         let reason = if position.offset < SEGMENT_HEADER_LEN || !is_aligned {
             format!("{position:?} is not between two records")
-        } else if position > self.folder.ends().replay {
+        } else if position > self.directory.ends().replay {
             format!("{position:?} is not synced yet")
         } else if let Some(last) = last.map(|last| last.replay_from.point)
             && position < last
@@ -274,12 +277,12 @@ impl<D: Disk> Retention<D> {
     /// Writes the [second copy](crate::checkpoint::copy) of a checkpoint. Without space for it, the log
     /// has none until the next checkpoint.
     fn write_copy(&self, head: &Head, len: u64, snapshots: &[Snapshot]) -> Result<(), LogError> {
-        if !self.folder.has_checkpoint_copy {
+        if !self.directory.has_checkpoint_copy {
             return Ok(());
         }
         match self.write_file(COPY_NAME, head, len, snapshots) {
             // The last copy needs segments that this checkpoint deletes.
-            Err(LogError::NoSpace { .. }) => match self.folder.disk.remove(COPY_NAME) {
+            Err(LogError::NoSpace { .. }) => match self.directory.disk.remove(COPY_NAME) {
                 Err(error) if error.kind() != ErrorKind::NotFound => {
                     Err(LogError::io("remove the file", COPY_NAME)(error))
                 }
@@ -297,20 +300,21 @@ impl<D: Disk> Retention<D> {
         snapshots: &[Snapshot],
     ) -> Result<(), LogError> {
         let unfinished = checkpoint::UNFINISHED_NAME;
-        let disk = &self.folder.disk;
+        let disk = &self.directory.disk;
         disk.create(unfinished, len)
             .and_then(|file| checkpoint::write(disk, &file, head, snapshots))
             .and_then(|()| disk.rename(unfinished, name))
             .map_err(|source| {
                 let action = "write the checkpoint";
-                self.folder.creation_error(unfinished, action, name, source)
+                self.directory
+                    .creation_error(unfinished, action, name, source)
             })?;
-        self.folder.sync_name(name)
+        self.directory.sync_name(name)
     }
 
     fn retained(&self, first: u32, live: &BTreeMap<u32, u64>) -> Vec<Retained> {
         let mut retained = Vec::new();
-        for segment in self.folder.segments() {
+        for segment in self.directory.segments() {
             if segment.seq < first {
                 let live = live.get(&segment.seq).copied();
                 retained.push(Retained {

@@ -223,7 +223,7 @@ fn segment_of_another_log_is_rejected() {
 }
 
 #[test]
-fn folder_of_another_cluster_is_rejected() {
+fn directory_of_another_cluster_is_rejected() {
     let (disk, _) = four_segments(1);
     let options = Options {
         cluster_id: 7,

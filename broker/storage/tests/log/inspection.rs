@@ -83,7 +83,7 @@ fn inspection_of_a_valid_log_writes_no_files() {
 }
 
 #[test]
-fn empty_folder_is_valid() {
+fn empty_directory_is_valid() {
     assert_eq!(inspected(&FaultyDisk::new(512)), Inspection::default());
 }
 

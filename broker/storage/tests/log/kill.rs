@@ -6,10 +6,10 @@ use std::process::{Command, Stdio};
 
 use warren_storage::{Batch, Completion, FileDisk, Log, LogError, LogWriter, Options, Random};
 
-use crate::folder::Scratch;
+use crate::directory::Scratch;
 use crate::world::{item, open, record};
 
-const FOLDER: &str = "WARREN_KILL_TEST_FOLDER";
+const DIRECTORY: &str = "WARREN_KILL_TEST_DIRECTORY";
 const ROUNDS: usize = 20;
 
 /// A small limit leads to many batches and a short log.
@@ -57,9 +57,12 @@ fn options() -> Options {
 }
 
 /// Code of the child process: appends records after the existing ones until it is killed.
-fn append_until_killed(folder: &Path) {
+fn append_until_killed(directory: &Path) {
     let mut synced = 0;
-    let log = Log::open(FileDisk::open(folder).unwrap(), options(), |_| synced += 1).unwrap();
+    let log = Log::open(FileDisk::open(directory).unwrap(), options(), |_| {
+        synced += 1
+    })
+    .unwrap();
     let writer = LogWriter::spawn_bounded(log, Printer { synced }, QUEUE_BYTES_MAX).unwrap();
     let handle = writer.handle();
     for index in synced as u64.. {
@@ -69,17 +72,17 @@ fn append_until_killed(folder: &Path) {
 
 #[test]
 fn killed_process_keeps_all_reported_records() {
-    if let Some(folder) = std::env::var_os(FOLDER) {
-        return append_until_killed(Path::new(&folder));
+    if let Some(directory) = std::env::var_os(DIRECTORY) {
+        return append_until_killed(Path::new(&directory));
     }
-    let folder = Scratch::new("killed_process");
+    let directory = Scratch::new("killed_process");
     let seed = crate::world::seeds(1).start;
     println!("seed {seed}");
     let mut random = Random(seed);
     let mut reported = 0;
     for round in 0..ROUNDS {
-        reported = reported.max(run_until_killed(&folder.0, 1 + random.below(40)));
-        let (_, found) = open(FileDisk::open(&folder.0).unwrap(), options()).unwrap();
+        reported = reported.max(run_until_killed(&directory.0, 1 + random.below(40)));
+        let (_, found) = open(FileDisk::open(&directory.0).unwrap(), options()).unwrap();
         assert!(
             found.len() as u64 > reported,
             "round {round}: {} of {} are there",
@@ -97,14 +100,14 @@ fn killed_process_keeps_all_reported_records() {
 
 /// Runs the child process until it has reported `batches` batches, and kills it. Returns the last
 /// reported number.
-fn run_until_killed(folder: &Path, batches: usize) -> u64 {
+fn run_until_killed(directory: &Path, batches: usize) -> u64 {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args([
             "--exact",
             "kill::killed_process_keeps_all_reported_records",
             "--nocapture",
         ])
-        .env(FOLDER, folder)
+        .env(DIRECTORY, directory)
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();

@@ -138,7 +138,7 @@ pub async fn synchronize(
         }
     }
     sync.declare_all(&declarations).await?;
-    // They come last, so that a program finds its queues as soon as it can log in.
+    // They come last, so that an application finds its queues as soon as it can log in.
     for user in &desired.users {
         sync.declare_user(user).await?;
     }

@@ -26,7 +26,7 @@ pub(crate) const OWNER_TAG: &str = "namespace-uid:";
 /// Start of the tag with the UID of the MessageQueue's namespace.
 const HOME_TAG: &str = "broker-namespace-uid:";
 
-/// Tag with which the broker lets programs repeat the declarations of existing objects.
+/// Tag with which the broker lets applications repeat the declarations of existing objects.
 const PREDECLARED_TAG: &str = "predeclared";
 
 /// Limit for the names of all objects of a namespace, in bytes of JSON. The broker stores them in

@@ -50,7 +50,7 @@ pub(super) fn restore_section(spec: &MessageQueueSpec) -> String {
 
 fn section(name: &str, mut settings: Table, spec: &MessageQueueSpec) -> String {
     if secrets(spec).any(|(section, _)| section == name) {
-        settings.insert("credentials".into(), folder(name).into());
+        settings.insert("credentials".into(), directory(name).into());
     }
     format!("[{name}]\n{settings}")
 }
@@ -81,7 +81,7 @@ pub(super) fn volumes(spec: &MessageQueueSpec) -> impl Iterator<Item = Volume> {
 pub(super) fn mounts(spec: &MessageQueueSpec) -> impl Iterator<Item = VolumeMount> {
     secrets(spec).map(|(name, _)| VolumeMount {
         name: name.into(),
-        mount_path: folder(name),
+        mount_path: directory(name),
         read_only: Some(true),
         ..VolumeMount::default()
     })
@@ -106,6 +106,6 @@ fn secrets(spec: &MessageQueueSpec) -> impl Iterator<Item = (&'static str, &Secr
     all.filter_map(|(name, secret)| Some((name, secret?.as_ref()?)))
 }
 
-fn folder(section: &str) -> String {
+fn directory(section: &str) -> String {
     format!("/etc/warren-{section}")
 }

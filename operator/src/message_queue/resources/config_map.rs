@@ -142,7 +142,11 @@ pub(crate) fn keep_restart_part(desired: &mut ConfigMap, plan: &Plan, current: &
 /// pod.
 pub(super) fn restart_configuration(plan: &Plan) -> String {
     let data = paths::DATA;
-    let user = format!("{}/{}", paths::CONFIG_FOLDER, paths::DEFAULT_USER_FOLDER);
+    let user = format!(
+        "{}/{}",
+        paths::CONFIG_DIRECTORY,
+        paths::DEFAULT_USER_DIRECTORY
+    );
     let settings = Settings::new(plan);
     let address = plan.listen_address();
     let (listeners, tls) = if plan.tls.is_enabled() {
@@ -171,12 +175,12 @@ previous_password_until_file = "{user}/previous-password-until"
     )
 }
 
-/// The section `[metrics]`, whose token is in `folder`. It is empty unless namespaces share the broker.
-fn metrics_section(plan: &Plan, folder: &str) -> String {
+/// The section `[metrics]`, whose token is in `directory`. It is empty unless namespaces share the broker.
+fn metrics_section(plan: &Plan, directory: &str) -> String {
     if !plan.spec.has_metrics_token() {
         return String::new();
     }
-    format!("\n[metrics]\ntoken_file = \"{folder}/{METRICS_TOKEN_ENTRY}\"\n")
+    format!("\n[metrics]\ntoken_file = \"{directory}/{METRICS_TOKEN_ENTRY}\"\n")
 }
 
 /// The section `[cluster]` with these additional settings. It is empty without other brokers.
@@ -185,16 +189,16 @@ fn cluster_section(plan: &Plan, settings: &str) -> String {
         return String::new();
     };
     let address = plan.listen_address();
-    let folder = paths::NODES_FOLDER;
+    let directory = paths::NODES_DIRECTORY;
     let nodes: Vec<String> = (0..replication.replicas)
         .map(|ordinal| format!("\"{}:{NODES_PORT}\"", plan.queue.node_host(ordinal)))
         .collect();
     format!(
         r#"[cluster]
 listen = "{address}:{NODES_PORT}"
-nodes = [{nodes}]{JOINS}certificate = "{folder}/tls.crt"
-key = "{folder}/tls.key"
-ca = "{folder}/ca.crt"
+nodes = [{nodes}]{JOINS}certificate = "{directory}/tls.crt"
+key = "{directory}/tls.key"
+ca = "{directory}/ca.crt"
 {settings}"#,
         nodes = nodes.join(", "),
     )
@@ -215,8 +219,10 @@ fn tls_listeners(plan: &Plan, address: &str) -> String {
 }
 
 fn tls_section(settings: &str) -> String {
-    let folder = paths::TLS_FOLDER;
-    format!("\n[tls]\ncertificate = \"{folder}/tls.crt\"\nkey = \"{folder}/tls.key\"\n{settings}")
+    let directory = paths::TLS_DIRECTORY;
+    format!(
+        "\n[tls]\ncertificate = \"{directory}/tls.crt\"\nkey = \"{directory}/tls.key\"\n{settings}"
+    )
 }
 
 /// Settings of `spec.config` as parts of the configuration file. Each part is empty or ends with a
@@ -259,7 +265,7 @@ impl Settings {
                 "tls" => &mut settings["tls"],
                 _ => &mut settings["telemetry"]["traces"],
             };
-            section[file.setting] = json!(format!("{}/{}", paths::CONFIG_FOLDER, file.path));
+            section[file.setting] = json!(format!("{}/{}", paths::CONFIG_DIRECTORY, file.path));
         }
         let mut section = |name| settings.remove(name).unwrap_or_else(|| json!({}));
         let cluster = section("cluster");
@@ -441,8 +447,9 @@ impl<'p> IssuerSection<'p> {
             issuer: &issuer.issuer,
             audience: &issuer.audience,
             jwks_uri: issuer.jwks_uri.as_deref(),
-            ca: ca
-                .map(|reference| format!("{}/{}", paths::CONFIG_FOLDER, issuer_ca_file(reference))),
+            ca: ca.map(|reference| {
+                format!("{}/{}", paths::CONFIG_DIRECTORY, issuer_ca_file(reference))
+            }),
             algorithms: &issuer.algorithms,
             username_claims: &issuer.username_claims,
             rights: match issuer.rights {

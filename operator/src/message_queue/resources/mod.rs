@@ -153,13 +153,13 @@ pub(crate) const BROKER_CONTAINER: &str = "broker";
 /// Paths in the broker's container. The broker's configuration file repeats them.
 mod paths {
     pub(super) const DATA: &str = "/var/lib/warren";
-    pub(super) const CONFIG_FOLDER: &str = "/etc/warren";
-    pub(super) const TLS_FOLDER: &str = "/etc/warren-tls";
-    pub(super) const NODES_FOLDER: &str = "/etc/warren-nodes";
-    /// Below [`CONFIG_FOLDER`].
-    pub(super) const DEFAULT_USER_FOLDER: &str = "default-user";
+    pub(super) const CONFIG_DIRECTORY: &str = "/etc/warren";
+    pub(super) const TLS_DIRECTORY: &str = "/etc/warren-tls";
+    pub(super) const NODES_DIRECTORY: &str = "/etc/warren-nodes";
+    /// Below [`CONFIG_DIRECTORY`].
+    pub(super) const DEFAULT_USER_DIRECTORY: &str = "default-user";
     /// Kubernetes clients read the token of their pod from this directory.
-    pub(super) const ACCOUNT_FOLDER: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+    pub(super) const ACCOUNT_DIRECTORY: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 }
 
 /// Metadata of an owned object. The owner reference makes Kubernetes delete the object together

@@ -46,7 +46,7 @@ impl OwnedResource for BrokerPrometheusRule {
 }
 
 fn groups(plan: &Plan) -> Vec<RuleGroup> {
-    // The file is compiled into the program, and a test reads it.
+    // The file is compiled into the binary, and a test reads it.
     let rules: PrometheusRuleSpec = serde_saphyr::from_str(RULES).unwrap_or_default();
     rules
         .groups

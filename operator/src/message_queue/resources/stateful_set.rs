@@ -276,7 +276,7 @@ fn broker(plan: &Plan) -> Container {
         args: Some(vec![
             "serve".into(),
             "--config".into(),
-            format!("{}/{config_file}", paths::CONFIG_FOLDER),
+            format!("{}/{config_file}", paths::CONFIG_DIRECTORY),
         ]),
         env: Some(environment(plan)),
         ports: Some(ports(plan)),
@@ -374,14 +374,14 @@ fn volume_mounts(plan: &Plan) -> Vec<VolumeMount> {
             mount_path: paths::DATA.into(),
             ..VolumeMount::default()
         },
-        read_only_mount(CONFIG_VOLUME, paths::CONFIG_FOLDER),
-        read_only_mount(NODES_VOLUME, paths::NODES_FOLDER),
+        read_only_mount(CONFIG_VOLUME, paths::CONFIG_DIRECTORY),
+        read_only_mount(NODES_VOLUME, paths::NODES_DIRECTORY),
     ];
     if plan.tls.is_enabled() {
-        mounts.push(read_only_mount(TLS_VOLUME, paths::TLS_FOLDER));
+        mounts.push(read_only_mount(TLS_VOLUME, paths::TLS_DIRECTORY));
     }
     if plan.audience().is_some() {
-        mounts.push(read_only_mount(ACCOUNT_VOLUME, paths::ACCOUNT_FOLDER));
+        mounts.push(read_only_mount(ACCOUNT_VOLUME, paths::ACCOUNT_DIRECTORY));
     }
     mounts.extend(backup::mounts(&plan.spec));
     mounts.extend(plan.spec.volumes.iter().map(pod_additions::mount));
@@ -409,8 +409,8 @@ fn config_volume(plan: &Plan) -> Volume {
     };
     let metrics_token = plan.spec.has_metrics_token().then_some(METRICS_TOKEN_ENTRY);
     let entries = BROKER_ENTRIES.into_iter().chain(metrics_token);
-    let files =
-        entries.map(|entry| secret_file(entry, &format!("{}/{entry}", paths::DEFAULT_USER_FOLDER)));
+    let files = entries
+        .map(|entry| secret_file(entry, &format!("{}/{entry}", paths::DEFAULT_USER_DIRECTORY)));
     let default_user = secret_projection(DefaultUserSecret::name(&plan.queue), files.collect());
     let mut sources = vec![config, default_user];
     for UserFile { path, source, .. } in user_files(&plan.spec.config) {

@@ -31,14 +31,14 @@ pub(super) fn condition(input: &StatusInput<'_>) -> Option<Condition> {
     })
 }
 
-/// The most severe problem, without missing figures: other conditions report a broker that does not
+/// The most severe problem, without missing statistics: other conditions report a broker that does not
 /// respond.
 pub(super) fn problem(input: &StatusInput<'_>) -> Option<Problem> {
     let first = problems(&input.consumers).into_iter().next()?;
     (first.reason != STATISTICS_MISSING).then_some(first)
 }
 
-/// Problems of all consumers, with missing figures last.
+/// Problems of all consumers, with missing statistics last.
 fn problems(consumers: &[ConsumerStatus]) -> Vec<Problem> {
     let mut problems: Vec<Problem> = consumers.iter().filter_map(problem_of).collect();
     problems.sort_by_key(|problem| problem.reason == STATISTICS_MISSING);
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_figures_do_not_degrade_the_message_queue() {
+    fn missing_statistics_do_not_degrade_the_message_queue() {
         let (condition, problem) = evaluate(vec![status("StatisticsMissing", Some("silence"))]);
         assert_eq!(
             (condition.unwrap()[1].as_str(), problem),

@@ -50,7 +50,7 @@ mod tests {
     use crate::declarations::migration::MigrationReport;
 
     #[test]
-    fn condition_is_true_after_the_last_program_has_left_the_source() {
+    fn condition_is_true_after_the_last_application_has_left_the_source() {
         let spec = json!({"migrateFrom": {"managementSecretRef": {"name": "old"}}});
         let mut queue = MessageQueue::new("hello", serde_json::from_value(spec).unwrap());
         let reason = |queue: &MessageQueue, report: Option<MigrationReport>| {

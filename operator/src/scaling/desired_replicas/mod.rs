@@ -7,7 +7,7 @@
 //! to a large burst.
 //!
 //! **Shrinking:** the number shrinks to the largest need of the last [`SHRINK_AFTER_MS`]. It never
-//! shrinks while figures are missing.
+//! shrinks while statistics are missing.
 //!
 //! The replay in `tests/simulation` measures these rules with typical loads.
 
@@ -21,7 +21,7 @@ use super::queues::{QueueProblem, Queues, Selected};
 use super::reason::Reason;
 use super::saturation::Saturation;
 use super::workload::{Goal, ScalingRule, Workload};
-use crate::broker_api::figures::Figures;
+use crate::broker_api::statistics::Statistics;
 use crate::broker_api::{Line, QueueSelector};
 
 /// Part of the arrivals that counts when more pods are requested. The measured arrivals of a steady
@@ -41,8 +41,8 @@ const START_MS: u64 = 30_000;
 /// for minutes after the last message.
 const QUIET_MS: u64 = 3_000;
 
-/// Figures expire after this time.
-pub(crate) const FIGURES_AGE_MAX_MS: u64 = 10_000;
+/// Statistics expire after this time.
+pub(crate) const STATISTICS_AGE_MAX_MS: u64 = 10_000;
 
 /// Longest burst that is awaited while pods are running.
 const BURST_MS: u64 = 5_000;
@@ -83,7 +83,7 @@ impl DesiredReplicas {
 pub(super) struct Demand {
     pub(super) queues: Queues,
     /// The sum of all queues, or `None` if none of them exists.
-    total: Option<Figures>,
+    total: Option<Statistics>,
     history: History,
     backlog: Backlog,
     saturation: Saturation,
@@ -108,15 +108,15 @@ struct Shrink {
 }
 
 impl Demand {
-    /// The sum of the last figures, unless they have expired.
-    pub(super) fn current_figures(&self, now_ms: u64) -> Option<&Figures> {
+    /// The sum of the last statistics, unless they have expired.
+    pub(super) fn current_statistics(&self, now_ms: u64) -> Option<&Statistics> {
         if self.has_expired(now_ms) {
             return None;
         }
         self.total.as_ref()
     }
 
-    /// The queues of these names and patterns, unless their figures have expired.
+    /// The queues of these names and patterns, unless their statistics have expired.
     pub(super) fn current_queues(&self, selectors: &[QueueSelector], now_ms: u64) -> Selected<'_> {
         if self.has_expired(now_ms) {
             return Selected::new();
@@ -126,7 +126,7 @@ impl Demand {
 
     fn has_expired(&self, now_ms: u64) -> bool {
         self.reported_ms
-            .is_none_or(|at| now_ms.saturating_sub(at) > FIGURES_AGE_MAX_MS)
+            .is_none_or(|at| now_ms.saturating_sub(at) > STATISTICS_AGE_MAX_MS)
     }
 
     /// Time for which the queues have had no messages.
@@ -193,10 +193,10 @@ impl Demand {
         }
         self.queues.divide_pod_time();
         let queues = self.queues.selected(&workload.selectors);
-        let total = Figures::sum(queues.values().filter_map(|load| load.figures.as_ref()));
+        let total = Statistics::sum(queues.values().filter_map(|load| load.statistics.as_ref()));
         let has_queues = !queues.is_empty();
-        // A queue without figures can need any number of pods, so the history starts again and no pod is removed.
-        let lacks_figures = self
+        // A queue without statistics can need any number of pods, so the history starts again and no pod is removed.
+        let lacks_statistics = self
             .queues
             .problems(&workload.selectors)
             .iter()
@@ -206,7 +206,7 @@ impl Demand {
                     Reason::StatisticsMissing | Reason::TooManyQueues
                 )
             });
-        if !moment.is_continuous || has_restarted || lacks_figures || !has_queues {
+        if !moment.is_continuous || has_restarted || lacks_statistics || !has_queues {
             self.history.interrupt();
             self.saturation.interrupt();
         }
@@ -218,7 +218,7 @@ impl Demand {
         }
     }
 
-    fn record_total(&mut self, total: &Figures, workload: &Workload, now_ms: u64) {
+    fn record_total(&mut self, total: &Statistics, workload: &Workload, now_ms: u64) {
         self.history.record(total, now_ms);
         if (total.peers.len() as u64) < u64::from(self.current) {
             self.complete_since_ms = None;
@@ -236,16 +236,17 @@ impl Demand {
     /// Records the throughput of the queues with waiting messages. More pods cannot raise that of the others.
     fn record_throughput(&mut self, workload: &Workload, now_ms: u64) {
         let mut queues = self.queues.selected(&workload.selectors);
-        queues.retain(|_, load| load.figures.as_ref().is_some_and(|it| it.ready > 0));
+        queues.retain(|_, load| load.statistics.as_ref().is_some_and(|it| it.ready > 0));
         // Messages of other queues take other times, so their numbers cannot be compared.
         if !queues.keys().copied().eq(&self.waiting) {
             self.waiting = queues.keys().map(|&queue| queue.clone()).collect();
             self.saturation.interrupt();
         }
-        let figures = Figures::sum(queues.values().filter_map(|load| load.figures.as_ref()));
+        let statistics =
+            Statistics::sum(queues.values().filter_map(|load| load.statistics.as_ref()));
         let rates = queues.values().filter_map(|load| load.rates.pod_rate());
         self.saturation
-            .record(&figures, rates.reduce(f64::min), now_ms);
+            .record(&statistics, rates.reduce(f64::min), now_ms);
     }
 
     /// Decides how many pods the workload should have at `now_ms`, while its target requests
@@ -261,7 +262,7 @@ impl Demand {
         let (Some(reported_ms), false) = (self.reported_ms, self.has_expired(now_ms)) else {
             return keep(current, rule, Reason::StatisticsMissing);
         };
-        let Some(figures) = &self.total else {
+        let Some(statistics) = &self.total else {
             let problem = self.problem(workload, now_ms);
             let reason = problem.map_or(Reason::StatisticsMissing, |problem| problem.reason);
             return keep(current.max(self.pods_to_declare(workload)), rule, reason);
@@ -271,7 +272,7 @@ impl Demand {
         }
         let need = self.need(workload, GROW_PART, now_ms);
         if need.replicas >= current {
-            return self.grow(need, figures, rule, now_ms);
+            return self.grow(need, statistics, rule, now_ms);
         }
         let queues = self.queues.selected(&workload.selectors);
         let with_messages = queues
@@ -345,12 +346,12 @@ impl Demand {
     fn grow(
         &self,
         need: DesiredReplicas,
-        figures: &Figures,
+        statistics: &Statistics,
         rule: &ScalingRule,
         now_ms: u64,
     ) -> DesiredReplicas {
         let current = self.current;
-        let is_first_message = current == 0 && figures.depth() < BURST_MIN;
+        let is_first_message = current == 0 && statistics.depth() < BURST_MIN;
         if need.replicas == current || current < rule.min_replicas || is_first_message {
             return need;
         }
@@ -412,7 +413,7 @@ impl Demand {
     }
 }
 
-/// Without usable figures the number stays, but respects `minReplicas`.
+/// Without usable statistics the number stays, but respects `minReplicas`.
 fn keep(current: u32, rule: &ScalingRule, problem: Reason) -> DesiredReplicas {
     DesiredReplicas::new(current.max(rule.min_replicas), problem)
 }

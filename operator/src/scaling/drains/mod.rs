@@ -29,7 +29,7 @@ use super::pods::{
 };
 use super::reason::Reason;
 use super::scale::TargetScale;
-use crate::broker_api::figures::{Figures, Peer};
+use crate::broker_api::statistics::{Peer, Statistics};
 use crate::broker_api::{BrokerApi, BrokerError, QueueSelector};
 use crate::platform::api_server::error_message;
 use crate::platform::backoff::Retry;
@@ -52,8 +52,8 @@ const OVERDUE_SECONDS: i64 = 60;
 #[derive(Clone, Copy)]
 pub(super) struct ScaledQueues<'a> {
     pub(super) selectors: &'a [QueueSelector],
-    /// The sum of their figures.
-    pub(super) figures: &'a Figures,
+    /// The sum of their statistics.
+    pub(super) statistics: &'a Statistics,
     /// True if a pod can be at work without an unacknowledged message.
     pub(super) acknowledges_early: bool,
     /// Time for which the queues have had no messages.
@@ -142,7 +142,7 @@ impl Drains {
         let current = scale.last().map_or(0, |scale| scale.replicas);
         let (Some(pods), Some(broker)) = (scale.pods(), broker) else {
             // The pods are unknown. They can be removed if none of them can have messages.
-            let replicas = match queues.figures.unacked {
+            let replicas = match queues.statistics.unacked {
                 0 => desired,
                 _ => current,
             };
@@ -194,7 +194,7 @@ impl Drains {
         };
         let queues = ScaledQueues {
             selectors,
-            figures: &Figures::default(),
+            statistics: &Statistics::default(),
             acknowledges_early: false,
             idle_time: Duration::ZERO,
         };
@@ -212,20 +212,21 @@ impl Drains {
         queues: ScaledQueues<'_>,
         resize: Resize,
     ) -> Result<DesiredReplicas, DrainError> {
-        let figures = queues.figures;
+        let statistics = queues.statistics;
         let has_no_drains = self.clients.as_ref().is_some_and(BTreeSet::is_empty);
         if has_no_drains && !self.has_new_terminating && resize.desired >= resize.current {
             return Ok(DesiredReplicas::new(resize.desired, Reason::Draining));
         }
         let pods = target.list().await?;
         let drained = self.known_drains(broker, &pods).await?;
-        let terminating = terminating_to_drain(&pods, &drained, figures);
-        let mut leaving = pods_to_remove(&pods, resize, figures, |pod| is_drained(pod, &drained));
+        let terminating = terminating_to_drain(&pods, &drained, statistics);
+        let mut leaving =
+            pods_to_remove(&pods, resize, statistics, |pod| is_drained(pod, &drained));
         let leaving_max = DRAINED_PODS_MAX.saturating_sub(terminating.len());
         leaving.truncate(leaving_max);
         let all = [leaving.as_slice(), &terminating].concat();
         let unacked = self.drain(broker, &all, queues.selectors).await?;
-        let mut candidates = candidates(&leaving, &unacked, &pods, figures);
+        let mut candidates = candidates(&leaving, &unacked, &pods, statistics);
         self.await_hidden_jobs(&mut candidates, queues);
         let removable = removable(&candidates, &pods);
         // The costs come first: a pod that is still the cheapest to delete must not get new
@@ -306,7 +307,7 @@ impl Drains {
 fn terminating_to_drain<'a>(
     pods: &'a [Pod],
     drained: &BTreeSet<String>,
-    figures: &Figures,
+    statistics: &Statistics,
 ) -> Vec<&'a Pod> {
     let now = Timestamp::now().as_second();
     let mut terminating = Vec::new();
@@ -316,7 +317,7 @@ fn terminating_to_drain<'a>(
             continue;
         };
         // A broker of an earlier release would also stop the replies that a running job waits for.
-        let is_safe = figures.has_selective_drains() || is_drained(pod, drained);
+        let is_safe = statistics.has_selective_drains() || is_drained(pod, drained);
         if is_safe && now - end.0.as_second() <= OVERDUE_SECONDS {
             terminating.push(pod);
         }
@@ -356,7 +357,7 @@ fn candidates<'a>(
     leaving: &[&'a Pod],
     unacked: &[u64],
     pods: &[Pod],
-    figures: &Figures,
+    statistics: &Statistics,
 ) -> Vec<Candidate<'a>> {
     let now = Timestamp::now();
     leaving
@@ -364,11 +365,11 @@ fn candidates<'a>(
         .zip(unacked)
         .map(|(pod, unacked)| Candidate {
             pod,
-            // A program may ignore SIGTERM while it starts. It would then consume messages until it
+            // An application may ignore SIGTERM while it starts. It would then consume messages until it
             // is killed.
             is_idle: *unacked == 0
                 && !is_starting(pod, now)
-                && is_known_to_broker(pod, pods, figures),
+                && is_known_to_broker(pod, pods, statistics),
         })
         .collect()
 }
@@ -376,17 +377,17 @@ fn candidates<'a>(
 /// Returns whether the broker recognizes the pod, so that its answer is about the pod. Behind a
 /// service mesh or NAT, or with `hostNetwork`, it recognizes only pods that log in with their token.
 /// Another pod is then idle only if no unknown address has messages.
-pub(super) fn is_known_to_broker(pod: &Pod, pods: &[Pod], figures: &Figures) -> bool {
+pub(super) fn is_known_to_broker(pod: &Pod, pods: &[Pod], statistics: &Statistics) -> bool {
     if !is_running(pod) {
         return true;
     }
     let own = clients(pod);
-    let mut peers = figures.peers.iter();
+    let mut peers = statistics.peers.iter();
     if peers.any(|peer| own.contains(&peer.client.as_str())) {
         return true;
     }
     let known = clients_of(pods);
-    let mut peers = figures.peers.iter();
+    let mut peers = statistics.peers.iter();
     !peers.any(|peer| peer.unacked > 0 && is_unknown_address(peer, &known))
 }
 

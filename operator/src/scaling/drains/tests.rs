@@ -13,7 +13,7 @@ use tower::service_fn;
 
 use super::*;
 use crate::api::Target;
-use crate::broker_api::figures::Peer;
+use crate::broker_api::statistics::Peer;
 
 /// Kind of the controller that runs the pods of a target.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -160,7 +160,7 @@ impl State {
         }
     }
 
-    fn figures(&self) -> Figures {
+    fn statistics(&self) -> Statistics {
         let mut peers: Vec<Peer> = Vec::new();
         for worker in self
             .workers
@@ -179,12 +179,12 @@ impl State {
                 }),
             }
         }
-        Figures {
+        Statistics {
             ready: self.ready,
             unacked: peers.iter().map(|peer| peer.unacked).sum(),
             peers,
             paused: Some(false),
-            ..Figures::default()
+            ..Statistics::default()
         }
     }
 
@@ -387,7 +387,7 @@ impl World {
     async fn pass(&mut self, seconds: u32, wanted: u32) {
         for _ in 0..seconds {
             self.state().step();
-            let figures = self.state().figures();
+            let statistics = self.state().statistics();
             let size = self.scale.last().cloned().unwrap();
             let mut replicas = wanted;
             if wanted <= size.replicas {
@@ -396,7 +396,7 @@ impl World {
                 self.drains.retry.succeeded();
                 let queues = ScaledQueues {
                     selectors: &[],
-                    figures: &figures,
+                    statistics: &statistics,
                     acknowledges_early: self.acknowledges_early,
                     idle_time: Duration::ZERO,
                 };
@@ -548,11 +548,11 @@ fn terminating_pod_is_not_drained_long_after_its_grace_period_or_by_an_earlier_b
     let count = |end: Timestamp, paused| {
         let pod = json!({"metadata": {"deletionTimestamp": end}});
         let pods = [serde_json::from_value(pod).unwrap()];
-        let figures = Figures {
+        let statistics = Statistics {
             paused,
-            ..Figures::default()
+            ..Statistics::default()
         };
-        terminating_to_drain(&pods, &BTreeSet::new(), &figures).len()
+        terminating_to_drain(&pods, &BTreeSet::new(), &statistics).len()
     };
     let later = Timestamp::now() + Duration::from_secs(3_600);
     assert_eq!(count(later, Some(false)), 1);

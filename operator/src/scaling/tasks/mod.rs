@@ -2,7 +2,7 @@
 //! scaler for each workload.
 //!
 //! ```text
-//! broker ── figures ──> Listener ──> Demand ──> ConsumerScaler ── PATCH …/scale
+//! broker ── statistics ──> Listener ──> Demand ──> ConsumerScaler ── PATCH …/scale
 //!                                                    └─────> status, Events and metrics
 //! ```
 
@@ -18,7 +18,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use super::listener::Listener;
 use super::metrics::ConsumerMetrics;
 use super::reason::Reason;
-use super::statistics_streams::FigureStreams;
+use super::statistics_streams::StatisticsStreams;
 use super::target_claims::Claims;
 use crate::api::names::QueueRef;
 use crate::api::{Consumer, ConsumerStatus, MessageQueue, QueueMeta, Topology};
@@ -75,7 +75,7 @@ pub(super) struct ScalingContext {
     /// Requests for reconciles, which update the status.
     pub(super) changed: UnboundedSender<ObjectRef<QueueMeta>>,
     pub(super) claims: Claims,
-    pub(super) streams: FigureStreams,
+    pub(super) streams: StatisticsStreams,
     /// `None`: the consumers have no metrics.
     pub(super) metrics: Option<ConsumerMetrics>,
     /// True if the tasks report their consumers to the broker.
@@ -134,7 +134,7 @@ impl ScalingTasks {
                 client,
                 changed,
                 claims: Claims::default(),
-                streams: FigureStreams::default(),
+                streams: StatisticsStreams::default(),
                 metrics: Some(metrics),
                 reports_to_broker: true,
             },
@@ -149,8 +149,8 @@ impl ScalingTasks {
         self
     }
 
-    /// Shares the streams of figures with other sets, so that many sets need few connections to a broker.
-    pub(crate) fn with_streams(mut self, streams: FigureStreams) -> Self {
+    /// Shares the streams of statistics with other sets, so that many sets need few connections to a broker.
+    pub(crate) fn with_streams(mut self, streams: StatisticsStreams) -> Self {
         self.context.streams = streams;
         self
     }

@@ -62,12 +62,12 @@ fn cluster(sizes: &Numbers) -> Client {
     Client::new(service, "shop")
 }
 
-/// Streams of figures that a broker serves at once, and the queues and bytes of each request.
+/// Streams of statistics that a broker serves at once, and the queues and bytes of each request.
 const STREAMS_MAX: usize = 128;
 const STREAM_QUEUES_MAX: usize = 256;
 const QUERY_LENGTH_MAX: usize = 16 << 10;
 
-/// A broker that sends the figures of the requested queues after each `interval`, and does not answer requests
+/// A broker that sends the statistics of the requested queues after each `interval`, and does not answer requests
 /// for drains. It has the limits of a real broker.
 async fn broker(waiting: &Numbers, interval: Duration) -> Endpoint {
     let waiting = Arc::clone(waiting);
@@ -197,7 +197,7 @@ async fn consumers_of_330_namespaces_scale_with_one_broker() {
     let sizes = Numbers::default();
     let waiting = Numbers::default();
     let endpoint = broker(&waiting, Duration::from_secs(1)).await;
-    let streams = FigureStreams::default();
+    let streams = StatisticsStreams::default();
     let metrics = ConsumerMetrics::new().unwrap();
     let mut expected = BTreeMap::new();
     let mut teams = Vec::new();

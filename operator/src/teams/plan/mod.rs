@@ -127,7 +127,7 @@ impl TeamPlan {
                 .and_then(|it| it.virtual_host.as_ref());
             seniority(access.meta(), vhost.is_some())
         });
-        // Users come first, so that long Queues disconnect no program.
+        // Users come first, so that long Queues disconnect no application.
         let accesses = plan.reserve_users(broker, accesses);
         let mut queues: Vec<&NamespaceQueue> = input.queues.iter().map(|it| &**it).collect();
         queues.sort_by_key(|queue| {

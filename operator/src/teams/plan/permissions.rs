@@ -8,7 +8,7 @@ use crate::declarations::queues::escaped;
 /// Limit of the broker for a pattern, in bytes. It would keep the earlier permissions of the user.
 pub(in crate::teams) const PATTERN_LENGTH_MAX: usize = 1_024;
 
-/// Pattern for server-named queues, which programs need for replies and subscriptions.
+/// Pattern for server-named queues, which applications need for replies and subscriptions.
 const SERVER_NAMED: &str = r"amq\.gen-.*";
 
 /// Name of the default exchange in permissions.

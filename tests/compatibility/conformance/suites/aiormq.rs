@@ -42,7 +42,7 @@ fn install(installation: &Installation<'_>) -> Result<()> {
 }
 
 fn run(run: &Run<'_>) -> Result<Vec<Case>> {
-    let theirs = run.folder.join("source/tests/certs");
+    let theirs = run.directory.join("source/tests/certs");
     for file in [CA, CLIENT.certificate, CLIENT.key] {
         std::fs::copy(run.certificates.join(file), theirs.join(file))
             .with_context(|| format!("copy {file}"))?;

@@ -63,10 +63,10 @@ fn install(installation: &Installation<'_>) -> Result<()> {
 }
 
 fn run(run: &Run<'_>) -> Result<Vec<Case>> {
-    let mut tests = Command::new(run.folder.join("amqp091.test"));
+    let mut tests = Command::new(run.directory.join("amqp091.test"));
     tests
         .args(["-test.v", "-test.timeout=9m"])
-        .current_dir(run.folder.join("source"));
+        .current_dir(run.directory.join("source"));
     let mut skipped: Vec<_> = LEFT_OUT.iter().map(|exception| exception.case).collect();
     if run.is_quick {
         skipped.push(SLOW);

@@ -31,14 +31,14 @@ const PACKAGE: &str = "amqplib@2.3.1";
 const PROGRAM: &str = include_str!("../programs/tutorials.mjs");
 
 fn install(installation: &Installation<'_>) -> Result<()> {
-    put(installation.folder, "tutorials.mjs", PROGRAM)?;
-    nodejs::install(installation.folder, PACKAGE)
+    put(installation.directory, "tutorials.mjs", PROGRAM)?;
+    nodejs::install(installation.directory, PACKAGE)
 }
 
 fn run(run: &Run<'_>) -> Result<Vec<Case>> {
     cases_of(
         Command::new("node")
             .arg("tutorials.mjs")
-            .current_dir(run.folder),
+            .current_dir(run.directory),
     )
 }

@@ -22,7 +22,7 @@ pub(crate) const CLIENT: Suite = Suite {
     limit: Duration::from_secs(300),
     quick: Quick::None,
     manages: false,
-    install: |to| java::compile(to.folder, CLIENT_POM, "Tutorials", TUTORIALS),
+    install: |to| java::compile(to.directory, CLIENT_POM, "Tutorials", TUTORIALS),
     recipe: &[CLIENT_POM, TUTORIALS],
     run: |run| launch(run, "Tutorials"),
 };
@@ -40,7 +40,7 @@ pub(crate) const SPRING: Suite = Suite {
     limit: Duration::from_secs(300),
     quick: Quick::None,
     manages: false,
-    install: |to| java::compile(to.folder, SPRING_POM, "Spring", LISTENERS),
+    install: |to| java::compile(to.directory, SPRING_POM, "Spring", LISTENERS),
     recipe: &[SPRING_POM, LISTENERS],
     run: |run| launch(run, "Spring"),
 };
@@ -54,6 +54,6 @@ fn launch(run: &Run<'_>, program: &str) -> Result<Vec<Case>> {
     cases_of(
         Command::new("java")
             .args(["-cp", "jars/*:.", program])
-            .current_dir(run.folder),
+            .current_dir(run.directory),
     )
 }

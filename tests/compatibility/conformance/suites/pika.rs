@@ -35,5 +35,5 @@ fn install(installation: &Installation<'_>) -> Result<()> {
 
 fn run(run: &Run<'_>) -> Result<Vec<Case>> {
     const PROGRAM: &str = include_str!("../programs/tutorials.py");
-    cases_of(Command::new(run.folder.join("python/bin/python")).args(["-c", PROGRAM]))
+    cases_of(Command::new(run.directory.join("python/bin/python")).args(["-c", PROGRAM]))
 }

@@ -45,7 +45,7 @@ fn install(installation: &Installation<'_>) -> Result<()> {
 }
 
 fn run(run: &Run<'_>) -> Result<Vec<Case>> {
-    let certificates = run.folder.join("source/t/certs");
+    let certificates = run.directory.join("source/t/certs");
     std::fs::create_dir_all(&certificates).context("make a directory for certificates")?;
     let copy = |from: &str, to: &str| {
         std::fs::copy(run.certificates.join(from), certificates.join(to))

@@ -24,7 +24,7 @@ pub(crate) const GO: Suite = Suite {
     limit: Duration::from_secs(300),
     quick: Quick::All,
     manages: false,
-    install: |to| go::build(to.folder, GO_MODULE, GO_PROGRAM, "tutorials"),
+    install: |to| go::build(to.directory, GO_MODULE, GO_PROGRAM, "tutorials"),
     recipe: &[GO_MODULE, GO_PROGRAM],
     run: |run| launch(run, "tutorials"),
 };
@@ -54,16 +54,16 @@ const RUST_MANIFEST: &str = include_str!("../programs/lapin/Cargo.toml");
 const RUST_PROGRAM: &str = include_str!("../programs/lapin/src/main.rs");
 
 fn install_rust(installation: &Installation<'_>) -> Result<()> {
-    put(installation.folder, "Cargo.toml", RUST_MANIFEST)?;
-    put(installation.folder, "src/main.rs", RUST_PROGRAM)?;
+    put(installation.directory, "Cargo.toml", RUST_MANIFEST)?;
+    put(installation.directory, "src/main.rs", RUST_PROGRAM)?;
     output_of(
         cargo()
             .args(["build", "--quiet"])
-            .current_dir(installation.folder),
+            .current_dir(installation.directory),
     )
     .map(drop)
 }
 
 fn launch(run: &Run<'_>, program: &str) -> Result<Vec<Case>> {
-    cases_of(&mut Command::new(run.folder.join(program)))
+    cases_of(&mut Command::new(run.directory.join(program)))
 }

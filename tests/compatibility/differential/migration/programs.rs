@@ -27,7 +27,7 @@ pub(super) const LANGUAGES: [(&str, &str); 3] =
 /// A publisher and a consumer of one queue.
 pub(super) struct Programs {
     queue: &'static str,
-    folder: TempDir,
+    directory: TempDir,
     publisher: Child,
     consumer: Child,
 }
@@ -38,13 +38,13 @@ impl Programs {
         language: &'static str,
         [publish_at, consume_at]: [SocketAddr; 2],
     ) -> Result<Self> {
-        let folder = TempDir::new()?;
-        let program = install(language, folder.path())?;
+        let directory = TempDir::new()?;
+        let program = install(language, directory.path())?;
         let start = |role: &str, address: SocketAddr| {
             let mut command = Command::new(&program[0]);
             let uri = format!("amqp://guest:guest@{address}/%2f");
             command.args(&program[1..]).args([role, &uri, language]);
-            command.stdout(File::create(folder.path().join(role))?);
+            command.stdout(File::create(directory.path().join(role))?);
             command
                 .stdin(Stdio::null())
                 .spawn()
@@ -54,7 +54,7 @@ impl Programs {
             queue: language,
             publisher: start("publish", publish_at)?,
             consumer: start("consume", consume_at)?,
-            folder,
+            directory,
         };
         programs.wait_for_progress()?;
         Ok(programs)
@@ -91,7 +91,7 @@ impl Programs {
 
     /// Returns the numbers in the complete lines of a program, each with its flag.
     fn output(&self, role: &str) -> Result<Vec<(u64, bool)>> {
-        let text = read_to_string(self.folder.path().join(role))?;
+        let text = read_to_string(self.directory.path().join(role))?;
         let lines = text
             .split_inclusive('\n')
             .filter_map(|line| line.strip_suffix('\n'));
@@ -114,20 +114,20 @@ impl Drop for Programs {
 }
 
 /// Installs the program of a language, and returns its command line.
-fn install(language: &str, folder: &Path) -> Result<Vec<String>> {
-    let path = |name| folder.join(name).display().to_string();
+fn install(language: &str, directory: &Path) -> Result<Vec<String>> {
+    let path = |name| directory.join(name).display().to_string();
     Ok(match language {
         "python" => {
-            put(folder, "program.py", include_str!("program.py"))?;
+            put(directory, "program.py", include_str!("program.py"))?;
             vec![python()?.display().to_string(), path("program.py")]
         }
         "node" => {
-            put(folder, "program.mjs", include_str!("program.mjs"))?;
-            nodejs::install(folder, NODE_PACKAGE)?;
+            put(directory, "program.mjs", include_str!("program.mjs"))?;
+            nodejs::install(directory, NODE_PACKAGE)?;
             vec!["node".to_owned(), path("program.mjs")]
         }
         _ => {
-            go::build(folder, GO_MODULE, include_str!("program.go"), "program")?;
+            go::build(directory, GO_MODULE, include_str!("program.go"), "program")?;
             vec![path("program")]
         }
     })

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use warren_testkit::services::rabbitmq::{Chroot, Server};
-use warren_testkit::{Broker, DataFolder, HANG, wait_until};
+use warren_testkit::{Broker, DataDirectory, HANG, wait_until};
 
 use super::{MIGRATION, begin_migration, check_numbers, fill_queue, take_numbers};
 
@@ -15,8 +15,8 @@ fn refused_messages_do_not_reach_the_delivery_limit_of_the_source() -> Result<()
     let old = Server::start_with_management(&Chroot::of_rabbitmq()?)?;
     fill_queue(old.address, "full", QUORUM, (50, 10))?;
     fill_queue(old.address, "large", QUORUM, (50, 2_000))?;
-    let folder = DataFolder::new()?;
-    let broker = Broker::start_with_config(&folder, "max_message_bytes = 1000")?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start_with_config(&directory, "max_message_bytes = 1000")?;
     set_length_limit(&broker, 10)?;
     begin_migration(&broker, &old, None)?;
     wait_for(&broker, "full", "is full")?;
@@ -34,7 +34,7 @@ fn refused_messages_do_not_reach_the_delivery_limit_of_the_source() -> Result<()
         })?;
     }
     broker.stop()?;
-    let broker = Broker::start(&folder)?;
+    let broker = Broker::start(&directory)?;
     for queue in ["full", "large"] {
         wait_for(&broker, queue, "drained")?;
         check_numbers(&take_numbers(broker.address, queue)?, 50).context(queue)?;

@@ -6,7 +6,7 @@ use std::time::Instant;
 use anyhow::Result;
 use serde_json::json;
 use warren_testkit::services::rabbitmq::{Chroot, Server};
-use warren_testkit::{Broker, Connection, DataFolder, HANG, wait_until};
+use warren_testkit::{Broker, Connection, DataDirectory, HANG, wait_until};
 
 use super::fill_queue;
 
@@ -15,8 +15,8 @@ const MESSAGES: u64 = 500_000;
 #[test]
 #[ignore = "a measurement; set WARREN_BROKER to an optimised binary"]
 fn measure_one_shovel() -> Result<()> {
-    let folder = DataFolder::new()?;
-    measure("Warren", Broker::start(&folder)?.address, "quorum")?;
+    let directory = DataDirectory::new()?;
+    measure("Warren", Broker::start(&directory)?.address, "quorum")?;
     let rabbitmq = Server::start(&Chroot::of_rabbitmq()?, "")?;
     measure("RabbitMQ", rabbitmq.address, "classic")?;
     measure("RabbitMQ", rabbitmq.address, "quorum")
@@ -46,8 +46,8 @@ fn measure(name: &str, source: SocketAddr, kind: &str) -> Result<()> {
     consumer.close()?;
     let consumed = per_second(begin);
     fill()?;
-    let folder = DataFolder::new()?;
-    let broker = Broker::start(&folder)?;
+    let directory = DataDirectory::new()?;
+    let broker = Broker::start(&directory)?;
     let begin = Instant::now();
     let shovel = json!({"src-uri": format!("amqp://{source}"), "src-queue": kind, "dest-uri": "amqp://", "dest-queue": "to"});
     broker.put(

@@ -43,8 +43,8 @@ pub(crate) fn check_disasters(kubernetes: &Kubernetes) -> Result<()> {
             path,
         });
     let [shop, ledger] = [SHOP, LEDGER].map(|name| Team { kubernetes, name });
-    let folder = tempfile::tempdir()?;
-    let archive = folder.path().join("shop.tar");
+    let directory = tempfile::tempdir()?;
+    let archive = directory.path().join("shop.tar");
     write_image(&archive)?;
     kubernetes.load_image(&archive)?;
 

@@ -214,9 +214,9 @@ impl Team<'_> {
         )?;
         config["users"][0]["user"]["as"] = self.name.into();
         config["contexts"][0]["context"]["namespace"] = self.name.into();
-        let folder = tempfile::tempdir()?;
-        let kubeconfig = folder.path().join("kubeconfig");
-        let body = folder.path().join("body");
+        let directory = tempfile::tempdir()?;
+        let kubeconfig = directory.path().join("kubeconfig");
+        let body = directory.path().join("body");
         std::fs::write(&kubeconfig, config.to_string())?;
         std::fs::write(&body, input)?;
         let mut plugin = crate::plugin::plugin(self.kubernetes)?;

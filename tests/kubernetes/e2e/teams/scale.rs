@@ -57,7 +57,10 @@ pub(crate) fn measure(kubernetes: &Kubernetes) -> Result<()> {
         IDLE.as_secs()
     );
     new_operator_catches_up(kubernetes)?;
-    ensure!(memory < 100.0 && most < 2.0, "a figure exceeds its limit");
+    ensure!(
+        memory < 100.0 && most < 2.0,
+        "a measurement exceeds its limit"
+    );
     Ok(())
 }
 

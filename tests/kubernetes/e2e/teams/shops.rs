@@ -24,8 +24,8 @@ pub(crate) fn check_shops(kubernetes: &Kubernetes) -> Result<()> {
         namespace: PLATFORM,
         queue: "shared",
     };
-    let folder = tempfile::tempdir()?;
-    let archive = folder.path().join("shop.tar");
+    let directory = tempfile::tempdir()?;
+    let archive = directory.path().join("shop.tar");
     write_image(&archive)?;
     kubernetes.load_image(&archive)?;
     apply_broker(kubernetes, &json!({"queues": 50}))?;

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
 use crate::applications::pika_image;
-use crate::cache::{Lock, cache_folder};
+use crate::cache::{Lock, cache_directory};
 use crate::command::output_of;
 use crate::installation::{KUBERNETES_HANG, TIMEOUT};
 use crate::kubernetes::Kubernetes;
@@ -460,9 +460,12 @@ pub fn access_at(
 /// # Errors
 /// Neither PyPI nor Debian's archive can be reached.
 pub fn python() -> Result<PathBuf> {
-    let folder = cache_folder()?.join("pika-client");
-    let _lock = Lock::of(&folder.with_extension("lock"), "another run installs pika")?;
-    let python = folder.join("bin/python");
+    let directory = cache_directory()?.join("pika-client");
+    let _lock = Lock::of(
+        &directory.with_extension("lock"),
+        "another run installs pika",
+    )?;
+    let python = directory.join("bin/python");
     let cached = || has_pika(&python).then(|| python.clone());
     if let Some(python) = cached() {
         return Ok(python);
@@ -470,7 +473,7 @@ pub fn python() -> Result<PathBuf> {
     eprintln!("installing pika for Python");
     let virtual_environment = Command::new("python3")
         .args(["-m", "venv", "--clear"])
-        .arg(&folder)
+        .arg(&directory)
         .status();
     if virtual_environment.is_ok_and(|status| status.success()) {
         output_of(Command::new(&python).args(["-m", "pip", "install", "--quiet", PIKA])).ok();

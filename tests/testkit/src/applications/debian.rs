@@ -53,10 +53,10 @@ fn fetch(names: &[&str], packages: &Path) -> Result<()> {
 /// Unpacks the packages without their scripts.
 fn unpack(packages: &Path, root: &Path) -> Result<()> {
     // Some packages still ship files in `/lib`, which is a link on Debian.
-    for folder in ["bin", "lib", "lib64", "sbin"] {
-        std::fs::create_dir_all(root.join("usr").join(folder))
+    for directory in ["bin", "lib", "lib64", "sbin"] {
+        std::fs::create_dir_all(root.join("usr").join(directory))
             .with_context(|| format!("create {}", root.display()))?;
-        std::os::unix::fs::symlink(format!("usr/{folder}"), root.join(folder))
+        std::os::unix::fs::symlink(format!("usr/{directory}"), root.join(directory))
             .context("link into usr")?;
     }
     let entries = std::fs::read_dir(packages).context("list the packages")?;
@@ -106,10 +106,10 @@ fn unpack_one(file: &Path, root: &Path) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn remove_if_there(folder: &Path) -> Result<()> {
-    match std::fs::remove_dir_all(folder) {
+pub(super) fn remove_if_there(directory: &Path) -> Result<()> {
+    match std::fs::remove_dir_all(directory) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("remove {}", folder.display()))
+            Err(error).with_context(|| format!("remove {}", directory.display()))
         }
         _ => Ok(()),
     }

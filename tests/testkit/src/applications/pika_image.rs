@@ -7,7 +7,7 @@ use warren_images::{Configuration, Image};
 
 use super::debian::{remove_if_there, unpack_packages};
 use super::docker;
-use crate::cache::{Lock, cache_folder};
+use crate::cache::{Lock, cache_directory};
 use crate::command::is_installed;
 
 /// Name of the image. Its entrypoint is `python3`, which can `import pika`. The image has no shell.
@@ -23,15 +23,15 @@ const ARCHIVE: &str = "pika-1.tar";
 /// # Errors
 /// The packages cannot be fetched or unpacked, or Docker cannot build the image.
 pub fn archive() -> Result<PathBuf> {
-    let folder = cache_folder()?.join("pika");
-    let archive = folder.join(ARCHIVE);
-    let _lock = Lock::of(&folder.join("lock"), "another run makes the pika image")?;
+    let directory = cache_directory()?.join("pika");
+    let archive = directory.join(ARCHIVE);
+    let _lock = Lock::of(&directory.join("lock"), "another run makes the pika image")?;
     if !archive.is_file() {
         eprintln!("making the image {NAME}");
         if is_installed("apt-get") && rustix::process::geteuid().is_root() {
-            from_debian_packages(&folder, &archive)?;
+            from_debian_packages(&directory, &archive)?;
         } else {
-            docker::build(DOCKERFILE, &folder, NAME, &archive)?;
+            docker::build(DOCKERFILE, &directory, NAME, &archive)?;
         }
     }
     Ok(archive)
@@ -46,8 +46,8 @@ USER 65532:65532
 ENTRYPOINT [\"python3\"]
 ";
 
-fn from_debian_packages(folder: &Path, archive: &Path) -> Result<()> {
-    let root = folder.join("root");
+fn from_debian_packages(directory: &Path, archive: &Path) -> Result<()> {
+    let root = directory.join("root");
     unpack_packages(&["python3-pika"], &root)?;
     let configuration = Configuration {
         entrypoint: vec!["/usr/bin/python3".to_owned()],

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use warren_images::{Configuration, Image};
 
 use crate::applications::debian::unpack_packages;
-use crate::cache::{Lock, cache_folder};
+use crate::cache::{Lock, cache_directory};
 use crate::command::output_of;
 use crate::machine::packages::install_missing;
 use crate::release::workspace;
@@ -15,22 +15,22 @@ use crate::release::workspace;
 /// Name of the image in the shop's manifests.
 const IMAGE: &str = "warrenmq/shop:example";
 
-/// Copies the shop to `folder` and builds it there, which keeps the checkout free of its files.
+/// Copies the shop to `directory` and builds it there, which keeps the checkout free of its files.
 ///
 /// Returns a Python interpreter that has the shop's packages.
 ///
 /// # Errors
 /// A tool or a package cannot be installed, or the warehouse does not compile.
-pub fn build(folder: &Path) -> Result<PathBuf> {
+pub fn build(directory: &Path) -> Result<PathBuf> {
     install_missing(&[("javac", "default-jdk-headless"), ("mvn", "maven")])?;
     let source = workspace().join("deploy/shop/.");
-    output_of(Command::new("cp").arg("-R").arg(source).arg(folder))?;
+    output_of(Command::new("cp").arg("-R").arg(source).arg(directory))?;
     output_of(
         Command::new("mvn")
             .args(["--quiet", "--batch-mode", "package"])
-            .current_dir(folder.join("warehouse")),
+            .current_dir(directory.join("warehouse")),
     )?;
-    let environment = cache_folder()?.join("shop");
+    let environment = cache_directory()?.join("shop");
     let _lock = Lock::of(
         &environment.with_extension("lock"),
         "another run installs the shop",
@@ -43,7 +43,7 @@ pub fn build(folder: &Path) -> Result<PathBuf> {
         )?;
     }
     let python = environment.join("bin/python");
-    output_of(&mut install_requirements(&python, folder))?;
+    output_of(&mut install_requirements(&python, directory))?;
     Ok(python)
 }
 
@@ -52,9 +52,9 @@ pub fn build(folder: &Path) -> Result<PathBuf> {
 /// # Errors
 /// This machine is no Debian, or [`build`] fails.
 pub fn write_image(archive: &Path) -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let root = folder.path().join("root");
-    let source = folder.path().join("source");
+    let directory = tempfile::tempdir()?;
+    let root = directory.path().join("root");
+    let source = directory.path().join("source");
     let python = build(&source)?;
     unpack_packages(&["default-jre-headless", "python3", "tzdata"], &root)?;
     let shop = root.join("shop");

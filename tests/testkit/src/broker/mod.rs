@@ -1,6 +1,6 @@
 //! A `warren-broker` process on this machine.
 
-mod data_folder;
+mod data_directory;
 mod pod_files;
 pub mod sidecar;
 
@@ -25,7 +25,7 @@ use crate::machine::MemoryGroup;
 use crate::machine::packages::install_missing;
 use crate::machine::process::{HANG, raise_file_limit, wait_until};
 use crate::release::{Profile, Release};
-pub use data_folder::DataFolder;
+pub use data_directory::DataDirectory;
 pub use pod_files::{PodFiles, PodSidecar};
 
 /// Status line of a successful request to [`Broker::http`].
@@ -86,23 +86,23 @@ impl Drop for DiskFault {
 }
 
 impl Broker {
-    /// Starts a broker on `folder` and waits until its ports are open.
+    /// Starts a broker on `directory` and waits until its ports are open.
     ///
     /// # Errors
     /// The program is missing, or the broker ends or hangs before it opens its ports. The error
     /// contains its log.
-    pub fn start(folder: &DataFolder) -> Result<Self> {
-        Self::start_with(folder, Settings::default())
+    pub fn start(directory: &DataDirectory) -> Result<Self> {
+        Self::start_with(directory, Settings::default())
     }
 
     /// [`Self::start`] with settings.
     ///
     /// # Errors
     /// As for [`Self::start`].
-    pub fn start_with(folder: &DataFolder, settings: Settings<'_>) -> Result<Self> {
+    pub fn start_with(directory: &DataDirectory, settings: Settings<'_>) -> Result<Self> {
         // A test that needs more descriptors fails when it connects.
         raise_file_limit().ok();
-        let mut command = serve(folder, settings)?;
+        let mut command = serve(directory, settings)?;
         let log_file = create_log_file(settings.node)?;
         let begin = Instant::now();
         let mut process = command
@@ -146,24 +146,24 @@ impl Broker {
     ///
     /// # Errors
     /// As for [`Self::start`].
-    pub fn start_with_config(folder: &DataFolder, config: &str) -> Result<Self> {
+    pub fn start_with_config(directory: &DataDirectory, config: &str) -> Result<Self> {
         let settings = Settings {
             config,
             ..Settings::default()
         };
-        Self::start_with(folder, settings)
+        Self::start_with(directory, settings)
     }
 
-    /// Starts a broker on `folder` and kills it after `delay`, even during its start.
+    /// Starts a broker on `directory` and kills it after `delay`, even during its start.
     ///
     /// # Errors
     /// The program is missing.
     pub fn kill_while_it_starts(
-        folder: &DataFolder,
+        directory: &DataDirectory,
         settings: Settings<'_>,
         after: Duration,
     ) -> Result<()> {
-        let mut command = serve(folder, settings)?;
+        let mut command = serve(directory, settings)?;
         let mut process = command
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -528,7 +528,7 @@ impl Drop for Broker {
     }
 }
 
-fn serve(folder: &DataFolder, settings: Settings<'_>) -> Result<Command> {
+fn serve(directory: &DataDirectory, settings: Settings<'_>) -> Result<Command> {
     let mut command = if settings.takes_file_limit {
         let mut shell = Command::new("sh");
         // The program that replaces the shell inherits its ignored signals.
@@ -552,7 +552,7 @@ fn serve(folder: &DataFolder, settings: Settings<'_>) -> Result<Command> {
     }
     command
         .args(["--log-format", "json", "--data-dir"])
-        .arg(folder.path());
+        .arg(directory.path());
     command.args(settings.flags);
     remove_inherited_settings(&mut command);
     command.envs(settings.variables.iter().copied());
@@ -562,7 +562,7 @@ fn serve(folder: &DataFolder, settings: Settings<'_>) -> Result<Command> {
     if !settings.config.is_empty() {
         command
             .arg("--config")
-            .arg(folder.configure(settings.config)?);
+            .arg(directory.configure(settings.config)?);
     }
     Ok(command)
 }

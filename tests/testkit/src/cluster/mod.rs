@@ -15,7 +15,7 @@ pub use network::Network;
 use serde_json::Value;
 pub use service::Service;
 
-use crate::broker::{Broker, DataFolder, HTTP_OK, LEADS, PORTS_ARE_OPEN, Settings};
+use crate::broker::{Broker, DataDirectory, HTTP_OK, LEADS, PORTS_ARE_OPEN, Settings};
 use crate::machine::process::{HANG, retry, wait_until};
 use crate::machine::reserved_port::ReservedPort;
 
@@ -36,7 +36,7 @@ pub struct Cluster {
 /// A place for a broker. It keeps its data directory and its addresses when the broker starts again.
 #[derive(Debug)]
 struct Node {
-    folder: DataFolder,
+    directory: DataDirectory,
     config: String,
     /// Ports for AMQP, metrics and the management API.
     ports: [ReservedPort; 3],
@@ -59,21 +59,21 @@ impl Cluster {
     /// # Errors
     /// As for [`Self::start`].
     pub fn start_with(nodes: usize, config: &str, keys: &str) -> Result<Self> {
-        let folders = (0..nodes).map(|_| DataFolder::new());
-        Self::start_on(folders.collect::<Result<_>>()?, config, keys)
+        let directories = (0..nodes).map(|_| DataDirectory::new());
+        Self::start_on(directories.collect::<Result<_>>()?, config, keys)
     }
 
     /// [`Self::start_with`] a node on each of these data directories.
     ///
     /// # Errors
     /// As for [`Self::start`].
-    pub fn start_on(folders: Vec<DataFolder>, config: &str, keys: &str) -> Result<Self> {
-        let ports = reserve_ports(folders.len())?;
+    pub fn start_on(directories: Vec<DataDirectory>, config: &str, keys: &str) -> Result<Self> {
+        let ports = reserve_ports(directories.len())?;
         let addresses: Vec<_> = ports.iter().map(|port| port.address).collect();
         let mut nodes = Vec::new();
-        for folder in folders {
+        for directory in directories {
             let config = member_config(nodes.len(), &addresses, config, keys);
-            nodes.push(Node::new(folder, config)?);
+            nodes.push(Node::new(directory, config)?);
         }
         Self::start_nodes(nodes, ports, None)
     }
@@ -83,8 +83,8 @@ impl Cluster {
     /// # Errors
     /// As for [`Self::start`].
     pub fn start_with_network(nodes: usize, config: &str, keys: &str) -> Result<Self> {
-        let folders = (0..nodes).map(|_| DataFolder::new());
-        Self::start_on_with_network(folders.collect::<Result<_>>()?, config, keys)
+        let directories = (0..nodes).map(|_| DataDirectory::new());
+        Self::start_on_with_network(directories.collect::<Result<_>>()?, config, keys)
     }
 
     /// [`Self::start_with_network`] a node on each of these data directories.
@@ -92,21 +92,21 @@ impl Cluster {
     /// # Errors
     /// As for [`Self::start`].
     pub fn start_on_with_network(
-        folders: Vec<DataFolder>,
+        directories: Vec<DataDirectory>,
         config: &str,
         keys: &str,
     ) -> Result<Self> {
-        let ports = reserve_ports(folders.len())?;
+        let ports = reserve_ports(directories.len())?;
         let addresses: Vec<_> = ports.iter().map(|port| port.address).collect();
         let network = Network::new(&addresses)?;
         // Nodes with a secret refuse a proxy between them.
         let certificate = NodeCertificate::new()?;
         let keys = format!("{}\n{keys}", certificate.settings());
         let mut nodes = Vec::new();
-        for folder in folders {
+        for directory in directories {
             let node = nodes.len();
             let config = member_config(node, network.addresses(node), config, &keys);
-            nodes.push(Node::new(folder, config)?);
+            nodes.push(Node::new(directory, config)?);
         }
         let mut cluster = Self::start_nodes(nodes, ports, Some(network))?;
         cluster.certificate = Some(certificate);
@@ -166,7 +166,7 @@ impl Cluster {
     /// The node does not open its ports.
     pub fn start_node(&mut self, node: usize) -> Result<()> {
         let Node {
-            folder,
+            directory,
             config,
             ports,
             broker,
@@ -177,7 +177,7 @@ impl Cluster {
             node: Some(node),
             ..Settings::default()
         };
-        *broker = Some(Broker::start_with(folder, settings)?);
+        *broker = Some(Broker::start_with(directory, settings)?);
         Ok(())
     }
 
@@ -191,8 +191,8 @@ impl Cluster {
     }
 
     /// Returns the data directory of a node.
-    pub fn folder(&self, node: usize) -> &DataFolder {
-        &self.nodes[node].folder
+    pub fn directory(&self, node: usize) -> &DataDirectory {
+        &self.nodes[node].directory
     }
 
     /// Hands a running node to the test, which can then stop it. [`Self::start_node`] starts it again.
@@ -208,17 +208,17 @@ impl Cluster {
     ///
     /// # Errors
     /// The directory cannot be replaced.
-    pub fn empty_folder(&mut self, node: usize) -> Result<()> {
+    pub fn empty_directory(&mut self, node: usize) -> Result<()> {
         let node = &mut self.nodes[node];
-        node.folder = DataFolder::new()?;
+        node.directory = DataDirectory::new()?;
         // It would otherwise create a second cluster.
         node.config = node.config.replace("bootstrap = true", "bootstrap = false");
         Ok(())
     }
 
     /// Replaces the data directory of a stopped node, like a volume that is restored from a snapshot.
-    pub fn replace_folder(&mut self, node: usize, folder: DataFolder) {
-        self.nodes[node].folder = folder;
+    pub fn replace_directory(&mut self, node: usize, directory: DataDirectory) {
+        self.nodes[node].directory = directory;
     }
 
     /// Kills a node with SIGKILL.
@@ -368,9 +368,9 @@ impl Cluster {
 
 impl Node {
     /// A stopped node with the text of its configuration file.
-    fn new(folder: DataFolder, config: String) -> Result<Self> {
+    fn new(directory: DataDirectory, config: String) -> Result<Self> {
         Ok(Self {
-            folder,
+            directory,
             config,
             ports: [
                 ReservedPort::new()?,

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::{
-    Broker, Cluster, DataFolder, HANG, Node, ReservedPort, member_config, retry, wait_until,
+    Broker, Cluster, DataDirectory, HANG, Node, ReservedPort, member_config, retry, wait_until,
 };
 
 /// The configuration file of a node without others. A broker watches its file only if there is one.
@@ -19,7 +19,7 @@ impl Cluster {
     /// The node does not start.
     pub fn start_alone() -> Result<Self> {
         let mut cluster = Self {
-            nodes: vec![Node::new(DataFolder::new()?, NO_OTHERS.to_owned())?],
+            nodes: vec![Node::new(DataDirectory::new()?, NO_OTHERS.to_owned())?],
             node_ports: vec![ReservedPort::new()?],
             network: None,
             certificate: None,
@@ -38,7 +38,7 @@ impl Cluster {
         let first_new = self.nodes.len();
         for _ in first_new..size {
             self.nodes
-                .push(Node::new(DataFolder::new()?, String::new())?);
+                .push(Node::new(DataDirectory::new()?, String::new())?);
             self.node_ports.push(ReservedPort::new()?);
         }
         self.configure_nodes()?;
@@ -86,9 +86,9 @@ impl Cluster {
     pub fn command(&self, arguments: &[&str]) -> Result<()> {
         let mut is_repeated = false;
         retry(HANG, || {
-            let folder = self.folder(self.leader()?).path().as_os_str();
+            let directory = self.directory(self.leader()?).path().as_os_str();
             let mut all: Vec<_> = arguments.iter().map(OsStr::new).collect();
-            all.extend(["--data-dir".as_ref(), folder]);
+            all.extend(["--data-dir".as_ref(), directory]);
             let output = Broker::output(&all)?;
             let error = String::from_utf8_lossy(&output.stderr);
             // An earlier attempt can have removed the node, although it failed.
@@ -108,7 +108,7 @@ impl Cluster {
                 [_] => NO_OTHERS.to_owned(),
                 _ => member_config(number, &addresses, "", ""),
             };
-            node.folder.configure(&node.config)?;
+            node.directory.configure(&node.config)?;
         }
         Ok(())
     }

@@ -7,9 +7,9 @@ use anyhow::{Context, Result};
 use tempfile::TempDir;
 use warren_images::Architecture;
 
-use crate::cache::{Lock, cache_folder};
+use crate::cache::{Lock, cache_directory};
 use crate::command::output_of;
-use crate::release::{BuiltImage, programs_folder, workspace};
+use crate::release::{BuiltImage, programs_directory, workspace};
 
 /// Builds the image `earlier/broker` from `commit`, or finds it in the cache. The first build takes about ten minutes on
 /// two CPUs.
@@ -17,22 +17,22 @@ use crate::release::{BuiltImage, programs_folder, workspace};
 /// # Errors
 /// The repository does not contain the commit, or its broker does not compile.
 pub fn broker_image(commit: &str) -> Result<PathBuf> {
-    let folder = cache_folder()?.join("earlier");
-    let archive = folder.join(format!("{commit}.tar"));
+    let directory = cache_directory()?.join("earlier");
+    let archive = directory.join(format!("{commit}.tar"));
     let _lock = Lock::of(
-        &folder.join("lock"),
+        &directory.join("lock"),
         "another process builds an earlier release",
     )?;
     if !archive.exists() {
         eprintln!("building the broker of commit {commit}");
-        let builds = folder.join("builds");
+        let builds = directory.join("builds");
         // A killed build leaves some gigabytes.
         std::fs::remove_dir_all(&builds).ok();
         std::fs::create_dir_all(&builds)?;
         let sources = TempDir::new_in(&builds).context("make a directory for the sources")?;
         let programs = build(commit, sources.path())
             .with_context(|| format!("build the broker of commit {commit}"))?;
-        let written = folder.join("new.tar");
+        let written = directory.join("new.tar");
         BuiltImage::write(
             "earlier",
             "broker",
@@ -68,5 +68,5 @@ fn build(commit: &str, sources: &Path) -> Result<PathBuf> {
             .env("CARGO_TARGET_DIR", &target)
             .current_dir(sources),
     )?;
-    Ok(programs_folder(&target, "debug"))
+    Ok(programs_directory(&target, "debug"))
 }

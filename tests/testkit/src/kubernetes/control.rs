@@ -13,7 +13,7 @@ use crate::machine::process::{HANG, wait_until};
 use crate::machine::programs::Programs;
 
 /// Name of the control plane's directory in the directory of a cluster.
-pub(super) const FOLDER: &str = "control";
+pub(super) const DIRECTORY: &str = "control";
 
 /// Programs of a cluster without nodes.
 pub(super) const WITHOUT_NODES: [&str; 3] = ["etcd", "kube-apiserver", "kube-controller-manager"];
@@ -30,7 +30,7 @@ pub(super) const PROGRAMS: [&str; 6] = [
 
 /// The control plane during its start.
 pub(super) struct ControlPlane<'a> {
-    pub(super) folder: &'a Path,
+    pub(super) directory: &'a Path,
     pub(super) plan: AddressPlan,
     pub(super) pki: &'a Pki,
     pub(super) programs: &'a Programs,
@@ -86,7 +86,7 @@ impl ControlPlane<'_> {
     /// Starts CoreDNS and the volume provisioner.
     pub(super) fn start_addons(&self) -> Result<()> {
         let kubeconfig = self.kubeconfig("coredns", "coredns")?;
-        let corefile = self.folder.join("Corefile");
+        let corefile = self.directory.join("Corefile");
         std::fs::write(&corefile, self.corefile(&kubeconfig)).context("write the Corefile")?;
         self.spawn(
             "coredns",
@@ -94,7 +94,7 @@ impl ControlPlane<'_> {
         )?;
 
         let kubeconfig = self.kubeconfig("provisioner", "provisioner")?;
-        let volumes = self.folder.join("volumes");
+        let volumes = self.directory.join("volumes");
         std::fs::create_dir_all(&volumes).context("create the directory of the volumes")?;
         self.spawn(
             "provisioner",
@@ -111,7 +111,7 @@ impl ControlPlane<'_> {
         let clients = "http://127.0.0.1:2379";
         let peers = "http://127.0.0.1:2380";
         vec![
-            flag("data-dir", self.folder.join("etcd").display()),
+            flag("data-dir", self.directory.join("etcd").display()),
             flag("listen-client-urls", clients),
             flag("advertise-client-urls", clients),
             flag("listen-peer-urls", peers),
@@ -203,7 +203,7 @@ impl ControlPlane<'_> {
             flag("root-ca-file", self.pki.path("ca.crt").display()),
             flag(
                 "flex-volume-plugin-dir",
-                self.folder.join("volume-plugins").display(),
+                self.directory.join("volume-plugins").display(),
             ),
             // The address plan contains the pod range of each node.
             flag("allocate-node-cidrs", "false"),

@@ -10,7 +10,7 @@ use warren_host::lease::Lease;
 use warren_host::test_logs;
 
 use super::logs::LogCopy;
-use super::{Kubernetes, folder_of, kind};
+use super::{Kubernetes, directory_of, kind};
 use crate::cache::clusters_directory;
 
 /// The pause between two copies of the logs. A pod exists for longer than this.
@@ -63,7 +63,7 @@ impl Drop for KubernetesGuard {
 }
 
 fn copy_logs(name: &str, destination: &Path, stopped: &Receiver<()>) -> Result<()> {
-    let cluster = folder_of(name)?;
+    let cluster = directory_of(name)?;
     let mut copy = LogCopy::new(cluster.clone(), destination.to_owned());
     while stopped.recv_timeout(COPY_INTERVAL) == Err(RecvTimeoutError::Timeout) {
         copy.update()?;

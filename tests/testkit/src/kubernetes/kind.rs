@@ -13,7 +13,7 @@ use crate::command::{is_installed, output_of};
 #[derive(Debug)]
 pub(super) struct KindKubernetes {
     name: String,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 /// Checks that kind and Docker can run a cluster.
@@ -28,15 +28,16 @@ pub(super) fn check() -> Result<()> {
 }
 
 impl KindKubernetes {
-    /// Starts the cluster, or keeps the running one. Writes its kubeconfig into `folder`.
+    /// Starts the cluster, or keeps the running one. Writes its kubeconfig into `directory`.
     ///
     /// # Errors
     /// kind fails, for example because the node image cannot be downloaded.
-    pub(super) fn up(folder: &Path, options: &Options) -> Result<Self> {
-        std::fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
+    pub(super) fn up(directory: &Path, options: &Options) -> Result<Self> {
+        std::fs::create_dir_all(directory)
+            .with_context(|| format!("create {}", directory.display()))?;
         let kubernetes = Self {
             name: kind_name(&options.name),
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
         };
         if is_listed(&kubernetes.name)? {
             kubernetes.start_stopped_nodes()?;
@@ -53,17 +54,17 @@ impl KindKubernetes {
     }
 
     /// Connects to the running cluster with this directory and name.
-    pub(super) fn connect(folder: &Path, name: &str) -> Result<Self> {
+    pub(super) fn connect(directory: &Path, name: &str) -> Result<Self> {
         let kubernetes = Self {
             name: kind_name(name),
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
         };
         anyhow::ensure!(is_listed(&kubernetes.name)?, "there is no cluster {name}");
         Ok(kubernetes)
     }
 
     pub(super) fn kubeconfig(&self) -> PathBuf {
-        self.folder.join(KUBECONFIG)
+        self.directory.join(KUBECONFIG)
     }
 
     /// Address of the first node's container, which serves all NodePorts.
@@ -83,7 +84,7 @@ impl KindKubernetes {
     }
 
     fn create(&self, options: &Options) -> Result<()> {
-        let config = self.folder.join("kind.yaml");
+        let config = self.directory.join("kind.yaml");
         std::fs::write(&config, config_with(options.nodes))
             .context("write the kind configuration")?;
         // kind reports its progress on standard error. Downloading the node image takes minutes.
@@ -128,14 +129,15 @@ const KUBECONFIG: &str = "kind.kubeconfig";
 
 /// Removes the cluster with this directory or name, if there is one. A cluster that a user has created with `deploy/kind.yaml` has no
 /// directory.
-pub(super) fn down(folder: &Path, name: &str) -> Result<()> {
+pub(super) fn down(directory: &Path, name: &str) -> Result<()> {
     let name = kind_name(name);
-    let has_folder = exists(folder);
-    if has_folder || (check().is_ok() && is_listed(&name)?) {
+    let has_directory = exists(directory);
+    if has_directory || (check().is_ok() && is_listed(&name)?) {
         output_of(Command::new("kind").args(["delete", "cluster", "--name", &name]))?;
     }
-    if has_folder {
-        std::fs::remove_dir_all(folder).with_context(|| format!("remove {}", folder.display()))?;
+    if has_directory {
+        std::fs::remove_dir_all(directory)
+            .with_context(|| format!("remove {}", directory.display()))?;
     }
     Ok(())
 }
@@ -146,9 +148,9 @@ pub(super) fn export_logs(name: &str, destination: &Path) -> Result<()> {
     output_of(Command::new("kind").args(arguments).arg(destination)).map(drop)
 }
 
-/// Returns whether `folder` belongs to a kind cluster, complete or not.
-pub(super) fn exists(folder: &Path) -> bool {
-    folder.join("kind.yaml").exists()
+/// Returns whether `directory` belongs to a kind cluster, complete or not.
+pub(super) fn exists(directory: &Path) -> bool {
+    directory.join("kind.yaml").exists()
 }
 
 /// Returns whether kind has created a cluster with this name. Its nodes may be stopped.

@@ -41,7 +41,7 @@ pub(super) struct State {
 #[derive(Debug)]
 pub(super) struct LocalKubernetes {
     name: String,
-    folder: PathBuf,
+    directory: PathBuf,
     plan: AddressPlan,
     nodes: u8,
     source: Source,
@@ -66,16 +66,16 @@ const COMMANDS: [(&str, &str); 8] = [
 ];
 
 impl LocalKubernetes {
-    /// Starts the cluster in `folder`. Keeps a healthy running cluster, and replaces a broken one.
+    /// Starts the cluster in `directory`. Keeps a healthy running cluster, and replaces a broken one.
     pub(super) fn up(
-        folder: &Path,
+        directory: &Path,
         options: &Options,
         source: Source,
         programs: &Programs,
     ) -> Result<Self> {
         let name = &options.name;
-        let _lock = lock(folder, name)?;
-        match Self::connect(folder, name) {
+        let _lock = lock(directory, name)?;
+        match Self::connect(directory, name) {
             Ok(kubernetes) if kubernetes.nodes == options.nodes => {
                 // A previous run may have ended before the nodes were ready.
                 kubernetes.wait_until_nodes_are_ready(programs)?;
@@ -86,34 +86,36 @@ impl LocalKubernetes {
                 kubernetes.nodes,
                 options.nodes,
             ),
-            Err(error) if exists(folder) => {
+            Err(error) if exists(directory) => {
                 eprintln!("replacing the broken cluster {name}: {error:#}");
-                remove(folder, name)?;
+                remove(directory, name)?;
             }
             Err(_) => {}
         }
-        let kubernetes = Self::claim(folder, options, source)?;
+        let kubernetes = Self::claim(directory, options, source)?;
         kubernetes.start(programs).with_context(|| {
             format!(
                 "start the cluster {name}; its logs are in {}",
-                folder.display()
+                directory.display()
             )
         })?;
         Ok(kubernetes)
     }
 
-    /// Connects to the cluster that runs in `folder`.
-    pub(super) fn connect(folder: &Path, name: &str) -> Result<Self> {
-        let state = State::read(folder)?.with_context(|| format!("there is no cluster {name}"))?;
+    /// Connects to the cluster that runs in `directory`.
+    pub(super) fn connect(directory: &Path, name: &str) -> Result<Self> {
+        let state =
+            State::read(directory)?.with_context(|| format!("there is no cluster {name}"))?;
         let kubernetes = Self {
             name: name.to_owned(),
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
             plan: state.plan()?,
             nodes: state.nodes,
             source: state.source,
         };
-        let check = |folder: PathBuf, programs: &[&str]| {
-            let namespace = Namespace::find(&folder).context("some of its processes have ended")?;
+        let check = |directory: PathBuf, programs: &[&str]| {
+            let namespace =
+                Namespace::find(&directory).context("some of its processes have ended")?;
             programs
                 .iter()
                 .try_for_each(|program| namespace.check(program))
@@ -123,16 +125,16 @@ impl LocalKubernetes {
             0 => &control::WITHOUT_NODES,
             _ => &control::PROGRAMS,
         };
-        check(kubernetes.control_folder(), control).with_context(broken)?;
+        check(kubernetes.control_directory(), control).with_context(broken)?;
         for number in 1..=kubernetes.nodes {
-            check(kubernetes.node_folder(number), &node::PROGRAMS).with_context(broken)?;
+            check(kubernetes.node_directory(number), &node::PROGRAMS).with_context(broken)?;
         }
         Ok(kubernetes)
     }
 
     /// The kubeconfig file of an administrator.
     pub(super) fn kubeconfig(&self) -> PathBuf {
-        self.folder.join("pki/admin.kubeconfig")
+        self.directory.join("pki/admin.kubeconfig")
     }
 
     /// Address of the first node, which serves all NodePorts.
@@ -144,7 +146,7 @@ impl LocalKubernetes {
     pub(super) fn load_image(&self, programs: &Programs, archive: &Path) -> Result<()> {
         for number in 1..=self.nodes {
             let namespace =
-                Namespace::find(&self.node_folder(number)).context("the node has ended")?;
+                Namespace::find(&self.node_directory(number)).context("the node has ended")?;
             node::load_image(&namespace, programs, archive)?;
         }
         Ok(())
@@ -152,14 +154,15 @@ impl LocalKubernetes {
 
     /// Switches the node's link to the others. See [`super::Kubernetes::set_connected`].
     pub(super) fn set_connected(&self, node: &str, connected: bool) -> Result<()> {
-        let control = Namespace::find(&self.control_folder()).context("the cluster has ended")?;
+        let control =
+            Namespace::find(&self.control_directory()).context("the cluster has ended")?;
         let state = if connected { "up" } else { "down" };
         control.ip(&["link", "set", node, state])
     }
 
     /// Chooses addresses and records them under a lock, so that no other cluster chooses the same.
-    fn claim(folder: &Path, options: &Options, source: Source) -> Result<Self> {
-        let clusters = folder
+    fn claim(directory: &Path, options: &Options, source: Source) -> Result<Self> {
+        let clusters = directory
             .parent()
             .context("the directory of a cluster is in the cache")?;
         let _lock = Lock::of(
@@ -174,16 +177,17 @@ impl LocalKubernetes {
             }
         }
         let plan = AddressPlan::free(&taken)?;
-        std::fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
+        std::fs::create_dir_all(directory)
+            .with_context(|| format!("create {}", directory.display()))?;
         State {
             index: plan.index(),
             nodes: options.nodes,
             source,
         }
-        .write(folder)?;
+        .write(directory)?;
         Ok(Self {
             name: options.name.clone(),
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
             plan,
             nodes: options.nodes,
             source,
@@ -191,21 +195,21 @@ impl LocalKubernetes {
     }
 
     fn start(&self, programs: &Programs) -> Result<()> {
-        let pki = Pki::create(&self.folder.join("pki"))?;
+        let pki = Pki::create(&self.directory.join("pki"))?;
         let admin = Subject {
             user: "kubernetes-admin",
             group: Some("system:masters"),
         };
         pki.kubeconfig("admin", admin, self.plan.control())?;
         let pause = programs.path("pause");
-        let pause_image = self.folder.join("pause.tar");
+        let pause_image = self.directory.join("pause.tar");
         Image::of_binary(node::PAUSE_IMAGE, &pause, Architecture::host()?)?.write(&pause_image)?;
 
-        let folder = self.control_folder();
-        let namespace = Namespace::start(&folder, &format!("{}-control", self.name), &pause)?;
+        let directory = self.control_directory();
+        let namespace = Namespace::start(&directory, &format!("{}-control", self.name), &pause)?;
         network::connect_control(self.plan, &namespace)?;
         let control = ControlPlane {
-            folder: &folder,
+            directory: &directory,
             plan: self.plan,
             pki: &pki,
             programs,
@@ -219,7 +223,7 @@ impl LocalKubernetes {
             return Ok(());
         }
         control.start_scheduler()?;
-        let addons = self.folder.join("addons.yaml");
+        let addons = self.directory.join("addons.yaml");
         std::fs::write(&addons, self.addons()).context("write the addons")?;
         self.kubectl(programs, &["apply", "-f", &addons.display().to_string()])?;
         control.start_addons()?;
@@ -235,18 +239,18 @@ impl LocalKubernetes {
     ) -> Result<()> {
         let mut namespaces = Vec::new();
         for number in 1..=self.nodes {
-            let folder = self.node_folder(number);
+            let directory = self.node_directory(number);
             let namespace =
-                Namespace::start(&folder, &node::name(number), &programs.path("pause"))?;
+                Namespace::start(&directory, &node::name(number), &programs.path("pause"))?;
             network::connect_node(self.plan, control, &namespace, number, self.nodes)?;
-            namespaces.push((number, folder, namespace));
+            namespaces.push((number, directory, namespace));
         }
         let nodes: Vec<_> = namespaces
             .iter()
-            .map(|(number, folder, namespace)| Node {
+            .map(|(number, directory, namespace)| Node {
                 kubernetes: &self.name,
                 number: *number,
-                folder,
+                directory,
                 plan: self.plan,
                 pki,
                 programs,
@@ -270,7 +274,7 @@ impl LocalKubernetes {
         wait_until(HANG, || {
             for number in 1..=self.nodes {
                 let namespace =
-                    Namespace::find(&self.node_folder(number)).context("a node has ended")?;
+                    Namespace::find(&self.node_directory(number)).context("a node has ended")?;
                 node::PROGRAMS
                     .iter()
                     .try_for_each(|program| namespace.check(program))?;
@@ -305,61 +309,61 @@ impl LocalKubernetes {
         output_of(super::client(programs, "kubectl", &self.kubeconfig()).args(arguments))
     }
 
-    fn control_folder(&self) -> PathBuf {
-        self.folder.join(control::FOLDER)
+    fn control_directory(&self) -> PathBuf {
+        self.directory.join(control::DIRECTORY)
     }
 
-    fn node_folder(&self, number: u8) -> PathBuf {
-        self.folder.join(node::name(number))
+    fn node_directory(&self, number: u8) -> PathBuf {
+        self.directory.join(node::name(number))
     }
 }
 
-/// Stops the cluster in `folder` and removes the directory. Does nothing if there is no cluster.
-pub(super) fn down(folder: &Path, name: &str) -> Result<()> {
-    if !exists(folder) {
+/// Stops the cluster in `directory` and removes the directory. Does nothing if there is no cluster.
+pub(super) fn down(directory: &Path, name: &str) -> Result<()> {
+    if !exists(directory) {
         return Ok(());
     }
-    let lock = lock(folder, name)?;
-    remove(folder, name)?;
+    let lock = lock(directory, name)?;
+    remove(directory, name)?;
     lock.remove()
 }
 
-fn lock(folder: &Path, name: &str) -> Result<Lock> {
+fn lock(directory: &Path, name: &str) -> Result<Lock> {
     Lock::of(
-        &folder.with_extension("lock"),
+        &directory.with_extension("lock"),
         &format!("another run starts or stops the cluster {name}"),
     )
 }
 
-fn remove(folder: &Path, name: &str) -> Result<()> {
-    if !exists(folder) {
+fn remove(directory: &Path, name: &str) -> Result<()> {
+    if !exists(directory) {
         return Ok(());
     }
     for number in 1..=NODES_MAX {
-        Namespace::end(&folder.join(node::name(number)))?;
+        Namespace::end(&directory.join(node::name(number)))?;
     }
-    Namespace::end(&folder.join(control::FOLDER))?;
+    Namespace::end(&directory.join(control::DIRECTORY))?;
     // If the state is damaged, the kernel removes the interface with its namespace, only later.
-    if let Ok(Some(state)) = State::read(folder) {
+    if let Ok(Some(state)) = State::read(directory) {
         network::disconnect(state.plan()?)?;
     }
     cgroup::remove(&node::cgroup_of(name))?;
-    std::fs::remove_dir_all(folder).with_context(|| format!("remove {}", folder.display()))
+    std::fs::remove_dir_all(directory).with_context(|| format!("remove {}", directory.display()))
 }
 
-/// Returns whether `folder` has a local cluster, healthy or broken.
-pub(super) fn exists(folder: &Path) -> bool {
-    folder.join(STATE).exists()
+/// Returns whether `directory` has a local cluster, healthy or broken.
+pub(super) fn exists(directory: &Path) -> bool {
+    directory.join(STATE).exists()
 }
 
-/// Returns the origin of Kubernetes in the cluster in `folder`, or `None` if there is no cluster.
-pub(super) fn source_of(folder: &Path) -> Result<Option<Source>> {
-    Ok(State::read(folder)?.map(|state| state.source))
+/// Returns the origin of Kubernetes in the cluster in `directory`, or `None` if there is no cluster.
+pub(super) fn source_of(directory: &Path) -> Result<Option<Source>> {
+    Ok(State::read(directory)?.map(|state| state.source))
 }
 
 impl State {
-    fn read(folder: &Path) -> Result<Option<Self>> {
-        let path = folder.join(STATE);
+    fn read(directory: &Path) -> Result<Option<Self>> {
+        let path = directory.join(STATE);
         let text = match std::fs::read_to_string(&path) {
             Ok(text) => text,
             Err(error)
@@ -378,9 +382,9 @@ impl State {
     }
 
     /// Replaces the file atomically, so that readers never see a partial state.
-    fn write(&self, folder: &Path) -> Result<()> {
-        let unfinished = folder.join("local.json.new");
-        let path = folder.join(STATE);
+    fn write(&self, directory: &Path) -> Result<()> {
+        let unfinished = directory.join("local.json.new");
+        let path = directory.join(STATE);
         std::fs::write(&unfinished, serde_json::to_string(self)?)
             .context("write the state of the cluster")?;
         std::fs::rename(&unfinished, &path).with_context(|| format!("write {}", path.display()))

@@ -9,7 +9,7 @@
 //! Pods can reach only the cluster and this machine.
 //!
 //! All files of a local cluster are in `cluster/<name>` of the
-//! [cache](crate::cache::cache_folder). Logs are `control/*.log` and `node-<number>/*.log`.
+//! [cache](crate::cache::cache_directory). Logs are `control/*.log` and `node-<number>/*.log`.
 //! Volumes are in `control/volumes`.
 
 mod cgroup;
@@ -107,8 +107,8 @@ impl Kubernetes {
     /// An option is out of range, or a program is missing or fails. The error contains the end of
     /// its log.
     pub fn up(options: &Options) -> Result<Self> {
-        let folder = folder_of(&options.name)?;
-        match (options.provider, provider_of(&folder)) {
+        let directory = directory_of(&options.name)?;
+        match (options.provider, provider_of(&directory)) {
             (Some(asked), Some(present)) if asked != present => {
                 bail!(
                     "the cluster {} exists with the provider {present:?}: stop it first",
@@ -116,26 +116,26 @@ impl Kubernetes {
                 )
             }
             (Some(Provider::Kind), _) | (None, Some(Provider::Kind)) => {
-                Self::up_kind(&folder, options)
+                Self::up_kind(&directory, options)
             }
             (Some(Provider::Local), _) | (None, Some(Provider::Local)) => {
-                Self::up_local(&folder, options)
+                Self::up_local(&directory, options)
             }
             (None, None) => match kind::check() {
-                Ok(()) => Self::up_kind(&folder, options),
+                Ok(()) => Self::up_kind(&directory, options),
                 Err(reason) => {
                     eprintln!(
                         "kind cannot be used, so Kubernetes runs as processes of this machine: {reason:#}"
                     );
-                    Self::up_local(&folder, options)
+                    Self::up_local(&directory, options)
                 }
             },
         }
     }
 
-    fn up_kind(folder: &Path, options: &Options) -> Result<Self> {
+    fn up_kind(directory: &Path, options: &Options) -> Result<Self> {
         let programs = Programs::installed_clients()?;
-        let running = Running::Kind(KindKubernetes::up(folder, options)?);
+        let running = Running::Kind(KindKubernetes::up(directory, options)?);
         let kubernetes = Self::of(&options.name, programs, running);
         kubernetes.wait_until_nodes_are_ready()?;
         Ok(kubernetes)
@@ -159,13 +159,13 @@ impl Kubernetes {
         .with_context(|| format!("the nodes are not ready: {}", answer.trim()))
     }
 
-    fn up_local(folder: &Path, options: &Options) -> Result<Self> {
+    fn up_local(directory: &Path, options: &Options) -> Result<Self> {
         // Building the programs takes minutes, and is useless on a machine that cannot run them.
         local::check_machine(options)?;
-        let source = local::source_of(folder)?.or(options.source);
+        let source = local::source_of(directory)?.or(options.source);
         let source = source.unwrap_or_else(Source::preferred);
         let programs = source.programs()?;
-        let running = LocalKubernetes::up(folder, options, source, &programs)?;
+        let running = LocalKubernetes::up(directory, options, source, &programs)?;
         Ok(Self::of(&options.name, programs, Running::Local(running)))
     }
 
@@ -174,17 +174,19 @@ impl Kubernetes {
     /// # Errors
     /// The cluster does not exist, or some of its programs have ended.
     pub fn connect(name: &str) -> Result<Self> {
-        let folder = folder_of(name)?;
-        match provider_of(&folder) {
+        let directory = directory_of(name)?;
+        match provider_of(&directory) {
             Some(Provider::Kind) => Ok(Self::of(
                 name,
                 Programs::installed_clients()?,
-                Running::Kind(KindKubernetes::connect(&folder, name)?),
+                Running::Kind(KindKubernetes::connect(&directory, name)?),
             )),
             Some(Provider::Local) => Ok(Self::of(
                 name,
-                local::source_of(&folder)?.unwrap_or_default().programs()?,
-                Running::Local(LocalKubernetes::connect(&folder, name)?),
+                local::source_of(&directory)?
+                    .unwrap_or_default()
+                    .programs()?,
+                Running::Local(LocalKubernetes::connect(&directory, name)?),
             )),
             None => bail!("there is no Kubernetes cluster {name}: start it first"),
         }
@@ -196,9 +198,9 @@ impl Kubernetes {
     /// # Errors
     /// A process does not end, or a file cannot be removed.
     pub fn down(name: &str) -> Result<()> {
-        let folder = folder_of(name)?;
-        local::down(&folder, name)?;
-        kind::down(&folder, name)
+        let directory = directory_of(name)?;
+        local::down(&directory, name)?;
+        kind::down(&directory, name)
     }
 
     /// Copies the logs of the cluster `name` and of its present pods to a new directory. The cluster may be broken.
@@ -206,10 +208,10 @@ impl Kubernetes {
     /// # Errors
     /// The cluster does not exist, or the directory is not writable.
     pub fn export_logs(name: &str, destination: &Path) -> Result<()> {
-        let folder = folder_of(name)?;
-        match provider_of(&folder) {
+        let directory = directory_of(name)?;
+        match provider_of(&directory) {
             Some(Provider::Kind) => kind::export_logs(name, destination),
-            Some(Provider::Local) => LogCopy::new(folder, destination.to_owned()).update(),
+            Some(Provider::Local) => LogCopy::new(directory, destination.to_owned()).update(),
             None => bail!("there is no Kubernetes cluster {name}"),
         }
     }
@@ -367,15 +369,15 @@ fn client(programs: &Programs, name: &str, kubeconfig: &Path) -> Command {
 }
 
 /// The provider of the cluster in this directory, if there is one.
-fn provider_of(folder: &Path) -> Option<Provider> {
-    if local::exists(folder) {
+fn provider_of(directory: &Path) -> Option<Provider> {
+    if local::exists(directory) {
         Some(Provider::Local)
     } else {
-        kind::exists(folder).then_some(Provider::Kind)
+        kind::exists(directory).then_some(Provider::Kind)
     }
 }
 
-fn folder_of(name: &str) -> Result<PathBuf> {
+fn directory_of(name: &str) -> Result<PathBuf> {
     let is_label = |name: &str| {
         name.starts_with(|first: char| first.is_ascii_lowercase())
             && name
@@ -398,7 +400,7 @@ mod tests {
     fn cluster_name_is_one_path_segment() {
         for name in ["warren", "a", "demo-2"] {
             assert!(
-                folder_of(name)
+                directory_of(name)
                     .unwrap()
                     .ends_with(Path::new("cluster").join(name))
             );
@@ -413,7 +415,7 @@ mod tests {
             "a.b",
             &"a".repeat(31),
         ] {
-            assert!(folder_of(name).is_err(), "{name:?}");
+            assert!(directory_of(name).is_err(), "{name:?}");
         }
     }
 }

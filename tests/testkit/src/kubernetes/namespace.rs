@@ -17,21 +17,22 @@ use crate::machine::process::{HANG, ProcessId, wait_until};
 #[derive(Debug)]
 pub(super) struct Namespace {
     /// Directory of the logs and of `holder`, the stat line of the process that started the group.
-    folder: PathBuf,
+    directory: PathBuf,
     /// First process of the group.
     init: ProcessId,
 }
 
 impl Namespace {
-    /// Starts a group with this host name and logs in `folder`. `pause` is the path of that
+    /// Starts a group with this host name and logs in `directory`. `pause` is the path of that
     /// program.
-    pub(super) fn start(folder: &Path, hostname: &str, pause: &Path) -> Result<Self> {
+    pub(super) fn start(directory: &Path, hostname: &str, pause: &Path) -> Result<Self> {
         // The shell records its process before it becomes `unshare`, so every group has a record.
         const SCRIPT: &str = r#"read -r stat < /proc/$$/stat && echo "$stat" > "$0" &&
             exec unshare --mount --uts --ipc --net --pid --fork --kill-child --mount-proc -- "$@""#;
-        std::fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
-        let record = folder.join("holder");
-        let log = folder.join("holder.log");
+        std::fs::create_dir_all(directory)
+            .with_context(|| format!("create {}", directory.display()))?;
+        let record = directory.join("holder");
+        let log = directory.join("holder.log");
         let output = File::create(&log).with_context(|| format!("create {}", log.display()))?;
         detached("setsid")
             .args(["sh", "-c", SCRIPT])
@@ -43,7 +44,7 @@ impl Namespace {
             .context("cannot start setsid")?;
         let mut started = None;
         wait_until(HANG, || {
-            started = Self::find(folder);
+            started = Self::find(directory);
             Ok(started.is_some())
         })
         .with_context(|| {
@@ -63,18 +64,18 @@ impl Namespace {
         Ok(namespace)
     }
 
-    /// Returns the running group with a record in `folder`, if any.
-    pub(super) fn find(folder: &Path) -> Option<Self> {
-        let init = recorded_holder(folder)?.child("pause")?;
+    /// Returns the running group with a record in `directory`, if any.
+    pub(super) fn find(directory: &Path) -> Option<Self> {
+        let init = recorded_holder(directory)?.child("pause")?;
         Some(Self {
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
             init,
         })
     }
 
-    /// Ends the group with a record in `folder`, if it runs, and waits for all its processes.
-    pub(super) fn end(folder: &Path) -> Result<()> {
-        let Some(holder) = recorded_holder(folder) else {
+    /// Ends the group with a record in `directory`, if it runs, and waits for all its processes.
+    pub(super) fn end(directory: &Path) -> Result<()> {
+        let Some(holder) = recorded_holder(directory) else {
             return Ok(());
         };
         if let Some(init) = holder.child("pause") {
@@ -119,7 +120,7 @@ impl Namespace {
         const SCRIPT: &str = r#"log=$1 record=$2; shift 2
             GOGC=400 PATH="${1%/*}:$PATH" "$@" > "$log" 2>&1 < /dev/null & echo $! > "$record""#;
         let name = program.file_name().context("a binary has a name")?;
-        let log = self.folder.join(name).with_extension("log");
+        let log = self.directory.join(name).with_extension("log");
         let record = self.record_of(Path::new(name));
         output_of(
             self.command()
@@ -154,11 +155,11 @@ impl Namespace {
 
     /// Returns the last output lines of the program `name`.
     pub(super) fn tail(&self, name: &str) -> String {
-        tail(&self.folder.join(name).with_extension("log"))
+        tail(&self.directory.join(name).with_extension("log"))
     }
 
     fn record_of(&self, name: &Path) -> PathBuf {
-        self.folder.join(name).with_extension("pid")
+        self.directory.join(name).with_extension("pid")
     }
 
     fn command(&self) -> Command {
@@ -176,7 +177,7 @@ fn detached(binary: &str) -> Command {
     command
 }
 
-fn recorded_holder(folder: &Path) -> Option<ProcessId> {
-    let line = std::fs::read_to_string(folder.join("holder")).ok()?;
+fn recorded_holder(directory: &Path) -> Option<ProcessId> {
+    let line = std::fs::read_to_string(directory.join("holder")).ok()?;
     ProcessId::from_stat_line(&line).filter(|holder| holder.is_running())
 }

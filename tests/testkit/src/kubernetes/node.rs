@@ -27,7 +27,7 @@ pub(super) struct Node<'a> {
     pub(super) kubernetes: &'a str,
     /// Number of the node, from 1.
     pub(super) number: u8,
-    pub(super) folder: &'a Path,
+    pub(super) directory: &'a Path,
     pub(super) plan: AddressPlan,
     pub(super) pki: &'a Pki,
     pub(super) programs: &'a Programs,
@@ -67,9 +67,9 @@ impl Node<'_> {
     /// Mounts separate `/run`, `/var/lib` and `/var/log` for the node, and starts containerd.
     pub(super) fn start_containerd(&self) -> Result<()> {
         cgroup::create(&self.cgroup())?;
-        self.mount_folders()?;
+        self.mount_directories()?;
         self.pretend_kernel_settings()?;
-        std::fs::create_dir_all(self.folder.join("cni"))
+        std::fs::create_dir_all(self.directory.join("cni"))
             .context("create the directory of the network configuration")?;
         self.write("cni/10-pods.conflist", &self.cni_config().to_string())?;
         let config = self.write("containerd.toml", &self.containerd_config()?)?;
@@ -134,15 +134,15 @@ impl Node<'_> {
     }
 
     /// Mounts the node's own directories over fixed paths below `/run`, `/var/lib` and `/var/log`.
-    fn mount_folders(&self) -> Result<()> {
+    fn mount_directories(&self) -> Result<()> {
         self.namespace
             .run(&["mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", "/run"])?;
-        for (folder, place) in [("lib", "/var/lib"), ("log", "/var/log")] {
-            let folder = self.folder.join(folder);
-            std::fs::create_dir_all(&folder)
-                .with_context(|| format!("create {}", folder.display()))?;
+        for (directory, place) in [("lib", "/var/lib"), ("log", "/var/log")] {
+            let directory = self.directory.join(directory);
+            std::fs::create_dir_all(&directory)
+                .with_context(|| format!("create {}", directory.display()))?;
             self.namespace
-                .run(&["mount", "--bind", &folder.display().to_string(), place])?;
+                .run(&["mount", "--bind", &directory.display().to_string(), place])?;
         }
         Ok(())
     }
@@ -223,7 +223,7 @@ runtime_type = "io.containerd.runc.v2"
 BinaryName = "{runc}"
 SystemdCgroup = false
 "#,
-            cni = self.folder.join("cni").display(),
+            cni = self.directory.join("cni").display(),
             runc = runc.trim(),
         ))
     }
@@ -300,7 +300,7 @@ SystemdCgroup = false
     }
 
     fn write(&self, file: &str, text: &str) -> Result<PathBuf> {
-        let path = self.folder.join(file);
+        let path = self.directory.join(file);
         std::fs::write(&path, text).with_context(|| format!("write {}", path.display()))?;
         Ok(path)
     }

@@ -15,7 +15,7 @@ use serde_json::json;
 
 /// The directory with the files, and the CAs.
 pub(super) struct Pki {
-    folder: PathBuf,
+    directory: PathBuf,
     ca: Authority,
     front_proxy_ca: Authority,
 }
@@ -31,10 +31,11 @@ pub(super) struct Subject<'a> {
 
 impl Pki {
     /// Creates both CAs and the key that signs ServiceAccount tokens.
-    pub(super) fn create(folder: &Path) -> Result<Self> {
-        std::fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
+    pub(super) fn create(directory: &Path) -> Result<Self> {
+        std::fs::create_dir_all(directory)
+            .with_context(|| format!("create {}", directory.display()))?;
         let pki = Self {
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
             ca: authority("warren-test-ca")?,
             front_proxy_ca: authority("warren-test-front-proxy-ca")?,
         };
@@ -48,7 +49,7 @@ impl Pki {
 
     /// Path of a file in this directory.
     pub(super) fn path(&self, file: &str) -> PathBuf {
-        self.folder.join(file)
+        self.directory.join(file)
     }
 
     /// Writes `<name>.crt` and `<name>.key` for a server with these names and addresses.

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 /// A control group. Dropping the value removes the group, whose processes must have ended.
 #[derive(Debug)]
 pub struct MemoryGroup {
-    folder: PathBuf,
+    directory: PathBuf,
     limit_file: &'static str,
 }
 
@@ -33,19 +33,19 @@ impl MemoryGroup {
             (version_2, "memory.max")
         };
         let group = Self {
-            folder: parent.join(name),
+            directory: parent.join(name),
             limit_file,
         };
         // A killed test with the same process number may have left the group.
-        std::fs::remove_dir(&group.folder).ok();
-        std::fs::create_dir(&group.folder).with_context(|| {
+        std::fs::remove_dir(&group.directory).ok();
+        std::fs::create_dir(&group.directory).with_context(|| {
             format!(
                 "make the control group {}: are you root?",
-                group.folder.display()
+                group.directory.display()
             )
         })?;
         ensure!(
-            group.folder.join(limit_file).exists(),
+            group.directory.join(limit_file).exists(),
             "this machine does not limit the memory of control groups"
         );
         group.limit(limit_bytes)?;
@@ -57,7 +57,7 @@ impl MemoryGroup {
     /// # Errors
     /// The processes use more than `bytes`.
     pub fn limit(&self, bytes: u64) -> Result<()> {
-        std::fs::write(self.folder.join(self.limit_file), bytes.to_string())
+        std::fs::write(self.directory.join(self.limit_file), bytes.to_string())
             .context("limit the memory of a group")
     }
 
@@ -66,7 +66,7 @@ impl MemoryGroup {
     /// # Errors
     /// The process has ended.
     pub fn add(&self, process: u32) -> Result<()> {
-        std::fs::write(self.folder.join("cgroup.procs"), process.to_string())
+        std::fs::write(self.directory.join("cgroup.procs"), process.to_string())
             .context("move a process into a group")
     }
 
@@ -79,7 +79,7 @@ impl MemoryGroup {
                 r#"echo $$ > "$1/cgroup.procs" && shift && exec "$@""#,
                 "sh",
             ])
-            .arg(&self.folder)
+            .arg(&self.directory)
             .arg(program);
         shell
     }
@@ -89,7 +89,7 @@ impl MemoryGroup {
     /// # Errors
     /// The statistics cannot be read.
     pub fn kills(&self) -> Result<u64> {
-        let read = |file: &str| std::fs::read_to_string(self.folder.join(file));
+        let read = |file: &str| std::fs::read_to_string(self.directory.join(file));
         let text = read("memory.events")
             .or_else(|_| read("memory.oom_control"))
             .context("read the number of killed processes")?;
@@ -105,8 +105,10 @@ impl MemoryGroup {
 impl Drop for MemoryGroup {
     fn drop(&mut self) {
         // The kernel removes a process from its group shortly after the process has ended.
-        let remove_folder = |_: &()| std::fs::remove_dir(&self.folder).is_ok();
+        let remove_directory = |_: &()| std::fs::remove_dir(&self.directory).is_ok();
         let pause = || std::thread::sleep(std::time::Duration::from_millis(10));
-        let _last = std::iter::repeat_with(pause).take(200).find(remove_folder);
+        let _last = std::iter::repeat_with(pause)
+            .take(200)
+            .find(remove_directory);
     }
 }

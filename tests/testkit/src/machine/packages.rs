@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Result, bail};
 
-use crate::cache::{Lock, cache_folder};
+use crate::cache::{Lock, cache_directory};
 use crate::command::{is_installed, output_of};
 
 const INSTALL: [&str; 3] = ["install", "--yes", "--no-install-recommends"];
@@ -61,7 +61,7 @@ pub fn install_packages(packages: &[&str]) -> Result<()> {
 ///
 /// If the previous holder of the lock was killed, this finishes its installation.
 fn lock() -> Result<Lock> {
-    let path = cache_folder()?.join("packages.lock");
+    let path = cache_directory()?.join("packages.lock");
     let lock = Lock::of(&path, "another run installs packages")?;
     let Ok(packages) = fs::read_to_string(path.with_file_name(UNFINISHED)) else {
         return Ok(lock);
@@ -117,7 +117,7 @@ impl AptGet {
     }
 
     fn install(&self, packages: &[&str]) -> Result<()> {
-        let unfinished = cache_folder()?.join(UNFINISHED);
+        let unfinished = cache_directory()?.join(UNFINISHED);
         fs::write(&unfinished, packages.join(" "))?;
         let result = output_of(self.command().args(INSTALL).args(packages));
         fs::remove_file(unfinished)?;

@@ -1,6 +1,6 @@
 //! Programs of Kubernetes, cert-manager and the tests, built once from Go modules and kept in the cache.
 //!
-//! Each `go.mod` sets the versions. The name of the cache folder contains the version, so each
+//! Each `go.mod` sets the versions. The name of the cache directory contains the version, so each
 //! checkout finds the programs that it needs.
 
 use std::fs::File;
@@ -15,11 +15,11 @@ use sha2::{Digest, Sha256};
 use warren_images::hexadecimal;
 use warren_images::release::workspace;
 
-use crate::cache::{Lock, cache_folder};
+use crate::cache::{Lock, cache_directory};
 use crate::command::{find_installed, is_installed, output_of, tail};
 use crate::conda::{self, CondaPackage};
 
-/// A folder with built programs.
+/// A directory with built programs.
 #[derive(Debug, Clone)]
 pub struct Programs {
     bin: PathBuf,
@@ -37,7 +37,7 @@ struct Program {
 #[derive(Debug)]
 struct Module {
     /// The directory, relative to the root of the checkout.
-    folder: &'static str,
+    directory: &'static str,
     /// The module whose version is the version of the programs.
     principal: &'static str,
     /// Source files of the programs that belong to this repository.
@@ -50,7 +50,7 @@ struct Module {
 
 /// All programs of Kubernetes. One module compiles the packages that they share only once.
 const KUBERNETES: Module = Module {
-    folder: "tools/kubernetes/programs",
+    directory: "tools/kubernetes/programs",
     principal: "k8s.io/kubernetes",
     sources: &["coredns/main.go", "pause/main.go", "provisioner/main.go"],
     minutes: 15,
@@ -59,7 +59,7 @@ const KUBERNETES: Module = Module {
 
 /// A separate module, so that a new version of cert-manager does not rebuild Kubernetes.
 const CERT_MANAGER: Module = Module {
-    folder: "tools/kubernetes/programs/cert-manager",
+    directory: "tools/kubernetes/programs/cert-manager",
     principal: "github.com/cert-manager/cert-manager",
     sources: &["main.go"],
     minutes: 4,
@@ -68,7 +68,7 @@ const CERT_MANAGER: Module = Module {
 
 /// The checker of the histories that the tests of faults record.
 const HISTORY_CHECKER: Module = Module {
-    folder: "tests/faults/checker",
+    directory: "tests/faults/checker",
     principal: "github.com/anishathalye/porcupine",
     sources: &["main.go", "queue.go"],
     minutes: 1,
@@ -77,7 +77,7 @@ const HISTORY_CHECKER: Module = Module {
 
 /// The checker of the OLM bundle of a release.
 const BUNDLE_VALIDATOR: Module = Module {
-    folder: "tools/release/bundle-validator",
+    directory: "tools/release/bundle-validator",
     principal: "github.com/operator-framework/api",
     sources: &["main.go"],
     minutes: 3,
@@ -86,7 +86,7 @@ const BUNDLE_VALIDATOR: Module = Module {
 
 /// The health checks of Flux and Argo CD.
 const HEALTH_CHECKER: Module = Module {
-    folder: "tests/kubernetes/e2e/teams/health",
+    directory: "tests/kubernetes/e2e/teams/health",
     principal: "github.com/fluxcd/cli-utils",
     sources: &["main.go"],
     minutes: 1,
@@ -95,7 +95,7 @@ const HEALTH_CHECKER: Module = Module {
 
 /// The server of NATS and its load generator, for the benchmark.
 const NATS: Module = Module {
-    folder: "tools/bench/nats",
+    directory: "tools/bench/nats",
     principal: "github.com/nats-io/nats-server/v2",
     sources: &["main.go"],
     minutes: 2,
@@ -180,7 +180,7 @@ impl Programs {
     /// # Errors
     /// A program is not installed and cannot be built.
     pub fn installed_clients() -> Result<Self> {
-        let bin = cache_folder()?.join("clients");
+        let bin = cache_directory()?.join("clients");
         std::fs::create_dir_all(&bin).with_context(|| format!("create {}", bin.display()))?;
         let _lock = Lock::of(&bin.join("lock"), "another run links kubectl and helm")?;
         for client in CLIENTS {
@@ -209,7 +209,7 @@ impl Programs {
         Self::build(&KUBERNETES, &[&LOCAL_PROVIDER[..], &CLIENTS[..]].concat())
     }
 
-    /// Installs Kubernetes and helm from conda-forge, unless the cache has them. Returns the folder of each.
+    /// Installs Kubernetes and helm from conda-forge, unless the cache has them. Returns the directory of each.
     ///
     /// # Errors
     /// See [`CondaPackage::install`].
@@ -226,7 +226,9 @@ impl Programs {
     pub fn kubernetes_of_conda_forge() -> Result<Self> {
         let packages = Self::install_kubernetes()?;
         let in_package = |program: &Program| {
-            let mut paths = packages.iter().map(|folder| folder.join(program.name));
+            let mut paths = packages
+                .iter()
+                .map(|directory| directory.join(program.name));
             paths.find(|path| path.is_file())
         };
         let mut others = LOCAL_PROVIDER.to_vec();
@@ -320,7 +322,7 @@ impl Programs {
         Self::build(&NATS, &[server, load])
     }
 
-    /// The folder of the programs.
+    /// The directory of the programs.
     pub fn bin(&self) -> &Path {
         &self.bin
     }
@@ -360,58 +362,58 @@ fn link(source: &Path, path: &Path) -> Result<()> {
     }
 }
 
-/// Returns the folder in Go's module cache with cert-manager's CRDs, one YAML file for each kind.
+/// Returns the directory in Go's module cache with cert-manager's CRDs, one YAML file for each kind.
 ///
 /// # Errors
 /// Go is missing, or the module cannot be fetched.
 pub fn cert_manager_definitions() -> Result<PathBuf> {
-    Ok(module_folder(CERT_MANAGER.principal)?.join("deploy/crds"))
+    Ok(module_directory(CERT_MANAGER.principal)?.join("deploy/crds"))
 }
 
-/// Returns the folder in Go's module cache with the standard CRDs of the Gateway API.
+/// Returns the directory in Go's module cache with the standard CRDs of the Gateway API.
 ///
 /// # Errors
 /// Go is missing, or the module cannot be fetched.
 pub fn gateway_api_definitions() -> Result<PathBuf> {
-    Ok(module_folder("sigs.k8s.io/gateway-api")?.join("config/crd/standard"))
+    Ok(module_directory("sigs.k8s.io/gateway-api")?.join("config/crd/standard"))
 }
 
-/// Fetches a module in the version that cert-manager uses, and returns its folder.
-fn module_folder(module: &str) -> Result<PathBuf> {
+/// Fetches a module in the version that cert-manager uses, and returns its directory.
+fn module_directory(module: &str) -> Result<PathBuf> {
     let mut go = Command::new("go");
     go.args(["mod", "download", "-json", module])
-        .current_dir(CERT_MANAGER.folder());
+        .current_dir(CERT_MANAGER.directory());
     let told: serde_json::Value =
         serde_json::from_str(&output_of(&mut go)?).context("read the output of go")?;
-    let folder = told["Dir"]
+    let directory = told["Dir"]
         .as_str()
-        .with_context(|| format!("go reports no folder for {module}"))?;
-    Ok(PathBuf::from(folder))
+        .with_context(|| format!("go reports no directory for {module}"))?;
+    Ok(PathBuf::from(directory))
 }
 
 impl Module {
-    fn folder(&self) -> PathBuf {
-        workspace().join(self.folder)
+    fn directory(&self) -> PathBuf {
+        workspace().join(self.directory)
     }
 
-    /// The folder of the programs in the cache.
+    /// The directory of the programs in the cache.
     fn bin(&self) -> Result<PathBuf> {
         let version = self.version()?;
         let digest = self.digest()?;
         let name = last_name(self.principal);
-        let folder = format!("{name}-{version}-{}", &digest[..12]);
-        Ok(cache_folder()?.join(folder).join("bin"))
+        let directory = format!("{name}-{version}-{}", &digest[..12]);
+        Ok(cache_directory()?.join(directory).join("bin"))
     }
 
     fn read(&self, name: &str) -> Result<String> {
-        std::fs::read_to_string(self.folder().join(name))
-            .with_context(|| format!("read {}/{name}", self.folder))
+        std::fs::read_to_string(self.directory().join(name))
+            .with_context(|| format!("read {}/{name}", self.directory))
     }
 
     /// The version of the principal module.
     fn version(&self) -> Result<String> {
         let version = version_of(self.principal, &self.read("go.mod")?).map(ToOwned::to_owned);
-        version.with_context(|| format!("{}/go.mod requires no {}", self.folder, self.principal))
+        version.with_context(|| format!("{}/go.mod requires no {}", self.directory, self.principal))
     }
 
     /// SHA-256, in hexadecimal, of the names and contents of all source files.
@@ -447,7 +449,7 @@ fn last_name(path: &str) -> &str {
 /// Builds `programs` with one call of `go build`, so that Go links one program while it compiles
 /// another.
 ///
-/// Go writes into a folder beside `bin`. Renaming finished programs into `bin` keeps unfinished
+/// Go writes into a directory beside `bin`. Renaming finished programs into `bin` keeps unfinished
 /// files out of it.
 fn go_build(module: &Module, version: &str, bin: &Path, programs: &[Program]) -> Result<()> {
     let names = programs
@@ -480,7 +482,7 @@ fn go_build(module: &Module, version: &str, bin: &Path, programs: &[Program]) ->
         .arg("-o")
         .arg(&unfinished)
         .args(programs.iter().map(|program| program.package))
-        .current_dir(module.folder())
+        .current_dir(module.directory())
         .env("CGO_ENABLED", "0")
         .stdin(Stdio::null())
         .stdout(Stdio::null())
@@ -574,7 +576,7 @@ mod tests {
             assert!(
                 module.version().unwrap().starts_with('v'),
                 "{}",
-                module.folder
+                module.directory
             );
         }
     }

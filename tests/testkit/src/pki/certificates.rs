@@ -31,11 +31,11 @@ pub struct Pair {
     pub key: &'static str,
 }
 
-/// Writes all files into `folder`.
+/// Writes all files into `directory`.
 ///
 /// # Errors
 /// A certificate cannot be created or written.
-pub fn write(folder: &Path) -> Result<()> {
+pub fn write(directory: &Path) -> Result<()> {
     let mut params = named("conformance authority");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![
@@ -45,7 +45,7 @@ pub fn write(folder: &Path) -> Result<()> {
     ];
     let authority =
         CertifiedIssuer::self_signed(params, KeyPair::generate()?).context("make an authority")?;
-    put(folder, CA, &authority.pem())?;
+    put(directory, CA, &authority.pem())?;
     let mut server = leaf("localhost", ExtendedKeyUsagePurpose::ServerAuth);
     server
         .subject_alt_names
@@ -65,14 +65,14 @@ pub fn write(folder: &Path) -> Result<()> {
         let certificate = params
             .signed_by(&key, &authority)
             .context("sign a certificate")?;
-        put(folder, pair.certificate, &certificate.pem())?;
-        put(folder, pair.key, &key.serialize_pem())?;
+        put(directory, pair.certificate, &certificate.pem())?;
+        put(directory, pair.key, &key.serialize_pem())?;
     }
     Ok(())
 }
 
-fn put(folder: &Path, file: &str, text: &str) -> Result<()> {
-    std::fs::write(folder.join(file), text).with_context(|| format!("write {file}"))
+fn put(directory: &Path, file: &str, text: &str) -> Result<()> {
+    std::fs::write(directory.join(file), text).with_context(|| format!("write {file}"))
 }
 
 fn leaf(name: &str, purpose: ExtendedKeyUsagePurpose) -> CertificateParams {

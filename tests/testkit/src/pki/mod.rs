@@ -179,7 +179,7 @@ fn sequence(elements: &[&[u8]]) -> Result<Vec<u8>> {
 
 /// A mounted Secret. Its files are links into a directory that Kubernetes replaces atomically.
 pub struct Volume {
-    folder: TempDir,
+    directory: TempDir,
     versions: AtomicU64,
 }
 
@@ -187,7 +187,7 @@ impl Volume {
     /// Creates a directory with these names and contents of files.
     pub fn new(files: &[(&str, &str)]) -> Result<Self> {
         let volume = Self {
-            folder: TempDir::with_prefix("warren-tls-")?,
+            directory: TempDir::with_prefix("warren-tls-")?,
             versions: AtomicU64::new(0),
         };
         volume.publish(files)?;
@@ -199,7 +199,7 @@ impl Volume {
 
     /// Returns the path of the file `name`.
     pub fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     /// Replaces all files.

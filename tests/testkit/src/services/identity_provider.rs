@@ -30,7 +30,7 @@ pub struct IdentityProvider {
     pub issuer: String,
     /// CA of its server certificate, in PEM.
     pub authority: String,
-    folder: TempDir,
+    directory: TempDir,
     address: SocketAddr,
     state: Arc<State>,
 }
@@ -83,8 +83,8 @@ impl IdentityProvider {
         params.subject_alt_names.push(SanType::IpAddress(host));
         let pair = KeyPair::generate()?;
         let certificate = params.self_signed(&pair)?;
-        let folder = TempDir::new()?;
-        std::fs::write(folder.path().join("ca.crt"), certificate.pem())?;
+        let directory = TempDir::new()?;
+        std::fs::write(directory.path().join("ca.crt"), certificate.pem())?;
         let issuer = format!("https://{address}/realm");
         let state = Arc::new(State {
             issuer: issuer.clone(),
@@ -97,7 +97,7 @@ impl IdentityProvider {
         let provider = Self {
             issuer,
             authority: certificate.pem(),
-            folder,
+            directory,
             address,
             state: state.clone(),
         };
@@ -143,7 +143,7 @@ impl IdentityProvider {
 
     /// The section of the broker's configuration that trusts this provider.
     pub fn section(&self) -> String {
-        let ca = self.folder.path().join("ca.crt");
+        let ca = self.directory.path().join("ca.crt");
         format!(
             "[[authentication.issuers]]\nissuer = '{}'\naudience = '{AUDIENCE}'\nca = '{}'\n",
             self.issuer,

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::cache::{Lock, cache_folder};
+use crate::cache::{Lock, cache_directory};
 use crate::command::output_of;
 use crate::connection::Connection;
 use crate::machine::packages::install_missing;
@@ -56,7 +56,7 @@ impl Chroot {
     }
 
     fn of_release(release: &str) -> Result<Self> {
-        let root = cache_folder()?.join(format!("rabbitmq-{release}"));
+        let root = cache_directory()?.join(format!("rabbitmq-{release}"));
         let _lock = Lock::of(
             &root.with_extension("lock"),
             "another run installs RabbitMQ",
@@ -210,17 +210,17 @@ pub struct Server {
     /// Starts the server again.
     command: Command,
     log: PathBuf,
-    _folder: TempDir,
+    _directory: TempDir,
     _ports: ClusterPorts,
     _management: Option<ReservedPort>,
 }
 
 /// Creates a directory that RabbitMQ's user can write.
-fn data_folder() -> Result<TempDir> {
-    let folder = tempfile::tempdir().context("make a directory for RabbitMQ's data")?;
-    std::fs::set_permissions(folder.path(), PermissionsExt::from_mode(0o777))
+fn data_directory() -> Result<TempDir> {
+    let directory = tempfile::tempdir().context("make a directory for RabbitMQ's data")?;
+    std::fs::set_permissions(directory.path(), PermissionsExt::from_mode(0o777))
         .context("open the data directory")?;
-    Ok(folder)
+    Ok(directory)
 }
 
 impl Server {
@@ -230,7 +230,7 @@ impl Server {
     /// # Errors
     /// RabbitMQ ends, or does not answer for two minutes. The error contains its output.
     pub fn start(chroot: &Chroot, config: &str) -> Result<Self> {
-        Self::start_in(chroot, data_folder()?, config, None)
+        Self::start_in(chroot, data_directory()?, config, None)
     }
 
     /// Starts RabbitMQ with its management API, shovels and the consistent-hash exchange.
@@ -246,9 +246,9 @@ impl Server {
     /// # Errors
     /// As for [`Self::start`].
     pub fn start_with_management_and(chroot: &Chroot, config: &str) -> Result<Self> {
-        let folder = data_folder()?;
+        let directory = data_directory()?;
         std::fs::write(
-            folder.path().join("enabled_plugins"),
+            directory.path().join("enabled_plugins"),
             "[rabbitmq_management,rabbitmq_shovel_management,rabbitmq_consistent_hash_exchange].\n",
         )
         .context("write RabbitMQ's plugins")?;
@@ -259,12 +259,12 @@ impl Server {
             address.ip(),
             address.port()
         );
-        Self::start_in(chroot, folder, &config, Some(port))
+        Self::start_in(chroot, directory, &config, Some(port))
     }
 
     fn start_in(
         chroot: &Chroot,
-        folder: TempDir,
+        directory: TempDir,
         config: &str,
         management: Option<ReservedPort>,
     ) -> Result<Self> {
@@ -272,9 +272,10 @@ impl Server {
         let (node, dist) = reserved.servers[0];
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, node));
         let config = format!("listeners.tcp.default = {address}\n{config}\n");
-        std::fs::write(folder.path().join("rabbitmq.conf"), config)
+        std::fs::write(directory.path().join("rabbitmq.conf"), config)
             .context("write rabbitmq.conf")?;
-        let log = test_logs::next_path("rabbitmq")?.unwrap_or_else(|| folder.path().join("output"));
+        let log =
+            test_logs::next_path("rabbitmq")?.unwrap_or_else(|| directory.path().join("output"));
         let output = File::create(&log).context("make a file for RabbitMQ's output")?;
         let port = |name: &str, port: u16| format!("{name}={port}");
         let ports = [
@@ -283,7 +284,7 @@ impl Server {
             port("RABBITMQ_DIST_PORT", dist),
             "RABBITMQ_ENABLED_PLUGINS_FILE=/mnt/data/enabled_plugins".to_owned(),
         ];
-        let mut command = chroot.server(folder.path(), &ports);
+        let mut command = chroot.server(directory.path(), &ports);
         command
             .stdin(Stdio::null())
             .stdout(output.try_clone()?)
@@ -294,7 +295,7 @@ impl Server {
             management: management.as_ref().map(|port| port.address),
             command,
             log,
-            _folder: folder,
+            _directory: directory,
             _ports: reserved,
             _management: management,
         };

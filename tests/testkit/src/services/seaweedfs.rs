@@ -36,7 +36,7 @@ pub struct SeaweedFs {
     https: ReservedPort,
     /// The self-signed certificate for HTTPS, in PEM.
     certificate: String,
-    _folder: TempDir,
+    _directory: TempDir,
 }
 
 impl SeaweedFs {
@@ -45,11 +45,11 @@ impl SeaweedFs {
     /// # Errors
     /// The program cannot be installed, or does not start.
     pub fn start() -> Result<Self> {
-        let folder = TempDir::with_prefix("warren-s3-")?;
-        let certificate = write_credentials(folder.path())?;
+        let directory = TempDir::with_prefix("warren-s3-")?;
+        let certificate = write_credentials(directory.path())?;
         let https = ReservedPort::new()?;
         let mut command = Command::new(conda::SEAWEEDFS.install()?);
-        command.current_dir(folder.path()).args(ARGUMENTS);
+        command.current_dir(directory.path()).args(ARGUMENTS);
         command.arg(format!("-s3.port.https={}", https.address.port()));
         let mut ports = Vec::new();
         for server in SERVERS {
@@ -58,7 +58,8 @@ impl SeaweedFs {
             command.arg(format!("-{server}.port.grpc={}", grpc.address.port()));
             ports.push([http, grpc]);
         }
-        let log = test_logs::next_path("seaweedfs")?.unwrap_or_else(|| folder.path().join("log"));
+        let log =
+            test_logs::next_path("seaweedfs")?.unwrap_or_else(|| directory.path().join("log"));
         command.stdin(Stdio::null()).stdout(Stdio::null());
         let process = command.stderr(File::create(&log)?).spawn();
         let server = Self {
@@ -66,7 +67,7 @@ impl SeaweedFs {
             ports,
             https,
             certificate,
-            _folder: folder,
+            _directory: directory,
         };
         retry(HANG, || server.create_bucket()).with_context(|| tail(&log))?;
         Ok(server)
@@ -86,7 +87,7 @@ impl SeaweedFs {
     fn create_bucket(&self) -> Result<()> {
         put(
             self.ports[2][0].address,
-            &format!("/buckets/{BUCKET}/folder"),
+            &format!("/buckets/{BUCKET}/directory"),
         )?;
         put(self.address(), &format!("/{BUCKET}/ready"))
     }
@@ -104,15 +105,15 @@ fn put(server: SocketAddr, path: &str) -> Result<()> {
 }
 
 /// Writes the user and the certificate of the server, and returns the certificate.
-fn write_credentials(folder: &Path) -> Result<String> {
+fn write_credentials(directory: &Path) -> Result<String> {
     let credentials = json!([{"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}]);
     let user = json!({"name": "warren", "credentials": credentials, "actions": ["Admin"]});
     let anonymous = json!({"name": "anonymous", "actions": [format!("Write:{BUCKET}")]});
     let users = json!({"identities": [user, anonymous]});
-    fs::write(folder.join("s3.json"), users.to_string())?;
+    fs::write(directory.join("s3.json"), users.to_string())?;
     let pair = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
-    fs::write(folder.join("tls.key"), pair.signing_key.serialize_pem())?;
-    fs::write(folder.join("tls.crt"), pair.cert.pem())?;
+    fs::write(directory.join("tls.key"), pair.signing_key.serialize_pem())?;
+    fs::write(directory.join("tls.crt"), pair.cert.pem())?;
     Ok(pair.cert.pem())
 }
 

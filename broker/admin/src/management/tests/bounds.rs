@@ -284,7 +284,7 @@ async fn abandoned_request_holds_its_permit_until_the_work_ends() {
         peer: (Ipv4Addr::LOCALHOST, 50_000).into(),
         via: None,
         amqp_clients: Arc::new(KeyedPermits::new(1, 1)),
-        figure_readers: Arc::new(Semaphore::new(1)),
+        statistics_readers: Arc::new(Semaphore::new(1)),
         permit: None,
         memory: Arc::new(RequestMemory::new(&handles.alarms)),
         handles,

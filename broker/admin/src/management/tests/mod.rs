@@ -29,7 +29,6 @@ mod definitions;
 mod diagnosed_queues;
 mod documents;
 mod drains;
-mod figures;
 mod messages;
 mod node_user;
 mod objects;
@@ -39,6 +38,7 @@ mod rights;
 mod scaling;
 mod shapes;
 mod shovels;
+mod statistics;
 mod ui;
 
 /// Only a node that hangs takes this long.
@@ -49,7 +49,7 @@ struct World {
     node: Node,
     admin: Admin,
     router: Router,
-    _folder: tempfile::TempDir,
+    _directory: tempfile::TempDir,
 }
 
 /// A response of the API.
@@ -77,7 +77,7 @@ impl World {
 
     /// Starts a node with settings from `config`, which can write files into a directory.
     async fn start_with(requests_per_second: u32, config: impl FnOnce(&Path) -> Config) -> Self {
-        let folder = tempfile::tempdir().expect("a directory for the data");
+        let directory = tempfile::tempdir().expect("a directory for the data");
         let free: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
         let listeners = ListenersConfig {
             amqp: vec![free],
@@ -86,9 +86,9 @@ impl World {
             ..ListenersConfig::default()
         };
         let config = Config {
-            data_dir: folder.path().to_path_buf(),
+            data_dir: directory.path().to_path_buf(),
             listeners,
-            ..config(folder.path())
+            ..config(directory.path())
         };
         let mut startup = Startup::prepare(Sources::default(), config.clone()).expect("free ports");
         let definitions = read_definitions(&config, false, &startup.metrics().problems)
@@ -108,7 +108,7 @@ impl World {
             node,
             admin,
             router,
-            _folder: folder,
+            _directory: directory,
         }
     }
 

@@ -1,4 +1,4 @@
-//! The management UI: files in the program, served at the root of the management port.
+//! The management UI: files in the binary, served at the root of the management port.
 //!
 //! The first file names all others below `page/VERSION/`. A browser asks for them once for each version of the broker.
 

@@ -70,8 +70,8 @@ pub(super) fn run(arguments: &[OsString]) -> u8 {
 
 /// Reads a script in the working directory, or else in a directory of `PATH`.
 fn read_script(file: &str) -> io::Result<String> {
-    let folders = std::env::var_os("PATH").unwrap_or_default();
-    let mut paths = std::env::split_paths(&folders).map(|folder| folder.join(file));
+    let directories = std::env::var_os("PATH").unwrap_or_default();
+    let mut paths = std::env::split_paths(&directories).map(|directory| directory.join(file));
     std::fs::read_to_string(file).or_else(|error| {
         let found = paths.find(|path| path.is_file());
         std::fs::read_to_string(found.ok_or(error)?)

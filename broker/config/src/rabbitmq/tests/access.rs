@@ -9,8 +9,8 @@ const VERIFY: &str = "ssl_options.verify = verify_peer\nssl_options.cacertfile =
 
 /// Reads `rabbitmq.conf`, and a second file whose path is in `variable`.
 fn read_both(conf: &str, variable: &str, text: &str) -> (Converted, String) {
-    let folder = tempfile::tempdir().expect("a directory");
-    let path = folder.path().join("second");
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().join("second");
     fs::write(&path, text).expect("written");
     read_file(
         "rabbitmq.conf",

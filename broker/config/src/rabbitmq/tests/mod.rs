@@ -6,8 +6,8 @@ mod access;
 
 /// Reads a configuration file and variables. Paths in the result have no directory.
 fn read_file(name: &str, text: &str, variables: &[(&str, &str)]) -> (Converted, String) {
-    let folder = tempfile::tempdir().expect("a directory");
-    let path = folder.path().join(name);
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().join(name);
     fs::write(&path, text).expect("written");
     let file = if name == "enabled_plugins" {
         "RABBITMQ_ENABLED_PLUGINS_FILE"
@@ -22,11 +22,12 @@ fn read_file(name: &str, text: &str, variables: &[(&str, &str)]) -> (Converted, 
     );
     let mut invalid = InvalidSettings::default();
     let mut converted = read(&all, "", &mut invalid);
-    let without_folder = |text: &str| text.replace(&format!("{}/", folder.path().display()), "");
+    let without_directory =
+        |text: &str| text.replace(&format!("{}/", directory.path().display()), "");
     for line in &mut converted.unsupported {
-        *line = without_folder(line);
+        *line = without_directory(line);
     }
-    (converted, without_folder(&invalid.to_string()))
+    (converted, without_directory(&invalid.to_string()))
 }
 
 /// Returns `key = value` for each setting that a file or a variable has set.
@@ -263,15 +264,15 @@ fn settings_of_variables_apply() {
 }
 
 #[test]
-fn files_of_a_folder_apply_in_the_order_of_their_names() {
-    let folder = tempfile::tempdir().expect("a directory");
+fn files_of_a_directory_apply_in_the_order_of_their_names() {
+    let directory = tempfile::tempdir().expect("a directory");
     let write =
-        |name: &str, text: &str| fs::write(folder.path().join(name), text).expect("written");
+        |name: &str, text: &str| fs::write(directory.path().join(name), text).expect("written");
     write("20-b.conf", "default_vhost = b");
     write("10-a.conf", "default_vhost = a");
     write("30-c.conf.bak", "default_vhost = c");
     for (pattern, vhost) in [("*.conf", "b"), ("10-a.conf", "a"), ("", "c")] {
-        let pattern = folder.path().join(pattern).into_os_string();
+        let pattern = directory.path().join(pattern).into_os_string();
         let variables = [("RABBITMQ_CONFIG_FILES".into(), pattern)];
         let converted = read(&variables, "", &mut InvalidSettings::default());
         assert_eq!(converted.default_vhost.as_deref(), Some(vhost));

@@ -64,7 +64,7 @@ use super::retry_delays::LoggedDelays;
 use super::store::{Extra, LoggedMessage, SharedStore};
 use super::stream::{Messages, SharedStream};
 use super::{QueueKind, QueueSettings};
-use crate::command::{Predecessor, Reference, program_for_version};
+use crate::command::{Predecessor, Reference, binary_for_version};
 use crate::encoding::{
     bit_if, put_marked, put_signed, put_varint, take_marked, take_signed, take_varint,
 };
@@ -95,7 +95,7 @@ const OVERHEAD: u8 = 1 << 7;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
     /// Another version wrote the snapshot.
-    #[error("snapshot has version {0}, this binary reads {VERSION}; run {program}", program = program_for_version(*.0, VERSION))]
+    #[error("snapshot has version {0}, this binary reads {VERSION}; run {binary}", binary = binary_for_version(*.0, VERSION))]
     Version(u8),
     /// The snapshot ends early, or a varint is too long.
     #[error("snapshot ends within a field")]

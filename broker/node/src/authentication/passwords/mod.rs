@@ -187,7 +187,7 @@ impl Passwords {
 
     /// Computes the hash of a password and compares it.
     ///
-    /// Clients that try one wrong password again and again, such as programs with an old
+    /// Clients that try one wrong password again and again, such as applications with an old
     /// configuration, count as one failure and do not delay others at their address.
     async fn compare(
         &self,

@@ -177,9 +177,9 @@ async fn user_from_variables_is_the_node_user() {
 
 #[tokio::test]
 async fn configured_user_replaces_guest() {
-    let folder = tempfile::tempdir().expect("a directory for the secrets");
-    let name_file = folder.path().join("username");
-    let password_file = folder.path().join("password");
+    let directory = tempfile::tempdir().expect("a directory for the secrets");
+    let name_file = directory.path().join("username");
+    let password_file = directory.path().join("password");
     std::fs::write(&name_file, "app\n").expect("written");
     std::fs::write(&password_file, "first").expect("written");
     let users = new_passwords(&with_default_user(DefaultUserConfig {
@@ -230,12 +230,15 @@ async fn configured_user_replaces_guest() {
 
 #[tokio::test]
 async fn next_and_previous_password_of_the_configured_user_are_valid() {
-    let folder = tempfile::tempdir().expect("a directory for the secrets");
-    let write =
-        |name: &str, text: &str| std::fs::write(folder.path().join(name), text).expect("written");
+    let directory = tempfile::tempdir().expect("a directory for the secrets");
+    let write = |name: &str, text: &str| {
+        std::fs::write(directory.path().join(name), text).expect("written")
+    };
     write("username", "app");
     write("password", "now");
-    let users = new_passwords(&with_default_user(files(&folder.path().join("username"))));
+    let users = new_passwords(&with_default_user(files(
+        &directory.path().join("username"),
+    )));
     let topology = topology([]);
     let check = async |password| {
         identity(&users, &topology, login("app", password))
@@ -475,9 +478,9 @@ fn simultaneous_logins_with_one_password_share_a_hash() {
 
 #[tokio::test]
 async fn configured_guest_can_log_in_from_other_hosts() {
-    let folder = tempfile::tempdir().expect("a directory for the secrets");
-    let name_file = folder.path().join("username");
-    let password_file = folder.path().join("password");
+    let directory = tempfile::tempdir().expect("a directory for the secrets");
+    let name_file = directory.path().join("username");
+    let password_file = directory.path().join("password");
     std::fs::write(&password_file, "first").expect("written");
     let topology = topology([("guest", Some(hash(HashingAlgorithm::Sha256)))]);
     for (name, password, is_match) in [("app", "secret", false), ("guest", "first", true)] {

@@ -25,7 +25,7 @@ struct ApiServer {
     asked: Arc<AtomicUsize>,
     /// The maximum number of simultaneous reviews.
     at_once: Arc<AtomicUsize>,
-    _folder: tempfile::TempDir,
+    _directory: tempfile::TempDir,
     reviews: Arc<TokenReviews>,
 }
 
@@ -70,8 +70,8 @@ impl ApiServer {
     }
 
     fn at(address: SocketAddr) -> Self {
-        let folder = tempfile::tempdir().expect("a directory");
-        let token = folder.path().join("token");
+        let directory = tempfile::tempdir().expect("a directory");
+        let token = directory.path().join("token");
         std::fs::write(&token, "our-own").expect("written");
         let config =
             format!("audience = 'warren'\napi_server = 'http://{address}'\ntoken_file = {token:?}");
@@ -81,7 +81,7 @@ impl ApiServer {
             address,
             asked: Arc::default(),
             at_once: Arc::default(),
-            _folder: folder,
+            _directory: directory,
             reviews,
         }
     }

@@ -12,13 +12,13 @@ fn load(config: &TlsConfig) -> Result<(), TlsError> {
 }
 
 struct Files {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 impl Files {
     fn new() -> Self {
         let files = Self {
-            folder: tempfile::tempdir().expect("a directory for the files"),
+            directory: tempfile::tempdir().expect("a directory for the files"),
         };
         let signed =
             rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("a certificate");
@@ -45,11 +45,11 @@ impl Files {
     }
 
     fn write(&self, name: &str, text: &str) {
-        std::fs::write(self.folder.path().join(name), text).expect("written");
+        std::fs::write(self.directory.path().join(name), text).expect("written");
     }
 
     fn config(&self, certificate: &str, key: &str, ca: &str) -> TlsConfig {
-        let path = |name: &str| self.folder.path().join(name);
+        let path = |name: &str| self.directory.path().join(name);
         TlsConfig {
             certificate: path(certificate),
             key: path(key),
@@ -146,7 +146,7 @@ fn error_names_the_invalid_file_and_its_setting() {
         ),
     ] {
         let error = load(&config).expect_err(file).to_string();
-        let path = files.folder.path().join(file).display().to_string();
+        let path = files.directory.path().join(file).display().to_string();
         assert_eq!(
             error
                 .matches(&format!("{path}, which is {setting}"))

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use warren_amqp::{Frame, ToClient, basic, decode_frame};
 
-use super::program::ProgramState;
+use super::application::ApplicationState;
 use super::{Connection, Output};
 use crate::content::unexpected_content;
 use crate::error::Refusal;
@@ -70,7 +70,7 @@ impl Connection {
                         && self.message(channel, first)?
                     {
                         let parts = parts.into_iter().map(Bytes::from);
-                        parts.for_each(|part| out.program.push(&part));
+                        parts.for_each(|part| out.application.push(&part));
                     }
                 }
             }
@@ -86,8 +86,8 @@ impl Connection {
             ToClient::ConnectionOpenOk(_) => {
                 self.broker = BrokerState::Open;
                 self.is_accepted = true;
-                if self.program == ProgramState::Opening {
-                    self.open_program(out);
+                if self.application == ApplicationState::Opening {
+                    self.open_application(out);
                 }
                 self.restore(out);
                 self.check_restored(out);
@@ -100,7 +100,7 @@ impl Connection {
                 if self.capabilities.connection_blocked && !self.is_blocked =>
             {
                 self.broker_blocks = matches!(method, ToClient::ConnectionBlocked(_));
-                method.encode(0, out.program.end());
+                method.encode(0, out.application.end());
             }
             _ => {}
         }
@@ -114,7 +114,7 @@ impl Connection {
         out: &mut Output,
     ) -> Result<(), Refusal> {
         match method {
-            // The program has left the channel in the meantime.
+            // The application has left the channel in the meantime.
             _ if !self.channels.contains_key(&number) => Ok(()),
             ToClient::BasicAck(ack) => self.confirm(number, *ack, false, out),
             ToClient::BasicNack(nack) => {
@@ -144,7 +144,7 @@ impl Connection {
             ToClient::BasicCancel(cancel) => {
                 self.consumer_cancelled(number, cancel.consumer_tag);
                 if self.capabilities.consumer_cancel_notify {
-                    out.program.end().extend_from_slice(raw);
+                    out.application.end().extend_from_slice(raw);
                 }
                 Ok(())
             }

@@ -4,8 +4,8 @@ use alloc::vec::Vec;
 
 use warren_amqp::{Frame, ReplyCode, ToClient, ToServer, channel, connection};
 
+use super::application::ApplicationState;
 use super::broker::BrokerState;
-use super::program::ProgramState;
 use super::{Connection, Output};
 use crate::channel::{Answer, Channel, ChannelState, Mode, open_frame};
 use crate::error::{REGULAR_CLOSE, Refusal};
@@ -13,16 +13,16 @@ use crate::limits::{DECLARED_MILLIS, HANDSHAKE_MILLIS};
 
 impl Connection {
     /// Handles `connection.close`. The answer waits until all publishes are confirmed and all settlements committed.
-    pub(super) fn program_closes(&mut self, out: &mut Output) {
-        self.program = ProgramState::Closing;
+    pub(super) fn application_closes(&mut self, out: &mut Output) {
+        self.application = ApplicationState::Closing;
         self.stop_consuming();
         self.close_broker_if_settled(out);
     }
 
     /// Answers `connection.close`.
-    pub(super) fn finish_program_close(&mut self, out: &mut Output) {
-        ToClient::ConnectionCloseOk(connection::CloseOk).encode(0, out.program.end());
-        self.program = ProgramState::Closed;
+    pub(super) fn finish_application_close(&mut self, out: &mut Output) {
+        ToClient::ConnectionCloseOk(connection::CloseOk).encode(0, out.application.end());
+        self.application = ApplicationState::Closed;
     }
 
     /// Waits for `connection.close-ok` and ignores all other frames.
@@ -34,19 +34,19 @@ impl Connection {
             && let Ok(ToServer::ConnectionCloseOk(_) | ToServer::ConnectionClose(_)) =
                 ToServer::decode(payload)
         {
-            self.program = ProgramState::Closed;
+            self.application = ApplicationState::Closed;
         }
     }
 
-    /// Closes the program's connection with a reason.
-    pub(super) fn refuse_program(&mut self, refusal: &Refusal, out: &mut Output) {
+    /// Closes the application's connection with a reason.
+    pub(super) fn refuse_application(&mut self, refusal: &Refusal, out: &mut Output) {
         out.notices.push(alloc::format!(
             "closing the connection of the application: {}",
             refusal.text
         ));
         let text = refusal.reply_text();
-        ToClient::ConnectionClose(refusal.connection_close(&text)).encode(0, out.program.end());
-        self.program = ProgramState::Refused;
+        ToClient::ConnectionClose(refusal.connection_close(&text)).encode(0, out.application.end());
+        self.application = ApplicationState::Refused;
         self.deadline = Some(self.now.saturating_add(HANDSHAKE_MILLIS));
         for channel in core::mem::take(&mut self.channels).into_values() {
             self.buffered -= channel.size();
@@ -54,15 +54,15 @@ impl Connection {
         self.close_broker_if_settled(out);
     }
 
-    /// Closes the connection to the broker if the program has ended and all publishes are
+    /// Closes the connection to the broker if the application has ended and all publishes are
     /// confirmed.
     pub(super) fn close_broker_if_settled(&mut self, out: &mut Output) {
         if self.needs_broker() {
             return;
         }
         match self.broker {
-            BrokerState::Disconnected if self.program == ProgramState::Closing => {
-                self.finish_program_close(out);
+            BrokerState::Disconnected if self.application == ApplicationState::Closing => {
+                self.finish_application_close(out);
             }
             BrokerState::Disconnected | BrokerState::Closing => {}
             BrokerState::Open => {
@@ -81,7 +81,7 @@ impl Connection {
         }
     }
 
-    /// Handles `connection.close`. The program only learns of errors that it has caused.
+    /// Handles `connection.close`. The application only learns of errors that it has caused.
     pub(super) fn broker_closes(&mut self, close: &connection::Close<'_>, out: &mut Output) {
         ToServer::ConnectionCloseOk(connection::CloseOk).encode(0, out.broker.end());
         let code = ReplyCode::from_code(close.reply_code).unwrap_or(ReplyCode::InternalError);
@@ -93,15 +93,15 @@ impl Connection {
         let is_temporary = code == ReplyCode::ConnectionForced
             || code == ReplyCode::ResourceError && close.class_id == 0;
         let refusal = Refusal::new(code, text).caused_by((close.class_id, close.method_id));
-        match self.program {
+        match self.application {
             _ if !is_open => self.broker_refuses(code, text, out),
             _ if is_temporary => {}
-            ProgramState::Running => self.refuse_program(&refusal, out),
+            ApplicationState::Running => self.refuse_application(&refusal, out),
             _ => self.drop_publishes(&refusal, out),
         }
     }
 
-    /// Drops the last publishes of a program that has ended, because the broker does not accept them.
+    /// Drops the last publishes of an application that has ended, because the broker does not accept them.
     pub(super) fn drop_publishes(&mut self, refusal: &Refusal, out: &mut Output) {
         out.notices.push(alloc::format!(
             "the broker refuses the last publishes of an application: {}",
@@ -157,12 +157,12 @@ impl Connection {
         };
         match channel.state {
             ChannelState::Opening | ChannelState::Open => self.end_channel(number, out),
-            // The sidecar is closing the channel because of an error. The program's own request
+            // The sidecar is closing the channel because of an error. The application's own request
             // makes the error pointless.
             ChannelState::Closing => channel.refusal = None,
             ChannelState::Restoring | ChannelState::Refused { .. } => {
                 let close_ok = ToClient::ChannelCloseOk(channel::CloseOk);
-                close_ok.encode(number, out.program.end());
+                close_ok.encode(number, out.application.end());
             }
         }
     }
@@ -179,7 +179,7 @@ impl Connection {
         self.forget_ended_queues(consumers.into_values());
     }
 
-    /// Closes a channel at the broker if the program has closed it, and no publish or settlement can be lost with it.
+    /// Closes a channel at the broker if the application has closed it, and no publish or settlement can be lost with it.
     pub(super) fn close_channel_if_settled(&mut self, number: u16, out: &mut Output) {
         let Some(channel) = self.channels.get_mut(&number) else {
             return;
@@ -194,7 +194,7 @@ impl Connection {
         self.request(number, &close, Answer::Forward, out);
     }
 
-    /// Closes a channel of the program with a reason. `broker_waits`: the broker has closed it.
+    /// Closes a channel of the application with a reason. `broker_waits`: the broker has closed it.
     pub(super) fn refuse_channel(
         &mut self,
         number: u16,
@@ -208,10 +208,10 @@ impl Connection {
         self.buffered -= channel.clear();
         let refused = ChannelState::Refused { broker_waits };
         let before = core::mem::replace(&mut channel.state, refused);
-        ToClient::ChannelClose(*close).encode(number, out.program.end());
+        ToClient::ChannelClose(*close).encode(number, out.application.end());
         if before == ChannelState::Closing && channel.refusal.take().is_none() {
-            // Both sides close the channel, so the program gets an answer, too.
-            ToClient::ChannelCloseOk(channel::CloseOk).encode(number, out.program.end());
+            // Both sides close the channel, so the application gets an answer, too.
+            ToClient::ChannelCloseOk(channel::CloseOk).encode(number, out.application.end());
         }
         self.unblock(out);
     }
@@ -240,7 +240,7 @@ impl Connection {
             let text = alloc::format!(
                 "cannot restore the queues of this connection after an outage: {text}"
             );
-            self.refuse_program(&Refusal::new(code, text), out);
+            self.refuse_application(&Refusal::new(code, text), out);
         } else {
             self.refuse_channel(number, close, true, out);
             self.check_restored(out);
@@ -254,7 +254,7 @@ impl Connection {
             // The broker may not have noticed yet that the old connection is gone, which still owns
             // exclusive queues and consumers.
             ReplyCode::ResourceLocked | ReplyCode::AccessRefused => !self.is_time_over(),
-            // The program that declared the queue or exchange may not be connected again yet.
+            // The application that declared the queue or exchange may not be connected again yet.
             ReplyCode::NotFound => self
                 .refused_since
                 .is_none_or(|since| self.now < since.saturating_add(DECLARED_MILLIS)),
@@ -262,8 +262,8 @@ impl Connection {
         }
     }
 
-    /// Handles `channel.close` of the broker after the program's own was sent. The broker answers that
-    /// one, too, so the program gets a single answer.
+    /// Handles `channel.close` of the broker after the application's own was sent. The broker answers that
+    /// one, too, so the application gets a single answer.
     fn both_close_channel(&mut self, number: u16, out: &mut Output) {
         if let Some(channel) = self.channels.get_mut(&number) {
             let close = channel.requests.pop_back();
@@ -275,12 +275,12 @@ impl Connection {
         self.check_restored(out);
     }
 
-    /// Handles `channel.close-ok`. The program gets it, or the error that has closed the channel.
+    /// Handles `channel.close-ok`. The application gets it, or the error that has closed the channel.
     pub(super) fn channel_closed(&mut self, number: u16, raw: &[u8], out: &mut Output) {
         let channel = self.channels.get_mut(&number);
         let Some(refusal) = channel.and_then(|channel| channel.refusal.clone()) else {
             self.remove_channel(number);
-            out.program.end().extend_from_slice(raw);
+            out.application.end().extend_from_slice(raw);
             return;
         };
         let text = refusal.reply_text();

@@ -1,4 +1,4 @@
-//! Messages for the program, and the end of its consumers.
+//! Messages for the application, and the end of its consumers.
 
 use alloc::sync::Arc;
 
@@ -24,7 +24,7 @@ impl Connection {
         let content = &bytes[method_frame.len()..];
         if let Some(len) = content_len(content, number, FRAME_MAX, u64::MAX) {
             let len = method_frame.len() + len;
-            let end = out.program.end();
+            let end = out.application.end();
             let start = end.len();
             end.extend_from_slice(&bytes[..len]);
             let is_sent = self.message(number, &mut end[start..]);
@@ -39,8 +39,8 @@ impl Connection {
         Ok(method_frame.len())
     }
 
-    /// Prepares a complete message for the program. `frames` begins with its method and header. Returns false if the
-    /// program does not get it.
+    /// Prepares a complete message for the application. `frames` begins with its method and header. Returns false if the
+    /// application does not get it.
     pub(super) fn message(&mut self, number: u16, frames: &mut [u8]) -> Result<bool, Refusal> {
         self.messages += 1;
         let Some(channel) = self.channels.get_mut(&number) else {
@@ -52,7 +52,7 @@ impl Connection {
         };
         let identity = channel.claims.identity.take();
         let (broker_tag, at, queue) = match ToClient::decode(payload)? {
-            // The program has ended or will end, so the broker keeps the message.
+            // The application has ended or will end, so the broker keeps the message.
             ToClient::BasicDeliver(_) if self.is_stopping || !channel.is_usable() => {
                 return Ok(false);
             }
@@ -160,7 +160,7 @@ impl Connection {
         }
     }
 
-    /// Drops the requests and unread messages of a program that reads no more. Its publishes may need the
+    /// Drops the requests and unread messages of an application that reads no more. Its publishes may need the
     /// other requests, such as `channel.open`.
     pub(super) fn stop_consuming(&mut self) {
         for channel in self.channels.values_mut() {

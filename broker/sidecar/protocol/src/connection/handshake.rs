@@ -1,4 +1,4 @@
-//! The handshakes with the program and with the broker (AMQP 0-9-1 §2.2.4).
+//! The handshakes with the application and with the broker (AMQP 0-9-1 §2.2.4).
 
 use warren_amqp::frame::{PROTOCOL_HEADER, decode_protocol_header};
 use warren_amqp::{
@@ -6,13 +6,13 @@ use warren_amqp::{
     limits, server_properties,
 };
 
+use super::application::ApplicationState;
 use super::broker::BrokerState;
-use super::program::ProgramState;
 use super::{Connection, Output};
 use crate::error::Refusal;
 use crate::limits::{BROKER_HEARTBEAT_SECS, CHANNEL_MAX, FRAME_MAX};
 
-/// Capabilities of the program in `connection.start-ok`.
+/// Capabilities of the application in `connection.start-ok`.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Capabilities {
     pub(super) consumer_cancel_notify: bool,
@@ -32,8 +32,8 @@ impl Connection {
                     mechanisms: b"PLAIN AMQPLAIN EXTERNAL ANONYMOUS",
                     locales: b"en_US",
                 };
-                ToClient::ConnectionStart(start).encode(0, out.program.end());
-                self.program = ProgramState::StartOk;
+                ToClient::ConnectionStart(start).encode(0, out.application.end());
+                self.application = ApplicationState::StartOk;
                 len
             }
             Err(_) => {
@@ -41,14 +41,14 @@ impl Connection {
                     "the application does not speak AMQP 0-9-1 on this port; TLS is not needed here"
                         .into(),
                 );
-                out.program.end().extend_from_slice(&PROTOCOL_HEADER);
-                self.program = ProgramState::Closed;
+                out.application.end().extend_from_slice(&PROTOCOL_HEADER);
+                self.application = ApplicationState::Closed;
                 0
             }
         }
     }
 
-    /// Keeps the program's properties for the broker, with those of the sidecar.
+    /// Keeps the application's properties for the broker, with those of the sidecar.
     pub(super) fn start_ok(&mut self, properties: Table<'_>) -> Result<(), Refusal> {
         properties.validate(&limits::TABLE_BEFORE_LOGIN)?;
         self.capabilities = Capabilities {
@@ -86,14 +86,14 @@ impl Connection {
             return Err(Refusal::new(ReplyCode::NotAllowed, text));
         }
         self.tune = tune_ok;
-        self.program = ProgramState::Open;
+        self.application = ApplicationState::Open;
         Ok(())
     }
 
     /// Answers `connection.open`.
-    pub(super) fn open_program(&mut self, out: &mut Output) {
-        ToClient::ConnectionOpenOk(connection::OpenOk).encode(0, out.program.end());
-        self.program = ProgramState::Running;
+    pub(super) fn open_application(&mut self, out: &mut Output) {
+        ToClient::ConnectionOpenOk(connection::OpenOk).encode(0, out.application.end());
+        self.application = ApplicationState::Running;
     }
 
     /// Sends the protocol header. `password` is for `connection.start-ok`.
@@ -181,7 +181,7 @@ fn is_missing_permission(text: &str) -> bool {
     text.starts_with("access to vhost '") && text.ends_with('\'')
 }
 
-/// Capabilities of the sidecar, independent of those of the program.
+/// Capabilities of the sidecar, independent of those of the application.
 const BROKER_CAPABILITIES: [&str; 6] = [
     "publisher_confirms",
     "authentication_failure_close",

@@ -1,11 +1,11 @@
 //! State and inputs of a connection.
 
+mod application;
 mod broker;
 mod close;
 mod deliver;
 mod handshake;
 mod memory;
-mod program;
 mod publish;
 mod request;
 mod restore;
@@ -27,9 +27,9 @@ use crate::limits::{
     MESSAGE_BYTES, OUTPUT_BYTES,
 };
 use crate::send_queue::SendQueue;
+use application::ApplicationState;
 use broker::BrokerState;
 use handshake::Capabilities;
-use program::ProgramState;
 use settle::Sync;
 
 pub use memory::UsedMemory;
@@ -39,19 +39,19 @@ pub use memory::UsedMemory;
 pub struct Settings {
     /// User name at the broker. Empty for a token, which names its user.
     pub user: String,
-    /// Virtual host of programs that open the default `/`.
+    /// Virtual host of applications that open the default `/`.
     pub vhost: String,
     /// Maximum size of a message body in bytes.
     pub message_bytes: u64,
-    /// Time in milliseconds for the broker to accept a connection before the program gets an error.
+    /// Time in milliseconds for the broker to accept a connection before the application gets an error.
     ///
-    /// A program waits this long for the first connection. If the broker refuses a connection, for
+    /// An application waits this long for the first connection. If the broker refuses a connection, for
     /// example because the operator has not created the user yet, the time starts again. Once the
-    /// broker has accepted the program, an unreachable broker is awaited without a limit.
+    /// broker has accepted the application, an unreachable broker is awaited without a limit.
     pub accept_millis: u64,
-    /// Message for the program and the log when the broker refuses the token.
+    /// Message for the application and the log when the broker refuses the token.
     pub login_refused: String,
-    /// Texts for `client-properties` that a program does not have itself, such as `connection_name`.
+    /// Texts for `client-properties` that an application does not have itself, such as `connection_name`.
     pub properties: Vec<(String, String)>,
 }
 
@@ -71,8 +71,8 @@ impl Default for Settings {
 /// Outputs of a connection. The caller sends the bytes and removes them.
 #[derive(Debug, Default)]
 pub struct Output {
-    /// Bytes for the program.
-    pub program: SendQueue,
+    /// Bytes for the application.
+    pub application: SendQueue,
     /// Bytes for the broker.
     pub broker: SendQueue,
     /// Reason to close the connection to the broker. Call [`Connection::broker_lost`] afterwards.
@@ -81,13 +81,13 @@ pub struct Output {
     pub notices: Vec<String>,
 }
 
-/// A connection of a program, which outlives its connections to the broker.
+/// A connection of an application, which outlives its connections to the broker.
 ///
 /// All times are milliseconds since the same arbitrary moment.
 #[derive(Debug)]
 pub struct Connection {
     settings: Arc<Settings>,
-    program: ProgramState,
+    application: ApplicationState,
     broker: BrokerState,
     capabilities: Capabilities,
     /// Set if the broker knows the class `claim`. One of an earlier release does not.
@@ -113,7 +113,7 @@ pub struct Connection {
     /// Bytes of publishes and requests without an answer.
     buffered: usize,
     /// Received bytes of incomplete frames.
-    program_partial: usize,
+    application_partial: usize,
     broker_partial: usize,
     /// Number of complete messages in both directions.
     messages: u64,
@@ -123,13 +123,13 @@ pub struct Connection {
     are_deliveries_full: bool,
     /// [`Self::messages`] when this connection began to finish its messages although memory is full.
     turn: Option<u64>,
-    /// The last time at which the program sent bytes, or had to wait.
+    /// The last time at which the application sent bytes, or had to wait.
     turn_progress: u64,
     /// Set after `connection.blocked` of the sidecar itself.
     is_blocked: bool,
     /// Set after `connection.blocked` of the broker.
     broker_blocks: bool,
-    /// Set when the process ends. Programs get no more messages.
+    /// Set when the process ends. Applications get no more messages.
     is_stopping: bool,
     deadline: Option<u64>,
     /// The time of the last input or tick.
@@ -138,12 +138,12 @@ pub struct Connection {
     waiting_since: Option<u64>,
     /// The time of the first refusal since then.
     refused_since: Option<u64>,
-    /// Set when the broker has accepted the program for the first time.
+    /// Set when the broker has accepted the application for the first time.
     is_accepted: bool,
     /// The last reason why the broker was not reached or refused the connection.
     failure: Option<Refusal>,
-    program_heartbeat: u64,
-    program_read: u64,
+    application_heartbeat: u64,
+    application_read: u64,
     broker_heartbeat: u64,
     broker_read: u64,
     /// Time after [`Self::broker_read`] at which a silent connection ends. `None`: the broker is not silent.
@@ -151,11 +151,11 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Creates the state for a program that connected at `now`. `seed` is unpredictable.
+    /// Creates the state for an application that connected at `now`. `seed` is unpredictable.
     pub fn new(settings: Arc<Settings>, seed: u128, now: u64) -> Self {
         Self {
             settings,
-            program: ProgramState::Header,
+            application: ApplicationState::Header,
             broker: BrokerState::Disconnected,
             capabilities: Capabilities::default(),
             broker_has_claims: false,
@@ -176,7 +176,7 @@ impl Connection {
             order: 0,
             publishing: 0,
             buffered: 0,
-            program_partial: 0,
+            application_partial: 0,
             broker_partial: 0,
             messages: 0,
             is_buffer_full: false,
@@ -192,42 +192,42 @@ impl Connection {
             refused_since: None,
             is_accepted: false,
             failure: None,
-            program_heartbeat: now,
-            program_read: now,
+            application_heartbeat: now,
+            application_read: now,
             broker_heartbeat: now,
             broker_read: now,
             silence_limit: None,
         }
     }
 
-    /// Handles bytes from the program. Returns the number of consumed bytes; the caller passes the
+    /// Handles bytes from the application. Returns the number of consumed bytes; the caller passes the
     /// others again, together with later ones.
-    pub fn read_program(&mut self, bytes: &[u8], now: u64, out: &mut Output) -> usize {
+    pub fn read_application(&mut self, bytes: &[u8], now: u64, out: &mut Output) -> usize {
         self.now = now;
-        self.program_read = now;
+        self.application_read = now;
         self.turn_progress = now;
         let mut consumed = 0;
-        while self.reads_program(out) {
-            match self.program_input(&bytes[consumed..], out) {
+        while self.reads_application(out) {
+            match self.application_input(&bytes[consumed..], out) {
                 Ok(0) => break,
                 Ok(len) => consumed += len,
                 Err(refusal) => {
                     // The frames behind an invalid one cannot be found.
                     consumed = bytes.len();
-                    if self.program == ProgramState::Refused {
-                        self.program = ProgramState::Closed;
+                    if self.application == ApplicationState::Refused {
+                        self.application = ApplicationState::Closed;
                     } else {
-                        self.refuse_program(&refusal, out);
+                        self.refuse_application(&refusal, out);
                     }
                 }
             }
         }
-        self.program_partial = bytes.len() - consumed;
+        self.application_partial = bytes.len() - consumed;
         self.sync_if_due(out);
         consumed
     }
 
-    /// Handles bytes from the broker, see [`Self::read_program`].
+    /// Handles bytes from the broker, see [`Self::read_application`].
     pub fn read_broker(&mut self, bytes: &[u8], now: u64, out: &mut Output) -> usize {
         self.now = now;
         self.end_silence(now);
@@ -251,16 +251,16 @@ impl Connection {
         consumed
     }
 
-    /// Returns true if the caller should read from the program.
-    pub fn reads_program(&self, out: &Output) -> bool {
-        match self.program {
-            ProgramState::Running => self.may_publish() && out.broker.len() < OUTPUT_BYTES,
-            // A program that left in the middle of a frame is not refused, because its complete
+    /// Returns true if the caller should read from the application.
+    pub fn reads_application(&self, out: &Output) -> bool {
+        match self.application {
+            ApplicationState::Running => self.may_publish() && out.broker.len() < OUTPUT_BYTES,
+            // An application that left in the middle of a frame is not refused, because its complete
             // publishes still go to the broker.
-            ProgramState::Opening
-            | ProgramState::Closing
-            | ProgramState::Closed
-            | ProgramState::Left => false,
+            ApplicationState::Opening
+            | ApplicationState::Closing
+            | ApplicationState::Closed
+            | ApplicationState::Left => false,
             _ => true,
         }
     }
@@ -269,40 +269,45 @@ impl Connection {
     pub fn reads_broker(&self, out: &Output) -> bool {
         if self.are_deliveries_full && self.turn.is_none() {
             // A confirm may come next, which frees memory.
-            return !self.broker.is_open() || out.program.is_empty() && !self.is_delivering();
+            return !self.broker.is_open() || out.application.is_empty() && !self.is_delivering();
         }
-        // A program that waits for confirms may not read deliveries, and the confirms are behind them.
+        // An application that waits for confirms may not read deliveries, and the confirms are behind them.
         let limit = if self.is_full() {
             HELD_OUTPUT_BYTES
         } else {
             OUTPUT_BYTES
         };
-        !self.broker.is_open() || out.program.len() < limit
+        !self.broker.is_open() || out.application.len() < limit
     }
 
     /// Returns true if the connection needs a connection to the broker.
     pub fn needs_broker(&self) -> bool {
-        match self.program {
-            ProgramState::Opening | ProgramState::Running => true,
-            ProgramState::Closing | ProgramState::Left => self.has_unconfirmed(),
+        match self.application {
+            ApplicationState::Opening | ApplicationState::Running => true,
+            ApplicationState::Closing | ApplicationState::Left => self.has_unconfirmed(),
             _ => false,
         }
     }
 
-    /// Returns true if the socket of the program can be closed after the output was sent.
-    pub fn is_program_closed(&self) -> bool {
-        matches!(self.program, ProgramState::Closed | ProgramState::Left)
+    /// Returns true if the socket of the application can be closed after the output was sent.
+    pub fn is_application_closed(&self) -> bool {
+        matches!(
+            self.application,
+            ApplicationState::Closed | ApplicationState::Left
+        )
     }
 
-    /// Returns true if the program has closed its socket or sends no heartbeats. The caller should
+    /// Returns true if the application has closed its socket or sends no heartbeats. The caller should
     /// close the socket.
-    pub fn has_program_left(&self) -> bool {
-        self.program == ProgramState::Left
+    pub fn has_application_left(&self) -> bool {
+        self.application == ApplicationState::Left
     }
 
     /// Returns true if both sides are closed.
     pub fn is_finished(&self) -> bool {
-        self.is_program_closed() && self.broker == BrokerState::Disconnected && !self.needs_broker()
+        self.is_application_closed()
+            && self.broker == BrokerState::Disconnected
+            && !self.needs_broker()
     }
 
     /// Starts the handshake on a new connection to the broker. `password` may be a token.
@@ -327,8 +332,8 @@ impl Connection {
         self.broker = BrokerState::Disconnected;
         self.broker_partial = 0;
         self.sync = Sync::Idle;
-        if self.program == ProgramState::Closing && !self.has_unconfirmed() {
-            self.finish_program_close(out);
+        if self.application == ApplicationState::Closing && !self.has_unconfirmed() {
+            self.finish_application_close(out);
         }
         if self.needs_broker() {
             self.waiting_since.get_or_insert(now);
@@ -338,24 +343,28 @@ impl Connection {
         for channel in self.channels.values_mut() {
             channel.broker_lost();
         }
-        if matches!(self.program, ProgramState::Closing | ProgramState::Left) {
+        if matches!(
+            self.application,
+            ApplicationState::Closing | ApplicationState::Left
+        ) {
             self.stop_consuming();
         }
         self.end_transactions(out);
         // A new connection to the broker is not blocked at first.
-        if core::mem::take(&mut self.broker_blocks) && self.program == ProgramState::Running {
-            ToClient::ConnectionUnblocked(connection::Unblocked).encode(0, out.program.end());
+        if core::mem::take(&mut self.broker_blocks) && self.application == ApplicationState::Running
+        {
+            ToClient::ConnectionUnblocked(connection::Unblocked).encode(0, out.application.end());
         }
         self.block_if_full(out);
     }
 
-    /// Handles the end of the program's socket. Its publishes and settlements are still delivered.
-    pub fn program_left(&mut self, out: &mut Output) {
-        if self.program == ProgramState::Left {
+    /// Handles the end of the application's socket. Its publishes and settlements are still delivered.
+    pub fn application_left(&mut self, out: &mut Output) {
+        if self.application == ApplicationState::Left {
             return;
         }
-        self.program = ProgramState::Left;
-        self.program_partial = 0;
+        self.application = ApplicationState::Left;
+        self.application_partial = 0;
         for channel in self.channels.values_mut() {
             channel.publish = None;
         }
@@ -388,7 +397,7 @@ impl Connection {
         self.broker.is_open() && self.waiting_since.is_none()
     }
 
-    /// Returns true if the program has declared queues that can end with the connection to the broker.
+    /// Returns true if the application has declared queues that can end with the connection to the broker.
     pub fn has_temporary_queues(&self) -> bool {
         self.declarations.has_queues()
     }

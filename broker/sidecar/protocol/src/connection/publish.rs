@@ -1,11 +1,11 @@
-//! Publishes of the program and their confirms.
+//! Publishes of the application and their confirms.
 
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 use warren_amqp::{Frame, ReplyCode, ToClient, ToServer, basic, confirm, connection};
 
-use super::program::ProgramState;
+use super::application::ApplicationState;
 use super::{Connection, Output};
 use crate::channel::{Answer, Channel, Mode, Publish};
 use crate::content::{Assembly, content_len, unexpected_content};
@@ -134,7 +134,7 @@ impl Connection {
         self.block_if_full(out);
     }
 
-    /// Returns true if the broker has to confirm publishes before the program sends more.
+    /// Returns true if the broker has to confirm publishes before the application sends more.
     pub(super) fn is_full(&self) -> bool {
         self.is_buffer_full || self.is_channel_full()
     }
@@ -144,7 +144,7 @@ impl Connection {
         channel.is_some_and(Channel::is_full)
     }
 
-    /// Forwards a confirm for a publish that the program wants confirmed.
+    /// Forwards a confirm for a publish that the application wants confirmed.
     pub(super) fn confirm(
         &mut self,
         number: u16,
@@ -169,14 +169,14 @@ impl Connection {
                     multiple,
                     requeue: false,
                 };
-                ToClient::BasicNack(nack).encode(number, out.program.end());
+                ToClient::BasicNack(nack).encode(number, out.application.end());
             }
             Some(delivery_tag) => {
                 let ack = basic::Ack {
                     delivery_tag,
                     multiple,
                 };
-                ToClient::BasicAck(ack).encode(number, out.program.end());
+                ToClient::BasicAck(ack).encode(number, out.application.end());
             }
             None => {}
         }
@@ -188,13 +188,13 @@ impl Connection {
 
     /// Sends `connection.blocked` when the buffer is full during an outage.
     pub(super) fn block_if_full(&mut self, out: &mut Output) {
-        let is_running = self.program == ProgramState::Running && !self.broker.is_open();
+        let is_running = self.application == ApplicationState::Running && !self.broker.is_open();
         if is_running && self.is_full() && !self.is_blocked && self.capabilities.connection_blocked
         {
             self.is_blocked = true;
             let reason = "the broker is not reachable, and the sidecar's buffer is full";
             ToClient::ConnectionBlocked(connection::Blocked { reason })
-                .encode(0, out.program.end());
+                .encode(0, out.application.end());
         }
     }
 
@@ -202,7 +202,7 @@ impl Connection {
     pub(super) fn unblock(&mut self, out: &mut Output) {
         if self.is_blocked && !self.is_full() {
             self.is_blocked = false;
-            ToClient::ConnectionUnblocked(connection::Unblocked).encode(0, out.program.end());
+            ToClient::ConnectionUnblocked(connection::Unblocked).encode(0, out.application.end());
         }
     }
 }

@@ -5,8 +5,8 @@ use alloc::vec::Vec;
 
 use warren_amqp::{ReplyCode, ToClient, ToServer, basic, confirm, exchange, queue};
 
+use super::application::ApplicationState;
 use super::broker::BrokerState;
-use super::program::ProgramState;
 use super::{Connection, Output};
 use crate::channel::{Answer, Channel, ChannelState, Consumer, Mode, Request, StreamPosition};
 use crate::declarations::decode;
@@ -90,13 +90,13 @@ impl Connection {
         raw: &[u8],
         out: &mut Output,
     ) -> Result<(), Refusal> {
-        let is_running = self.program == ProgramState::Running;
+        let is_running = self.application == ApplicationState::Running;
         let Some(channel) = self.channels.get_mut(&number) else {
             return Ok(());
         };
         let Some(request) = channel.requests.pop_front() else {
             if !is_running || !channel.is_usable() {
-                // The request was dropped when the program or the channel ended.
+                // The request was dropped when the application or the channel ended.
                 return Ok(());
             }
             let text = alloc::format!("{} answers no request", answer.name());
@@ -115,7 +115,7 @@ impl Connection {
             return Ok(());
         }
         if request.answer == Answer::Forward {
-            out.program.end().extend_from_slice(raw);
+            out.application.end().extend_from_slice(raw);
         }
         self.complete(number, &request, answer, out);
         Ok(())
@@ -145,7 +145,7 @@ impl Connection {
             _ => "",
         };
         if let Err(refusal) = self.declarations.apply(&method, queue) {
-            self.refuse_program(&refusal, out);
+            self.refuse_application(&refusal, out);
         }
     }
 }
@@ -184,7 +184,7 @@ impl Channel {
 }
 
 /// Returns the method with explicit names and without `no-wait`, so that it can be repeated after a
-/// reconnect. Also returns whether the program waits for the answer.
+/// reconnect. Also returns whether the application waits for the answer.
 fn with_names<'a>(
     method: ToServer<'a>,
     last_queue: Option<&'a str>,

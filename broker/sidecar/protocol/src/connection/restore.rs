@@ -96,7 +96,7 @@ impl Connection {
     pub(super) fn restore(&mut self, out: &mut Output) {
         let declaring = match self.restore_declarations(out.broker.end()) {
             Ok(declaring) => declaring,
-            Err(refusal) => return self.refuse_program(&refusal, out),
+            Err(refusal) => return self.refuse_application(&refusal, out),
         };
         for (number, channel) in &mut self.channels {
             if !self.broker_has_claims {
@@ -118,7 +118,7 @@ impl Connection {
     /// Returns the channel on which the declarations are restored, if there are any.
     ///
     /// # Errors
-    /// The program uses all channels.
+    /// The application uses all channels.
     fn restore_declarations(&self, out: &mut Vec<u8>) -> Result<Option<(u16, Channel)>, Refusal> {
         let mut frames = self.declarations.frames().peekable();
         if frames.peek().is_none() {
@@ -203,7 +203,7 @@ impl Channel {
         }
     }
 
-    /// Returns the frames of publishes and of the program's requests without an answer, with their
+    /// Returns the frames of publishes and of the application's requests without an answer, with their
     /// positions.
     fn waiting(&self) -> impl Iterator<Item = (u64, Bytes)> {
         let publishes = self

@@ -1,10 +1,10 @@
-//! Settlements of the program, which the sidecar keeps until the broker has committed them.
+//! Settlements of the application, which the sidecar keeps until the broker has committed them.
 
 use alloc::vec::Vec;
 
 use warren_amqp::{ToServer, claim};
 
-use super::program::ProgramState;
+use super::application::ApplicationState;
 use super::{Connection, Output};
 use crate::channel::{ChannelState, Mode};
 use crate::claims::Settlement;
@@ -34,7 +34,7 @@ impl Connection {
         let Some(channel) = self.channels.get_mut(&number) else {
             return;
         };
-        // With `multiple`, 0 means all deliveries that the program has received.
+        // With `multiple`, 0 means all deliveries that the application has received.
         let last = if tag == 0 && multiple {
             channel.last_tag
         } else {
@@ -76,13 +76,13 @@ impl Connection {
         self.close_channel_if_settled(number, out);
     }
 
-    /// Asks the broker to report the commit of the sent settlements, if enough have gathered or the program waits for that.
+    /// Asks the broker to report the commit of the sent settlements, if enough have gathered or the application waits for that.
     pub(super) fn sync_if_due(&mut self, out: &mut Output) {
         if self.sync == Sync::Sent || !self.broker.is_open() {
             return;
         }
         let mut count = 0;
-        let mut is_awaited = self.program != ProgramState::Running;
+        let mut is_awaited = self.application != ApplicationState::Running;
         for channel in self.channels.values() {
             let unsynced = channel.claims.unsynced();
             count += unsynced;

@@ -1,13 +1,13 @@
-//! Heartbeats, and the time in which program and broker have to answer.
+//! Heartbeats, and the time in which application and broker have to answer.
 //!
-//! A silent broker may only have paused, and the end of its connection deletes the program's exclusive queues. So the
+//! A silent broker may only have paused, and the end of its connection deletes the application's exclusive queues. So the
 //! sidecar keeps a silent connection until a broker has answered a second one, its *replacement*.
 
 use warren_amqp::ReplyCode;
 use warren_amqp::frame::HEARTBEAT;
 
+use super::application::ApplicationState;
 use super::broker::BrokerState;
-use super::program::ProgramState;
 use super::{Connection, Output};
 use crate::error::Refusal;
 use crate::limits::{BROKER_HEARTBEAT_SECS, BROKER_SILENCE_MILLIS, OPEN_MILLIS};
@@ -27,8 +27,8 @@ impl Connection {
             None
         };
         let deadlines = [
-            (self.program_interval() > 0)
-                .then(|| self.program_heartbeat + self.program_interval() / 2),
+            (self.application_interval() > 0)
+                .then(|| self.application_heartbeat + self.application_interval() / 2),
             (self.broker != BrokerState::Disconnected)
                 .then(|| self.broker_heartbeat + BROKER_HEARTBEAT / 2),
             self.silence_deadline(),
@@ -42,10 +42,10 @@ impl Connection {
     }
 
     /// Reports that the timer for [`Self::next_deadline`] has ended at `now`. If that is late, the sidecar has stalled and could
-    /// not read heartbeats. The delay therefore does not count as silence of the program or the broker.
+    /// not read heartbeats. The delay therefore does not count as silence of the application or the broker.
     pub fn discount_stall(&mut self, now: u64) {
         let delay = now.saturating_sub(self.next_deadline().unwrap_or(now));
-        self.program_read = now.min(self.program_read + delay);
+        self.application_read = now.min(self.application_read + delay);
         self.broker_read = now.min(self.broker_read + delay);
     }
 
@@ -56,16 +56,16 @@ impl Connection {
             self.deadline = None;
             out.notices
                 .push("the application has not answered in time".into());
-            self.program = ProgramState::Closed;
+            self.application = ApplicationState::Closed;
         }
         if self.open_deadline().is_some_and(|deadline| deadline <= now) {
-            self.open_program(out);
+            self.open_application(out);
         }
         if self.is_time_over() && self.gives_up() {
             self.refuse_after_waiting(out);
         }
-        if !self.reads_program(out) {
-            // The program waits for the broker, and cannot send more.
+        if !self.reads_application(out) {
+            // The application waits for the broker, and cannot send more.
             self.turn_progress = now;
         }
         if self.turn_deadline().is_some_and(|deadline| deadline <= now) {
@@ -73,19 +73,21 @@ impl Connection {
                 "the application has not finished a message in time, and others wait for its memory"
                     .into(),
             );
-            self.program_left(out);
+            self.application_left(out);
         }
         self.sync_if_due(out);
-        self.program_heartbeats(out);
+        self.application_heartbeats(out);
         self.broker_heartbeats(out);
     }
 
-    /// Returns true if the program gets an error when the broker does not accept it in time.
+    /// Returns true if the application gets an error when the broker does not accept it in time.
     fn gives_up(&self) -> bool {
-        match self.program {
-            ProgramState::Running | ProgramState::Closing => !self.is_accepted || self.is_refused(),
+        match self.application {
+            ApplicationState::Running | ApplicationState::Closing => {
+                !self.is_accepted || self.is_refused()
+            }
             // The last publishes wait until the broker is reachable.
-            ProgramState::Left => self.is_refused(),
+            ApplicationState::Left => self.is_refused(),
             _ => false,
         }
     }
@@ -100,42 +102,42 @@ impl Connection {
             self.settings.accept_millis / 1_000
         );
         let refusal = Refusal::new(ReplyCode::NotAllowed, text);
-        if self.program == ProgramState::Left {
+        if self.application == ApplicationState::Left {
             self.drop_publishes(&refusal, out);
         } else {
-            self.refuse_program(&refusal, out);
+            self.refuse_application(&refusal, out);
         }
     }
 
-    /// Milliseconds between heartbeats of the program, or 0 without heartbeats.
-    fn program_interval(&self) -> u64 {
-        match self.program {
-            ProgramState::Opening | ProgramState::Running | ProgramState::Closing => {
+    /// Milliseconds between heartbeats of the application, or 0 without heartbeats.
+    fn application_interval(&self) -> u64 {
+        match self.application {
+            ApplicationState::Opening | ApplicationState::Running | ApplicationState::Closing => {
                 u64::from(self.tune.heartbeat) * 1_000
             }
             _ => 0,
         }
     }
 
-    fn program_heartbeats(&mut self, out: &mut Output) {
-        let interval = self.program_interval();
+    fn application_heartbeats(&mut self, out: &mut Output) {
+        let interval = self.application_interval();
         if interval == 0 {
             return;
         }
-        if self.now >= self.program_heartbeat + interval / 2 {
-            self.program_heartbeat = self.now;
-            if out.program.is_empty() {
-                out.program.end().extend_from_slice(&HEARTBEAT);
+        if self.now >= self.application_heartbeat + interval / 2 {
+            self.application_heartbeat = self.now;
+            if out.application.is_empty() {
+                out.application.end().extend_from_slice(&HEARTBEAT);
             }
         }
-        // A program that neither reads nor can be read ends like one without heartbeats.
-        if !self.reads_program(out) && (self.reads_broker(out) || out.program.is_empty()) {
-            self.program_read = self.now;
+        // An application that neither reads nor can be read ends like one without heartbeats.
+        if !self.reads_application(out) && (self.reads_broker(out) || out.application.is_empty()) {
+            self.application_read = self.now;
         }
-        if self.now.saturating_sub(self.program_read) > 3 * interval {
+        if self.now.saturating_sub(self.application_read) > 3 * interval {
             out.notices
                 .push("the application has sent no heartbeat in time".into());
-            self.program_left(out);
+            self.application_left(out);
         }
     }
 
@@ -157,7 +159,7 @@ impl Connection {
             return;
         }
         let limit = *self.silence_limit.get_or_insert(BROKER_SILENCE_MILLIS);
-        let is_in_use = self.program == ProgramState::Running && self.broker.is_open();
+        let is_in_use = self.application == ApplicationState::Running && self.broker.is_open();
         if !is_in_use || silence > limit {
             out.close_broker = Some("the broker has sent no heartbeat in time".into());
         }
@@ -191,9 +193,9 @@ impl Connection {
         Some(self.broker_read + self.silence_limit.unwrap_or(SILENT_AFTER) + 1)
     }
 
-    /// Starts the time in which the broker has to accept the program.
+    /// Starts the time in which the broker has to accept the application.
     pub(super) fn begin_opening(&mut self) {
-        self.program = ProgramState::Opening;
+        self.application = ApplicationState::Opening;
         self.deadline = None;
         self.waiting_since = Some(self.now);
     }
@@ -205,10 +207,10 @@ impl Connection {
         self.failure = Some(refusal);
     }
 
-    /// Returns the time at which the program gets `connection.open-ok`, also without a broker.
+    /// Returns the time at which the application gets `connection.open-ok`, also without a broker.
     fn open_deadline(&self) -> Option<u64> {
         let since = self.waiting_since?;
-        (self.program == ProgramState::Opening).then(|| since.saturating_add(OPEN_MILLIS))
+        (self.application == ApplicationState::Opening).then(|| since.saturating_add(OPEN_MILLIS))
     }
 
     /// Returns true if the broker has not accepted the connection in time.

@@ -1,4 +1,4 @@
-//! Programs and brokers that send any frames in any order.
+//! Applications and brokers that send any frames in any order.
 
 use proptest::prelude::*;
 use warren_amqp::{
@@ -11,12 +11,12 @@ use super::script::{Script, encode_content, exclusive_queue};
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// The program sends the method with this index on a channel.
-    Program(u16, usize),
+    /// The application sends the method with this index on a channel.
+    Application(u16, usize),
     /// The broker sends the method with this index on a channel.
     Broker(u16, usize),
-    /// The program sends bytes that may be invalid.
-    ProgramBytes(Vec<u8>),
+    /// The application sends bytes that may be invalid.
+    ApplicationBytes(Vec<u8>),
     BrokerBytes(Vec<u8>),
     Disconnect,
     Connect,
@@ -27,7 +27,7 @@ enum Step {
     Leave,
 }
 
-fn program_methods() -> Vec<ToServer<'static>> {
+fn application_methods() -> Vec<ToServer<'static>> {
     let close = channel::Close {
         reply_code: 200,
         reply_text: "",
@@ -140,12 +140,12 @@ fn broker_methods() -> Vec<ToClient<'static>> {
 
 fn step() -> impl Strategy<Value = Step> {
     let bytes = || prop::collection::vec(any::<u8>(), 0..40);
-    let program = program_methods().len();
+    let application = application_methods().len();
     let broker = broker_methods().len();
     prop_oneof![
-        30 => (1..4_u16, 0..program).prop_map(|(channel, method)| Step::Program(channel, method)),
+        30 => (1..4_u16, 0..application).prop_map(|(channel, method)| Step::Application(channel, method)),
         30 => (1..4_u16, 0..broker).prop_map(|(channel, method)| Step::Broker(channel, method)),
-        1 => bytes().prop_map(Step::ProgramBytes),
+        1 => bytes().prop_map(Step::ApplicationBytes),
         1 => bytes().prop_map(Step::BrokerBytes),
         2 => Just(Step::Disconnect),
         4 => Just(Step::Connect),
@@ -172,11 +172,11 @@ impl Script {
         let now = self.now;
         let out = &mut self.output;
         match step {
-            Step::Program(channel, index) => {
-                let method = program_methods()[index];
+            Step::Application(channel, index) => {
+                let method = application_methods()[index];
                 let has_content = matches!(method, ToServer::BasicPublish(_));
                 let bytes = frames(|out| method.encode(channel, out), has_content, channel);
-                self.connection.read_program(&bytes, now, out);
+                self.connection.read_application(&bytes, now, out);
             }
             Step::Broker(channel, index) => {
                 let method = broker_methods()[index];
@@ -185,7 +185,7 @@ impl Script {
                 let bytes = frames(|out| method.encode(channel, out), has_content, channel);
                 self.connection.read_broker(&bytes, now, out);
             }
-            Step::ProgramBytes(bytes) => _ = self.connection.read_program(&bytes, now, out),
+            Step::ApplicationBytes(bytes) => _ = self.connection.read_application(&bytes, now, out),
             Step::BrokerBytes(bytes) => _ = self.connection.read_broker(&bytes, now, out),
             Step::Disconnect => self.disconnect(),
             Step::Connect => {
@@ -198,12 +198,12 @@ impl Script {
             Step::BufferFull(is_full) => self.connection.set_buffer_full(is_full, out),
             Step::DeliveriesFull(is_full) => self.connection.set_deliveries_full(is_full),
             Step::Turn => self.connection.begin_turn(self.now),
-            Step::Leave => self.connection.program_left(out),
+            Step::Leave => self.connection.application_left(out),
         }
         if self.output.close_broker.is_some() {
             self.disconnect();
         }
-        self.output.program.clear();
+        self.output.application.clear();
         self.output.broker.clear();
     }
 }

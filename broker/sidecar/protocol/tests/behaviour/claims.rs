@@ -5,7 +5,7 @@ use warren_sidecar_protocol::Settings;
 
 use super::script::Script;
 
-/// The ways in which a program ends its consumers.
+/// The ways in which an application ends its consumers.
 #[derive(Debug, Clone, Copy)]
 enum Ending {
     ChannelClose,
@@ -29,7 +29,7 @@ fn end(script: &mut Script, ending: Ending) {
                 class_id: 0,
                 method_id: 0,
             };
-            script.program(1, &ToServer::ChannelClose(close));
+            script.application(1, &ToServer::ChannelClose(close));
         }
         Ending::ConnectionClose => {
             let close = connection::Close {
@@ -38,9 +38,9 @@ fn end(script: &mut Script, ending: Ending) {
                 class_id: 0,
                 method_id: 0,
             };
-            script.program(0, &ToServer::ConnectionClose(close));
+            script.application(0, &ToServer::ConnectionClose(close));
         }
-        Ending::Exit => script.connection.program_left(&mut script.output),
+        Ending::Exit => script.connection.application_left(&mut script.output),
     }
 }
 
@@ -50,13 +50,13 @@ fn deliver(script: &mut Script) {
     script.deliver(1, "c", &BasicProperties::default());
 }
 
-/// The program acknowledges the message of [`deliver`].
+/// The application acknowledges the message of [`deliver`].
 fn acknowledge(script: &mut Script) {
     let ack = basic::Ack {
         delivery_tag: 1,
         multiple: false,
     };
-    script.program(1, &ToServer::BasicAck(ack));
+    script.application(1, &ToServer::BasicAck(ack));
 }
 
 /// After a reconnect, the broker opens the channel and grants the claim of one message with the token 3.
@@ -83,7 +83,7 @@ fn claims_after_a_reconnect(script: &mut Script) -> bool {
     !sent_claims(script).is_empty()
 }
 
-/// Returns a program whose consumer has the token 1.
+/// Returns an application whose consumer has the token 1.
 fn consumer_with_token() -> Script {
     let mut script = Script::with_channel(Settings::default());
     script.broker(1, &IDENTITY);
@@ -103,7 +103,7 @@ fn acknowledgement_is_repeated_unless_it_belongs_to_a_transaction() {
         let mut script = consumer();
         deliver(&mut script);
         if in_transaction {
-            script.program(1, &ToServer::TxSelect(tx::Select));
+            script.application(1, &ToServer::TxSelect(tx::Select));
             script.broker(1, &ToClient::TxSelectOk(tx::SelectOk));
         }
         acknowledge(&mut script);
@@ -115,14 +115,14 @@ fn acknowledgement_is_repeated_unless_it_belongs_to_a_transaction() {
 #[test]
 fn delivery_that_has_crossed_basic_recover_is_not_claimed() {
     let mut script = consumer();
-    script.program(1, &ToServer::BasicRecover(basic::Recover { requeue: true }));
+    script.application(1, &ToServer::BasicRecover(basic::Recover { requeue: true }));
     deliver(&mut script);
     script.broker(1, &ToClient::BasicRecoverOk(basic::RecoverOk));
     assert!(!claims_after_a_reconnect(&mut script));
 }
 
 #[test]
-fn messages_of_a_program_that_ends_during_an_outage_are_returned_with_the_reconnect() {
+fn messages_of_an_application_that_ends_during_an_outage_are_returned_with_the_reconnect() {
     for ending in ENDINGS {
         let mut script = consumer();
         deliver(&mut script);
@@ -149,7 +149,7 @@ fn queue_does_not_wait_for_a_consumer_that_has_ended_just_before_an_outage() {
 
 /// An empty claim with the first token would return the acknowledged message to its queue.
 #[test]
-fn last_acknowledgement_of_an_ended_program_survives_a_second_outage() {
+fn last_acknowledgement_of_an_ended_application_survives_a_second_outage() {
     for ending in ENDINGS {
         let mut script = consumer_with_token();
         deliver(&mut script);

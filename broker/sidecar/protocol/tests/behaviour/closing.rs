@@ -27,7 +27,7 @@ fn close_channel() -> ToServer<'static> {
 fn channel_closes_after_the_last_confirm() {
     let mut script = Script::with_channel(Settings::default());
     script.publish(b"without confirms of its own");
-    script.program(1, &close_channel());
+    script.application(1, &close_channel());
     assert_eq!(script.sent_to_broker(), ["confirm.select", "basic.publish"]);
     script.broker(
         1,
@@ -35,18 +35,18 @@ fn channel_closes_after_the_last_confirm() {
     );
     script.confirm(1);
     assert_eq!(script.sent_to_broker(), ["channel.close"]);
-    assert!(script.sent_to_program().is_empty());
+    assert!(script.sent_to_application().is_empty());
     script.broker(1, &ToClient::ChannelCloseOk(channel::CloseOk));
-    assert_eq!(script.sent_to_program(), ["channel.close-ok"]);
+    assert_eq!(script.sent_to_application(), ["channel.close-ok"]);
 }
 
 #[test]
-fn publishes_outlive_a_program_that_closes_during_an_outage() {
+fn publishes_outlive_an_application_that_closes_during_an_outage() {
     let mut script = Script::with_channel(Settings::default());
     script.disconnect();
     script.publish(b"last words");
-    script.program(0, &close_connection());
-    assert!(script.sent_to_program().is_empty() && script.connection.needs_broker());
+    script.application(0, &close_connection());
+    assert!(script.sent_to_application().is_empty() && script.connection.needs_broker());
     script.connect();
     let expected = ["channel.open", "confirm.select", "basic.publish"];
     assert_eq!(script.sent_to_broker(), expected);
@@ -59,16 +59,16 @@ fn publishes_outlive_a_program_that_closes_during_an_outage() {
     assert_eq!(script.sent_to_broker(), ["connection.close"]);
     script.broker(0, &ToClient::ConnectionCloseOk(connection::CloseOk));
     script.disconnect();
-    assert_eq!(script.sent_to_program(), ["connection.close-ok"]);
+    assert_eq!(script.sent_to_application(), ["connection.close-ok"]);
     assert!(script.connection.is_finished());
 }
 
 #[test]
-fn program_that_vanishes_leaves_its_publishes() {
+fn application_that_vanishes_leaves_its_publishes() {
     let mut script = Script::with_channel(Settings::default());
     script.consume("q", "a");
     script.publish(b"last words");
-    script.connection.program_left(&mut script.output);
+    script.connection.application_left(&mut script.output);
     script.reconnect();
     let repeated = script.sent_to_broker();
     assert!(repeated.contains(&"basic.publish".to_owned()));
@@ -80,19 +80,19 @@ fn program_that_vanishes_leaves_its_publishes() {
     );
 }
 
-/// The program ends before the broker runs. It had opened a channel, consumed and published.
+/// The application ends before the broker runs. It had opened a channel, consumed and published.
 #[test]
-fn publishes_of_an_ended_program_keep_the_requests_before_them() {
+fn publishes_of_an_ended_application_keep_the_requests_before_them() {
     let ends: [fn(&mut Script); 2] = [
-        |script| script.connection.program_left(&mut script.output),
-        |script| script.program(0, &close_connection()),
+        |script| script.connection.application_left(&mut script.output),
+        |script| script.application(0, &close_connection()),
     ];
     for end in ends {
         let mut script = Script::opening(Settings::default());
         script.wait(limits::OPEN_MILLIS);
-        script.program(1, &ToServer::ChannelOpen(channel::Open { out_of_band: "" }));
-        script.program(1, &ToServer::QueueDeclare(exclusive_queue("q")));
-        script.program(1, &consume("q", "a"));
+        script.application(1, &ToServer::ChannelOpen(channel::Open { out_of_band: "" }));
+        script.application(1, &ToServer::QueueDeclare(exclusive_queue("q")));
+        script.application(1, &consume("q", "a"));
         script.publish(b"last words");
         end(&mut script);
         for _ in 0..2 {
@@ -111,11 +111,11 @@ fn publishes_of_an_ended_program_keep_the_requests_before_them() {
 
 /// The connection to the broker ends before the broker has answered `basic.consume`.
 #[test]
-fn ended_program_does_not_consume_after_an_outage() {
+fn ended_application_does_not_consume_after_an_outage() {
     let mut script = Script::with_channel(Settings::default());
-    script.program(1, &consume("q", "a"));
+    script.application(1, &consume("q", "a"));
     script.publish(b"last words");
-    script.connection.program_left(&mut script.output);
+    script.connection.application_left(&mut script.output);
     script.reconnect();
     let expected = ["channel.open", "confirm.select", "basic.publish"];
     assert_eq!(script.sent_to_broker(), expected);
@@ -126,17 +126,17 @@ fn stopped_sidecar_delivers_nothing_and_passes_acknowledgements() {
     let mut script = Script::with_channel(Settings::default());
     script.consume("q", "a");
     script.deliver(1, "a", &BasicProperties::default());
-    script.sent_to_program();
+    script.sent_to_application();
     script.sent_to_broker();
     script.connection.stop();
     script.deliver(2, "a", &BasicProperties::default());
-    assert!(script.sent_to_program().is_empty());
-    // With `multiple`, 0 means the deliveries that the program has seen.
+    assert!(script.sent_to_application().is_empty());
+    // With `multiple`, 0 means the deliveries that the application has seen.
     let ack = basic::Ack {
         delivery_tag: 0,
         multiple: true,
     };
-    script.program(1, &ToServer::BasicAck(ack));
+    script.application(1, &ToServer::BasicAck(ack));
     assert_eq!(script.sent_to_broker(), ["basic.ack 1"]);
 }
 
@@ -152,9 +152,9 @@ fn too_large_message_only_closes_its_channel() {
     assert_eq!(script.sent_to_broker(), ["channel.close"]);
     script.broker(1, &ToClient::ChannelCloseOk(channel::CloseOk));
     let expected = "channel.close PRECONDITION_FAILED - message size 11 is larger than max size 10";
-    assert_eq!(script.sent_to_program(), [expected]);
-    script.program(1, &ToServer::ChannelCloseOk(channel::CloseOk));
-    script.program(1, &ToServer::ChannelOpen(channel::Open { out_of_band: "" }));
+    assert_eq!(script.sent_to_application(), [expected]);
+    script.application(1, &ToServer::ChannelCloseOk(channel::CloseOk));
+    script.application(1, &ToServer::ChannelOpen(channel::Open { out_of_band: "" }));
     assert_eq!(script.sent_to_broker(), ["channel.open"]);
 }
 
@@ -169,41 +169,44 @@ fn late_frames_on_a_channel_with_an_error_are_ignored() {
         immediate: false,
     };
     // The content arrives with the next read.
-    script.program(1, &ToServer::BasicPublish(publish));
-    script.program(1, &ToServer::ChannelCloseOk(channel::CloseOk));
-    assert_eq!(script.sent_to_program(), ["channel.close CODE - reason"]);
+    script.application(1, &ToServer::BasicPublish(publish));
+    script.application(1, &ToServer::ChannelCloseOk(channel::CloseOk));
+    assert_eq!(
+        script.sent_to_application(),
+        ["channel.close CODE - reason"]
+    );
     assert_eq!(script.sent_to_broker(), ["channel.close-ok"]);
 }
 
 #[test]
 fn channel_that_both_sides_close_can_be_opened_again() {
     let mut script = Script::with_channel(Settings::default());
-    script.program(1, &close_channel());
+    script.application(1, &close_channel());
     script.broker(1, &ToClient::ChannelClose(channel_error(406)));
     script.broker(1, &ToClient::ChannelCloseOk(channel::CloseOk));
-    assert_eq!(script.sent_to_program(), ["channel.close-ok"]);
-    script.program(1, &ToServer::ChannelOpen(channel::Open { out_of_band: "" }));
+    assert_eq!(script.sent_to_application(), ["channel.close-ok"]);
+    script.application(1, &ToServer::ChannelOpen(channel::Open { out_of_band: "" }));
     script.broker(1, &ToClient::ChannelOpenOk(channel::OpenOk));
-    assert_eq!(script.sent_to_program(), ["channel.open-ok"]);
+    assert_eq!(script.sent_to_application(), ["channel.open-ok"]);
 }
 
 #[test]
-fn refused_publish_of_an_ended_program_is_not_repeated() {
+fn refused_publish_of_an_ended_application_is_not_repeated() {
     let mut script = Script::with_channel(Settings::default());
     script.publish(b"the broker does not accept it");
-    script.program(0, &close_connection());
+    script.application(0, &close_connection());
     script.broker(0, &broker_closes(540, 60));
     script.disconnect();
     assert!(!script.connection.needs_broker());
-    assert_eq!(script.sent_to_program(), ["connection.close-ok"]);
+    assert_eq!(script.sent_to_application(), ["connection.close-ok"]);
 }
 
 #[test]
-fn broker_with_little_memory_does_not_end_programs() {
+fn broker_with_little_memory_does_not_end_applications() {
     let mut script = Script::with_channel(Settings::default());
     script.broker(0, &broker_closes(506, 0));
     script.disconnect();
-    assert!(script.sent_to_program().is_empty() && script.connection.needs_broker());
+    assert!(script.sent_to_application().is_empty() && script.connection.needs_broker());
 }
 
 fn channel_error(reply_code: u16) -> channel::Close<'static> {

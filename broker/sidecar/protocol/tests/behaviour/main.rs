@@ -1,4 +1,4 @@
-//! The frames that a sidecar sends to its program and to the broker.
+//! The frames that a sidecar sends to its application and to the broker.
 
 mod arbitrary;
 mod claims;

@@ -1,4 +1,4 @@
-//! Programs while the broker is not reachable, or refuses them.
+//! Applications while the broker is not reachable, or refuses them.
 
 use warren_amqp::{ToClient, ToServer, channel, connection, tx};
 use warren_sidecar_protocol::{Output, Settings, limits};
@@ -15,29 +15,29 @@ fn refused(reply_code: u16, reply_text: &str) -> ToClient<'_> {
 }
 
 #[test]
-fn program_is_connected_before_the_broker_and_gets_the_reason_after_a_minute() {
+fn application_is_connected_before_the_broker_and_gets_the_reason_after_a_minute() {
     let mut script = Script::opening(Settings::default());
     script
         .connection
         .connect_failed("cannot connect", script.now);
     script.wait(limits::OPEN_MILLIS - 1);
-    assert!(script.sent_to_program().is_empty());
+    assert!(script.sent_to_application().is_empty());
     script.wait(1);
-    assert_eq!(script.sent_to_program(), ["connection.open-ok"]);
+    assert_eq!(script.sent_to_application(), ["connection.open-ok"]);
     script.wait(limits::ACCEPT_MILLIS - limits::OPEN_MILLIS - 1);
     assert!(
         script
-            .sent_to_program()
+            .sent_to_application()
             .iter()
             .all(|method| method == "heartbeat")
     );
     script.wait(1);
     let expected =
         "connection.close NOT_ALLOWED - no connection to the broker within 60 s: cannot connect";
-    assert_eq!(script.sent_to_program(), [expected]);
+    assert_eq!(script.sent_to_application(), [expected]);
     assert!(!script.connection.needs_broker());
     script.wait(1);
-    let is_closed = script.connection.is_program_closed();
+    let is_closed = script.connection.is_application_closed();
     assert!(!is_closed, "the application has time for its answer");
 }
 
@@ -45,12 +45,12 @@ fn program_is_connected_before_the_broker_and_gets_the_reason_after_a_minute() {
 fn requests_before_the_first_connection_reach_the_broker() {
     let mut script = Script::opening(Settings::default());
     script.wait(limits::OPEN_MILLIS);
-    script.program(1, &ToServer::ChannelOpen(channel::Open { out_of_band: "" }));
-    assert_eq!(script.sent_to_program(), ["connection.open-ok"]);
+    script.application(1, &ToServer::ChannelOpen(channel::Open { out_of_band: "" }));
+    assert_eq!(script.sent_to_application(), ["connection.open-ok"]);
     script.connect();
     assert_eq!(script.sent_to_broker(), ["channel.open"]);
     script.broker(1, &ToClient::ChannelOpenOk(channel::OpenOk));
-    assert_eq!(script.sent_to_program(), ["channel.open-ok"]);
+    assert_eq!(script.sent_to_application(), ["channel.open-ok"]);
     script.wait(limits::ACCEPT_MILLIS);
     assert!(script.connection.needs_broker());
 }
@@ -88,7 +88,7 @@ fn refused_login_names_the_remedy() {
             "the account may be added in a moment"
         );
         script.wait(limits::ACCEPT_MILLIS);
-        let closed = script.sent_to_program().concat();
+        let closed = script.sent_to_application().concat();
         assert!(
             closed.ends_with(&format!("within 60 s: {reason}")),
             "{closed}"
@@ -105,11 +105,11 @@ fn unreachable_broker_is_awaited_without_limit_and_refusal_is_not() {
         .connect_failed("cannot connect", script.now);
     for _ in 0..200 {
         script.wait(limits::ACCEPT_MILLIS / 2);
-        script.program_bytes(&warren_amqp::frame::HEARTBEAT);
+        script.application_bytes(&warren_amqp::frame::HEARTBEAT);
     }
     assert!(
         script
-            .sent_to_program()
+            .sent_to_application()
             .iter()
             .all(|method| method == "heartbeat")
     );
@@ -120,10 +120,10 @@ fn unreachable_broker_is_awaited_without_limit_and_refusal_is_not() {
     script.disconnect();
     // The operator of the cluster creates a lost virtual host again.
     script.wait(limits::ACCEPT_MILLIS - 1);
-    let kept = script.sent_to_program().concat();
+    let kept = script.sent_to_application().concat();
     assert!(!kept.contains("connection.close"), "{kept}");
     script.wait(1);
-    let closed = script.sent_to_program().concat();
+    let closed = script.sent_to_application().concat();
     assert!(closed.contains("vhost / not found"), "{closed}");
 }
 
@@ -145,7 +145,7 @@ fn first_refusal_starts_the_time_limit_again() {
         script.disconnect();
         script.wait(5_000);
     }
-    let closed = script.sent_to_program().concat();
+    let closed = script.sent_to_application().concat();
     assert!(
         closed.contains("within 10 s: the broker has refused"),
         "{closed}"
@@ -153,16 +153,16 @@ fn first_refusal_starts_the_time_limit_again() {
 }
 
 #[test]
-fn full_buffer_blocks_the_program_until_the_broker_is_back() {
+fn full_buffer_blocks_the_application_until_the_broker_is_back() {
     let mut script = Script::with_channel(Settings::default());
     script.select_confirms();
     script.disconnect();
-    script.sent_to_program();
+    script.sent_to_application();
     script.publish(&[0; 900]);
     assert!(script.connection.buffered() > 900);
     script.connection.set_buffer_full(true, &mut script.output);
-    assert!(!script.connection.reads_program(&script.output));
-    assert_eq!(script.sent_to_program(), ["connection.blocked"]);
+    assert!(!script.connection.reads_application(&script.output));
+    assert_eq!(script.sent_to_application(), ["connection.blocked"]);
     script.connect();
     assert!(
         script
@@ -179,24 +179,24 @@ fn full_buffer_blocks_the_program_until_the_broker_is_back() {
     assert_eq!(script.connection.buffered(), 0);
     script.connection.set_buffer_full(false, &mut script.output);
     assert_eq!(
-        script.sent_to_program(),
+        script.sent_to_application(),
         ["basic.ack 1", "connection.unblocked"]
     );
-    assert!(script.connection.reads_program(&script.output));
+    assert!(script.connection.reads_application(&script.output));
 }
 
-/// The sidecar closes the connection of a program without heartbeats, but keeps its publishes.
+/// The sidecar closes the connection of an application without heartbeats, but keeps its publishes.
 #[test]
-fn publishes_of_a_silent_program_reach_the_broker_after_a_long_outage() {
+fn publishes_of_a_silent_application_reach_the_broker_after_a_long_outage() {
     let mut script = Script::with_channel(Settings::default());
     script.disconnect();
     script.publish(b"during the outage");
     script.wait(180_001);
-    assert!(script.connection.has_program_left());
+    assert!(script.connection.has_application_left());
     let late = [1, 0, 1, 0, 0];
     let read = script
         .connection
-        .read_program(&late, script.now, &mut script.output);
+        .read_application(&late, script.now, &mut script.output);
     assert_eq!(read, 0, "the application has left");
     script.connect();
     let sent = script.sent_to_broker();
@@ -210,45 +210,45 @@ fn channel_waits_for_confirms_beyond_the_numbers_that_the_broker_remembers() {
         script.publish(b"x");
         script.sent_to_broker();
     }
-    assert!(!script.connection.reads_program(&Output::default()));
+    assert!(!script.connection.reads_application(&Output::default()));
     script.confirm(1);
-    assert!(script.connection.reads_program(&Output::default()));
+    assert!(script.connection.reads_application(&Output::default()));
 }
 
 #[test]
 fn transaction_ends_with_the_broker() {
     let mut script = Script::with_channel(Settings::default());
-    script.program(1, &ToServer::TxSelect(tx::Select));
+    script.application(1, &ToServer::TxSelect(tx::Select));
     script.broker(1, &ToClient::TxSelectOk(tx::SelectOk));
     script.publish(b"in the transaction");
-    script.sent_to_program();
+    script.sent_to_application();
     script.disconnect();
-    let closed = script.sent_to_program().concat();
+    let closed = script.sent_to_application().concat();
     assert!(
         closed.starts_with("channel.close PRECONDITION_FAILED - "),
         "{closed}"
     );
     script.connect();
     assert!(script.sent_to_broker().is_empty());
-    script.program(1, &ToServer::ChannelCloseOk(channel::CloseOk));
+    script.application(1, &ToServer::ChannelCloseOk(channel::CloseOk));
     assert!(
         script.sent_to_broker().is_empty(),
         "the broker does not know the channel"
     );
-    script.program(1, &ToServer::ChannelOpen(channel::Open { out_of_band: "" }));
+    script.application(1, &ToServer::ChannelOpen(channel::Open { out_of_band: "" }));
     assert_eq!(script.sent_to_broker(), ["channel.open"]);
 }
 
 #[test]
-fn errors_of_the_program_reach_it_and_shutdowns_do_not() {
+fn errors_of_the_application_reach_it_and_shutdowns_do_not() {
     let mut script = Script::with_channel(Settings::default());
     script.broker(0, &refused(320, "CONNECTION_FORCED - shutdown"));
     script.disconnect();
-    assert!(script.sent_to_program().is_empty() && script.connection.needs_broker());
+    assert!(script.sent_to_application().is_empty() && script.connection.needs_broker());
     script.connect();
     script.broker(0, &refused(540, "NOT_IMPLEMENTED - immediate=true"));
     let expected = ["connection.close NOT_IMPLEMENTED - immediate=true"];
-    assert_eq!(script.sent_to_program(), expected);
+    assert_eq!(script.sent_to_application(), expected);
 }
 
 /// Returns a connection whose broker has just been silent for two heartbeat intervals.
@@ -303,9 +303,9 @@ fn silent_connection_without_a_replacement_ends_after_a_minute() {
 }
 
 #[test]
-fn silent_connection_ends_with_its_program() {
+fn silent_connection_ends_with_its_application() {
     let mut script = with_silent_broker();
-    script.connection.program_left(&mut script.output);
+    script.connection.application_left(&mut script.output);
     script.wait(1_500);
     assert!(script.output.close_broker.is_some());
 }
@@ -315,7 +315,7 @@ fn stall_of_the_sidecar_is_not_the_silence_of_the_broker() {
     let mut script = Script::with_channel(Settings::default());
     script.connection.discount_stall(script.now + 600_000);
     script.wait(600_000);
-    assert_eq!(script.sent_to_program(), ["heartbeat"]);
+    assert_eq!(script.sent_to_application(), ["heartbeat"]);
     assert_eq!(script.sent_to_broker(), ["heartbeat"]);
     script.wait(4_500);
     assert!(!script.connection.needs_replacement());
@@ -332,5 +332,5 @@ fn alarm_of_the_broker_ends_with_its_connection() {
     script.broker(0, &ToClient::ConnectionBlocked(blocked));
     script.disconnect();
     let expected = ["connection.blocked", "connection.unblocked"];
-    assert_eq!(script.sent_to_program(), expected);
+    assert_eq!(script.sent_to_application(), expected);
 }

@@ -27,10 +27,10 @@ fn queues_bindings_limits_and_consumers_are_restored_in_order() {
         no_wait: false,
         arguments: Table::EMPTY,
     };
-    script.program(1, &ToServer::QueueBind(bind));
+    script.application(1, &ToServer::QueueBind(bind));
     script.broker(1, &ToClient::QueueBindOk(queue::BindOk));
     for limit in [qos(50, true), qos(10, false)] {
-        script.program(1, &limit);
+        script.application(1, &limit);
         script.broker(1, &ToClient::BasicQosOk(basic::QosOk));
     }
     script.consume("", "a");
@@ -65,7 +65,7 @@ fn durable_and_deleted_queues_are_not_declared_again() {
         if_empty: false,
         no_wait: false,
     };
-    script.program(1, &ToServer::QueueDelete(delete));
+    script.application(1, &ToServer::QueueDelete(delete));
     let deleted = queue::DeleteOk { message_count: 0 };
     script.broker(1, &ToClient::QueueDeleteOk(deleted));
     script.reconnect();
@@ -77,7 +77,7 @@ fn unanswered_requests_and_publishes_are_repeated_in_their_order() {
     let mut script = Script::with_channel(Settings::default());
     script.select_confirms();
     script.publish(b"1");
-    script.program(1, &ToServer::QueueDeclare(exclusive_queue("later")));
+    script.application(1, &ToServer::QueueDeclare(exclusive_queue("later")));
     script.publish(b"2");
     script.sent_to_broker();
     script.disconnect();
@@ -108,16 +108,16 @@ fn acknowledgements_of_lost_deliveries_are_dropped() {
     ] {
         script.broker(1, &answer);
     }
-    script.sent_to_program();
+    script.sent_to_application();
     script.sent_to_broker();
     script.deliver(1, "a", &properties);
-    assert_eq!(script.sent_to_program(), ["basic.deliver 3"]);
+    assert_eq!(script.sent_to_application(), ["basic.deliver 3"]);
     for (delivery_tag, multiple) in [(1, false), (2, true), (3, false), (0, true)] {
         let ack = basic::Ack {
             delivery_tag,
             multiple,
         };
-        script.program(1, &ToServer::BasicAck(ack));
+        script.application(1, &ToServer::BasicAck(ack));
     }
     assert_eq!(script.sent_to_broker(), ["basic.ack 1", "basic.ack 1"]);
 }
@@ -152,7 +152,7 @@ fn queue_of_the_old_connection_is_awaited() {
         method_id: 10,
     };
     let restore_channel = limits::CHANNEL_MAX;
-    script.sent_to_program();
+    script.sent_to_application();
     script.reconnect();
     script.broker(restore_channel, &ToClient::ChannelOpenOk(channel::OpenOk));
     script.broker(restore_channel, &ToClient::ChannelClose(locked));
@@ -161,24 +161,24 @@ fn queue_of_the_old_connection_is_awaited() {
         "the sidecar tries again"
     );
     script.disconnect();
-    assert!(script.sent_to_program().is_empty());
+    assert!(script.sent_to_application().is_empty());
     script.now += limits::ACCEPT_MILLIS;
     script.connect();
     script.broker(restore_channel, &ToClient::ChannelOpenOk(channel::OpenOk));
     script.broker(restore_channel, &ToClient::ChannelClose(locked));
-    let closed = script.sent_to_program().concat();
+    let closed = script.sent_to_application().concat();
     assert!(
         closed.contains("cannot obtain exclusive access"),
         "{closed}"
     );
 }
 
-/// Queues that are not durable end with a single broker. Each program declares its own again.
+/// Queues that are not durable end with a single broker. Each application declares its own again.
 #[test]
-fn queue_of_another_program_is_awaited_for_a_moment() {
+fn queue_of_another_application_is_awaited_for_a_moment() {
     let mut script = Script::with_channel(Settings::default());
     script.consume("q", "a");
-    script.sent_to_program();
+    script.sent_to_application();
     let missing = channel::Close {
         reply_code: 404,
         reply_text: "NOT_FOUND - no queue 'q' in vhost '/'",
@@ -191,14 +191,14 @@ fn queue_of_another_program_is_awaited_for_a_moment() {
         script.broker(1, &ToClient::ChannelOpenOk(channel::OpenOk));
         script.broker(1, &ToClient::ChannelClose(missing));
         assert!(script.output.close_broker.is_some(), "after {millis} ms");
-        assert!(script.sent_to_program().is_empty(), "after {millis} ms");
+        assert!(script.sent_to_application().is_empty(), "after {millis} ms");
     }
     script.now += 1;
     script.reconnect();
     script.broker(1, &ToClient::ChannelOpenOk(channel::OpenOk));
     script.broker(1, &ToClient::ChannelClose(missing));
     let expected = ["channel.close NOT_FOUND - no queue 'q' in vhost '/'"];
-    assert_eq!(script.sent_to_program(), expected);
+    assert_eq!(script.sent_to_application(), expected);
     assert!(script.output.close_broker.is_none());
 }
 
@@ -215,7 +215,7 @@ fn queue_that_ended_with_its_consumer_is_not_declared_again() {
         consumer_tag: "a",
         no_wait: false,
     };
-    script.program(1, &ToServer::BasicCancel(cancel));
+    script.application(1, &ToServer::BasicCancel(cancel));
     let cancelled = basic::CancelOk { consumer_tag: "a" };
     script.broker(1, &ToClient::BasicCancelOk(cancelled));
     script.disconnect();

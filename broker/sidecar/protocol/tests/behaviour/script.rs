@@ -1,4 +1,4 @@
-//! A connection whose program and broker are played by the test.
+//! A connection whose application and broker are played by the test.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ fn take(queue: &mut SendQueue) -> Vec<u8> {
     bytes
 }
 
-/// A connection between a program and a broker.
+/// A connection between an application and a broker.
 pub(crate) struct Script {
     pub(crate) connection: Connection,
     pub(crate) output: Output,
@@ -30,20 +30,20 @@ pub(crate) struct Script {
 }
 
 impl Script {
-    /// Starts the handshake of a program up to `connection.open`.
+    /// Starts the handshake of an application up to `connection.open`.
     pub(crate) fn opening(settings: Settings) -> Self {
         let mut script = Self {
             connection: Connection::new(Arc::new(settings), 7, 0),
             output: Output::default(),
             now: 0,
         };
-        script.program_bytes(&PROTOCOL_HEADER);
+        script.application_bytes(&PROTOCOL_HEADER);
         let capabilities = TableBuilder::build(|table| {
             table.table("capabilities", |table| {
                 table.put("connection.blocked", true);
             });
         });
-        script.program(
+        script.application(
             0,
             &ToServer::ConnectionStartOk(connection::StartOk {
                 client_properties: Table::new(&capabilities),
@@ -57,26 +57,26 @@ impl Script {
             frame_max: FRAME_MAX,
             heartbeat: 60,
         };
-        script.program(0, &ToServer::ConnectionTuneOk(tune_ok));
-        script.program(
+        script.application(0, &ToServer::ConnectionTuneOk(tune_ok));
+        script.application(
             0,
             &ToServer::ConnectionOpen(connection::Open { virtual_host: "/" }),
         );
         assert_eq!(
-            script.sent_to_program(),
+            script.sent_to_application(),
             ["connection.start", "connection.tune"]
         );
         script
     }
 
-    /// A program with the open channel 1.
+    /// An application with the open channel 1.
     pub(crate) fn with_channel(settings: Settings) -> Self {
         let mut script = Self::opening(settings);
         script.connect();
-        assert_eq!(script.sent_to_program(), ["connection.open-ok"]);
-        script.program(1, &ToServer::ChannelOpen(channel::Open { out_of_band: "" }));
+        assert_eq!(script.sent_to_application(), ["connection.open-ok"]);
+        script.application(1, &ToServer::ChannelOpen(channel::Open { out_of_band: "" }));
         script.broker(1, &ToClient::ChannelOpenOk(channel::OpenOk));
-        assert_eq!(script.sent_to_program(), ["channel.open-ok"]);
+        assert_eq!(script.sent_to_application(), ["channel.open-ok"]);
         script.sent_to_broker();
         script
     }
@@ -124,14 +124,14 @@ impl Script {
         self.connection.tick(self.now, &mut self.output);
     }
 
-    /// The program sends a method.
-    pub(crate) fn program(&mut self, channel: u16, method: &ToServer<'_>) {
+    /// The application sends a method.
+    pub(crate) fn application(&mut self, channel: u16, method: &ToServer<'_>) {
         let mut bytes = Vec::new();
         method.encode(channel, &mut bytes);
-        self.program_bytes(&bytes);
+        self.application_bytes(&bytes);
     }
 
-    /// The program publishes to the queue `q` on channel 1.
+    /// The application publishes to the queue `q` on channel 1.
     pub(crate) fn publish(&mut self, body: &[u8]) {
         let publish = basic::Publish {
             exchange: "",
@@ -142,16 +142,16 @@ impl Script {
         let mut bytes = Vec::new();
         ToServer::BasicPublish(publish).encode(1, &mut bytes);
         encode_content(1, body, &BasicProperties::default(), &mut bytes);
-        self.program_bytes(&bytes);
+        self.application_bytes(&bytes);
     }
 
-    /// Ends the program with an error. If it has left, the broker refuses its login until the time is over.
+    /// Ends the application with an error. If it has left, the broker refuses its login until the time is over.
     pub(crate) fn refuse(&mut self) {
         let invalid = [0; 8];
         self.connection.set_buffer_full(false, &mut self.output);
         self.connection
-            .read_program(&invalid, self.now, &mut self.output);
-        if self.connection.has_program_left() {
+            .read_application(&invalid, self.now, &mut self.output);
+        if self.connection.has_application_left() {
             self.disconnect();
             self.connection
                 .broker_connected(b"token", self.now, &mut self.output);
@@ -167,10 +167,10 @@ impl Script {
         }
     }
 
-    pub(crate) fn program_bytes(&mut self, bytes: &[u8]) {
+    pub(crate) fn application_bytes(&mut self, bytes: &[u8]) {
         let read = self
             .connection
-            .read_program(bytes, self.now, &mut self.output);
+            .read_application(bytes, self.now, &mut self.output);
         assert_eq!(read, bytes.len(), "the sidecar does not read");
     }
 
@@ -217,9 +217,9 @@ impl Script {
         assert_eq!(read, bytes.len(), "{:?}", self.output.close_broker);
     }
 
-    /// Returns the methods for the program since the last call.
-    pub(crate) fn sent_to_program(&mut self) -> Vec<String> {
-        let bytes = take(&mut self.output.program);
+    /// Returns the methods for the application since the last call.
+    pub(crate) fn sent_to_application(&mut self) -> Vec<String> {
+        let bytes = take(&mut self.output.application);
         frames(&bytes, |payload| {
             describe_answer(&ToClient::decode(payload).expect("a method"))
         })
@@ -233,14 +233,14 @@ impl Script {
         })
     }
 
-    /// The program declares an exclusive queue, and the broker accepts it.
+    /// The application declares an exclusive queue, and the broker accepts it.
     pub(crate) fn declare_exclusive(&mut self, name: &str, accepted: &str) {
         self.declare(exclusive_queue(name), accepted);
     }
 
-    /// The program declares a queue, and the broker accepts it under the name `accepted`.
+    /// The application declares a queue, and the broker accepts it under the name `accepted`.
     pub(crate) fn declare(&mut self, declare: queue::Declare<'_>, accepted: &str) {
-        self.program(1, &ToServer::QueueDeclare(declare));
+        self.application(1, &ToServer::QueueDeclare(declare));
         let declared = queue::DeclareOk {
             queue: accepted,
             message_count: 0,
@@ -249,19 +249,19 @@ impl Script {
         self.broker(1, &ToClient::QueueDeclareOk(declared));
     }
 
-    /// The program consumes, and the broker accepts it.
+    /// The application consumes, and the broker accepts it.
     pub(crate) fn consume(&mut self, queue: &str, consumer_tag: &str) {
-        self.program(1, &consume(queue, consumer_tag));
+        self.application(1, &consume(queue, consumer_tag));
         self.broker(
             1,
             &ToClient::BasicConsumeOk(basic::ConsumeOk { consumer_tag }),
         );
     }
 
-    /// The program enables confirms, and the broker accepts it.
+    /// The application enables confirms, and the broker accepts it.
     pub(crate) fn select_confirms(&mut self) {
         let select = confirm::Select { no_wait: false };
-        self.program(1, &ToServer::ConfirmSelect(select));
+        self.application(1, &ToServer::ConfirmSelect(select));
         self.broker(1, &ToClient::ConfirmSelectOk(confirm::SelectOk));
     }
 }

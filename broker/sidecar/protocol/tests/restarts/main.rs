@@ -1,4 +1,4 @@
-//! A program keeps its connection while the broker is lost again and again, at any byte.
+//! An application keeps its connection while the broker is lost again and again, at any byte.
 
 mod broker;
 
@@ -18,9 +18,9 @@ use broker::Broker;
 
 const FRAME_MAX: u32 = 131_072;
 
-/// A program that publishes with confirms on channel 1 and consumes on channel 2.
+/// An application that publishes with confirms on channel 1 and consumes on channel 2.
 #[derive(Debug, Default)]
-struct Program {
+struct Application {
     output: Vec<u8>,
     input: Vec<u8>,
     published: u64,
@@ -33,11 +33,11 @@ struct Program {
     is_closed: bool,
 }
 
-/// A program, its sidecar and a broker.
+/// An application, its sidecar and a broker.
 struct World {
     connection: Connection,
     output: Output,
-    program: Program,
+    application: Application,
     broker: Broker,
     is_connected: bool,
     /// Bytes of the broker that the sidecar has not consumed.
@@ -47,13 +47,13 @@ struct World {
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// The program publishes this number of messages.
+    /// The application publishes this number of messages.
     Publish(u8),
     /// This number of bytes passes from the sidecar to the broker.
     ToBroker(u16),
     /// This number of bytes passes from the broker to the sidecar.
     FromBroker(u16),
-    /// The program reads all output and acknowledges this number of deliveries at most.
+    /// The application reads all output and acknowledges this number of deliveries at most.
     Acknowledge(u8),
     Disconnect,
     Connect,
@@ -64,7 +64,7 @@ fn encode_content(channel: u16, body: &[u8], out: &mut Vec<u8>) {
     encode_body_frames(channel, body, FRAME_MAX, out);
 }
 
-impl Program {
+impl Application {
     fn send(&mut self, channel: u16, method: &ToServer<'_>) {
         method.encode(channel, &mut self.output);
     }
@@ -223,40 +223,40 @@ impl World {
         let mut world = Self {
             connection: Connection::new(Arc::new(Settings::default()), 7, 0),
             output: Output::default(),
-            program: Program::default(),
+            application: Application::default(),
             broker: Broker::default(),
             is_connected: false,
             received: Vec::new(),
             now: 0,
         };
-        world.program.start();
+        world.application.start();
         world
     }
 
     fn run(&mut self, step: Step) {
         match step {
-            Step::Publish(count) => (0..count).for_each(|_| self.program.publish()),
+            Step::Publish(count) => (0..count).for_each(|_| self.application.publish()),
             Step::ToBroker(len) => self.send_to_broker(len.into()),
             Step::FromBroker(len) => self.read_from_broker(len.into()),
-            Step::Acknowledge(count) => self.read_program(count),
+            Step::Acknowledge(count) => self.read_application(count),
             Step::Disconnect => self.disconnect(),
             Step::Connect => self.connect(),
         }
-        self.pass_program();
+        self.pass_application();
     }
 
-    /// Passes the program's output to the sidecar.
-    fn pass_program(&mut self) {
-        let bytes = std::mem::take(&mut self.program.output);
+    /// Passes the application's output to the sidecar.
+    fn pass_application(&mut self) {
+        let bytes = std::mem::take(&mut self.application.output);
         let consumed = self
             .connection
-            .read_program(&bytes, self.now, &mut self.output);
-        self.program.output = bytes[consumed..].to_vec();
+            .read_application(&bytes, self.now, &mut self.output);
+        self.application.output = bytes[consumed..].to_vec();
     }
 
-    fn read_program(&mut self, acknowledges: u8) {
-        let bytes = take(&mut self.output.program, usize::MAX);
-        self.program.read(&bytes, acknowledges);
+    fn read_application(&mut self, acknowledges: u8) {
+        let bytes = take(&mut self.output.application, usize::MAX);
+        self.application.read(&bytes, acknowledges);
     }
 
     fn send_to_broker(&mut self, len: usize) {
@@ -279,7 +279,7 @@ impl World {
         self.received.drain(..consumed);
         if let Some(reason) = &self.output.close_broker {
             assert!(
-                self.program.is_closed
+                self.application.is_closed
                     || self.connection.is_finished()
                     || reason.contains("closed"),
                 "{reason}"
@@ -308,10 +308,10 @@ impl World {
     fn settle(&mut self) {
         for _ in 0..20 {
             self.connect();
-            self.pass_program();
+            self.pass_application();
             self.send_to_broker(usize::MAX);
             self.read_from_broker(usize::MAX);
-            self.read_program(u8::MAX);
+            self.read_application(u8::MAX);
         }
     }
 }
@@ -335,14 +335,14 @@ proptest! {
         let mut world = World::new();
         steps.into_iter().for_each(|step| world.run(step));
         world.settle();
-        prop_assert_eq!(world.program.confirmed, world.program.published);
-        let received: Vec<u64> = world.program.received.iter().copied().collect();
-        let published: Vec<u64> = (1..=world.program.published).collect();
+        prop_assert_eq!(world.application.confirmed, world.application.published);
+        let received: Vec<u64> = world.application.received.iter().copied().collect();
+        let published: Vec<u64> = (1..=world.application.published).collect();
         prop_assert_eq!(received, published);
 
         let close = connection::Close { reply_code: 200, reply_text: "", class_id: 0, method_id: 0 };
-        world.program.send(0, &ToServer::ConnectionClose(close));
+        world.application.send(0, &ToServer::ConnectionClose(close));
         world.settle();
-        prop_assert!(world.program.is_closed && world.connection.is_finished());
+        prop_assert!(world.application.is_closed && world.connection.is_finished());
     }
 }

@@ -1,7 +1,7 @@
 //! Rules for the number of pods.
 
 use super::*;
-use crate::broker_api::figures::Peer;
+use crate::broker_api::statistics::Peer;
 use crate::scaling::need::ceil;
 use crate::scaling::workload::Entry;
 
@@ -36,9 +36,9 @@ impl OneQueue {
         }
     }
 
-    fn record(&mut self, figures: Option<Figures>, rule: &ScalingRule, now_ms: u64) {
+    fn record(&mut self, statistics: Option<Statistics>, rule: &ScalingRule, now_ms: u64) {
         self.0
-            .record([&line("q", figures)], &Self::workload(rule), now_ms);
+            .record([&line("q", statistics)], &Self::workload(rule), now_ms);
     }
 
     fn record_unchanged(&mut self, rule: &ScalingRule, now_ms: u64) {
@@ -60,11 +60,11 @@ impl OneQueue {
     }
 }
 
-fn line(queue: &str, figures: Option<Figures>) -> Line {
+fn line(queue: &str, statistics: Option<Statistics>) -> Line {
     Line::Queue {
         vhost: "/".into(),
         name: queue.into(),
-        figures,
+        statistics,
     }
 }
 
@@ -77,20 +77,20 @@ fn rule(goal: Goal) -> ScalingRule {
     }
 }
 
-fn figures(at_ms: u64, ready: u64, unacked: u64) -> Figures {
-    Figures {
+fn statistics(at_ms: u64, ready: u64, unacked: u64) -> Statistics {
+    Statistics {
         at_ms,
         ready,
         unacked,
         published: ready + unacked,
-        ..Figures::default()
+        ..Statistics::default()
     }
 }
 
-/// The desired number after a second with the same figures.
-fn desired_for(rule: &ScalingRule, figures: Figures, current: u32) -> DesiredReplicas {
+/// The desired number after a second with the same statistics.
+fn desired_for(rule: &ScalingRule, statistics: Statistics, current: u32) -> DesiredReplicas {
     let mut demand = OneQueue::with_pod_rate(Some(10.0));
-    demand.record(Some(figures), rule, T0);
+    demand.record(Some(statistics), rule, T0);
     demand.record_unchanged(rule, T0 + 1_000);
     demand.desired_replicas(rule, current, T0 + 1_000)
 }
@@ -103,19 +103,19 @@ pub(super) fn is(replicas: u32, reason: Reason) -> DesiredReplicas {
 fn depth_includes_ready_and_unacknowledged_messages() {
     let rule = rule(Goal::DepthPerReplica(100));
     assert_eq!(
-        desired_for(&rule, figures(T0, 0, 0), 0),
+        desired_for(&rule, statistics(T0, 0, 0), 0),
         is(0, Reason::Idle)
     );
     assert_eq!(
-        desired_for(&rule, figures(T0, 1, 0), 0),
+        desired_for(&rule, statistics(T0, 1, 0), 0),
         is(1, Reason::Depth)
     );
     assert_eq!(
-        desired_for(&rule, figures(T0, 900, 101), 0),
+        desired_for(&rule, statistics(T0, 900, 101), 0),
         is(11, Reason::Depth)
     );
     assert_eq!(
-        desired_for(&rule, figures(T0, 10_000, 0), 0),
+        desired_for(&rule, statistics(T0, 10_000, 0), 0),
         is(50, Reason::MaxReplicas)
     );
 }
@@ -125,11 +125,11 @@ fn a_backlog_is_drained_in_the_time_that_is_declared() {
     let rule = rule(Goal::DrainWithin(30_000));
     // 10,000 messages in 30 s at 10 per second and pod, with a fifth for random peaks.
     assert_eq!(
-        desired_for(&rule, figures(T0, 10_000, 0), 0),
+        desired_for(&rule, statistics(T0, 10_000, 0), 0),
         is(42, Reason::Backlog)
     );
     assert_eq!(
-        desired_for(&rule, figures(T0, 1, 0), 0),
+        desired_for(&rule, statistics(T0, 1, 0), 0),
         is(1, Reason::Backlog)
     );
 }
@@ -145,7 +145,7 @@ fn more_pods_are_requested_when_less_time_remains() {
     };
     for (pods, expected) in [(10, is(20, Reason::Backlog)), (9, is(10, Reason::Backlog))] {
         let mut demand = OneQueue::with_pod_rate(Some(10.0));
-        demand.record(Some(figures(T0 - 1_000, 2_400, 0)), &rule, T0 - 1_000);
+        demand.record(Some(statistics(T0 - 1_000, 2_400, 0)), &rule, T0 - 1_000);
         demand.record_unchanged(&rule, T0);
         assert_eq!(
             demand.desired_replicas(&rule, 0, T0),
@@ -155,10 +155,10 @@ fn more_pods_are_requested_when_less_time_remains() {
         for seconds in 1..=20 {
             let now = T0 + seconds * 1_000;
             let peers = (0..pods).map(peer).collect();
-            let late = Figures {
+            let late = Statistics {
                 published: 2_400,
                 peers,
-                ..figures(now, 2_390, 10)
+                ..statistics(now, 2_390, 10)
             };
             demand.desired_replicas(&rule, 10, now);
             demand.record(Some(late), &rule, now);
@@ -175,7 +175,7 @@ fn more_pods_are_requested_when_less_time_remains() {
 fn one_pod_starts_until_its_rate_is_measured() {
     let rule = rule(Goal::DrainWithin(30_000));
     let mut demand = OneQueue::default();
-    demand.record(Some(figures(T0, 99, 0)), &rule, T0);
+    demand.record(Some(statistics(T0, 99, 0)), &rule, T0);
     assert_eq!(
         demand.desired_replicas(&rule, 0, T0),
         is(1, Reason::Measuring)
@@ -191,9 +191,9 @@ fn work_in_hand_needs_its_pods() {
         prefetch: 1,
         unacked: 1,
     };
-    let busy = Figures {
+    let busy = Statistics {
         peers: (0..5).map(peer).collect(),
-        ..figures(T0, 0, 5)
+        ..statistics(T0, 0, 5)
     };
     assert_eq!(desired_for(&rule, busy, 5), is(5, Reason::Unacked));
 }
@@ -209,9 +209,9 @@ fn enough_pods_remain_for_the_unacknowledged_messages() {
     };
     let mut demand = OneQueue::with_pod_rate(Some(10.0));
     for now in (T0..=T0 + SHRINK_AFTER_MS).step_by(1_000) {
-        let busy = Figures {
+        let busy = Statistics {
             peers: (0..20).map(peer).collect(),
-            ..figures(now, 0, 6_000)
+            ..statistics(now, 0, 6_000)
         };
         demand.record(Some(busy), &rule, now);
     }
@@ -235,9 +235,9 @@ fn more_pods_do_not_complete_unacknowledged_messages_sooner() {
     for second in 0..60 {
         let now = T0 + second * 1_000;
         demand.record(
-            Some(Figures {
+            Some(Statistics {
                 peers: (0..2).map(peer).collect(),
-                ..figures(now, 0, 6_000)
+                ..statistics(now, 0, 6_000)
             }),
             &rule,
             now,
@@ -266,15 +266,15 @@ fn pods_with_unfinished_first_jobs_are_not_saturated() {
             unacked: 1,
         };
         let now = T0 + second * 1_000;
-        let figures = Figures {
+        let statistics = Statistics {
             peers: (0..pods).map(peer).collect(),
             completed: second * 2,
             delivered: second * 2 + pods,
             unacked_message_ms: held_ms,
             published: 10_000,
-            ..figures(now, 10_000 - second * 2 - pods, pods)
+            ..statistics(now, 10_000 - second * 2 - pods, pods)
         };
-        demand.record(Some(figures), &rule, now);
+        demand.record(Some(statistics), &rule, now);
         reason = demand.desired_replicas(&rule, 20, now).reason;
     }
     assert_ne!(reason, Reason::DownstreamSaturated);
@@ -287,11 +287,11 @@ fn bounds_hold_and_say_so() {
         ..rule(Goal::DepthPerReplica(100))
     };
     assert_eq!(
-        desired_for(&rule, figures(T0, 0, 0), 0),
+        desired_for(&rule, statistics(T0, 0, 0), 0),
         is(2, Reason::MinReplicas)
     );
     assert_eq!(
-        desired_for(&rule, figures(T0, 1 << 60, 0), 0),
+        desired_for(&rule, statistics(T0, 1 << 60, 0), 0),
         is(50, Reason::MaxReplicas)
     );
 }
@@ -299,9 +299,9 @@ fn bounds_hold_and_say_so() {
 #[test]
 fn a_single_active_consumer_needs_one_pod() {
     let rule = rule(Goal::DepthPerReplica(1));
-    let queue = Figures {
+    let queue = Statistics {
         single_active_consumer: true,
-        ..figures(T0, 500, 0)
+        ..statistics(T0, 500, 0)
     };
     assert_eq!(
         desired_for(&rule, queue, 0),
@@ -312,15 +312,15 @@ fn a_single_active_consumer_needs_one_pod() {
 #[test]
 fn more_pods_than_ordering_keys_are_of_no_use() {
     let rule = rule(Goal::DepthPerReplica(1));
-    let queue = Figures {
+    let queue = Statistics {
         parallel: Some(1),
-        ..figures(T0, 500, 0)
+        ..statistics(T0, 500, 0)
     };
     assert_eq!(desired_for(&rule, queue, 0), is(1, Reason::OrderingKeys));
 }
 
 #[test]
-fn without_figures_pods_stay_and_the_least_number_is_kept() {
+fn without_statistics_pods_stay_and_the_least_number_is_kept() {
     let rule = ScalingRule {
         min_replicas: 1,
         ..rule(Goal::DepthPerReplica(100))
@@ -334,9 +334,9 @@ fn without_figures_pods_stay_and_the_least_number_is_kept() {
         demand.desired_replicas(&rule, 0, T0),
         is(1, Reason::StatisticsMissing)
     );
-    demand.record(Some(figures(T0, 0, 0)), &rule, T0);
+    demand.record(Some(statistics(T0, 0, 0)), &rule, T0);
     assert_eq!(
-        demand.desired_replicas(&rule, 7, T0 + FIGURES_AGE_MAX_MS + 1),
+        demand.desired_replicas(&rule, 7, T0 + STATISTICS_AGE_MAX_MS + 1),
         is(7, Reason::StatisticsMissing)
     );
     demand.record(None, &rule, T0 + 1_000);
@@ -356,7 +356,7 @@ fn idle(
 ) -> DesiredReplicas {
     for elapsed in (0..=for_ms).step_by(1_000) {
         demand.record(
-            Some(figures(from_ms + elapsed, 0, 0)),
+            Some(statistics(from_ms + elapsed, 0, 0)),
             rule,
             from_ms + elapsed,
         );
@@ -368,7 +368,7 @@ fn idle(
 fn pods_are_removed_after_stabilization_and_the_last_after_the_cooldown() {
     let rule = rule(Goal::DepthPerReplica(100));
     let mut demand = OneQueue::default();
-    demand.record(Some(figures(T0 - 1_000, 700, 0)), &rule, T0 - 1_000);
+    demand.record(Some(statistics(T0 - 1_000, 700, 0)), &rule, T0 - 1_000);
     assert_eq!(
         idle(&mut demand, &rule, 7, T0, 10_000),
         is(7, Reason::Stabilizing)
@@ -402,9 +402,9 @@ fn a_restarted_broker_is_observed_for_the_full_time_again() {
     let rule = rule(Goal::DepthPerReplica(100));
     let mut demand = OneQueue::default();
     idle(&mut demand, &rule, 7, T0, 60_000);
-    let anew = Figures {
+    let anew = Statistics {
         since_ms: T0 + 60_000,
-        ..figures(T0 + 61_000, 0, 0)
+        ..statistics(T0 + 61_000, 0, 0)
     };
     demand.record(Some(anew), &rule, T0 + 61_000);
     assert_eq!(
@@ -418,7 +418,7 @@ fn pods_are_requested_at_the_end_of_a_burst() {
     let rule = rule(Goal::DepthPerReplica(100));
     let mut demand = OneQueue::default();
     let mut wanted = |at: u64, depth, current| {
-        demand.record(Some(figures(T0 + at, depth, 0)), &rule, T0 + at);
+        demand.record(Some(statistics(T0 + at, depth, 0)), &rule, T0 + at);
         demand.desired_replicas(&rule, current, T0 + at)
     };
     assert_eq!(
@@ -453,16 +453,16 @@ fn pods_are_requested_at_the_end_of_a_burst() {
 fn a_repeated_report_does_not_end_a_burst() {
     let rule = rule(Goal::DepthPerReplica(100));
     let mut demand = OneQueue::default();
-    demand.record(Some(figures(T0, 1, 0)), &rule, T0);
+    demand.record(Some(statistics(T0, 1, 0)), &rule, T0);
     demand.record_unchanged(&rule, T0 + 1_000);
-    demand.record(Some(figures(T0 + 5_000, 500, 0)), &rule, T0 + 5_000);
-    // The broker reports each second that the figures are unchanged, also right after a change.
+    demand.record(Some(statistics(T0 + 5_000, 500, 0)), &rule, T0 + 5_000);
+    // The broker reports each second that the statistics are unchanged, also right after a change.
     demand.record_unchanged(&rule, T0 + 5_001);
     assert_eq!(
         demand.desired_replicas(&rule, 1, T0 + 5_001),
         is(1, Reason::Gathering)
     );
-    demand.record(Some(figures(T0 + 5_200, 2_000, 0)), &rule, T0 + 5_200);
+    demand.record(Some(statistics(T0 + 5_200, 2_000, 0)), &rule, T0 + 5_200);
     demand.record_unchanged(&rule, T0 + 6_000);
     assert_eq!(
         demand.desired_replicas(&rule, 1, T0 + 6_000),

@@ -77,15 +77,15 @@ impl Scaled {
                 prefetch: 1,
                 unacked: 1,
             };
-            let figures = Figures {
+            let statistics = Statistics {
                 completed: second * per_second,
                 unacked_message_ms: second * 1_000,
                 peers: vec![pod],
-                ..figures(self.now_ms, 1_000, 1)
+                ..statistics(self.now_ms, 1_000, 1)
             };
             let lines: Vec<_> = queues
                 .iter()
-                .map(|it| line(it, Some(figures.clone())))
+                .map(|it| line(it, Some(statistics.clone())))
                 .collect();
             self.record(&lines);
         }
@@ -93,7 +93,7 @@ impl Scaled {
 }
 
 fn waiting(queue: &str, ready: u64) -> Line {
-    line(queue, Some(figures(T0, ready, 0)))
+    line(queue, Some(statistics(T0, ready, 0)))
 }
 
 fn pattern(pattern: &str, queues: &[&str], is_truncated: bool) -> Line {
@@ -201,11 +201,11 @@ fn missing_queue_gets_one_pod_unless_the_operator_declares_it() {
 #[test]
 fn paused_queue_starts_no_pods_and_keeps_those_at_work() {
     let paused = |ready, unacked| {
-        let figures = Figures {
+        let statistics = Statistics {
             paused: Some(true),
-            ..figures(T0, ready, unacked)
+            ..statistics(T0, ready, unacked)
         };
-        line("a", Some(figures))
+        line("a", Some(statistics))
     };
     let mut scaled = Scaled::by_depth(&["a", "b"]);
     scaled.record(&[paused(5_000, 1), waiting("b", 0)]);
@@ -234,7 +234,7 @@ fn queue_that_no_pod_consumes_is_named() {
 fn job_longer_than_the_grace_period_causes_a_warning() {
     let mut scaled = Scaled::by_depth(&["a"]);
     scaled.work(&["a"], 0, 40);
-    scaled.record(&[line("a", Some(figures(scaled.now_ms + 1, 0, 0)))]);
+    scaled.record(&[line("a", Some(statistics(scaled.now_ms + 1, 0, 0)))]);
     assert_eq!(scaled.warnings(30), ["GracePeriodTooShort"]);
     assert_eq!(scaled.warnings(60), [""; 0]);
 }
@@ -242,12 +242,12 @@ fn job_longer_than_the_grace_period_causes_a_warning() {
 #[test]
 fn immediate_acknowledgements_cause_a_warning_unless_jobs_are_known_to_be_late_or_short() {
     let settled = |queue, immediate, later| {
-        let figures = Figures {
+        let statistics = Statistics {
             immediate_first_settlements: immediate,
             later_first_settlements: later,
-            ..figures(T0, 0, 0)
+            ..statistics(T0, 0, 0)
         };
-        line(queue, Some(figures))
+        line(queue, Some(statistics))
     };
     let mut scaled = Scaled::by_depth(&["a", "b"]);
     scaled.record(&[settled("a", 0, 0), settled("b", 0, 0)]);
@@ -263,9 +263,9 @@ fn immediate_acknowledgements_cause_a_warning_unless_jobs_are_known_to_be_late_o
     scaled.record(&[settled("a", 9, 0)]);
     scaled.work(&["a"], 200, 5);
     assert_eq!(scaled.warnings(30), [""; 0], "a backlog shows short jobs");
-    let no_ack = Figures {
+    let no_ack = Statistics {
         no_ack_consumers: 1,
-        ..figures(scaled.now_ms, 0, 0)
+        ..statistics(scaled.now_ms, 0, 0)
     };
     scaled.record(&[line("a", Some(no_ack))]);
     assert_eq!(scaled.warnings(30), ["EarlyAcknowledgements"]);
@@ -283,9 +283,9 @@ fn short_job_behind_a_long_one_of_another_queue_gets_a_pod() {
             prefetch: 1,
             unacked,
         };
-        Some(Figures {
+        Some(Statistics {
             peers: vec![pod],
-            ..figures(T0, ready, unacked)
+            ..statistics(T0, ready, unacked)
         })
     };
     scaled.record(&[line("long", with_pod(0, 1)), line("short", with_pod(1, 0))]);

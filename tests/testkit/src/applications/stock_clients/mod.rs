@@ -13,7 +13,7 @@ use anyhow::{Context, Result};
 use warren_images::{Configuration, Image};
 
 use crate::applications::debian::{remove_if_there, unpack_packages};
-use crate::cache::{Lock, cache_folder};
+use crate::cache::{Lock, cache_directory};
 use crate::third_party::suite::put;
 use crate::third_party::{go, java, nodejs};
 
@@ -52,10 +52,13 @@ const GO_PROGRAM: &str = include_str!("client.go");
 /// # Errors
 /// This machine is no Debian, or a package cannot be fetched.
 pub fn archive() -> Result<PathBuf> {
-    let folder = cache_folder()?.join("clients-image");
-    let archive = folder.join("clients.tar");
-    let marker = folder.join("recipe");
-    let _lock = Lock::of(&folder.join("lock"), "another run makes the clients' image")?;
+    let directory = cache_directory()?.join("clients-image");
+    let archive = directory.join("clients.tar");
+    let marker = directory.join("recipe");
+    let _lock = Lock::of(
+        &directory.join("lock"),
+        "another run makes the clients' image",
+    )?;
     let recipe = [
         NODE_PACKAGE,
         NODE_PROGRAM,
@@ -67,7 +70,7 @@ pub fn archive() -> Result<PathBuf> {
     .concat();
     if !std::fs::read_to_string(&marker).is_ok_and(|built| built == recipe) {
         eprintln!("making the image {NAME}");
-        let root = folder.join("root");
+        let root = directory.join("root");
         unpack_packages(&PACKAGES, &root)?;
         install_clients(&root.join("clients"))?;
         Image::of_tree(NAME, &root, Configuration::default())?.write(&archive)?;
@@ -77,9 +80,9 @@ pub fn archive() -> Result<PathBuf> {
     Ok(archive)
 }
 
-fn install_clients(folder: &Path) -> Result<()> {
-    put(folder, "client.mjs", NODE_PROGRAM)?;
-    nodejs::install(folder, NODE_PACKAGE)?;
-    java::compile(folder, JAVA_POM, "Client", JAVA_PROGRAM)?;
-    go::build(folder, GO_MODULE, GO_PROGRAM, "client")
+fn install_clients(directory: &Path) -> Result<()> {
+    put(directory, "client.mjs", NODE_PROGRAM)?;
+    nodejs::install(directory, NODE_PACKAGE)?;
+    java::compile(directory, JAVA_POM, "Client", JAVA_PROGRAM)?;
+    go::build(directory, GO_MODULE, GO_PROGRAM, "client")
 }

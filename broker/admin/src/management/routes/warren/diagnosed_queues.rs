@@ -1,4 +1,4 @@
-//! Queues with their diagnosis, for the management UI and for programs that explain a backlog.
+//! Queues with their diagnosis, for the management UI and for tools that explain a backlog.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -36,8 +36,8 @@ struct ListedQueue<'a> {
     /// The name in the record. With 100,000 queues, reading the record takes longer than the comparison.
     name: &'a str,
     severity: Severity,
-    /// The figure by which the list is sorted, highest first.
-    figure: u64,
+    /// The value by which the list is sorted, highest first.
+    value: u64,
 }
 
 /// The queues of a page, with the other fields of the answer.
@@ -128,15 +128,15 @@ impl Order {
         })
     }
 
-    /// Returns the figure by which a queue is sorted. `report`: `None` for a queue that is not in use.
-    fn figure(self, id: QueueId, report: Option<&QueueReport>, rates: &Rates) -> u64 {
-        let of = |figure: fn(&QueueStatistics) -> u64| {
-            report.map_or(0, |report| figure(&report.statistics))
+    /// Returns the value by which a queue is sorted. `report`: `None` for a queue that is not in use.
+    fn value(self, id: QueueId, report: Option<&QueueReport>, rates: &Rates) -> u64 {
+        let of = |value: fn(&QueueStatistics) -> u64| {
+            report.map_or(0, |report| value(&report.statistics))
         };
         match self {
             Self::Attention => of(|queue| queue.messages.ready),
             Self::Name => 0,
-            Self::Statistics(figure) => of(figure),
+            Self::Statistics(value) => of(value),
             Self::Rate(count) => rates
                 .queues
                 .get(&id)
@@ -150,7 +150,7 @@ impl Order {
             _ => Ordering::Equal,
         };
         by_severity
-            .then(other.figure.cmp(&one.figure))
+            .then(other.value.cmp(&one.value))
             .then_with(|| one.name.cmp(other.name))
             .then_with(|| one.record.vhost.cmp(&other.record.vhost))
     }
@@ -218,7 +218,7 @@ fn list_all<'a>(
             record,
             name: &record.name,
             severity: diagnosis.map_or(Severity::Fine, Diagnosis::severity),
-            figure: order.figure(record.id, report, &rates),
+            value: order.value(record.id, report, &rates),
         }
     });
     listed.collect()

@@ -11,7 +11,7 @@ use warren_core::topology::{QueueNames, QueueSelector};
 use warren_node::limits::DRAINS;
 use warren_node::network::client_id::ClientId;
 
-use crate::limits::{DRAIN_SECONDS, FIGURES_QUEUES, SELECTOR_BYTES};
+use crate::limits::{DRAIN_SECONDS, SELECTOR_BYTES, STATISTICS_QUEUES};
 use crate::management::request::ApiRequest;
 use crate::management::response::{ApiError, ApiResponse, ApiResult};
 use crate::management::route_types::Handler::{Async, Sync};
@@ -55,9 +55,9 @@ struct SelectedQueues {
 
 /// Returns the selectors in a fixed order, so that a repeated request renews its drain.
 fn selectors(queues: Vec<SelectedQueues>) -> Result<Vec<QueueSelector>, ApiError> {
-    if queues.is_empty() || queues.len() > FIGURES_QUEUES {
+    if queues.is_empty() || queues.len() > STATISTICS_QUEUES {
         return Err(ApiError::bad_request(format!(
-            "queues has {} items and must have 1 to {FIGURES_QUEUES}; without it, the drain stops all queues except temporary ones",
+            "queues has {} items and must have 1 to {STATISTICS_QUEUES}; without it, the drain stops all queues except temporary ones",
             queues.len()
         )));
     }

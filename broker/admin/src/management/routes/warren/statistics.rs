@@ -1,4 +1,4 @@
-//! Figures of queues, for programs that scale consumers.
+//! Statistics of queues, for tools that scale consumers.
 //!
 //! The response is a stream with one line of JSON for each change. [`Line`] is the format.
 
@@ -20,7 +20,7 @@ use warren_core::topology::{QueueNames, QueueSelector, Topology};
 use warren_node::network::client_id::ClientId;
 use warren_node::statistics::QueueReport;
 
-use crate::limits::{FIGURES_LIFETIME, FIGURES_QUEUES, PATTERN_QUEUES};
+use crate::limits::{PATTERN_QUEUES, STATISTICS_LIFETIME, STATISTICS_QUEUES};
 use crate::management::ApiHandles;
 use crate::management::request::ApiRequest;
 use crate::management::response::{ApiError, ApiResponse, ApiResult};
@@ -32,7 +32,7 @@ pub(crate) const ROUTES: &[Route] = &[get(
     Access::Monitoring,
     ResponseSize::Fixed,
     "Stream the backlog and counters of the queues `queue=<vhost>/<name>` and `pattern=<vhost>/<pattern>`: one JSON line for each change.",
-    Async(|request| Box::pin(figures(request))),
+    Async(|request| Box::pin(statistics(request))),
 )];
 
 /// Waiting time before a line, so that a burst of messages is one change.
@@ -61,9 +61,9 @@ enum Line<'a> {
         since_ms: u64,
         /// Absent if the queue does not exist.
         #[serde(flatten)]
-        figures: Option<&'a Figures>,
+        statistics: Option<&'a Statistics>,
     },
-    /// The queues of a pattern have changed. The figures of new ones precede this line.
+    /// The queues of a pattern have changed. The statistics of new ones precede this line.
     Pattern {
         vhost: &'a str,
         pattern: &'a str,
@@ -81,7 +81,7 @@ enum Line<'a> {
 
 /// The backlog and the counters of a queue. Counters start at `since_ms`, or when the queue is declared.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-struct Figures {
+struct Statistics {
     /// Messages that wait for a consumer.
     ready: u64,
     /// Messages that consumers hold.
@@ -157,16 +157,16 @@ impl Matches {
     }
 }
 
-async fn figures(request: ApiRequest) -> ApiResult {
+async fn statistics(request: ApiRequest) -> ApiResult {
     let selectors = selectors(&request)?;
-    let permit = Arc::clone(&request.figure_readers)
+    let permit = Arc::clone(&request.statistics_readers)
         .try_acquire_owned()
         .map_err(|_| {
             let reason = "too many clients read queue statistics; disconnect one of them first";
             ApiError::new(axum::http::StatusCode::SERVICE_UNAVAILABLE, "busy", reason)
         })?;
     let (sender, mut lines) = mpsc::channel(LINES);
-    let writer = FigureWriter {
+    let writer = StatisticsWriter {
         handles: Arc::clone(&request.handles),
         selectors,
         topology_version: None,
@@ -198,9 +198,9 @@ fn selectors(request: &ApiRequest) -> Result<BTreeSet<QueueSelector>, ApiError> 
         let names = QueueNames::Pattern(pattern);
         selectors.insert(QueueSelector { vhost, names });
     }
-    if selectors.is_empty() || selectors.len() > FIGURES_QUEUES {
+    if selectors.is_empty() || selectors.len() > STATISTICS_QUEUES {
         return Err(ApiError::bad_request(format!(
-            "name 1 to {FIGURES_QUEUES} queues with queue=<vhost>/<name> or pattern=<vhost>/<pattern>"
+            "name 1 to {STATISTICS_QUEUES} queues with queue=<vhost>/<name> or pattern=<vhost>/<pattern>"
         )));
     }
     Ok(selectors)
@@ -223,16 +223,16 @@ fn vhost_and_name(
     Ok((vhost, decode(name)))
 }
 
-/// Writes the figures of queues for one reader.
-struct FigureWriter {
+/// Writes the statistics of queues for one reader.
+struct StatisticsWriter {
     handles: Arc<ApiHandles>,
     selectors: BTreeSet<QueueSelector>,
     /// Version of the topology from which `matches` and `queues` follow.
     topology_version: Option<u64>,
     /// The queues in the last line of each pattern.
     matches: BTreeMap<QueueSelector, Matches>,
-    /// The selected queues with the figures of their last lines. The outer `None`: there is no line yet.
-    queues: BTreeMap<QueueName, Option<Option<Figures>>>,
+    /// The selected queues with the statistics of their last lines. The outer `None`: there is no line yet.
+    queues: BTreeMap<QueueName, Option<Option<Statistics>>>,
     sender: mpsc::Sender<Bytes>,
     /// Notified when the topology or the shard of a selected queue has changed.
     woken: Arc<Notify>,
@@ -242,23 +242,23 @@ struct FigureWriter {
 /// The reader has disconnected.
 struct ReaderGone;
 
-/// The result of a look at the figures.
+/// The result of a look at the statistics.
 enum Written {
     Changes,
     Unchanged,
 }
 
-impl FigureWriter {
-    /// Runs until the reader disconnects, at most for [`FIGURES_LIFETIME`]. Then the reader has to authenticate
+impl StatisticsWriter {
+    /// Runs until the reader disconnects, at most for [`STATISTICS_LIFETIME`]. Then the reader has to authenticate
     /// again.
     async fn run(mut self) {
         self.handles
             .statistics
             .watch(ShardId::METADATA, &self.woken);
-        let end = Instant::now() + FIGURES_LIFETIME;
+        let end = Instant::now() + STATISTICS_LIFETIME;
         let mut alive = interval(KEEPALIVE_INTERVAL);
         alive.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // Figures leave out changes that wait for the log. The interval therefore starts with the line, not with the
+        // Statistics leave out changes that wait for the log. The interval therefore starts with the line, not with the
         // look.
         let mut earliest = Instant::now();
         let mut due: Option<Instant> = None;
@@ -291,13 +291,13 @@ impl FigureWriter {
     async fn write_changes(&mut self) -> Result<Written, ReaderGone> {
         let topology = self.handles.topology.load_full();
         let pattern_lines = self.select_queues(&topology);
-        let mut all = self.all_figures(&topology).await;
+        let mut all = self.all_statistics(&topology).await;
         let at_ms = self.handles.clock.unix_millis();
         let since_ms = self.handles.clock.started_ms();
         let mut lines = Vec::new();
         for (queue, last) in &mut self.queues {
-            let figures = all.remove(queue);
-            if last.as_ref() == Some(&figures) {
+            let statistics = all.remove(queue);
+            if last.as_ref() == Some(&statistics) {
                 continue;
             }
             lines.push(line_of(&Line::Queue {
@@ -305,9 +305,9 @@ impl FigureWriter {
                 name: &queue.1,
                 at_ms,
                 since_ms,
-                figures: figures.as_ref(),
+                statistics: statistics.as_ref(),
             }));
-            *last = Some(figures);
+            *last = Some(statistics);
         }
         lines.extend(pattern_lines);
         if lines.is_empty() {
@@ -356,8 +356,8 @@ impl FigureWriter {
         lines
     }
 
-    /// Returns the figures of existing queues by virtual host and name. From now on, their shards notify `woken`.
-    async fn all_figures(&self, topology: &Topology) -> BTreeMap<QueueName, Figures> {
+    /// Returns the statistics of existing queues by virtual host and name. From now on, their shards notify `woken`.
+    async fn all_statistics(&self, topology: &Topology) -> BTreeMap<QueueName, Statistics> {
         let records = self
             .queues
             .keys()
@@ -381,17 +381,17 @@ impl FigureWriter {
                         report.record.vhost.to_string(),
                         report.record.name.to_string(),
                     ),
-                    self.figures(report, &topology.settings(&report.record)),
+                    self.statistics(report, &topology.settings(&report.record)),
                 )
             })
             .collect()
     }
 
-    fn figures(&self, report: &QueueReport, settings: &QueueSettings) -> Figures {
+    fn statistics(&self, report: &QueueReport, settings: &QueueSettings) -> Statistics {
         let statistics = &report.statistics;
         let counters = &statistics.counters;
         let consumers = statistics.consumers.iter();
-        Figures {
+        Statistics {
             ready: statistics.messages.ready,
             unacked: statistics.messages.unacked,
             published: counters.published,

@@ -1,5 +1,5 @@
 //! Simulation of a queue, its publishers and its pods. Pods need time to start, and the broker can
-//! stop sending figures.
+//! stop sending statistics.
 
 mod replay;
 
@@ -117,8 +117,9 @@ impl World {
             self.ideal = self.ideal.max(ceil(rate * self.job_ms / 1_000.0));
         }
         if !self.is_silent {
-            let figures = self.figures();
-            self.demand.record(Some(figures), &self.rule, self.now_ms);
+            let statistics = self.statistics();
+            self.demand
+                .record(Some(statistics), &self.rule, self.now_ms);
         }
         let wanted = self
             .demand
@@ -161,7 +162,7 @@ impl World {
         }
     }
 
-    fn figures(&self) -> Figures {
+    fn statistics(&self) -> Statistics {
         let consumers = self.others.iter().chain(&self.pods).enumerate();
         let consumers = consumers.filter(|(_, pod)| pod.ready_at <= self.now_ms);
         let peer = |(number, pod): (usize, &Pod)| Peer {
@@ -170,7 +171,7 @@ impl World {
             prefetch: self.prefetch,
             unacked: pod.unacked,
         };
-        Figures {
+        Statistics {
             at_ms: self.now_ms,
             ready: self.ready,
             unacked: self.depth() - self.ready,
@@ -179,7 +180,7 @@ impl World {
             completed: self.completed,
             unacked_message_ms: whole(self.unacked_message_ms),
             peers: consumers.map(peer).collect(),
-            ..Figures::default()
+            ..Statistics::default()
         }
     }
 
@@ -305,7 +306,7 @@ fn a_saturated_downstream_gets_no_more_pods() {
 
 proptest! {
     #[test]
-    fn missing_figures_remove_no_pod(
+    fn missing_statistics_remove_no_pod(
         arrivals in prop::collection::vec(0.0_f64..300.0, 1..20), silent_from in 0_usize..20,
     ) {
         let mut world = World::new(rule(Goal::DrainWithin(10_000)), 10.0, Some(10.0));
@@ -342,7 +343,7 @@ proptest! {
         let mut current = 0;
         for (step, depth) in depths.into_iter().enumerate() {
             let now_ms = T0 + step as u64 * 1_000;
-            demand.record(Some(figures(now_ms, depth, 0)), &rule, now_ms);
+            demand.record(Some(statistics(now_ms, depth, 0)), &rule, now_ms);
             let wanted = demand.desired_replicas(&rule, current, now_ms);
             let is_enough = u64::from(wanted.replicas) >= depth.div_ceil(100).min(50);
             prop_assert!(is_enough || wanted.reason == Reason::Gathering);

@@ -1,6 +1,6 @@
 //! Replay of typical loads. It measures late messages, the time of pods, and the number of changes.
 //!
-//! `cargo test -p warren-operator --lib replay -- --nocapture` prints the figures of each load.
+//! `cargo test -p warren-operator --lib replay -- --nocapture` prints the statistics of each load.
 //! Compare them before and after a change of the rules.
 
 use std::f64::consts::TAU;

@@ -26,7 +26,7 @@ pub(crate) use spares::{FILL_STEP, Preparation};
 use spares::Spares;
 
 /// The open log directory.
-pub(crate) struct Folder<D: Disk> {
+pub(crate) struct Directory<D: Disk> {
     pub(crate) disk: D,
     /// See [`Options::lost_parts`].
     pub(crate) lost_parts: Vec<DamagedPart>,
@@ -75,7 +75,7 @@ pub(crate) struct Checkpoints {
     pub(crate) failed: bool,
 }
 
-impl<D: Disk> Folder<D> {
+impl<D: Disk> Directory<D> {
     /// Lists the directory, deletes unfinished files and keeps some spare files. Also
     /// returns the names of all files that it found.
     pub(crate) fn open(disk: D, options: &Options) -> Result<(Self, Vec<String>), LogError> {
@@ -84,7 +84,7 @@ impl<D: Disk> Folder<D> {
             .map_err(LogError::io("list the files of", "the log directory"))?;
         names.sort_unstable();
         let spares = Spares::find(&disk, &names, options.segment_len)?;
-        let folder = Self {
+        let directory = Self {
             disk,
             lost_parts: options.lost_parts.clone(),
             has_checkpoint_copy: options.accepts_loss,
@@ -105,7 +105,7 @@ impl<D: Disk> Folder<D> {
             ends: Mutex::default(),
             closing: AtomicBool::new(false),
         };
-        Ok((folder, names))
+        Ok((directory, names))
     }
 
     pub(crate) fn segment(&self, seq: u32) -> Option<Arc<Segment<D::File>>> {

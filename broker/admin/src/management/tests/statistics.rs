@@ -1,11 +1,11 @@
-//! Figures of queues, read as a stream.
+//! Statistics of queues, read as a stream.
 
 use axum::body::BodyDataStream;
 use futures::StreamExt;
 use tokio::time::timeout;
 
 use super::*;
-use crate::limits::{FIGURES_AT_ONCE, FIGURES_QUEUES, PATTERN_QUEUES};
+use crate::limits::{PATTERN_QUEUES, STATISTICS_AT_ONCE, STATISTICS_QUEUES};
 
 /// The lines of one response.
 struct Lines {
@@ -73,7 +73,7 @@ impl Lines {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn changed_figures_of_a_queue_are_streamed() {
+async fn changed_statistics_of_a_queue_are_streamed() {
     let world = World::start().await;
     let mut lines = Lines::read(&world, "queue=%252F/a%2Fb&queue=%252F/a%2Fb").await;
     let first = lines.next().await;
@@ -131,7 +131,7 @@ async fn end_of_a_retry_delay_is_streamed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn figures_have_the_queue_type_without_consumers() {
+async fn statistics_have_the_queue_type_without_consumers() {
     let world = World::start().await;
     let kinds = [
         ("plain", json!({}), (false, false)),
@@ -163,7 +163,7 @@ async fn figures_have_the_queue_type_without_consumers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn figures_need_monitoring_and_visible_queues() {
+async fn statistics_need_monitoring_and_visible_queues() {
     let world = World::start().await;
     world.add_user("monitor", "monitoring").await;
     world.add_user("manager", "management").await;
@@ -180,7 +180,7 @@ async fn figures_need_monitoring_and_visible_queues() {
     assert_eq!(refused("monitor", "?queue=other/q").await, 404);
     assert_eq!(refused("monitor", "").await, 400);
     assert_eq!(refused("monitor", "?queue=q").await, 400);
-    let many: Vec<_> = (0..=FIGURES_QUEUES)
+    let many: Vec<_> = (0..=STATISTICS_QUEUES)
         .map(|number| format!("queue=%252F/{number}"))
         .collect();
     assert_eq!(
@@ -192,10 +192,10 @@ async fn figures_need_monitoring_and_visible_queues() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn figure_readers_are_limited_and_replaced_after_disconnects() {
+async fn statistics_readers_are_limited_and_replaced_after_disconnects() {
     let world = World::start().await;
     let mut readers = Vec::new();
-    for _ in 0..FIGURES_AT_ONCE {
+    for _ in 0..STATISTICS_AT_ONCE {
         readers.push(Lines::read(&world, "queue=%252F/q").await);
     }
     let one_more = async || {
@@ -271,7 +271,7 @@ async fn pattern_with_too_many_queues_is_truncated() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn figures_report_a_pause_and_the_oldest_message() {
+async fn statistics_report_a_pause_and_the_oldest_message() {
     let world = World::start().await;
     world.put("/queues/%2F/q", json!({"durable": true})).await;
     let age = async || world.get("/queues/%2F/q").await["oldest_message_age_seconds"].take();

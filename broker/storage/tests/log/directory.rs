@@ -3,7 +3,7 @@
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use warren_storage::{FaultyDisk, FileDisk, FolderError, Options, ReadError};
+use warren_storage::{DirectoryError, FaultyDisk, FileDisk, Options, ReadError};
 
 use crate::world::{item, open, record, small};
 
@@ -25,17 +25,17 @@ impl Drop for Scratch {
 }
 
 #[test]
-fn second_process_on_one_folder_is_rejected() {
-    let folder = Scratch::new("second_broker");
-    let first = FileDisk::open(&folder.0).unwrap();
-    let error = FileDisk::open(&folder.0).unwrap_err();
-    assert!(matches!(error, FolderError::InUse { .. }));
+fn second_process_on_one_directory_is_rejected() {
+    let directory = Scratch::new("second_broker");
+    let first = FileDisk::open(&directory.0).unwrap();
+    let error = FileDisk::open(&directory.0).unwrap_err();
+    assert!(matches!(error, DirectoryError::InUse { .. }));
     assert!(
         error.to_string().contains("in use by another broker"),
         "{error}"
     );
     drop(first);
-    FileDisk::open(&folder.0).unwrap();
+    FileDisk::open(&directory.0).unwrap();
 }
 
 #[test]
@@ -47,9 +47,9 @@ fn closed_log_can_be_reopened_immediately() {
             panic!("{error}");
         }
     }
-    let folder = Scratch::new("closed_log");
+    let directory = Scratch::new("closed_log");
     for index in 0..5 {
-        let (log, found) = open(FileDisk::open(&folder.0).unwrap(), Options::default()).unwrap();
+        let (log, found) = open(FileDisk::open(&directory.0).unwrap(), Options::default()).unwrap();
         assert_eq!(found.len(), index);
         let writer = warren_storage::LogWriter::spawn(log, IgnoreEvents).unwrap();
         writer
@@ -61,28 +61,28 @@ fn closed_log_can_be_reopened_immediately() {
 }
 
 #[test]
-fn error_for_an_invalid_folder_contains_its_path() {
+fn error_for_an_invalid_directory_contains_its_path() {
     let error = FileDisk::open("/proc/warren/data").unwrap_err();
     assert!(error.to_string().contains("/proc/warren/data"), "{error}");
 }
 
 /// Returns the permissions of a directory, and of the files in it without duplicates.
 #[expect(clippy::disallowed_methods, reason = "the test's own directory")]
-fn modes(folder: &Path) -> (u32, Vec<u32>) {
+fn modes(directory: &Path) -> (u32, Vec<u32>) {
     let mode = |path: &Path| std::fs::metadata(path).unwrap().mode() & 0o7777;
-    let files = std::fs::read_dir(folder)
+    let files = std::fs::read_dir(directory)
         .unwrap()
         .map(|entry| mode(&entry.unwrap().path()));
     let mut files: Vec<_> = files.collect();
     files.sort_unstable();
     files.dedup();
-    (mode(folder), files)
+    (mode(directory), files)
 }
 
 #[test]
-fn new_folder_is_private() {
-    let folder = Scratch::new("private");
-    let inner = folder.0.join("data/log");
+fn new_directory_is_private() {
+    let directory = Scratch::new("private");
+    let inner = directory.0.join("data/log");
     let (mut log, _) = open(FileDisk::open(&inner).unwrap(), small(12_288, 1)).unwrap();
     for index in 0..20 {
         log.append(&record(&item(index, 1_000))).unwrap();
@@ -90,7 +90,7 @@ fn new_folder_is_private() {
     log.sync().unwrap();
     assert_eq!(modes(&inner), (0o700, vec![0o600]), "segments and lock");
     assert_eq!(
-        modes(&folder.0.join("data")),
+        modes(&directory.0.join("data")),
         (0o700, vec![0o700]),
         "the missing parent directories"
     );
@@ -98,45 +98,45 @@ fn new_folder_is_private() {
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the test's own directory")]
-fn readable_folder_becomes_private() {
-    let folder = Scratch::new("set_mode");
-    let (mut log, _) = open(FileDisk::open(&folder.0).unwrap(), small(12_288, 1)).unwrap();
+fn readable_directory_becomes_private() {
+    let directory = Scratch::new("set_mode");
+    let (mut log, _) = open(FileDisk::open(&directory.0).unwrap(), small(12_288, 1)).unwrap();
     log.append(&record(&item(0, 1_000))).unwrap();
     log.sync().unwrap();
     drop(log);
     let set_mode = |path: &Path, mode| {
         std::fs::set_permissions(path, PermissionsExt::from_mode(mode)).unwrap()
     };
-    for entry in std::fs::read_dir(&folder.0).unwrap() {
+    for entry in std::fs::read_dir(&directory.0).unwrap() {
         set_mode(&entry.unwrap().path(), 0o644);
     }
-    set_mode(&folder.0, 0o755);
+    set_mode(&directory.0, 0o755);
     let target = Scratch::new("link_target");
     std::fs::write(&target.0, "data").unwrap();
     set_mode(&target.0, 0o644);
-    std::os::unix::fs::symlink(&target.0, folder.0.join("link")).unwrap();
-    let disk = FileDisk::open(&folder.0).unwrap();
+    std::os::unix::fs::symlink(&target.0, directory.0.join("link")).unwrap();
+    let disk = FileDisk::open(&directory.0).unwrap();
     assert!(disk.is_private().unwrap());
     assert_eq!(
         std::fs::metadata(&target.0).unwrap().mode() & 0o777,
         0o644,
         "the target of a link must not change"
     );
-    std::fs::remove_file(folder.0.join("link")).unwrap();
+    std::fs::remove_file(directory.0.join("link")).unwrap();
     std::fs::remove_file(&target.0).unwrap();
-    assert_eq!(modes(&folder.0), (0o700, vec![0o600]));
+    assert_eq!(modes(&directory.0), (0o700, vec![0o600]));
 }
 
 #[test]
 fn records_of_all_sizes_round_trip_on_disk() {
-    let folder = Scratch::new("all_sizes");
+    let directory = Scratch::new("all_sizes");
     let options = || Options {
         segment_len: 64 << 20,
         ..Options::default()
     };
     let mut items = Vec::new();
     {
-        let (mut log, found) = open(FileDisk::open(&folder.0).unwrap(), options()).unwrap();
+        let (mut log, found) = open(FileDisk::open(&directory.0).unwrap(), options()).unwrap();
         assert_eq!(found, []);
         let reader = log.reader();
         for (index, len) in [0, 1, 7, 8, 4095, 4096, 4097, 900_000, 16 << 20, 24 << 20, 3]
@@ -151,14 +151,14 @@ fn records_of_all_sizes_round_trip_on_disk() {
         }
         assert_eq!(log.retention().segments(), [0, 1]);
     }
-    let (_, found) = open(FileDisk::open(&folder.0).unwrap(), options()).unwrap();
+    let (_, found) = open(FileDisk::open(&directory.0).unwrap(), options()).unwrap();
     assert!(found == items, "the payloads differ");
 }
 
 #[test]
 fn many_parts_are_written_completely() {
-    let folder = Scratch::new("many_parts");
-    let (mut log, _) = open(FileDisk::open(&folder.0).unwrap(), Options::default()).unwrap();
+    let directory = Scratch::new("many_parts");
+    let (mut log, _) = open(FileDisk::open(&directory.0).unwrap(), Options::default()).unwrap();
     let whole = item(0, 1500 * 5000).1;
     let parts = (0..1500)
         .map(|part| whole.slice(part * 5000..(part + 1) * 5000))

@@ -3,7 +3,7 @@
 use std::io::{self};
 use std::sync::{Arc, PoisonError};
 
-use super::Folder;
+use super::Directory;
 use super::spares::UnfinishedFile;
 use crate::disk::{Disk, write_synced};
 use crate::error::LogError;
@@ -12,7 +12,7 @@ use crate::segment::{Segment, SegmentHeader, file_name};
 /// Number of bytes that are copied between two syncs.
 const STEP: usize = 1 << 20;
 
-impl<D: Disk> Folder<D> {
+impl<D: Disk> Directory<D> {
     /// Creates a durable, empty segment from a spare file or a new file. The file gets its `wal`
     /// name last, so that every `wal` file has a complete header. If there is no space, the directory
     /// does not change.

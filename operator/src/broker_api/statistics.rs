@@ -1,13 +1,13 @@
-//! Figures of a queue at one moment, as the broker reports them.
+//! Statistics of a queue at one moment, as the broker reports them.
 
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-/// Figures of a queue. The counters grow until the broker restarts or the queue is declared again.
+/// Statistics of a queue. The counters grow until the broker restarts or the queue is declared again.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-pub struct Figures {
-    /// Time of the figures by the clock of the broker, in milliseconds since 1970.
+pub struct Statistics {
+    /// Time of the statistics by the clock of the broker, in milliseconds since 1970.
     pub(crate) at_ms: u64,
     /// Start of the counters by the same clock. It changes when the broker restarts.
     pub(crate) since_ms: u64,
@@ -33,7 +33,7 @@ pub struct Figures {
     pub(crate) single_active_consumer: bool,
     /// True if the queue is a stream. `ready` then also counts consumed messages.
     pub(crate) stream: bool,
-    /// True if deliveries are paused. `None`: the broker is of an earlier release, which lacks the next four figures too.
+    /// True if deliveries are paused. `None`: the broker is of an earlier release, which lacks the next four fields too.
     #[serde(default)]
     pub(crate) paused: Option<bool>,
     /// Arrival of the oldest ready or unacknowledged message, by the clock of `at_ms`.
@@ -66,7 +66,7 @@ pub(crate) struct Peer {
     pub(crate) unacked: u64,
 }
 
-impl Figures {
+impl Statistics {
     /// The messages and consumers of several queues together. The peers of the result have no prefetch limits.
     pub(crate) fn sum<'a>(queues: impl IntoIterator<Item = &'a Self>) -> Self {
         let mut sum = Self {
@@ -95,7 +95,7 @@ impl Figures {
         sum
     }
 
-    /// Returns whether the broker can drain single queues. That came in the same release as the figure `paused`.
+    /// Returns whether the broker can drain single queues. That came in the same release as the field `paused`.
     pub(crate) fn has_selective_drains(&self) -> bool {
         self.paused.is_some()
     }

@@ -13,15 +13,15 @@ use crate::machine::packages::install_missing;
 
 /// A data directory that is removed with the value. Several brokers may use it in turn.
 #[derive(Debug)]
-pub struct DataFolder {
-    folder: TempDir,
+pub struct DataDirectory {
+    directory: TempDir,
     /// Whether a separate volume is mounted there.
     is_volume: bool,
     /// The file with the content of a volume on the disk.
     image: Option<NamedTempFile>,
 }
 
-impl DataFolder {
+impl DataDirectory {
     /// Keeps a broker from writing transient messages to disk, so that they fill its memory.
     ///
     /// # Errors
@@ -36,9 +36,9 @@ impl DataFolder {
     /// # Errors
     /// The directory cannot be created.
     pub fn new() -> Result<Self> {
-        let folder = TempDir::with_prefix("warren-").context("make a data directory")?;
+        let directory = TempDir::with_prefix("warren-").context("make a data directory")?;
         Ok(Self {
-            folder,
+            directory,
             is_volume: false,
             image: None,
         })
@@ -50,10 +50,10 @@ impl DataFolder {
     /// The volume cannot be mounted. Mounting needs root.
     pub fn on_volume(mebibytes: u32) -> Result<Self> {
         let size = format!("size={mebibytes}m");
-        let mut folder = Self::new()?;
-        folder.mount(&["-t", "tmpfs", "-o", &size, "tmpfs"].map(OsStr::new))?;
-        folder.is_volume = true;
-        Ok(folder)
+        let mut directory = Self::new()?;
+        directory.mount(&["-t", "tmpfs", "-o", &size, "tmpfs"].map(OsStr::new))?;
+        directory.is_volume = true;
+        Ok(directory)
     }
 
     /// An empty volume of this size on the disk, with the file system ext4.
@@ -88,12 +88,12 @@ impl DataFolder {
 
     /// Mounts a file with a file system.
     fn with_image(image: NamedTempFile) -> Result<Self> {
-        let mut folder = Self::new()?;
+        let mut directory = Self::new()?;
         let options = ["-o", "loop"].map(OsStr::new);
-        folder.mount(&[&options[..], &[image.path().as_os_str()]].concat())?;
-        folder.is_volume = true;
-        folder.image = Some(image);
-        Ok(folder)
+        directory.mount(&[&options[..], &[image.path().as_os_str()]].concat())?;
+        directory.is_volume = true;
+        directory.image = Some(image);
+        Ok(directory)
     }
 
     fn mount(&self, arguments: &[&OsStr]) -> Result<()> {
@@ -115,7 +115,7 @@ impl DataFolder {
 
     /// Path of the directory.
     pub fn path(&self) -> &Path {
-        self.folder.path()
+        self.directory.path()
     }
 
     /// Replaces the configuration file of the directory's broker atomically, as Kubernetes does. Returns its path.
@@ -135,8 +135,8 @@ impl DataFolder {
     /// # Errors
     /// The directory cannot be read.
     pub fn occupied_bytes(&self) -> Result<u64> {
-        fn of(folder: &Path) -> std::io::Result<u64> {
-            fs::read_dir(folder)?.try_fold(0, |sum, entry| {
+        fn of(directory: &Path) -> std::io::Result<u64> {
+            fs::read_dir(directory)?.try_fold(0, |sum, entry| {
                 let entry = entry?;
                 // The broker may remove a file after it was listed.
                 let bytes = if entry.file_type()?.is_dir() {
@@ -155,7 +155,7 @@ impl DataFolder {
     }
 }
 
-impl Drop for DataFolder {
+impl Drop for DataDirectory {
     fn drop(&mut self) {
         if self.is_volume {
             // `umount` fails only if the volume is not mounted any more.

@@ -1,15 +1,15 @@
-//! Distributes the frames of the program.
+//! Distributes the frames of the application.
 
 use warren_amqp::{Frame, ReplyCode, ToClient, ToServer, basic, connection, decode_frame};
 
 use super::{Connection, Output};
 use crate::claims::Settlement;
 use crate::error::{Refusal, channel_not_open};
-use crate::limits::{CHANNEL_MAX, FRAME_MAX, PROGRAM_HEARTBEAT_SECS};
+use crate::limits::{APPLICATION_HEARTBEAT_SECS, CHANNEL_MAX, FRAME_MAX};
 
-/// Progress of the program's connection.
+/// Progress of the application's connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ProgramState {
+pub(super) enum ApplicationState {
     /// The protocol header comes next.
     Header,
     /// `connection.start-ok` comes next.
@@ -18,28 +18,28 @@ pub(super) enum ProgramState {
     TuneOk,
     /// `connection.open` comes next.
     Open,
-    /// The program waits for the broker to accept it.
+    /// The application waits for the broker to accept it.
     Opening,
     Running,
-    /// The program has sent `connection.close`, which is answered after the last confirm.
+    /// The application has sent `connection.close`, which is answered after the last confirm.
     Closing,
-    /// The program was sent `connection.close`.
+    /// The application was sent `connection.close`.
     Refused,
     /// The last output was written. The socket can be closed.
     Closed,
-    /// The program has closed its socket.
+    /// The application has closed its socket.
     Left,
 }
 
 impl Connection {
     /// Handles the frame or message at the start of `bytes`. Returns its length, or 0 if it is
     /// incomplete.
-    pub(super) fn program_input(
+    pub(super) fn application_input(
         &mut self,
         bytes: &[u8],
         out: &mut Output,
     ) -> Result<usize, Refusal> {
-        if self.program == ProgramState::Header {
+        if self.application == ApplicationState::Header {
             return Ok(self.protocol_header(bytes, out));
         }
         let Some((frame, len)) = decode_frame(bytes, FRAME_MAX)? else {
@@ -48,14 +48,14 @@ impl Connection {
         let raw = &bytes[..len];
         match frame {
             Frame::Heartbeat { .. } => {}
-            _ if self.program == ProgramState::Refused => self.refused_frame(frame),
+            _ if self.application == ApplicationState::Refused => self.refused_frame(frame),
             Frame::Method {
                 channel: 0,
                 payload,
             } => {
                 self.connection_method(&ToServer::decode(payload)?, out)?;
             }
-            _ if self.program != ProgramState::Running => {
+            _ if self.application != ApplicationState::Running => {
                 let text = "a channel was used before connection.open-ok";
                 return Err(Refusal::new(ReplyCode::ChannelError, text));
             }
@@ -75,21 +75,21 @@ impl Connection {
         method: &ToServer<'_>,
         out: &mut Output,
     ) -> Result<(), Refusal> {
-        match (self.program, method) {
-            (ProgramState::StartOk, ToServer::ConnectionStartOk(start_ok)) => {
+        match (self.application, method) {
+            (ApplicationState::StartOk, ToServer::ConnectionStartOk(start_ok)) => {
                 self.start_ok(start_ok.client_properties)?;
                 let tune = connection::Tune {
                     channel_max: CHANNEL_MAX,
                     frame_max: FRAME_MAX,
-                    heartbeat: PROGRAM_HEARTBEAT_SECS,
+                    heartbeat: APPLICATION_HEARTBEAT_SECS,
                 };
-                ToClient::ConnectionTune(tune).encode(0, out.program.end());
-                self.program = ProgramState::TuneOk;
+                ToClient::ConnectionTune(tune).encode(0, out.application.end());
+                self.application = ApplicationState::TuneOk;
             }
-            (ProgramState::TuneOk, ToServer::ConnectionTuneOk(tune_ok)) => {
+            (ApplicationState::TuneOk, ToServer::ConnectionTuneOk(tune_ok)) => {
                 self.tune_ok(*tune_ok)?;
             }
-            (ProgramState::Open, ToServer::ConnectionOpen(open)) => {
+            (ApplicationState::Open, ToServer::ConnectionOpen(open)) => {
                 let is_default = matches!(open.virtual_host, "" | "/");
                 self.vhost = if is_default {
                     self.settings.vhost.clone()
@@ -98,11 +98,11 @@ impl Connection {
                 };
                 self.begin_opening();
             }
-            (_, ToServer::ConnectionClose(_)) => self.program_closes(out),
+            (_, ToServer::ConnectionClose(_)) => self.application_closes(out),
             // The sidecar logs in with its own token.
-            (ProgramState::Running, ToServer::ConnectionUpdateSecret(_)) => {
+            (ApplicationState::Running, ToServer::ConnectionUpdateSecret(_)) => {
                 ToClient::ConnectionUpdateSecretOk(connection::UpdateSecretOk)
-                    .encode(0, out.program.end());
+                    .encode(0, out.application.end());
             }
             (_, method) => {
                 let text = alloc::format!("unexpected method {}", method.name());

@@ -10,35 +10,35 @@ use anyhow::{anyhow, ensure};
 use rustix::fs::{Access, access};
 use rustix::process::geteuid;
 
-/// The program of the container image that creates the data directory in a volume of another user.
-const VOLUME_PROGRAM: &str = "/warren-volume";
+/// The binary of the container image that creates the data directory in a volume of another user.
+const VOLUME_BINARY: &str = "/warren-volume";
 
 /// Creates the data directory if it is missing.
 ///
 /// # Errors
 /// The directory cannot be created, or this process cannot write to it. The error names both users and the remedy.
 /// The directory belongs to another user, and all users can write to it.
-pub fn create(folder: &Path) -> anyhow::Result<()> {
-    let mut created = create_writable(folder);
+pub fn create(directory: &Path) -> anyhow::Result<()> {
+    let mut created = create_writable(directory);
     let is_denied = |error: &io::Error| error.kind() == ErrorKind::PermissionDenied;
     // Docker creates a missing directory of `-v` for root.
-    if created.as_ref().is_err_and(is_denied) && run_volume_program(folder) {
-        created = create_writable(folder);
+    if created.as_ref().is_err_and(is_denied) && run_volume_binary(directory) {
+        created = create_writable(directory);
     }
     created.map_err(|error| {
         if is_denied(&error) {
-            return anyhow!(ownership_advice(folder));
+            return anyhow!(ownership_advice(directory));
         }
-        let text = format!("cannot create the data directory {}", folder.display());
+        let text = format!("cannot create the data directory {}", directory.display());
         anyhow::Error::new(error).context(text)
     })?;
-    let found = fs::metadata(folder)?;
+    let found = fs::metadata(directory)?;
     let user = geteuid().as_raw();
     ensure!(
         !is_foreign_and_open(found.uid(), found.mode(), user),
         "the data directory {path} belongs to user {owner}, and all users can write to it, so they could replace the \
          broker's files. Run `chown {user} {path}` and `chmod 700 {path}`",
-        path = folder.display(),
+        path = directory.display(),
         owner = found.uid(),
     );
     Ok(())
@@ -52,27 +52,27 @@ fn is_foreign_and_open(owner: u32, mode: u32, user: u32) -> bool {
 }
 
 /// Creates the directory, and checks that this process can write to it.
-fn create_writable(folder: &Path) -> io::Result<()> {
-    fs::create_dir_all(folder)?;
-    Ok(access(folder, Access::WRITE_OK | Access::EXEC_OK)?)
+fn create_writable(directory: &Path) -> io::Result<()> {
+    fs::create_dir_all(directory)?;
+    Ok(access(directory, Access::WRITE_OK | Access::EXEC_OK)?)
 }
 
-/// Returns whether the program exists and has created the directory.
-fn run_volume_program(folder: &Path) -> bool {
-    let status = Command::new(VOLUME_PROGRAM).arg(folder).status();
+/// Returns whether the binary exists and has created the directory.
+fn run_volume_binary(directory: &Path) -> bool {
+    let status = Command::new(VOLUME_BINARY).arg(directory).status();
     status.is_ok_and(|status| status.success())
 }
 
-fn ownership_advice(folder: &Path) -> String {
+fn ownership_advice(directory: &Path) -> String {
     let user = geteuid().as_raw();
-    let mut existing = folder.ancestors().map(|path| (path, fs::metadata(path)));
+    let mut existing = directory.ancestors().map(|path| (path, fs::metadata(path)));
     let owner = existing.find_map(|(path, metadata)| Some((path, metadata.ok()?.uid())));
-    let (path, owner) = owner.unwrap_or((folder, 0));
+    let (path, owner) = owner.unwrap_or((directory, 0));
     format!(
         "the broker runs as user {user} and cannot write to the data directory {}, because {} belongs to user {owner}. \
          For a directory of the host, run `chown -R {user} DIRECTORY`. \
          For a named volume, run `docker run --rm -v VOLUME:/data busybox chown -R {user} /data`",
-        folder.display(),
+        directory.display(),
         path.display(),
     )
 }

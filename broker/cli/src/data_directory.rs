@@ -8,7 +8,7 @@ use warren_contract::local_access::LocalAccess;
 
 /// The flags `--config` and `--data-dir`.
 #[derive(Debug, Args)]
-pub struct DataFolder {
+pub struct DataDirectory {
     /// TOML file with settings, for the data directory.
     #[arg(long, value_name = "FILE", env = FILE_VARIABLE)]
     config: Option<PathBuf>,
@@ -17,17 +17,17 @@ pub struct DataFolder {
     data_dir: Option<PathBuf>,
 }
 
-impl DataFolder {
+impl DataDirectory {
     /// Returns the directory in the settings, for commands without these flags.
     pub(crate) fn from_settings() -> Self {
-        let mut folder = Self {
+        let mut directory = Self {
             config: std::env::var_os(FILE_VARIABLE).map(PathBuf::from),
             data_dir: None,
         };
         // Another node on the default port must not answer for the node in a directory that the settings name.
         let is_named = |path: &PathBuf| *path != Config::default().data_dir;
-        folder.data_dir = folder.path().ok().filter(is_named);
-        folder
+        directory.data_dir = directory.path().ok().filter(is_named);
+        directory
     }
 
     /// Returns the directory of `--data-dir`.
@@ -37,8 +37,8 @@ impl DataFolder {
 
     /// Returns the directory of `--data-dir` or of the settings.
     pub fn path(&self) -> Result<PathBuf, ConfigError> {
-        if let Some(folder) = &self.data_dir {
-            return Ok(folder.clone());
+        if let Some(directory) = &self.data_dir {
+            return Ok(directory.clone());
         }
         let sources = Sources {
             file: self.config.clone(),

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::Folder;
+use super::Directory;
 use crate::checkpoint::{self};
 use crate::disk::{Disk, Space, is_no_space};
 use crate::error::LogError;
@@ -62,7 +62,7 @@ const FILL_PAUSE: u32 = 3;
 /// MiB and takes 5 µs with 64 KiB.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
-impl<D: Disk> Folder<D> {
+impl<D: Disk> Directory<D> {
     /// Space on the volume. Spare files are included.
     pub(crate) fn space(&self) -> io::Result<Space> {
         let spares = self
@@ -376,50 +376,50 @@ mod tests {
     const LEN: u32 = 12_288;
 
     /// A directory with segments 0 to 4.
-    fn folder_with_five_segments() -> Folder<FaultyDisk> {
+    fn directory_with_five_segments() -> Directory<FaultyDisk> {
         let options = Options {
             segment_len: LEN,
             first_segment_len: LEN,
             ..Options::default()
         };
-        let folder = Folder::open(FaultyDisk::new(512), &options).unwrap().0;
+        let directory = Directory::open(FaultyDisk::new(512), &options).unwrap().0;
         for seq in 0..5 {
             let header = options.header(seq, 0, RecordId::default(), 0);
-            folder.create_segment(&header).unwrap();
+            directory.create_segment(&header).unwrap();
         }
-        folder
+        directory
     }
 
     #[test]
     fn segment_with_readers_is_not_reused() {
-        let folder = folder_with_five_segments();
-        let read = folder.segment(0).unwrap();
-        assert_eq!(folder.delete_segments(|seq| seq != 0).unwrap(), 1);
-        assert!(folder.spares().ready.is_empty());
-        assert_eq!(folder.disk.names().len(), 4);
+        let directory = directory_with_five_segments();
+        let read = directory.segment(0).unwrap();
+        assert_eq!(directory.delete_segments(|seq| seq != 0).unwrap(), 1);
+        assert!(directory.spares().ready.is_empty());
+        assert_eq!(directory.disk.names().len(), 4);
         assert_eq!(read.len, LEN);
-        assert_eq!(folder.delete_segments(|seq| seq != 1).unwrap(), 1);
-        assert_eq!(folder.spares().ready.len(), 1);
+        assert_eq!(directory.delete_segments(|seq| seq != 1).unwrap(), 1);
+        assert_eq!(directory.spares().ready.len(), 1);
     }
 
     #[test]
     fn at_most_two_spare_files_are_kept() {
-        let folder = folder_with_five_segments();
-        assert_eq!(folder.delete_segments(|seq| seq == 4).unwrap(), 4);
+        let directory = directory_with_five_segments();
+        assert_eq!(directory.delete_segments(|seq| seq == 4).unwrap(), 4);
         assert_eq!(
-            folder.disk.names(),
+            directory.disk.names(),
             ["spare-5-12288", "spare-6-12288", "wal-00000004"]
         );
-        assert_eq!(folder.delete_segments(|seq| seq == 4).unwrap(), 0);
+        assert_eq!(directory.delete_segments(|seq| seq == 4).unwrap(), 0);
     }
 
     #[test]
     fn segment_is_not_shortened_under_its_name() {
-        let folder = folder_with_five_segments();
-        let before = folder.disk.changes();
-        folder.delete_segments(|seq| seq == 4).unwrap();
-        for moment in before..=folder.disk.changes() {
-            let disk = folder.disk.at(moment);
+        let directory = directory_with_five_segments();
+        let before = directory.disk.changes();
+        directory.delete_segments(|seq| seq == 4).unwrap();
+        for moment in before..=directory.disk.changes() {
+            let disk = directory.disk.at(moment);
             for name in disk.names().iter().filter(|name| name.starts_with("wal-")) {
                 let len = disk.contents(name).map(|bytes| bytes.len());
                 assert_eq!(len, Some(LEN as usize), "{name} at {moment}");
@@ -429,22 +429,22 @@ mod tests {
 
     #[test]
     fn reserved_spare_file_is_not_written() {
-        let folder = folder_with_five_segments();
-        let before = folder.disk.changes();
-        folder
+        let directory = directory_with_five_segments();
+        let before = directory.disk.changes();
+        directory
             .prepare_spare(Preparation::Reserve, |_| panic!("the file is not filled"))
             .unwrap();
         assert_eq!(
-            folder.disk.changes() - before,
+            directory.disk.changes() - before,
             2,
             "the file is created and renamed"
         );
-        assert_eq!(folder.take_spare(LEN).unwrap().filled, 0);
+        assert_eq!(directory.take_spare(LEN).unwrap().filled, 0);
         let pauses = Cell::new(0);
-        folder
+        directory
             .prepare_spare(Preparation::Fill, |_| pauses.set(pauses.get() + 1))
             .unwrap();
         assert_eq!(pauses.get(), LEN.div_ceil(FILL_STEP));
-        assert_eq!(folder.take_spare(LEN).unwrap().filled, LEN);
+        assert_eq!(directory.take_spare(LEN).unwrap().filled, LEN);
     }
 }

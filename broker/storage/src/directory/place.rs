@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use warren_consensus::{LogTerms, RecordId};
 
+use crate::directory::Directory;
 use crate::disk::Disk;
 use crate::error::{LogError, OpenError};
-use crate::folder::Folder;
 use crate::segment::{Kind, LogEnd, LogPoint, SEGMENT_HEADER_LEN, Segment, SegmentReader};
 
 /// The place of a record.
@@ -43,7 +43,7 @@ impl<F> Place<F> {
     }
 }
 
-impl<D: Disk> Folder<D> {
+impl<D: Disk> Directory<D> {
     /// Returns the segments that followers can copy: the last ones without a gap, oldest first.
     pub(crate) fn continuous_segments(&self) -> Vec<Arc<Segment<D::File>>> {
         let mut segments = self.segments();
@@ -221,7 +221,7 @@ fn readable<T>(header: Result<Option<T>, OpenError>) -> Result<Option<T>, LogErr
     match header {
         Ok(header) => Ok(header),
         Err(OpenError::Disk(error)) => Err(error),
-        // This program has not written such a record.
+        // This binary has not written such a record.
         Err(_) => Ok(None),
     }
 }
