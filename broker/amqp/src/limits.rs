@@ -13,6 +13,10 @@ pub const FRAME_MAX_BEFORE_OPEN: u32 = 18 << 10;
 /// Proposed `frame-max` in bytes, RabbitMQ's default.
 pub const FRAME_MAX_DEFAULT: u32 = 131_072;
 
+/// Highest channel number, which broker and sidecar propose in `connection.tune`, as RabbitMQ does. A sidecar refuses a broker
+/// with a lower limit than its own, so a lower value would lock out the sidecars of earlier releases.
+pub const CHANNEL_MAX: u16 = 2_047;
+
 /// Maximum length of a short string in bytes. Encoders truncate longer strings at a character
 /// boundary.
 pub const SHORT_STRING_MAX: usize = 255;

@@ -260,13 +260,10 @@ pub const DEAD_LETTER_TARGETS: usize = 1_024;
 /// rejects larger values with 406.
 pub const EXPIRATION_MILLIS: u64 = 315_360_000_000;
 
-/// Default channel limit of a connection in `connection.tune`, as in RabbitMQ.
-pub const CHANNEL_MAX: u16 = 2_047;
-
 /// Frame sizes in bytes: the default in `connection.tune`, the maximum before `connection.open`,
 /// and the smallest that a client may choose.
 pub use warren_amqp::limits::{
-    FRAME_MAX_BEFORE_OPEN, FRAME_MAX_DEFAULT as FRAME_MAX, FRAME_MIN_SIZE as FRAME_MIN,
+    CHANNEL_MAX, FRAME_MAX_BEFORE_OPEN, FRAME_MAX_DEFAULT as FRAME_MAX, FRAME_MIN_SIZE as FRAME_MIN,
 };
 
 /// Default consumer timeout of quorum queues in milliseconds: 30 minutes, as in RabbitMQ.

@@ -2,8 +2,7 @@
 
 use warren_amqp::limits::FRAME_MAX_DEFAULT;
 
-/// Highest channel number, as in RabbitMQ.
-pub const CHANNEL_MAX: u16 = 2_047;
+pub use warren_amqp::limits::CHANNEL_MAX;
 
 /// Frame size for both sides in bytes.
 pub const FRAME_MAX: u32 = FRAME_MAX_DEFAULT;
