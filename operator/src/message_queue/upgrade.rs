@@ -217,6 +217,13 @@ mod tests {
         objects
     }
 
+    #[test]
+    fn reloaded_part_of_an_earlier_release_is_recognized() {
+        let file = "a = 1\n# A running broker takes what follows without a restart.\nb = 2\n";
+        let config = serde_json::from_value(json!({"data": {"broker.toml": file}})).unwrap();
+        assert_eq!(restart_part(&config), "a = 1");
+    }
+
     fn template(objects: &Objects) -> &PodTemplateSpec {
         let set = objects.stateful_set.as_ref().unwrap();
         &set.spec.as_ref().unwrap().template

@@ -8,6 +8,25 @@ use super::report::shortened;
 use super::workload::Workload;
 use crate::api::ConsumerWarning;
 
+/// The kind of a risk.
+#[derive(Clone, Copy)]
+enum WarningReason {
+    EarlyAcknowledgements,
+    GracePeriodTooShort,
+    ProtectionFailed,
+}
+
+impl WarningReason {
+    /// Name in the status.
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::EarlyAcknowledgements => "EarlyAcknowledgements",
+            Self::GracePeriodTooShort => "GracePeriodTooShort",
+            Self::ProtectionFailed => "ProtectionFailed",
+        }
+    }
+}
+
 /// The state of a target's pods.
 #[derive(Default)]
 pub(super) struct PodFacts {
@@ -27,9 +46,9 @@ pub(super) fn warnings(
     let Some(target) = &workload.target else {
         return warnings;
     };
-    let mut warn = |reason: &str, message: String| {
+    let mut warn = |reason: WarningReason, message: String| {
         warnings.push(ConsumerWarning {
-            reason: reason.to_owned(),
+            reason: reason.as_str().to_owned(),
             message: shortened(message),
         });
     };
@@ -38,7 +57,7 @@ pub(super) fn warnings(
             "the consumers of {target} acknowledge messages as soon as they get them. Unless their jobs are that short, the operator cannot see a \
              running job, and a scale-in can interrupt it. Acknowledge after the work; in Celery, set task_acks_late"
         );
-        warn("EarlyAcknowledgements", message);
+        warn(WarningReason::EarlyAcknowledgements, message);
     }
     if let Some(grace_period) = pods.grace_period {
         let mut queues = demand.queues.selected(&workload.selectors).into_iter();
@@ -51,14 +70,14 @@ pub(super) fn warnings(
                  If its job runs that long, a rollout or an eviction interrupts it: raise terminationGracePeriodSeconds",
                 queue.text
             );
-            warn("GracePeriodTooShort", message);
+            warn(WarningReason::GracePeriodTooShort, message);
         }
     }
     if let Some(error) = &pods.protection_error
         && workload.protects_busy_pods
     {
         warn(
-            "ProtectionFailed",
+            WarningReason::ProtectionFailed,
             format!("protectBusyPods has no effect on the pods of {target}: {error}"),
         );
     }

@@ -303,7 +303,7 @@ impl Definition {
             self.request.action,
             Action::BindQueue(_) | Action::BindExchange(_)
         );
-        if text.starts_with("inequivalent arg") {
+        if refusal.is_inequivalent_declaration() {
             let reason = format!("{text}; to replace what exists, delete it and import again");
             return self.skipped(reason, false);
         }

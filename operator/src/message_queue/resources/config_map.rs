@@ -23,6 +23,8 @@ use crate::platform::fingerprint::fingerprint;
 
 /// Separates the two parts of the configuration file. Brokers reload the part after it. The part
 /// before it cannot contain this text: the definition allows no spaces in the texts of `spec.config`.
+///
+/// This text is a format. The operator searches it in the ConfigMaps of earlier releases, so other words would restart their brokers.
 const RELOADED_PART: &str = "\n# A running broker takes what follows without a restart.\n";
 
 /// CA certificates that clients must trust, in the entry `ca.crt`. It exists only if they are

@@ -74,11 +74,21 @@ fn typed<'v>(value: Value<'v>, show: fn(Value<'v>) -> String) -> String {
     format!("the value {} of type '{value_type}'", quoted(value, show))
 }
 
+/// The start of RabbitMQ's reply text. AMQP has no reply code for this error alone.
+const INEQUIVALENT: &str = "inequivalent arg";
+
+impl Exception {
+    /// Returns whether a declaration was refused because it differs from the existing object.
+    pub fn is_inequivalent_declaration(&self) -> bool {
+        matches!(self, Self::Channel { text, .. } if text.starts_with(INEQUIVALENT))
+    }
+}
+
 /// Returns the error for a declaration that differs from the existing object. `received` and
 /// `current` include their quotes.
 pub(super) fn inequivalent(property: &str, of: &str, received: &str, current: &str) -> Exception {
     precondition(format!(
-        "inequivalent arg '{property}' for {of}: received {received} but current is {current}"
+        "{INEQUIVALENT} '{property}' for {of}: received {received} but current is {current}"
     ))
 }
 
