@@ -138,7 +138,8 @@ impl DeadLetterRouter {
     }
 
     /// Number of messages in flight.
-    pub fn in_flight_count(&self) -> usize {
+    #[cfg(test)]
+    pub(super) fn in_flight_count(&self) -> usize {
         self.in_flight_messages.len()
     }
 

@@ -45,13 +45,13 @@ pub(crate) use listener::listen;
 /// The read buffer has to hold the longest frame with its head and its end.
 const _: () = assert!(FRAME_MAX as usize + 16 <= INCOMPLETE_FRAME_BYTES);
 
-/// The settings, limits and channels that all AMQP connections use. Other features only [connect](connect_inside) to it.
+/// The settings, limits and channels that all AMQP connections use. Other features [connect](connect_inside) to it, and read its limits.
 pub struct AmqpServer {
     // The ways of messages and declarations.
     pub(crate) topology: Arc<ArcSwap<Topology>>,
     /// The shards' inboxes by shard number. The first one belongs to the metadata, which does not
     /// use it.
-    pub shards: Vec<InboxSender>,
+    pub(crate) shards: Vec<InboxSender>,
     pub(crate) metadata: MetadataHandle,
     pub(crate) connections: Arc<Connections>,
     pub(crate) lease: Lease,
@@ -64,7 +64,7 @@ pub struct AmqpServer {
     /// The mechanisms with which clients can send a password or token.
     pub password_mechanisms: PasswordMechanisms,
     /// Heartbeat interval that the node proposes to clients.
-    pub heartbeat_secs: u16,
+    pub(crate) heartbeat_secs: u16,
     /// Addresses whose consumers get no new messages.
     pub(crate) drains: Arc<Drains>,
     pub(crate) tasks: TaskTracker,
@@ -91,7 +91,7 @@ pub struct AmqpServer {
     pub(crate) metrics: Metrics,
     pub(crate) statistics: Arc<Statistics>,
     /// The exporter of trace spans. `None` if traces are disabled.
-    pub traces: Option<Traces>,
+    pub(crate) traces: Option<Traces>,
 }
 
 impl AmqpServer {
