@@ -2,7 +2,7 @@
 //!
 //! They are clients of a node. They read snapshots of the topology, send requests to the metadata task, and move messages over AMQP
 //! connections inside the process. So they are not on the way of an application's message, and cannot bypass its rules.
-//! This crate imports `warren-node` and `warren-backup`, and only the binary imports it.
+//! This crate imports `warren-backup`, `warren-node` and the crates below them. Only the binary imports it.
 //!
 //! # Order of calls
 //!
@@ -18,7 +18,7 @@
 //! | modules | contain |
 //! | --- | --- |
 //! | `startup` | the handles of each feature |
-//! | `management` | the routes of the API, with a file for each noun, and the UI |
+//! | `management` | the API, whose `routes` have a file for each noun, and the UI |
 //! | `migration` | the move of all queues from a running RabbitMQ |
 //! | `definitions` | RabbitMQ's export format |
 //! | `shovel` | tasks that move messages between queues and brokers |

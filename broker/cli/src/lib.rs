@@ -14,7 +14,7 @@
 //! | modules | contain |
 //! | --- | --- |
 //! | `rabbitmq`, `kubectl` | `rabbitmqctl`, `rabbitmqadmin` and their kin; the plugin of `kubectl` |
-//! | `commands` | a file for each command of `warren-broker` |
+//! | `commands` | the commands of `warren-broker`, with a file for each subject; `list` has all that list objects |
 //! | `management_client`, `manual` | requests with their logins; completions and the manual page |
 //! | `data_directory`, `output`, `stdout` | the flags that name a data directory; tables and JSON; standard output |
 //! | `error` | errors and exit codes |

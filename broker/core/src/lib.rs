@@ -1,7 +1,7 @@
 //! The rules of the broker as state machines without I/O.
 //!
 //! The crate opens no sockets or files, reads no clock, draws no random numbers and spawns no
-//! tasks. Callers pass in all of these as values.
+//! tasks. Callers pass in all of these as values. It is `no_std`, and `warren-amqp` is the only crate of Warren that it imports.
 //!
 //! # Order of calls
 //!

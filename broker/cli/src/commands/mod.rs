@@ -1,4 +1,4 @@
-//! The commands of `warren-broker` that need only the management API, with a file for each.
+//! The commands of `warren-broker` that need only the management API, with a file for each subject. `list` has all that list objects.
 
 pub mod backup;
 pub mod cluster;

@@ -18,56 +18,75 @@
 //!
 //! Publishers learn that a message was rejected when the rejection is committed.
 
-mod activity;
+// The shard, which owns queues, with its inputs and outputs.
+mod event;
+mod input;
+mod shard;
+
+// The arrival of messages.
 mod admission;
-mod assignment;
-mod claim_window;
-mod claimants;
-mod claims;
-mod compaction;
+mod deduplication;
+mod flow_control;
+mod publish_once;
+
+// Stored messages.
+mod contents;
+mod message_cache;
+mod paging;
+mod peek;
+mod priority_store;
+mod read_ahead;
+mod store;
+
+// Consumers.
 mod consumer;
 mod consumer_admission;
 mod consumer_timeout;
 mod consumers;
-mod contents;
+mod lazy_consumers;
+mod round_robin;
+mod turns;
+
+// Deliveries and their settlement.
+mod assignment;
+mod dispatch;
+mod retry_delays;
+mod settlement;
+
+// Expiry and dead letters.
 mod dead_letter_budget;
 mod dead_letter_flush;
-mod deduplication;
-mod dispatch;
-mod event;
 mod expiry;
+mod waiting_dead_letters;
+
+// Optional features: claims after a reconnect, ordering keys and streams.
+mod claim_window;
+mod claimants;
+mod claims;
 mod feature_state;
-mod flow_control;
-mod head_timestamp;
-mod input;
 mod key_order;
-mod lazy_consumers;
-mod memory_use;
-mod message_cache;
-mod number_table;
 mod ordering_key;
-mod outbox;
-mod packed_pairs;
-mod packed_ranges;
-mod paging;
-mod peek;
-mod priority_store;
-mod publish_once;
-mod read_ahead;
-mod replay;
-mod replayed_duplicates;
-mod retry_delays;
-mod round_robin;
-mod settlement;
-mod settlement_log;
-mod shard;
-mod snapshot;
-mod statistics;
-mod store;
 mod stream;
 mod stream_dispatch;
-mod turns;
-mod waiting_dead_letters;
+
+// The log.
+mod compaction;
+mod outbox;
+mod replay;
+mod replayed_duplicates;
+mod settlement_log;
+mod snapshot;
+
+// Statistics and memory.
+mod activity;
+mod head_timestamp;
+mod memory_use;
+mod statistics;
+
+// Compact collections.
+mod number_table;
+mod packed_pairs;
+mod packed_ranges;
 
 #[cfg(test)]
 mod tests;

@@ -9,41 +9,54 @@
 //! metadata. The session then *waits*: it reads no frames until the answer arrives, but still sends
 //! deliveries and confirms. Publishes and acknowledgements never wait.
 
-mod acknowledge;
-mod base64url;
+// The connection and its channels.
 mod blocked;
 mod channel;
-mod claims;
 mod close;
-mod confirm;
 mod connection_counter;
-mod consume;
-mod consume_arguments;
-mod credentials;
-mod declare;
-mod deduplication_key;
-mod deliver;
-mod direct_reply;
-mod expiration;
 mod frames;
-mod handshake;
-mod keep_addresses;
-mod number_map;
 mod origin;
 mod output;
-mod prefetch;
+mod timer;
+mod used_queues;
+
+// The login.
+mod credentials;
+mod handshake;
+mod sasl;
+
+// Declarations.
+mod declare;
+
+// Publishers.
+mod confirm;
+mod deduplication_key;
+mod direct_reply;
+mod expiration;
+mod keep_addresses;
 mod properties;
 mod publish;
 mod publish_once;
 mod route_cache;
-mod sasl;
 mod sender_selected;
-mod statistics;
-mod timer;
-mod trace;
 mod transaction;
+
+// Consumers.
+mod acknowledge;
+mod claims;
+mod consume;
+mod consume_arguments;
+mod deliver;
+mod prefetch;
 mod unacked;
-mod used_queues;
+
+// Statistics and traces.
+mod statistics;
+mod trace;
+
+// Helpers.
+mod base64url;
+mod number_map;
 
 #[cfg(test)]
 mod tests;

@@ -22,44 +22,55 @@ use crate::limits::{CONSUMER_TIMEOUT_MILLIS, TopologyLimits};
 use crate::queue_settings::QueueKind;
 use crate::{ConnectionId, QueueId, ShardId};
 
-mod access_control;
+// Requests and their checks.
 mod administration;
-mod administration_change;
-mod arguments;
 mod bind;
-mod binding;
-mod change;
 mod dead_letter_routes;
+mod memory;
+mod names;
+mod predeclared;
+mod prepare;
+mod replace;
+mod request;
+
+// Stored objects, and their changes in the log.
+mod administration_change;
+mod change;
+mod records;
+mod shovel;
+mod snapshot;
+mod vhost;
+
+// Arguments and policies, from which the settings of a queue follow.
+mod arguments;
 mod effective_settings;
+mod policy;
+mod policy_keys;
+mod queue_arguments;
+mod queue_type;
+
+// Routing.
+mod binding;
 mod exchange;
 mod hash_exchange;
 mod header_index;
 mod headers;
-mod memory;
-mod names;
-mod pattern;
-mod permission_records;
-mod policy;
-mod policy_keys;
-mod predeclared;
-mod prepare;
-mod queue_arguments;
-mod queue_selector;
-mod queue_type;
-mod records;
-mod replace;
-mod request;
 mod routes;
-mod scope_pattern;
-mod shovel;
-mod snapshot;
 mod subscriptions;
-mod token;
 mod topic;
 mod topic_tail;
-mod trie;
+
+// Users and their permissions.
+mod access_control;
+mod permission_records;
+mod scope_pattern;
+mod token;
 mod users;
-mod vhost;
+
+// Patterns and maps of names.
+mod pattern;
+mod queue_selector;
+mod trie;
 
 #[cfg(test)]
 mod tests;

@@ -4,7 +4,7 @@
 //! setting. Four places read the table:
 //!
 //! - `arguments/queue.rs` validates declarations,
-//! - `policy.rs` validates policies and selects the queues that they apply to,
+//! - `policy_keys.rs` validates policies and selects the queues that they apply to,
 //! - `effective_settings.rs` computes a queue's effective settings,
 //! - `page.rs` writes `docs/queue-arguments.md`.
 //!
