@@ -260,10 +260,13 @@ pub const DEAD_LETTER_TARGETS: usize = 1_024;
 /// rejects larger values with 406.
 pub const EXPIRATION_MILLIS: u64 = 315_360_000_000;
 
+/// Highest channel number of a connection.
+pub use warren_amqp::limits::CHANNEL_MAX;
+
 /// Frame sizes in bytes: the default in `connection.tune`, the maximum before `connection.open`,
 /// and the smallest that a client may choose.
 pub use warren_amqp::limits::{
-    CHANNEL_MAX, FRAME_MAX_BEFORE_OPEN, FRAME_MAX_DEFAULT as FRAME_MAX, FRAME_MIN_SIZE as FRAME_MIN,
+    FRAME_MAX_BEFORE_OPEN, FRAME_MAX_DEFAULT as FRAME_MAX, FRAME_MIN_SIZE as FRAME_MIN,
 };
 
 /// Default consumer timeout of quorum queues in milliseconds: 30 minutes, as in RabbitMQ.

@@ -28,7 +28,7 @@ use core::ops::Deref;
 
 use crate::stable_hash::hash_name;
 
-/// Type of a queue (argument `x-queue-type`).
+/// The behaviour of a queue: a [type that clients declare](crate::topology::QueueType), or one that only the broker uses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum QueueKind {
     /// `classic`
