@@ -33,6 +33,7 @@ pub(super) fn all() -> impl Iterator<Item = &'static Route> {
         warren::backup::ROUTES,
         warren::queue_restore::ROUTES,
         vhosts::ROUTES,
+        warren::vhost_metrics::ROUTES,
         users::ROUTES,
         permissions::ROUTES,
         exchanges::ROUTES,

@@ -64,23 +64,7 @@ pub(super) const ROUTES: &[Route] = &[
         "Has no effect: all virtual hosts run.",
         Sync(start),
     ),
-    get(
-        "/api/warren/vhosts/{vhost}/metrics",
-        Access::Management,
-        ResponseSize::List,
-        "The metrics of the queues and limits of a virtual host, in Prometheus' text format.",
-        Sync(metrics),
-    ),
 ];
-
-fn metrics(request: &ApiRequest) -> ApiResult {
-    let vhost = request.vhost()?.name();
-    let page = request
-        .handles
-        .vhost_metrics
-        .page(vhost, request.permit.clone());
-    Ok(ApiResponse::Metrics(page))
-}
 
 async fn list(request: ApiRequest) -> ApiResult {
     // Monitoring users see all virtual hosts, but not their objects.

@@ -15,3 +15,4 @@ pub(super) mod queue_restore;
 pub(super) mod scaling;
 pub(super) mod statistics;
 pub(super) mod topology_version;
+pub(super) mod vhost_metrics;

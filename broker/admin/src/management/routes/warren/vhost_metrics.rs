@@ -1,0 +1,23 @@
+//! The metrics of one virtual host, for its own users.
+
+use crate::management::request::ApiRequest;
+use crate::management::response::{ApiResponse, ApiResult};
+use crate::management::route_types::Handler::Sync;
+use crate::management::route_types::{Access, ResponseSize, Route, get};
+
+pub(crate) const ROUTES: &[Route] = &[get(
+    "/api/warren/vhosts/{vhost}/metrics",
+    Access::Management,
+    ResponseSize::List,
+    "The metrics of the queues and limits of a virtual host, in Prometheus' text format.",
+    Sync(metrics),
+)];
+
+fn metrics(request: &ApiRequest) -> ApiResult {
+    let vhost = request.vhost()?.name();
+    let page = request
+        .handles
+        .vhost_metrics
+        .page(vhost, request.permit.clone());
+    Ok(ApiResponse::Metrics(page))
+}
