@@ -2,7 +2,7 @@
 //!
 //! They are clients of a node. They read snapshots of the topology, send requests to the metadata task, and move messages over AMQP
 //! connections inside the process. So they are not on the way of an application's message, and cannot bypass its rules.
-//! This crate imports `warren-backup`, `warren-node` and the crates below them. Only the binary imports it.
+//! This crate imports all other crates of the broker, except for the command line and the sidecar. Only the binary imports it.
 //!
 //! # Order of calls
 //!

@@ -103,6 +103,7 @@ pub(crate) const UNREAD_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) const FULL_SOCKET_RETRY: Duration = Duration::from_millis(100);
 
 /// Time for which a consumer may leave its output unread, if the output is on disk. It is the default of the consumer timeout.
+/// Other clients that do not read have [`SEND_TIMEOUT`](warren_platform::limits::SEND_TIMEOUT).
 pub(crate) const BUSY_CONSUMER_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// Bytes of the memory limit for each consumer that gets [`BUSY_CONSUMER_TIMEOUT`]. The buffers of its full socket cannot go

@@ -2,7 +2,7 @@
 //! with `fdatasync` alone. Also measures the latency of single records without their sync.
 //!
 //! Run it with `cargo run --release -p warren-storage --example group_commit [DIRECTORY]`. The default
-//! is a directory in the target directory, which it deletes afterwards. Each measurement is the best of
+//! is a temporary subdirectory of `target/`. Each measurement is the best of
 //! three rounds of two seconds, because other users of the disk can only make it slower. The last
 //! column shows all rounds.
 

@@ -215,7 +215,10 @@ impl Metrics {
                 "warren_messages_forwarded_total",
                 "Dead letters and delayed messages accepted by their next queues",
             )?,
-            dead_letters_arrived: IntCounter::new("unregistered_arrived", "see scrape.rs")?,
+            dead_letters_arrived: IntCounter::new(
+                "unregistered_arrived",
+                "see metrics_server/pages.rs",
+            )?,
             forwarded_dropped: counter(
                 &registry,
                 "warren_messages_forwarded_dropped_total",
