@@ -40,7 +40,7 @@ pub(crate) struct ShardStopped;
 
 /// The sending end of an inbox. Clones share its space.
 #[derive(Debug, Clone)]
-pub struct InboxSender {
+pub(crate) struct InboxSender {
     messages: mpsc::UnboundedSender<(usize, ShardMessage)>,
     space: Arc<Semaphore>,
     /// Size of the inbox in units.

@@ -28,7 +28,7 @@ use crate::observability::metrics::TraceMetrics;
 
 /// The queue of spans. Clones share it.
 #[derive(Debug, Clone)]
-pub struct Traces {
+pub(crate) struct Traces {
     jobs: Sender<Job>,
     metrics: TraceMetrics,
     /// The node follows one in this number of traces.
