@@ -78,7 +78,7 @@ const COOLDOWN: f64 = 5.0;
 /// Maximum of pods of each Deployment whose number of pods changes.
 const PODS_MAX: u32 = 4;
 
-/// Runs all steps in order.
+/// Runs the steps that disturb no other MessageQueue. Leaves `jobs` for [`check_faults`].
 pub(crate) fn check(kubernetes: &Kubernetes, samples: SampleSizes) -> Result<()> {
     let jobs = step("a MessageQueue for consumers", || Jobs::apply(kubernetes))?;
     step("messages wake consumers", || {
@@ -89,7 +89,14 @@ pub(crate) fn check(kubernetes: &Kubernetes, samples: SampleSizes) -> Result<()>
     })?;
     step("pods are removed at work", || {
         jobs.busy_pods_are_not_removed(samples.groups, samples.scale_ins)
-    })?;
+    })
+}
+
+/// Scales consumers while the broker and the operator fail, and deletes `jobs`.
+///
+/// It kills the operator that all MessageQueues share, so no other step may run beside it.
+pub(crate) fn check_faults(kubernetes: &Kubernetes, samples: SampleSizes) -> Result<()> {
+    let jobs = Jobs::apply(kubernetes)?;
     step("statistics are missing", || {
         jobs.no_pod_is_removed_without_statistics(samples.silence)
     })?;

@@ -116,7 +116,8 @@ fn no_confirmed_message_is_lost_end_to_end() -> Result<()> {
             }
             anyhow::Ok(ledger)
         })?;
-        // All MessageQueues share the chart's operator, so these steps run last.
+        // These steps kill or replace the operator that all MessageQueues share, so they run last.
+        consumers::check_faults(kubernetes, SampleSizes::of_sample())?;
         replace_chart(orders, release, &ledger)
     })
 }
@@ -223,7 +224,10 @@ fn measure_availability() -> Result<()> {
 #[test]
 #[ignore = "takes long, and needs an idle machine"]
 fn measure_consumers() -> Result<()> {
-    with_kubernetes(|kubernetes, _| consumers::check(kubernetes, SampleSizes::MEASUREMENT))
+    with_kubernetes(|kubernetes, _| {
+        consumers::check(kubernetes, SampleSizes::MEASUREMENT)?;
+        consumers::check_faults(kubernetes, SampleSizes::MEASUREMENT)
+    })
 }
 
 /// Takes ten minutes.
