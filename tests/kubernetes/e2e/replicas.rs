@@ -3,7 +3,7 @@
 
 use anyhow::Result;
 use serde_json::json;
-use warren_testkit::applications::client::Client;
+use warren_testkit::applications::client::{Client, Program};
 use warren_testkit::applications::workers::{Interruption, found, publisher, reader};
 use warren_testkit::installation::replicas::Replicas;
 use warren_testkit::installation::wait_until_ready;
@@ -39,7 +39,10 @@ pub(crate) fn check(kubernetes: &Kubernetes) -> Result<()> {
     replicas.wait_for(3)?;
     publish_during("removal", kubernetes, &mut ledger, || replicas.request(1))?;
     replicas.wait_for(1)?;
-    let reader = reader(&["orders", "keep"]);
+    let reader = Program {
+        name: "trio-reader",
+        ..reader(&["orders", "keep"])
+    };
     ledger.check(&found(Client::in_pod(
         kubernetes, NAMESPACE, BINDING, reader,
     )?)?)
