@@ -197,6 +197,8 @@ struct ActivityRecord {
     /// Acknowledged and rejected messages at the last update of `unsettled_since_ms`.
     settled: u64,
     first_settlements: FirstSettlements,
+    /// Number of times that a client has exceeded the consumer timeout.
+    consumer_timeouts: u32,
     /// Set while clients have settled no message since they last held none.
     awaits_first_settlement: bool,
     /// Set if the shard has a baseline for the next sample.
@@ -222,6 +224,15 @@ impl Activity {
     #[inline]
     pub(super) fn counters_mut(&mut self) -> &mut QueueCounters {
         &mut self.record().counters
+    }
+
+    pub(super) fn consumer_timeouts(&self) -> u32 {
+        self.0.as_ref().map_or(0, |record| record.consumer_timeouts)
+    }
+
+    pub(super) fn count_consumer_timeout(&mut self) {
+        let record = self.record();
+        record.consumer_timeouts = record.consumer_timeouts.wrapping_add(1);
     }
 
     /// Time of the last activity in milliseconds since the Unix epoch.

@@ -101,6 +101,7 @@ impl Queue {
             return;
         }
         for key in timed_out {
+            self.activity.count_consumer_timeout();
             let held = self.consumers.remove(key);
             self.requeue_held(held, Settlement::Requeue, context, |consumers, token| {
                 consumers.is_held_by(token, key)

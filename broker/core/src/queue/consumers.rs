@@ -194,6 +194,15 @@ impl Consumers {
         })
     }
 
+    /// Holders without a consumer, with their numbers of unacknowledged messages.
+    pub(super) fn other_holders(&self) -> Vec<(ConnectionId, u32)> {
+        self.entries
+            .values()
+            .filter(|holder| holder.consumer.is_none())
+            .map(|holder| (holder.key.connection, holder.held))
+            .collect()
+    }
+
     /// Returns true if a consumer may be able to take a message.
     pub(super) fn has_available(&self) -> bool {
         self.active.is_some() || !self.round_robin.is_empty()

@@ -488,11 +488,12 @@ impl Queue {
         context.out.damaged.push(self.id);
     }
 
-    /// Returns the first ready message for `basic.get`.
+    /// Returns the first ready message for `basic.get`. A connection that `is_drained` gets none.
     fn get(
         &mut self,
         holder: ConsumerKey,
         no_ack: bool,
+        is_drained: bool,
         context: &mut QueueContext<'_>,
     ) -> Option<Delivery> {
         self.record_use(context.now_ms);
@@ -511,7 +512,7 @@ impl Queue {
             None
         };
         let mut got = None;
-        if self.settings.kind != QueueKind::Delayed && !self.is_stopped() {
+        if self.settings.kind != QueueKind::Delayed && !self.is_stopped() && !is_drained {
             let mut scanned = 0;
             while got.is_none()
                 && self.store.ready() > 0

@@ -8,7 +8,7 @@ use super::expiry::HELD_BY_ROUTER;
 use super::key_order::KeyStatistics;
 use super::publish_once::Publishers;
 use super::{Amount, Contents, Queue, QueueKind, Shard};
-use crate::identity::{ConsumerKey, QueueId};
+use crate::identity::{ConnectionId, ConsumerKey, QueueId};
 
 /// Selects the queues and details that [`Shard::statistics`] returns.
 #[derive(Debug, Clone, Default)]
@@ -82,10 +82,15 @@ pub struct QueueStatistics {
     pub absent_claimants: u64,
     /// The first settlements after times without unacknowledged messages.
     pub first_settlements: FirstSettlements,
+    /// Number of times that a client has exceeded the consumer timeout since the process started.
+    pub consumer_timeouts: u32,
     /// The keys that hold up messages. `None`: the queue has no ordering key.
     pub keys: Option<KeyStatistics>,
     /// Statistics of the consumers. Empty unless [`QueueFilter::consumers`] is set.
     pub consumers: Vec<ConsumerStatistics>,
+    /// Connections with their numbers of unacknowledged messages from `basic.get` or from a cancelled consumer. Empty unless
+    /// [`QueueFilter::consumers`] is set.
+    pub other_holders: Vec<(ConnectionId, u32)>,
 }
 
 /// The oldest message of a queue by the broker's clock. A message from the log counts from the start of the shard.
@@ -355,9 +360,15 @@ impl Queue {
             unsettled_since_ms: self.activity.unsettled_since_ms(),
             absent_claimants: self.absent_claimants(),
             first_settlements: self.activity.first_settlements(),
+            consumer_timeouts: self.activity.consumer_timeouts(),
             keys: self.key_statistics(),
             consumers: if filter.consumers {
                 self.consumer_statistics()
+            } else {
+                Vec::new()
+            },
+            other_holders: if filter.consumers {
+                self.consumers.other_holders()
             } else {
                 Vec::new()
             },

@@ -62,9 +62,18 @@ impl DrainScope for DrainedQueues {
     }
 }
 
-/// The error if the maximum number of drains exists.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TooManyDrains;
+/// The reason why a drain cannot begin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum DrainError {
+    /// [`DRAINS`] other drains exist.
+    #[error("{DRAINS} drains exist, which is the maximum; end one of the drains first")]
+    TooMany,
+    /// A shard has stopped, so the messages of the client are unknown.
+    #[error(
+        "the node has stopped its queues, and cannot count the messages of the client; repeat the request"
+    )]
+    Stopped,
+}
 
 impl Drains {
     pub(crate) fn new(
@@ -86,13 +95,13 @@ impl Drains {
     /// Returns the client's unacknowledged messages of these queues. Once that number is 0, it stays 0.
     ///
     /// # Errors
-    /// [`DRAINS`] other drains exist.
+    /// See [`DrainError`].
     pub async fn begin(
         self: &Arc<Self>,
         client: &ClientId,
         selectors: Option<Vec<QueueSelector>>,
         time: Duration,
-    ) -> Result<u64, TooManyDrains> {
+    ) -> Result<u64, DrainError> {
         let until = Instant::now() + time;
         let held = {
             let mut drains = self.by_client.lock();
@@ -103,7 +112,7 @@ impl Drains {
             let (queues, mut connections) = match earlier {
                 Some(drain) => (drain.queues, drain.connections),
                 None if drains.values().map(Vec::len).sum::<usize>() >= DRAINS => {
-                    return Err(TooManyDrains);
+                    return Err(DrainError::TooMany);
                 }
                 None => {
                     info!(%client, seconds = time.as_secs(), "consumers are drained");
@@ -128,7 +137,7 @@ impl Drains {
             });
             held
         };
-        Ok(held.sum().await)
+        held.sum().await.ok_or(DrainError::Stopped)
     }
 
     /// Starts the task that ends the expired drains of a client at `until`.

@@ -132,9 +132,9 @@ pub struct ExchangeReport {
 pub(crate) struct HeldMessages(Vec<oneshot::Receiver<u64>>);
 
 impl HeldMessages {
-    /// Returns the number of messages that the connections hold in the drained queues.
-    pub(crate) async fn sum(self) -> u64 {
-        join_all(self.0).await.into_iter().flatten().sum()
+    /// Returns the number of messages that the connections hold in the drained queues, or `None` if a shard has stopped.
+    pub(crate) async fn sum(self) -> Option<u64> {
+        join_all(self.0).await.into_iter().map(Result::ok).sum()
     }
 }
 

@@ -20,7 +20,7 @@ pub trait DrainScope: Debug + Send + Sync {
 
 impl Shard {
     /// Begins or ends a drain for the current and future consumers of `connections`. The address of `scope` identifies the
-    /// drain, and a consumer gets no messages while any drain applies to it.
+    /// drain, and a connection gets no messages of a queue while any drain applies to it, not even with `basic.get`.
     ///
     /// Consumers keep their unacknowledged messages. Returns their number in the queues of `scope`. Each claimant for which
     /// one of these queues waits counts as a message, because it can be the drained client that has not reconnected yet.
@@ -153,9 +153,10 @@ impl Shard {
         no_ack: bool,
         shard_context: &mut ShardContext<'_>,
     ) {
+        let is_drained = self.is_drained(holder.connection, id);
         let mut awaits_memory = false;
         let got = self.update(id, shard_context, |queue, context| {
-            let delivery = queue.get(holder, no_ack, context);
+            let delivery = queue.get(holder, no_ack, is_drained, context);
             awaits_memory = context.source.awaits_memory;
             let delivery = delivery?;
             if queue.features.is_some() {

@@ -109,7 +109,7 @@ fn drained_connection_gets_no_messages_until_the_drain_ends() {
 }
 
 #[test]
-fn new_consumers_of_a_drained_connection_are_drained() {
+fn drain_applies_to_new_consumers_and_to_basic_get() {
     let mut world = queue_with(QueueSettings::default());
     assert_eq!(drain(&mut world, 1, true), 0);
     join(&mut world, 1, 0, 5);
@@ -123,7 +123,7 @@ fn new_consumers_of_a_drained_connection_are_drained() {
         holder,
         no_ack: false,
     });
-    assert_eq!(drain(&mut world, 1, true), 1);
+    assert_eq!(drain(&mut world, 1, true), 0);
     world.handle(detach(1));
     join(&mut world, 1, 0, 5);
     assert_eq!(
@@ -175,4 +175,31 @@ fn unacked_time_excludes_the_drain() {
     world.tick(NOW + 60_100);
     let filter = QueueFilter::default();
     assert_eq!(world.shard.statistics(&filter)[0].unacked_message_ms, 100);
+}
+
+#[test]
+fn message_of_basic_get_counts_for_its_connection_until_the_consumer_timeout() {
+    let mut world = queue_with(QueueSettings {
+        consumer_timeout: Some(1_000),
+        ..QueueSettings::default()
+    });
+    world.tick(NOW);
+    world.publish_bodies(&["job"]);
+    let holder = ConsumerKey {
+        serial: 0,
+        ..consumer(1)
+    };
+    world.handle(ShardInput::Get {
+        queue: QUEUE,
+        holder,
+        no_ack: false,
+    });
+    assert_eq!(drain(&mut world, 1, true), 1);
+    let busy = statistics::statistics(&mut world);
+    assert_eq!(busy.other_holders, [(holder.connection, 1)]);
+    assert_eq!(busy.consumer_timeouts, 0);
+    world.tick(NOW + 2_000);
+    let timed_out = statistics::statistics(&mut world);
+    assert_eq!(timed_out.other_holders, []);
+    assert_eq!(timed_out.consumer_timeouts, 1);
 }

@@ -8,7 +8,6 @@ use axum::http::StatusCode;
 use serde::Deserialize;
 use serde_json::json;
 use warren_core::topology::{QueueNames, QueueSelector};
-use warren_node::limits::DRAINS;
 use warren_node::network::client_id::ClientId;
 
 use crate::limits::{DRAIN_SECONDS, SELECTOR_BYTES, STATISTICS_QUEUES};
@@ -120,10 +119,8 @@ async fn begin(request: ApiRequest) -> ApiResult {
         .drains
         .begin(&client, selectors, Duration::from_secs(seconds))
         .await
-        .map_err(|_| {
-            let reason =
-                format!("{DRAINS} drains exist, which is the maximum; end one of the drains first");
-            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "busy", reason)
+        .map_err(|error| {
+            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "busy", error.to_string())
         })?;
     Ok(ApiResponse::Json(
         json!({"client": client.to_string(), "seconds": seconds, "unacked": unacked}),

@@ -114,7 +114,9 @@ struct Statistics {
     /// The counters of [`FirstSettlements`](warren_core::queue::FirstSettlements).
     immediate_first_settlements: u32,
     later_first_settlements: u32,
-    /// The consumers by client.
+    /// Number of times that a client has exceeded the consumer timeout.
+    consumer_timeouts: u32,
+    /// The clients that have consumers or hold messages.
     peers: Vec<Peer>,
 }
 
@@ -127,8 +129,17 @@ struct Peer {
     consumers: u64,
     /// The sum of their prefetch limits. 0 is unlimited.
     prefetch: u64,
-    /// Messages that they hold.
+    /// Messages that the client holds, also from `basic.get` and from cancelled consumers.
     unacked: u64,
+}
+
+impl Peer {
+    fn new(client: &ClientId) -> Self {
+        Self {
+            client: client.to_string(),
+            ..Self::default()
+        }
+    }
 }
 
 /// Virtual host and name of a queue.
@@ -410,6 +421,7 @@ impl StatisticsWriter {
             no_ack_consumers: consumers.filter(|consumer| !consumer.ack_required).count() as u64,
             immediate_first_settlements: statistics.first_settlements.immediate,
             later_first_settlements: statistics.first_settlements.later,
+            consumer_timeouts: statistics.consumer_timeouts,
             peers: self.peers(report),
         }
     }
@@ -420,11 +432,7 @@ impl StatisticsWriter {
             let Some(client) = self.handles.connections.client(consumer.key.connection) else {
                 continue;
             };
-            let name = client.to_string();
-            let peer = peers.entry(client).or_insert_with(|| Peer {
-                client: name,
-                ..Peer::default()
-            });
+            let peer = peers.entry(client).or_insert_with_key(Peer::new);
             // One consumer without a limit makes the sum unlimited.
             let is_bounded =
                 consumer.prefetch_count > 0 && (peer.consumers == 0 || peer.prefetch > 0);
@@ -435,6 +443,11 @@ impl StatisticsWriter {
             };
             peer.consumers += 1;
             peer.unacked += u64::from(consumer.held);
+        }
+        for &(connection, held) in &report.statistics.other_holders {
+            if let Some(client) = self.handles.connections.client(connection) {
+                peers.entry(client).or_insert_with_key(Peer::new).unacked += u64::from(held);
+            }
         }
         peers.into_values().collect()
     }
