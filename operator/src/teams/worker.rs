@@ -71,6 +71,10 @@ enum SyncError {
     Broker(#[from] BrokerError),
     #[error("the operator cannot read the namespace or the MessageQueue: {}", error_message(.0))]
     ApiServer(#[from] kube::Error),
+    #[error(
+        "it is paused or has no broker yet, so the operator declares no queues and scales no consumers"
+    )]
+    Unmanaged,
 }
 
 /// A synchronization without problems.
@@ -166,7 +170,10 @@ impl Worker {
             Err(error) => error,
         };
         self.next_check = Instant::now() + self.retry.failed(now);
-        if !matches!(error, SyncError::Broker(BrokerError::NotReady)) {
+        if !matches!(
+            error,
+            SyncError::Broker(BrokerError::NotReady) | SyncError::Unmanaged
+        ) {
             warn!(team = %self.team, %error, "cannot synchronize the Queues and QueueAccesses of a namespace; trying again");
         }
         Outcome::Unavailable {
@@ -293,13 +300,10 @@ impl Worker {
         }
         let api: Api<MessageQueue> = Api::namespaced(self.options.client.clone(), &queue.namespace);
         let found = with_timeout(REQUEST_TIMEOUT, api.get_metadata_opt(&queue.name)).await?;
-        Ok(match found {
-            None => missing(format!("MessageQueue {queue} does not exist")),
-            Some(_) => Outcome::Unavailable {
-                message: format!("MessageQueue {queue} is paused, or has no broker yet"),
-                is_lasting: false,
-            },
-        })
+        match found {
+            None => Ok(missing(format!("MessageQueue {queue} does not exist"))),
+            Some(_) => Err(SyncError::Unmanaged),
+        }
     }
 
     /// Deletes the objects of a team without Queues and QueueAccesses.

@@ -14,6 +14,10 @@ pub(super) fn condition(input: &StatusInput<'_>) -> Option<Condition> {
     if input.queue.spec.consumers.is_empty() {
         return None;
     }
+    if input.queue.is_paused() {
+        let message = "the operator is paused for this MessageQueue, so it scales no consumers and does not update their status";
+        return Some(input.condition(CONSUMERS_READY, false, Reason::Asked, message));
+    }
     if input.consumers.is_empty() {
         return input.previous_condition(CONSUMERS_READY).cloned();
     }
@@ -70,13 +74,17 @@ mod tests {
         }
     }
 
-    /// Status, reason and message of the condition, and the reason of the problem.
-    fn evaluate(consumers: Vec<ConsumerStatus>) -> (Option<[String; 3]>, Option<Reason>) {
+    fn queue() -> MessageQueue {
         let consumer = json!({"name": "c", "queue": "q", "maxReplicas": 1, "depthPerReplica": 1});
-        let queue: MessageQueue = serde_json::from_value(
+        serde_json::from_value(
             json!({"metadata": {"name": "hello"}, "spec": {"consumers": [consumer]}}),
         )
-        .unwrap();
+        .unwrap()
+    }
+
+    /// Status, reason and message of the condition, and the reason of the problem.
+    fn evaluate(consumers: Vec<ConsumerStatus>) -> (Option<[String; 3]>, Option<Reason>) {
+        let queue = queue();
         let input = StatusInput {
             consumers,
             ..StatusInput::of(&queue)
@@ -111,6 +119,17 @@ mod tests {
             message.contains("consumer c") && message.contains("none"),
             "{message}"
         );
+    }
+
+    #[test]
+    fn consumers_of_a_paused_message_queue_are_not_ready() {
+        let mut queue = queue();
+        queue.metadata.annotations = Some([("warrenmq.dev/paused".into(), "true".into())].into());
+        let input = StatusInput {
+            consumers: vec![status("Idle", None)],
+            ..StatusInput::of(&queue)
+        };
+        assert_eq!(condition(&input).unwrap().status, "False");
     }
 
     #[test]
