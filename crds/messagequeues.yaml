@@ -4040,7 +4040,7 @@ spec:
                       format: int32
                       type: integer
                     warnings:
-                      description: Risks for running jobs. They do not prevent scaling.
+                      description: Risks for jobs. They do not prevent scaling.
                       items:
                         description: A risk for the running jobs of a consumer.
                         properties:
@@ -4048,7 +4048,7 @@ spec:
                             description: The risk, and its solution.
                             type: string
                           reason:
-                            description: "Kind of the risk: EarlyAcknowledgements, GracePeriodTooShort or ProtectionFailed."
+                            description: "Kind of the risk: EarlyAcknowledgements, GracePeriodTooShort, ConsumerTimedOut, PodsNotConsuming or ProtectionFailed."
                             type: string
                         required:
                         - message

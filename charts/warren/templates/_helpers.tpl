@@ -76,6 +76,9 @@ These rules allow kinds and verbs. admission-policies.yaml limits the contents o
   resources: [statefulsets]
   verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [apps]
+  resources: [replicasets]
+  verbs: [list]
+- apiGroups: [apps]
   resources: [deployments/scale, statefulsets/scale]
   verbs: [get, patch]
 {{- range .Values.consumers.scaleTargets }}

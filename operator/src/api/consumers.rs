@@ -184,7 +184,7 @@ pub struct ConsumerStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
 
-    /// Risks for running jobs. They do not prevent scaling.
+    /// Risks for jobs. They do not prevent scaling.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<ConsumerWarning>,
 
@@ -219,7 +219,7 @@ pub struct ConsumerStatus {
 /// A risk for the running jobs of a consumer.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct ConsumerWarning {
-    /// Kind of the risk: EarlyAcknowledgements, GracePeriodTooShort or ProtectionFailed.
+    /// Kind of the risk: EarlyAcknowledgements, GracePeriodTooShort, ConsumerTimedOut, PodsNotConsuming or ProtectionFailed.
     pub reason: String,
 
     /// The risk, and its solution.

@@ -262,7 +262,7 @@ pub struct ConsumerPods {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_message_age_seconds: Option<i64>,
 
-    /// Risks for running jobs. They do not prevent scaling.
+    /// Risks for jobs. They do not prevent scaling.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<ConsumerWarning>,
 }

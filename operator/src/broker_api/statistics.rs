@@ -48,6 +48,9 @@ pub struct Statistics {
     /// Counter of the times at which they needed longer.
     #[serde(default)]
     pub(crate) later_first_settlements: u64,
+    /// Counter of the times that a client has exceeded the consumer timeout.
+    #[serde(default)]
+    pub(crate) consumer_timeouts: u64,
     /// Consumers by their pod or IP address.
     pub(crate) peers: Vec<Peer>,
 }
@@ -62,7 +65,7 @@ pub(crate) struct Peer {
     pub(crate) consumers: u64,
     /// Limit for unacknowledged messages. 0 means no limit.
     pub(crate) prefetch: u64,
-    /// Unacknowledged messages.
+    /// Unacknowledged messages, also those of `basic.get`.
     pub(crate) unacked: u64,
 }
 
@@ -105,14 +108,19 @@ impl Statistics {
         self.ready.saturating_add(self.unacked)
     }
 
+    /// Number of clients with unacknowledged messages.
+    pub(crate) fn holders(&self) -> u64 {
+        self.peers.iter().filter(|peer| peer.unacked > 0).count() as u64
+    }
+
     /// Number of clients with unacknowledged messages. Consumers without acknowledgements rarely
     /// have any; they are treated as busy while messages wait.
     pub(crate) fn busy_peers(&self) -> u64 {
-        let busy = self.peers.iter().filter(|peer| peer.unacked > 0).count();
+        let busy = self.holders();
         if busy == 0 && self.ready > 0 {
             self.peers.len() as u64
         } else {
-            busy as u64
+            busy
         }
     }
 }

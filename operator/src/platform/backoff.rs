@@ -81,6 +81,11 @@ impl Retry {
         wait
     }
 
+    /// Number of consecutive failures.
+    pub(crate) fn failures(&self) -> u32 {
+        self.failures
+    }
+
     /// Resets the failures.
     pub(crate) fn succeeded(&mut self) {
         self.failures = 0;

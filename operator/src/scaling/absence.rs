@@ -33,7 +33,9 @@ impl ConsumerAbsence {
         if statistics.depth() == 0 || replicas == 0 {
             return false;
         }
-        if statistics.peers.iter().all(|peer| peer.consumers == 0) {
+        let has_consumers = statistics.peers.iter().any(|peer| peer.consumers > 0);
+        // A worker that polls has no consumer.
+        if !has_consumers && statistics.holders() == 0 {
             self.present_since_ms = None;
         } else {
             let present_since_ms = *self.present_since_ms.get_or_insert(now_ms);
@@ -89,6 +91,16 @@ mod tests {
             absence.update(&statistics(0, u64::from(is_connected)), 1, second * 1_000)
         });
         assert_eq!(is_absent.filter(|is_absent| *is_absent).count(), 10);
+    }
+
+    #[test]
+    fn worker_that_polls_is_present_during_a_long_job() {
+        let mut absence = ConsumerAbsence::default();
+        let mut polled = statistics(0, 0);
+        polled.peers[0].unacked = 1;
+        for second in 0..200 {
+            assert!(!absence.update(&polled, 1, second * 1_000));
+        }
     }
 
     #[test]

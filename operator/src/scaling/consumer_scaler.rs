@@ -15,13 +15,13 @@ use tracing::{info, warn};
 
 use super::ConsumerRef;
 use super::desired_replicas::{DesiredReplicas, STATISTICS_AGE_MAX_MS};
-use super::drains::{Drains, ScaledQueues};
+use super::drains::{Drains, ScaledQueues, consuming_pods};
 use super::listener::{Clock, Load, RETRY_DELAY_MAX, ScalerInput, SharedLoad};
 use super::pod_watch::PodWatch;
 use super::protection::Protection;
 use super::reason::Reason;
 use super::report::{PublishedReport, Report, Traffic, message};
-use super::scale::{TargetScale, is_rejection};
+use super::scale::TargetScale;
 use super::target_claims::Claim;
 use super::tasks::{ScaleChange, ScalingContext, SharedOutput};
 use super::warnings::{PodFacts, warnings};
@@ -41,6 +41,9 @@ const CHANGES_MAX: usize = 64;
 
 /// Time that the previous scaler of a target has to end, before a conflict is reported.
 const HANDOVER_TIME: Duration = Duration::from_secs(3);
+
+/// Consecutive failures of the API server from which the status reports them. A busy server fails single requests.
+const REPORTED_FAILURES: u32 = 3;
 
 /// Scales the target of one workload.
 pub(super) struct ConsumerScaler {
@@ -162,7 +165,11 @@ impl ConsumerScaler {
             }
             match self.scale(&workload, target, broker.as_ref()).await {
                 Ok(()) => self.retry.succeeded(),
-                Err(error) => self.handle_failure(&workload, &mut target.scale, &error),
+                Err(error) => {
+                    // A retry that skips the check would not repeat a failed scale-in, and so count as a success.
+                    target.drains.make_due();
+                    self.handle_failure(&workload, &mut target.scale, &error);
+                }
             }
             target.pods.follow(&target.scale);
             self.protect(&workload, target).await;
@@ -263,6 +270,7 @@ impl ConsumerScaler {
     /// Protects busy pods if the workload asks for it, and records the state of the pods for the status.
     async fn protect(&mut self, workload: &Workload, target: &mut ScaledTarget) {
         let Some(replicas) = target.scale.last().map(|scale| scale.replicas) else {
+            self.pod_facts = PodFacts::default();
             return;
         };
         let Some(access) = target.scale.pods() else {
@@ -287,10 +295,10 @@ impl ConsumerScaler {
             () = self.needs_more_than(workload, replicas) => self.load.updated.notify_one(),
         }
         let error = target.pods.error().or(target.protection.error.as_deref());
-        self.pod_facts = PodFacts {
-            grace_period: target.pods.grace_period(),
-            protection_error: error.map(ToOwned::to_owned),
-        };
+        self.pod_facts.protection_error = error.map(ToOwned::to_owned);
+        self.pod_facts.grace_period = target.pods.grace_period();
+        let consuming = consuming_pods(pods, &self.statistics().unwrap_or_default());
+        self.pod_facts.record_consuming(consuming, replicas);
     }
 
     /// Resolves when new statistics show that the workload needs more than `replicas` pods.
@@ -324,8 +332,7 @@ impl ConsumerScaler {
         self.claim.is_some()
     }
 
-    /// Handles an error of the API server. A rejection is published, because the user must solve
-    /// it.
+    /// Handles an error of the API server. A repeated one is published, because the target no longer follows its queues.
     fn handle_failure(
         &mut self,
         workload: &Workload,
@@ -335,8 +342,8 @@ impl ConsumerScaler {
         let current = scale.last().map_or(0, |scale| scale.replicas);
         scale.invalidate();
         let delay = self.retry.failed(Instant::now());
-        warn!(object = %self.consumer.queue, target = %scale.target, error = error_message(error), ?delay, "cannot scale the target; trying again after the delay");
-        if is_rejection(error) {
+        warn!(object = %self.consumer.queue, workload = %scale.target, error = error_message(error), ?delay, "cannot scale the target; trying again after the delay");
+        if self.retry.failures() >= REPORTED_FAILURES {
             let desired = self.decide(workload, current);
             let refused = DesiredReplicas::new(desired.replicas, Reason::ScaleRefused);
             let message = error_message(error);
@@ -356,7 +363,7 @@ impl ConsumerScaler {
         if to > from {
             self.record_scale_up();
         }
-        info!(object = %self.consumer.queue, target, from, to, ?reason, "scaled the target");
+        info!(object = %self.consumer.queue, workload = target, from, to, ?reason, "scaled the target");
         if let Some(metrics) = &self.context.metrics {
             for entry in &workload.entries {
                 metrics.record_scale(&self.reference(entry), *from, *to);

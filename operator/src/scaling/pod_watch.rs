@@ -107,7 +107,7 @@ impl PodWatch {
                 // The watcher resumes an interrupted or expired watch by itself.
                 Some(Err(watcher::Error::InitialListFailed(error))) => {
                     if self.error.replace(error.to_string()).is_none() {
-                        warn!(target = %watch.target, %error, "cannot list the pods of a target; trying again");
+                        warn!(workload = %watch.target, %error, "cannot list the pods of a target; trying again");
                     }
                 }
                 Some(Err(_)) => {}

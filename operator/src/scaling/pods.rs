@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use k8s_openapi::jiff::Timestamp;
@@ -56,6 +57,29 @@ impl TargetPods<'_> {
         let mut pods = with_timeout(TIMEOUT, api.list(&parameters)).await?.items;
         pods.retain(|pod| is_current_pod_of(pod, self.target));
         Ok(pods)
+    }
+
+    /// Returns whether the target rolls out. It is then unknown which of its `pods` a lower number removes.
+    pub(super) async fn is_rolling_out(
+        &self,
+        pods: &[Pod],
+        resize: Resize,
+    ) -> Result<bool, kube::Error> {
+        if has_several_owners(pods) {
+            return Ok(true);
+        }
+        if resize.desired >= resize.current || has_ordinals(pods) {
+            return Ok(false);
+        }
+        // A quota or an admission policy can refuse all pods of the new ReplicaSet.
+        let api: Api<ReplicaSet> = Api::namespaced(self.client.clone(), self.namespace);
+        let parameters = ListParams::default().labels(self.selector);
+        let mut sets = with_timeout(TIMEOUT, api.list(&parameters)).await?.items;
+        sets.retain(|set| {
+            let replicas = set.spec.as_ref().and_then(|spec| spec.replicas);
+            replicas != Some(0) && is_controlled_by(set, &self.target.kind, &self.target.name)
+        });
+        Ok(sets.len() > 1)
     }
 
     /// Gives the `removable` pods the lowest deletion cost, and removes that cost from all other
@@ -144,12 +168,13 @@ fn belongs_to(pod: &Pod, target: &Target) -> bool {
     }
 }
 
-fn is_controlled_by(pod: &Pod, kind: &str, name: &str) -> bool {
-    controller(pod).is_some_and(|owner| owner.kind == kind && owner.name == name)
+fn is_controlled_by(object: &impl ResourceExt, kind: &str, name: &str) -> bool {
+    controller(object).is_some_and(|owner| owner.kind == kind && owner.name == name)
 }
 
-fn controller(pod: &Pod) -> Option<&OwnerReference> {
-    pod.owner_references()
+fn controller(object: &impl ResourceExt) -> Option<&OwnerReference> {
+    object
+        .owner_references()
         .iter()
         .find(|owner| owner.controller == Some(true))
 }
@@ -159,9 +184,7 @@ pub(super) fn alive(pods: &[Pod]) -> Vec<&Pod> {
     pods.iter().filter(|pod| !is_terminating(pod)).collect()
 }
 
-/// Returns whether pods of several specifications exist. During a rollout it is unknown which pods
-/// the controller removes.
-pub(super) fn is_rolling_out(pods: &[Pod]) -> bool {
+fn has_several_owners(pods: &[Pod]) -> bool {
     let mut owners = alive(pods).into_iter().map(owner_uid);
     let first = owners.next();
     owners.any(|owner| Some(owner) != first)
@@ -207,8 +230,8 @@ pub(super) struct Resize {
     pub(super) desired: u32,
 }
 
-/// The pods that the controller should remove, in its order. Pods that `is_drained` selects come
-/// first, so that the selection is stable. Returns no pods during a rollout.
+/// The pods that the controller should remove, in its order. Idle pods come before busy ones. Among them,
+/// those that `is_drained` selects come first, so that the selection is stable.
 pub(super) fn pods_to_remove<'a>(
     pods: &'a [Pod],
     resize: Resize,
@@ -216,9 +239,6 @@ pub(super) fn pods_to_remove<'a>(
     is_drained: impl Fn(&Pod) -> bool,
 ) -> Vec<&'a Pod> {
     let mut alive = alive(pods);
-    if is_rolling_out(pods) {
-        return Vec::new();
-    }
     if has_ordinals(pods) {
         let first = first_ordinal(pods, resize.current);
         alive.retain(|pod| ordinal(pod) - first >= resize.desired);
@@ -229,6 +249,7 @@ pub(super) fn pods_to_remove<'a>(
     alive.sort_by_cached_key(|pod| {
         (
             removal_rank(pod),
+            unacked(pod, statistics) > 0,
             !is_drained(pod),
             unacked(pod, statistics),
             pod.name_any(),

@@ -1,6 +1,6 @@
 //! Protection of busy pods from voluntary eviction, with the annotations that node autoscalers read.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
@@ -31,8 +31,8 @@ const IDLE_TIME: Duration = Duration::from_secs(10);
 
 /// Protects the busy pods of one target.
 pub(super) struct Protection {
-    /// Time at which each pod last held messages, by name.
-    busy_at: HashMap<String, Instant>,
+    /// Times since which the statistics have shown pods without messages, by name.
+    idle_since: HashMap<String, Instant>,
     /// Resource versions that the operator has changed, by name. The watch reports the new version later.
     replaced: HashMap<String, Option<String>>,
     retry: Retry,
@@ -43,7 +43,7 @@ pub(super) struct Protection {
 impl Protection {
     pub(super) fn new() -> Self {
         Self {
-            busy_at: HashMap::new(),
+            idle_since: HashMap::new(),
             replaced: HashMap::new(),
             retry: Retry::at_least_every(RETRY_DELAY_MAX),
             error: None,
@@ -57,24 +57,47 @@ impl Protection {
         pods: &[Pod],
         statistics: &Statistics,
     ) {
-        let now = Instant::now();
-        self.busy_at
-            .retain(|_, at| now.duration_since(*at) < IDLE_TIME);
+        let protected = self.pods_to_protect(pods, statistics, Instant::now());
+        self.annotate(target, pods, &protected).await;
+    }
+
+    /// Returns the names of the busy pods, and of the protected ones that have been idle for less than [`IDLE_TIME`].
+    fn pods_to_protect(
+        &mut self,
+        pods: &[Pod],
+        statistics: &Statistics,
+        now: Instant,
+    ) -> HashSet<String> {
+        let before = std::mem::take(&mut self.idle_since);
+        let mut protected = HashSet::new();
         for pod in pods {
+            let name = pod.name_any();
             if unacked(pod, statistics) > 0 || !is_known_to_broker(pod, pods, statistics) {
-                self.busy_at.insert(pod.name_any(), now);
+                protected.insert(name);
+                continue;
             }
+            // An outage is no idle time: after it, a busy pod looks idle until its sidecar has claimed its messages.
+            let since = before.get(&name).copied().unwrap_or(now);
+            if pod.annotations().contains_key(PROTECTED) && now.duration_since(since) < IDLE_TIME {
+                protected.insert(name.clone());
+            }
+            self.idle_since.insert(name, since);
         }
-        self.annotate(target, pods).await;
+        protected
     }
 
     /// Releases all pods.
     pub(super) async fn release(&mut self, target: &TargetPods<'_>, pods: &[Pod]) {
-        self.busy_at.clear();
-        self.annotate(target, pods).await;
+        self.idle_since.clear();
+        self.annotate(target, pods, &HashSet::new()).await;
     }
 
-    async fn annotate(&mut self, target: &TargetPods<'_>, pods: &[Pod]) {
+    async fn annotate(
+        &mut self,
+        target: &TargetPods<'_>,
+        pods: &[Pod],
+        protected: &HashSet<String>,
+    ) {
         if !self.retry.is_due(Instant::now()) {
             return;
         }
@@ -82,7 +105,7 @@ impl Protection {
         for pod in alive(pods) {
             let name = pod.name_any();
             let version = pod.resource_version();
-            if let Some(changes) = changes(pod, self.busy_at.contains_key(&name))
+            if let Some(changes) = changes(pod, protected.contains(&name))
                 && self.replaced.get(&name) != Some(&version)
             {
                 calls.push(async move {
@@ -109,7 +132,7 @@ impl Protection {
     fn record_failure(&mut self, target: &TargetPods<'_>, error: &kube::Error) {
         let error = error_message(error);
         let delay = self.retry.failed(Instant::now());
-        warn!(namespace = target.namespace, target = %target.target, error, ?delay, "cannot change the protection of a pod; trying again after the delay");
+        warn!(namespace = target.namespace, workload = %target.target, error, ?delay, "cannot change the protection of a pod; trying again after the delay");
         self.error = Some(error);
     }
 }
@@ -156,6 +179,20 @@ mod tests {
 
     fn pod(annotations: &Value) -> Pod {
         serde_json::from_value(json!({"metadata": {"annotations": annotations}})).unwrap()
+    }
+
+    #[test]
+    fn idle_time_of_a_protected_pod_begins_with_the_first_statistics_that_show_it() {
+        let pods = [pod(&json!({PROTECTED: ANNOTATIONS[0].0}))];
+        let idle = Statistics::default();
+        let mut protection = Protection::new();
+        let now = Instant::now();
+        assert_eq!(protection.pods_to_protect(&pods, &idle, now).len(), 1);
+        assert!(
+            protection
+                .pods_to_protect(&pods, &idle, now + IDLE_TIME)
+                .is_empty()
+        );
     }
 
     #[test]

@@ -8,7 +8,7 @@
 use super::absence::ConsumerAbsence;
 use super::backlog::Backlog;
 use super::need::{Need, ceil};
-use super::rates::Rates;
+use super::rates::{Rates, SLOW_SECONDS};
 use super::reason::Reason;
 use super::workload::Goal;
 use crate::broker_api::statistics::Statistics;
@@ -27,8 +27,11 @@ const HORIZON_SECONDS: f64 = 30.0;
 /// more pod, which soon shows the real rate.
 const LONG_JOBS_FACTOR: f64 = 2.0;
 
-/// Time for which the longest job is remembered.
-const LONGEST_JOB_MS: u64 = 24 * 3_600_000;
+/// Time for which the longest job and a consumer timeout are remembered.
+const WARNING_MS: u64 = 24 * 3_600_000;
+
+/// Time in which a pod that is not busy must take a waiting message. Otherwise it may hang, and another one starts.
+const SPARE_POD_MS: u64 = 60_000;
 
 /// Weight of the earlier first settlements beside a new one.
 const EARLIER_SETTLEMENTS: f64 = 0.75;
@@ -52,9 +55,11 @@ pub(super) struct QueueLoad {
     pub(super) lacks_consumers: bool,
     absence: ConsumerAbsence,
     backlog: Backlog,
-    /// Time for which messages have waited while connected consumers took none.
+    /// See [`Self::starved_ms`].
     starved_ms: u64,
     longest_job: Job,
+    /// Time of the last consumer timeout within [`WARNING_MS`].
+    timed_out_ms: Option<u64>,
     /// Part of the recent first settlements that were immediate.
     immediate_part: Option<f64>,
 }
@@ -134,6 +139,7 @@ impl QueueLoad {
             last.unwrap_or_default()
         };
         self.record_settlements(&baseline, &statistics);
+        self.record_timeouts(&baseline, &statistics, now_ms);
         self.statistics = Some(statistics);
         self.reported = Some(reported);
         has_restarted
@@ -153,7 +159,7 @@ impl QueueLoad {
 
     fn record_job(&mut self, now_ms: u64) {
         let seconds = self.rates.job_seconds_min();
-        let is_forgotten = now_ms.saturating_sub(self.longest_job.at_ms) > LONGEST_JOB_MS;
+        let is_forgotten = now_ms.saturating_sub(self.longest_job.at_ms) > WARNING_MS;
         if seconds > self.longest_job.seconds || is_forgotten {
             self.longest_job = Job {
                 seconds,
@@ -172,6 +178,22 @@ impl QueueLoad {
             let earlier = self.immediate_part.unwrap_or(part);
             self.immediate_part = Some(part + (earlier - part) * EARLIER_SETTLEMENTS.powf(all));
         }
+    }
+
+    fn record_timeouts(&mut self, last: &Statistics, now: &Statistics, now_ms: u64) {
+        if now.consumer_timeouts > last.consumer_timeouts {
+            self.timed_out_ms = Some(now_ms);
+        } else if self
+            .timed_out_ms
+            .is_some_and(|at| now_ms.saturating_sub(at) > WARNING_MS)
+        {
+            self.timed_out_ms = None;
+        }
+    }
+
+    /// Returns whether a client has exceeded the consumer timeout in the last day.
+    pub(super) fn has_timed_out(&self) -> bool {
+        self.timed_out_ms.is_some()
     }
 
     /// The last statistics as the broker has sent them.
@@ -221,10 +243,40 @@ impl QueueLoad {
         need
     }
 
-    /// Returns whether consumers have taken no waiting message for half of `drainWithin`. Rates then say nothing, because
-    /// the pods are busy with other jobs.
-    pub(super) fn is_starving(&self, goal: Goal) -> bool {
-        matches!(goal, Goal::DrainWithin(within_ms) if self.starved_ms > within_ms / 2)
+    /// Returns whether the running jobs outlast the time over which rates are averaged.
+    pub(super) fn has_long_jobs(&self) -> bool {
+        self.rates.job_seconds_min() > SLOW_SECONDS
+    }
+
+    /// Returns whether a message waits only because no consumer has room for it.
+    pub(super) fn awaits_free_pod(&self) -> bool {
+        self.statistics.as_ref().is_some_and(awaits_free_pod)
+    }
+
+    /// Pods that finish the last long jobs of this queue. Its rule no longer asks for them, but other queues cannot have them.
+    pub(super) fn occupied_pods(&self) -> f64 {
+        match &self.statistics {
+            Some(statistics) if statistics.ready == 0 && self.has_long_jobs() => {
+                statistics.holders() as f64 * self.share.unwrap_or(1.0)
+            }
+            _ => 0.0,
+        }
+    }
+
+    /// Time for which messages have waited while connected consumers took none.
+    pub(super) fn starved_ms(&self) -> u64 {
+        self.starved_ms
+    }
+
+    /// Pods that the queue needs beside the busy ones, if consumers have taken no waiting message for half of `drainWithin`.
+    /// Rates then say nothing, because the pods are busy with other jobs.
+    pub(super) fn pods_against_starvation(&self, goal: Goal) -> u64 {
+        match goal {
+            Goal::DrainWithin(within_ms) if self.starved_ms > within_ms / 2 => {
+                1 + (self.starved_ms - within_ms / 2) / SPARE_POD_MS
+            }
+            _ => 0,
+        }
     }
 
     fn need_to_drain(&self, statistics: &Statistics, within_ms: u64, arrivals: f64) -> Need {
@@ -235,7 +287,12 @@ impl QueueLoad {
             (_, Some(_)) => Need::any_pod(Reason::Unacked),
         };
         if let Some(rate) = rate {
-            need.raise(arrivals / (rate * UTILISATION), Reason::Load);
+            let mut pods = arrivals / (rate * UTILISATION);
+            // If a job outlasts the mean of the arrivals, one message looks like a load for many pods.
+            if 1.0 / rate > SLOW_SECONDS {
+                pods = pods.min(statistics.depth() as f64);
+            }
+            need.raise(pods, Reason::Load);
         }
         if statistics.ready == 0 {
             return need;
@@ -275,12 +332,17 @@ impl QueueLoad {
 
 /// Returns whether a message that a free pod could take has waited between two reports without any delivery.
 fn is_starved(last: &Statistics, now: &Statistics) -> bool {
-    let is_available =
-        !now.single_active_consumer && now.parallel.is_none_or(|keys| keys > now.unacked);
-    is_available
-        && last.ready.min(now.ready) > 0
-        && last.delivered == now.delivered
-        && !now.peers.is_empty()
+    // `delivered` does not count the messages of `basic.get`.
+    let has_consumers = now.peers.iter().any(|peer| peer.consumers > 0);
+    awaits_free_pod(now) && has_consumers && last.ready > 0 && last.delivered == now.delivered
+}
+
+fn awaits_free_pod(statistics: &Statistics) -> bool {
+    let is_available = !statistics.single_active_consumer
+        && statistics
+            .parallel
+            .is_none_or(|keys| keys > statistics.unacked);
+    is_available && statistics.ready > 0 && !statistics.peers.is_empty()
 }
 
 fn need_for_depth(statistics: &Statistics, depth_per_replica: u64) -> Need {

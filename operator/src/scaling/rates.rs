@@ -14,7 +14,7 @@ use crate::broker_api::statistics::Statistics;
 const FAST_SECONDS: f64 = 2.0;
 
 /// Time constant for usual values, in seconds.
-const SLOW_SECONDS: f64 = 30.0;
+pub(super) const SLOW_SECONDS: f64 = 30.0;
 
 /// The rate of a pod is averaged over at least this number of its messages. Pods that work in step
 /// complete their messages together, so a single measurement can have half of the real rate.

@@ -54,7 +54,7 @@ pub(crate) enum Reason {
     TargetContested,
     /// Messages wait, pods are requested, and none of them consumes.
     ConsumersMissing,
-    /// The API server rejects the new scale.
+    /// Requests for the scale fail repeatedly.
     ScaleRefused,
 }
 

@@ -29,7 +29,7 @@ pub(crate) struct Report {
     pub(crate) traffic: Option<Traffic>,
     /// Messages per second that one pod completes, if it was measured.
     pub(crate) pod_rate: Option<f64>,
-    /// Risks for running jobs.
+    /// Risks for jobs.
     pub(crate) warnings: Vec<ConsumerWarning>,
 }
 

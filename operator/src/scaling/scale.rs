@@ -240,19 +240,6 @@ impl TargetScale {
     }
 }
 
-/// Returns whether the API server rejects the scale, so that a retry fails too.
-pub(super) fn is_rejection(error: &kube::Error) -> bool {
-    match error {
-        // 409 is a concurrent write, and 429 an overload. Both are temporary.
-        kube::Error::Api(status) => {
-            (400..500).contains(&status.code) && ![409, 429].contains(&status.code)
-        }
-        // The API server does not know the kind.
-        kube::Error::Discovery(_) => true,
-        _ => false,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;

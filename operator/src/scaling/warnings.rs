@@ -1,18 +1,25 @@
-//! Warnings about risks for running jobs, as in `status.consumers`. Their messages contain no measured numbers, because each
+//! Warnings about risks for jobs, as in `status.consumers`. Their messages contain no measured numbers, because each
 //! change would cost a write.
 
 use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::desired_replicas::Demand;
 use super::report::shortened;
 use super::workload::Workload;
 use crate::api::ConsumerWarning;
 
+/// Time that requested pods have to start before the status warns.
+const START_TIME: Duration = Duration::from_secs(60);
+
 /// The kind of a risk.
 #[derive(Clone, Copy)]
 enum WarningReason {
     EarlyAcknowledgements,
     GracePeriodTooShort,
+    ConsumerTimedOut,
+    PodsNotConsuming,
     ProtectionFailed,
 }
 
@@ -22,6 +29,8 @@ impl WarningReason {
         match self {
             Self::EarlyAcknowledgements => "EarlyAcknowledgements",
             Self::GracePeriodTooShort => "GracePeriodTooShort",
+            Self::ConsumerTimedOut => "ConsumerTimedOut",
+            Self::PodsNotConsuming => "PodsNotRunning",
             Self::ProtectionFailed => "ProtectionFailed",
         }
     }
@@ -34,6 +43,19 @@ pub(super) struct PodFacts {
     pub(super) grace_period: Option<Duration>,
     /// The reason why busy pods cannot be protected.
     pub(super) protection_error: Option<String>,
+    /// Time since which fewer pods consume than the target requests.
+    pub(super) incomplete_since: Option<Instant>,
+}
+
+impl PodFacts {
+    /// Records the number of `consuming` pods, while the target requests `replicas`.
+    pub(super) fn record_consuming(&mut self, consuming: usize, replicas: u32) {
+        if consuming < replicas as usize {
+            self.incomplete_since.get_or_insert_with(Instant::now);
+        } else {
+            self.incomplete_since = None;
+        }
+    }
 }
 
 /// Returns the warnings for a workload.
@@ -72,6 +94,25 @@ pub(super) fn warnings(
             );
             warn(WarningReason::GracePeriodTooShort, message);
         }
+    }
+    let queues = demand.queues.selected(&workload.selectors);
+    if let Some((queue, _)) = queues.iter().find(|(_, load)| load.has_timed_out()) {
+        let message = format!(
+            "a message of queue {} was unacknowledged for longer than the consumer timeout, so the broker has requeued it. \
+             Such a job runs again, and a scale-in can interrupt it: raise consumer-timeout in the policy of the queue",
+            queue.text
+        );
+        warn(WarningReason::ConsumerTimedOut, message);
+    }
+    if pods
+        .incomplete_since
+        .is_some_and(|since| since.elapsed() >= START_TIME)
+    {
+        let message = format!(
+            "fewer pods of {target} consume than it requests, so messages can wait longer than their rule allows: check the events and logs of its pods. \
+             They may lack an image, a node or a quota, or they crash or hang"
+        );
+        warn(WarningReason::PodsNotConsuming, message);
     }
     if let Some(error) = &pods.protection_error
         && workload.protects_busy_pods

@@ -300,6 +300,29 @@ async fn a_pod_with_unacknowledged_messages_is_removed_after_their_completion() 
     fleet.setup.end().await;
 }
 
+/// A lower number would shrink the old ReplicaSet in proportion, and so delete busy pods.
+#[tokio::test]
+async fn number_stays_during_a_rollout_whose_new_pods_are_refused() {
+    let fleet = Fleet::of("stuck", 4).await;
+    *fleet.broker.unacked.lock().unwrap() = 1;
+    fleet
+        .broker
+        .statistics
+        .send_replace(statistics(400, 400, 0));
+    fleet.pod().await;
+    let pod = json!({"priorityClassName": "absent"});
+    let patch = Patch::Merge(json!({"spec": {"template": {"spec": pod}}}));
+    let deployments = fleet.setup.api::<Deployment>();
+    deployments
+        .patch("workers", &PatchParams::default(), &patch)
+        .await
+        .unwrap();
+    fleet.broker.statistics.send_replace(statistics(400, 0, 1));
+    fleet.until_reason("RollingOut").await;
+    assert_eq!(fleet.replicas().await, Some(4));
+    fleet.setup.end().await;
+}
+
 #[tokio::test]
 async fn a_target_belongs_to_its_first_consumer_until_that_is_removed() {
     let fleet = Fleet::of("taken", 0).await;

@@ -31,6 +31,9 @@ const GROW_PART: f64 = 0.95;
 /// Time for which fewer pods must be enough before pods are removed.
 pub(crate) const SHRINK_AFTER_MS: u64 = 15_000;
 
+/// Drains end if no pod has taken a waiting message for this time.
+const DRAIN_STARVATION_MS: u64 = 3_000;
+
 /// Time that running pods have to help before more are requested.
 const GROW_AFTER_MS: u64 = 5_000;
 
@@ -193,7 +196,7 @@ impl Demand {
         }
         self.queues.divide_pod_time();
         let queues = self.queues.selected(&workload.selectors);
-        let total = Statistics::sum(queues.values().filter_map(|load| load.statistics.as_ref()));
+        let total = sum(&queues);
         let has_queues = !queues.is_empty();
         // A queue without statistics can need any number of pods, so the history starts again and no pod is removed.
         let lacks_statistics = self
@@ -237,13 +240,16 @@ impl Demand {
     fn record_throughput(&mut self, workload: &Workload, now_ms: u64) {
         let mut queues = self.queues.selected(&workload.selectors);
         queues.retain(|_, load| load.statistics.as_ref().is_some_and(|it| it.ready > 0));
+        // Long jobs after short ones lower the throughput as a saturated downstream does, but more pods help.
+        if queues.values().any(|load| load.has_long_jobs()) {
+            self.saturation = Saturation::default();
+        }
         // Messages of other queues take other times, so their numbers cannot be compared.
         if !queues.keys().copied().eq(&self.waiting) {
             self.waiting = queues.keys().map(|&queue| queue.clone()).collect();
             self.saturation.interrupt();
         }
-        let statistics =
-            Statistics::sum(queues.values().filter_map(|load| load.statistics.as_ref()));
+        let statistics = sum(&queues);
         let rates = queues.values().filter_map(|load| load.rates.pod_rate());
         self.saturation
             .record(&statistics, rates.reduce(f64::min), now_ms);
@@ -283,6 +289,13 @@ impl Demand {
         if with_messages >= current {
             return DesiredReplicas::new(current, Reason::Unacked);
         }
+        // A drained pod can have a free process, for example beside a task that is due in an hour.
+        if queues
+            .values()
+            .any(|load| load.starved_ms() > DRAIN_STARVATION_MS)
+        {
+            return DesiredReplicas::new(current, Reason::Unacked);
+        }
         // Time without reports must not remove pods.
         let largest = self
             .history
@@ -305,20 +318,38 @@ impl Demand {
         let arrivals_part = if is_quiet { 0.0 } else { arrivals_part };
         let mut need = Need::none(Reason::Idle);
         let mut counted = BTreeSet::new();
-        let mut is_starving = false;
+        let mut spare_pods: u64 = 0;
+        let are_pods_full = self
+            .queues
+            .selected(&workload.selectors)
+            .values()
+            .any(|load| load.awaits_free_pod());
         for entry in &workload.entries {
+            let mut queues = self.queues.selected(&entry.selectors);
+            queues.retain(|queue, _| counted.insert(*queue));
             let mut of_entry = Need::none(Reason::Idle);
-            for (queue, load) in self.queues.selected(&entry.selectors) {
-                if counted.insert(queue) {
-                    of_entry.add(load.need(entry.rule.goal, arrivals_part));
-                    is_starving |= load.is_starving(entry.rule.goal);
+            for load in queues.values() {
+                let mut of_queue = load.need(entry.rule.goal, arrivals_part);
+                if are_pods_full {
+                    of_queue.raise(load.occupied_pods(), Reason::Unacked);
                 }
+                of_entry.add(of_queue);
+            }
+            let of_queues = queues
+                .values()
+                .map(|load| load.pods_against_starvation(entry.rule.goal));
+            if let Some(pods @ 1..) = of_queues.max() {
+                let room =
+                    u64::from(entry.rule.max_replicas).saturating_sub(sum(&queues).holders());
+                spare_pods = spare_pods.max(pods.min(room));
             }
             of_entry.limit(entry.rule.max_replicas, Reason::MaxReplicas);
             need.add(of_entry);
         }
-        if is_starving && let Some(total) = &self.total {
-            need.raise(total.busy_peers() as f64 + 1.0, Reason::Backlog);
+        if spare_pods > 0
+            && let Some(total) = &self.total
+        {
+            need.raise((total.busy_peers() + spare_pods) as f64, Reason::Backlog);
         }
         let rule = workload.rule();
         need.limit(rule.max_replicas, Reason::MaxReplicas);
@@ -411,6 +442,11 @@ impl Demand {
         }
         DesiredReplicas::new(replicas, reason)
     }
+}
+
+/// The messages and consumers of these queues together.
+fn sum(queues: &Selected<'_>) -> Statistics {
+    Statistics::sum(queues.values().filter_map(|load| load.statistics.as_ref()))
 }
 
 /// Without usable statistics the number stays, but respects `minReplicas`.

@@ -25,7 +25,7 @@ use super::desired_replicas::DesiredReplicas;
 use super::listener::RETRY_DELAY_MAX;
 use super::pods::{
     CONCURRENCY, Resize, TargetPods, alive, clients, first_ordinal, grace_period, has_ordinals,
-    is_rolling_out, is_running, is_starting, is_terminating, ordinal, pods_to_remove, removal_rank,
+    is_running, is_starting, is_terminating, ordinal, pods_to_remove, removal_rank, unacked,
 };
 use super::reason::Reason;
 use super::scale::TargetScale;
@@ -114,6 +114,11 @@ impl Drains {
         }
     }
 
+    /// Makes the next update check the pods.
+    pub(super) fn make_due(&mut self) {
+        self.checked_at = None;
+    }
+
     /// Makes the next update drain those of `pods` that have begun to terminate.
     pub(super) fn notice_terminating(&mut self, pods: &[Pod]) {
         let mut terminating = BTreeSet::new();
@@ -122,7 +127,7 @@ impl Drains {
             let is_drained = self.clients.as_ref().is_some_and(|it| is_drained(pod, it));
             if !self.terminating.contains(&uid) && !is_drained {
                 self.has_new_terminating = true;
-                self.checked_at = None;
+                self.make_due();
             }
             terminating.insert(uid);
         }
@@ -168,14 +173,14 @@ impl Drains {
                 }
                 Err(error) => {
                     let delay = self.retry.failed(now);
-                    warn!(namespace = pods.namespace, target = %pods.target, %error, ?delay, "cannot drain pods; trying again after the delay");
+                    warn!(namespace = pods.namespace, workload = %pods.target, %error, ?delay, "cannot drain pods; trying again after the delay");
                 }
             }
         }
         DesiredReplicas::new(current, self.reason)
     }
 
-    /// Ends all drains, because this operator no longer scales the target.
+    /// Ends the drains of all pods that stay, because this operator no longer scales the target.
     pub(super) async fn end(
         &mut self,
         scale: &TargetScale,
@@ -188,9 +193,11 @@ impl Drains {
         let Some(pods) = scale.pods() else {
             return;
         };
+        // A StatefulSet deletes one pod at a time, and its other surplus pods must get no job while they wait.
+        let current = scale.last().map_or(0, |scale| scale.replicas);
         let resize = Resize {
-            current: u32::MAX,
-            desired: u32::MAX,
+            current,
+            desired: current,
         };
         let queues = ScaledQueues {
             selectors,
@@ -199,7 +206,7 @@ impl Drains {
             idle_time: Duration::ZERO,
         };
         if let Err(error) = self.check(&pods, broker, queues, resize).await {
-            warn!(namespace = pods.namespace, target = %pods.target, %error, "cannot end the drains of pods; they expire");
+            warn!(namespace = pods.namespace, workload = %pods.target, %error, "cannot end the drains of pods; they expire");
         }
     }
 
@@ -220,8 +227,12 @@ impl Drains {
         let pods = target.list().await?;
         let drained = self.known_drains(broker, &pods).await?;
         let terminating = terminating_to_drain(&pods, &drained, statistics);
-        let mut leaving =
-            pods_to_remove(&pods, resize, statistics, |pod| is_drained(pod, &drained));
+        let is_rolling_out = target.is_rolling_out(&pods, resize).await?;
+        let mut leaving = if is_rolling_out {
+            Vec::new()
+        } else {
+            pods_to_remove(&pods, resize, statistics, |pod| is_drained(pod, &drained))
+        };
         let leaving_max = DRAINED_PODS_MAX.saturating_sub(terminating.len());
         leaving.truncate(leaving_max);
         let all = [leaving.as_slice(), &terminating].concat();
@@ -233,6 +244,9 @@ impl Drains {
         // messages.
         target.set_costs(&alive(&pods), &removable).await?;
         self.end_other_drains(broker, &all).await?;
+        if is_rolling_out {
+            return Ok(DesiredReplicas::new(resize.current, Reason::RollingOut));
+        }
         Ok(remaining(&candidates, &pods, resize.current))
     }
 
@@ -355,19 +369,21 @@ fn clients_of<'a>(pods: impl IntoIterator<Item = &'a Pod>) -> BTreeSet<String> {
 /// Combines the pods to remove with their unacknowledged messages.
 fn candidates<'a>(
     leaving: &[&'a Pod],
-    unacked: &[u64],
+    held: &[u64],
     pods: &[Pod],
     statistics: &Statistics,
 ) -> Vec<Candidate<'a>> {
     let now = Timestamp::now();
     leaving
         .iter()
-        .zip(unacked)
-        .map(|(pod, unacked)| Candidate {
+        .zip(held)
+        .map(|(pod, held)| Candidate {
             pod,
-            // An application may ignore SIGTERM while it starts. It would then consume messages until it
-            // is killed.
-            is_idle: *unacked == 0
+            is_idle: *held == 0
+                // A drain misses the messages of a connection that has just failed, although its sidecar will claim them.
+                && unacked(pod, statistics) == 0
+                // An application may ignore SIGTERM while it starts. It would then consume messages until it
+                // is killed.
                 && !is_starting(pod, now)
                 && is_known_to_broker(pod, pods, statistics),
         })
@@ -391,6 +407,21 @@ pub(super) fn is_known_to_broker(pod: &Pod, pods: &[Pod], statistics: &Statistic
     !peers.any(|peer| peer.unacked > 0 && is_unknown_address(peer, &known))
 }
 
+/// Number of pods that consume. All running pods count if the statistics cannot show it: behind a mesh, or if they poll.
+pub(super) fn consuming_pods(pods: &[Pod], statistics: &Statistics) -> usize {
+    let mut consuming = alive(pods);
+    consuming.retain(|pod| is_running(pod));
+    let peers = &statistics.peers;
+    let known = clients_of(pods);
+    if peers.iter().any(|peer| peer.consumers > 0)
+        && !peers.iter().any(|peer| is_unknown_address(peer, &known))
+    {
+        let present: BTreeSet<&str> = peers.iter().map(|peer| peer.client.as_str()).collect();
+        consuming.retain(|pod| clients(pod).iter().any(|client| present.contains(client)));
+    }
+    consuming.len()
+}
+
 fn is_unknown_address(peer: &Peer, known: &BTreeSet<String>) -> bool {
     let is_address = peer.client.parse::<IpAddr>().is_ok();
     is_address && !known.contains(&peer.client)
@@ -399,7 +430,7 @@ fn is_unknown_address(peer: &Peer, known: &BTreeSet<String>) -> bool {
 /// The pods that get the lowest deletion cost. A pod is left out if the controller would remove a
 /// busy pod before it.
 fn removable<'a>(candidates: &[Candidate<'a>], pods: &[Pod]) -> Vec<&'a Pod> {
-    if is_rolling_out(pods) || has_ordinals(pods) {
+    if has_ordinals(pods) {
         return Vec::new();
     }
     let first_busy = candidates
@@ -419,9 +450,6 @@ fn removable<'a>(candidates: &[Candidate<'a>], pods: &[Pod]) -> Vec<&'a Pod> {
 
 /// Number of pods that must remain for now, while the target requests `current` pods.
 fn remaining(candidates: &[Candidate<'_>], pods: &[Pod], current: u32) -> DesiredReplicas {
-    if is_rolling_out(pods) {
-        return DesiredReplicas::new(current, Reason::RollingOut);
-    }
     let replicas = if has_ordinals(pods) {
         remaining_ordinals(candidates, pods, current)
     } else {

@@ -203,6 +203,9 @@ impl State {
                 json!({"groupVersion": "example.dev/v1", "resources": [crews]}),
             );
         }
+        if path.ends_with("/replicasets") {
+            return (StatusCode::OK, json!({"metadata": {}, "items": []}));
+        }
         let (_, name) = path.split_once("/pods").unwrap();
         if *method == Method::GET {
             let pods: Vec<Value> = self.workers.iter().map(|worker| self.pod(worker)).collect();
@@ -570,6 +573,43 @@ async fn pod_that_acknowledges_early_stays_for_its_grace_period_after_its_last_m
         world.pass(1, 1).await;
         assert_eq!(world.replicas(), replicas);
         assert_eq!(world.state().drained.len(), 1);
+    }
+}
+
+#[tokio::test]
+async fn idle_pod_is_removed_instead_of_a_drained_one_with_a_long_job() {
+    let mut world = World::new(Controller::Deployment, Network::Plain, 2).await;
+    world.state().job_ms = 1_000_000;
+    world.state().ready = 2;
+    world.pass(2, 2).await;
+    world.pass(1, 1).await;
+    assert_eq!(world.state().drained, ["10.0.0.0".to_owned()].into());
+    world.state().workers[1].jobs.clear();
+    world.pass(2, 1).await;
+    assert_eq!((world.replicas(), world.state().interrupted), (1, 0));
+}
+
+#[tokio::test]
+async fn surplus_pods_stay_drained_when_their_scaler_ends() {
+    let mut world = World::new(Controller::StatefulSet, Network::Plain, 3).await;
+    world.pass(1, 1).await;
+    assert_eq!(world.replicas(), 1);
+    world.drains.end(&world.scale, &world.broker, &[]).await;
+    assert_eq!(world.state().drained.len(), 2);
+}
+
+#[tokio::test]
+async fn running_pod_without_a_consumer_is_noticed_except_behind_a_mesh() {
+    for (network, expected) in [
+        (Network::Plain, 1),
+        (Network::Tokens, 1),
+        (Network::Mesh, 2),
+    ] {
+        let mut world = World::new(Controller::Deployment, network, 2).await;
+        world.pass(2, 2).await;
+        world.state().workers[0].ready_at = u64::MAX;
+        let pods = world.scale.pods().unwrap().list().await.unwrap();
+        assert_eq!(consuming_pods(&pods, &world.state().statistics()), expected);
     }
 }
 

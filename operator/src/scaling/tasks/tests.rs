@@ -26,7 +26,7 @@ const HANG: Duration = Duration::from_secs(120);
 /// Requested pods by Deployment, or waiting messages by queue.
 type Numbers = Arc<Mutex<BTreeMap<String, u64>>>;
 
-/// An API server with Deployments and their scale, and without pods.
+/// An API server with Deployments and their scale, and without pods. Requests for the Deployment `broken` fail.
 fn cluster(sizes: &Numbers) -> Client {
     let sizes = Arc::clone(sizes);
     let service = service_fn(move |request: Request<Body>| {
@@ -48,6 +48,7 @@ fn cluster(sizes: &Numbers) -> Client {
                 .and_then(|path| path.rsplit('/').next())
             {
                 None => json!({"apiVersion": "v1", "kind": "PodList", "metadata": {}, "items": []}),
+                Some("broken") => return Err(std::io::Error::other("timeout")),
                 Some(name) => {
                     let mut sizes = sizes.lock().unwrap();
                     let size = sizes.entry(name.to_owned()).or_default();
@@ -166,6 +167,16 @@ impl World {
         self.tasks.set(&QueueRef::new("shop", "hello"), spec, &[]);
     }
 
+    async fn until_reason(&self, queue: &QueueRef, reason: &str) {
+        while self
+            .tasks
+            .status(queue, "c")
+            .is_none_or(|status| status.reason != reason)
+        {
+            sleep(Duration::from_millis(10)).await;
+        }
+    }
+
     async fn until(&self, target: &str, size: u64) {
         while self.sizes.lock().unwrap().get(target) != Some(&size) {
             sleep(Duration::from_millis(10)).await;
@@ -281,19 +292,20 @@ async fn sets_with_shared_claims_do_not_scale_the_same_target() {
         endpoint: second.endpoint.clone(),
         is_ready: true,
         declared: Vec::new(),
-        consumers: vec![consumer.clone()],
+        consumers: vec![consumer],
     };
     second.tasks.set(&queue, spec, &[]);
-    let is_taken = |status: ConsumerStatus| json!(status)["reason"] == "TargetTaken";
-    let reported = async {
-        while !second
-            .tasks
-            .status(&queue, &consumer.name)
-            .is_some_and(is_taken)
-        {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
+    let reported = second.until_reason(&queue, "TargetTaken");
     timeout(HANG, reported).await.unwrap();
     assert_ne!(second.sizes.lock().unwrap().get("one"), Some(&7));
+}
+
+#[tokio::test]
+async fn status_reports_a_scale_that_keeps_failing() {
+    let world = World::new().await;
+    world.scale("few", "broken");
+    let queue = QueueRef::new("shop", "hello");
+    timeout(HANG, world.until_reason(&queue, "ScaleRefused"))
+        .await
+        .unwrap();
 }

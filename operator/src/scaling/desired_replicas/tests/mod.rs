@@ -223,6 +223,30 @@ fn enough_pods_remain_for_the_unacknowledged_messages() {
 }
 
 #[test]
+fn drain_ends_if_the_other_pods_take_no_waiting_message() {
+    let rule = rule(Goal::DepthPerReplica(5));
+    let peer = |number| Peer {
+        client: format!("10.0.0.{number}"),
+        consumers: 1,
+        prefetch: 2,
+        unacked: 1,
+    };
+    let mut demand = OneQueue::default();
+    let mut now = T0;
+    for (ready, seconds, expected) in [(0, 20, 1), (1, 5, 2)] {
+        for _ in 0..seconds {
+            now += 1_000;
+            let busy = Statistics {
+                peers: (0..2).map(peer).collect(),
+                ..statistics(now, ready, 2)
+            };
+            demand.record(Some(busy), &rule, now);
+        }
+        assert_eq!(demand.desired_replicas(&rule, 2, now).replicas, expected);
+    }
+}
+
+#[test]
 fn more_pods_do_not_complete_unacknowledged_messages_sooner() {
     let rule = rule(Goal::DrainWithin(30_000));
     let peer = |number| Peer {

@@ -61,7 +61,7 @@ impl Scaled {
     fn warnings(&self, grace_seconds: u64) -> Vec<String> {
         let pods = PodFacts {
             grace_period: Some(Duration::from_secs(grace_seconds)),
-            protection_error: None,
+            ..PodFacts::default()
         };
         let warnings = warnings(&self.demand, &self.workload, &pods);
         warnings.into_iter().map(|warning| warning.reason).collect()
@@ -273,7 +273,15 @@ fn immediate_acknowledgements_cause_a_warning_unless_jobs_are_known_to_be_late_o
 
 #[test]
 fn short_job_behind_a_long_one_of_another_queue_gets_a_pod() {
-    let mut scaled = Scaled::by_time(&["long", "short"]);
+    // It waits for half of `drainWithin`, or until the other job counts as long.
+    check_wait_of_short_job("20s", 10);
+    check_wait_of_short_job("100s", 30);
+}
+
+fn check_wait_of_short_job(drain_within: &str, seconds: u64) {
+    let entry =
+        json!({"queues": ["long", "short"], "maxReplicas": 500, "drainWithin": drain_within});
+    let mut scaled = Scaled::of(&[entry]);
     let short = QueueSelector::name("/", "short");
     scaled.demand.queues.set_pod_rate(&short, Some(10.0));
     let with_pod = |ready, unacked| {
@@ -289,8 +297,86 @@ fn short_job_behind_a_long_one_of_another_queue_gets_a_pod() {
         })
     };
     scaled.record(&[line("long", with_pod(0, 1)), line("short", with_pod(1, 0))]);
-    assert_eq!(scaled.desired_after(50, 1).replicas, 1);
-    assert_eq!(scaled.desired_after(1, 1), is(2, Reason::Backlog));
+    assert_eq!(scaled.desired_after(seconds, 1).replicas, 1);
+    assert_eq!(scaled.desired_after(1, 1).replicas, 2);
     // The second pod is still starting, or was being drained.
-    assert_eq!(scaled.desired_after(100, 2), is(2, Reason::Backlog));
+    assert_eq!(scaled.desired_after(50, 2).replicas, 2);
+    // It hangs.
+    assert_eq!(scaled.desired_after(50, 2), is(3, Reason::Backlog));
+}
+
+/// Reports for `seconds` that each of `pods` runs one job of the queue `long`, while messages wait there and in `short`.
+fn run_long_jobs(scaled: &mut Scaled, pods: u64, seconds: u64, long_ready: u64, short_ready: u64) {
+    for _ in 0..seconds {
+        scaled.now_ms += 1_000;
+        let with_pods = |ready, unacked| {
+            let peer = |number| Peer {
+                client: format!("pod-{number}"),
+                consumers: 1,
+                prefetch: 1,
+                unacked,
+            };
+            Some(Statistics {
+                peers: (0..pods).map(peer).collect(),
+                unacked_message_ms: scaled.now_ms * pods * unacked,
+                ..statistics(scaled.now_ms, ready, pods * unacked)
+            })
+        };
+        let lines = [
+            line("long", with_pods(long_ready, 1)),
+            line("short", with_pods(short_ready, 0)),
+        ];
+        scaled.record(&lines);
+    }
+}
+
+#[test]
+fn pods_with_long_jobs_are_not_free_for_another_queue() {
+    let mut scaled = Scaled::of(&[
+        json!({"queue": "long", "maxReplicas": 50, "drainWithin": "2h"}),
+        json!({"queue": "short", "maxReplicas": 50, "depthPerReplica": 1}),
+    ]);
+    run_long_jobs(&mut scaled, 10, 60, 0, 0);
+    assert_eq!(scaled.desired(10).replicas, 10);
+    run_long_jobs(&mut scaled, 10, 1, 0, 5);
+    assert_eq!(scaled.desired(10).replicas, 15);
+}
+
+#[test]
+fn starving_queue_keeps_the_maximum_of_its_entry() {
+    let mut scaled = Scaled::of(&[
+        json!({"queue": "long", "maxReplicas": 2, "drainWithin": "10s"}),
+        json!({"queue": "short", "maxReplicas": 50, "depthPerReplica": 1}),
+    ]);
+    run_long_jobs(&mut scaled, 2, 60, 100, 0);
+    assert_eq!(scaled.desired(2), is(2, Reason::MaxReplicas));
+}
+
+#[test]
+fn consumer_timeout_causes_a_warning_for_a_day() {
+    let mut scaled = Scaled::by_depth(&["a"]);
+    let timed_out = Statistics {
+        consumer_timeouts: 1,
+        ..statistics(T0, 1, 0)
+    };
+    scaled.record(&[line("a", Some(timed_out))]);
+    scaled.now_ms += 23 * 3_600_000;
+    scaled.record(&[Line::Alive]);
+    assert_eq!(scaled.warnings(30), ["ConsumerTimedOut"]);
+    scaled.now_ms += 2 * 3_600_000;
+    scaled.record(&[Line::Alive]);
+    assert_eq!(scaled.warnings(30), [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn pods_that_do_not_consume_within_a_minute_cause_a_warning() {
+    let scaled = Scaled::by_depth(&["a"]);
+    let mut pods = PodFacts::default();
+    for (consuming, expected) in [(1, &[][..]), (1, &["PodsNotConsuming"]), (2, &[])] {
+        pods.record_consuming(consuming, 2);
+        tokio::time::advance(Duration::from_secs(30)).await;
+        let warnings = warnings(&scaled.demand, &scaled.workload, &pods);
+        let reasons: Vec<_> = warnings.iter().map(|it| it.reason.as_str()).collect();
+        assert_eq!(reasons, expected);
+    }
 }

@@ -196,8 +196,14 @@ impl World {
                 ..Pod::default()
             },
         );
-        self.pods
-            .sort_by_key(|pod| (pod.ready_at <= now_ms, !pod.is_drained, pod.unacked));
+        self.pods.sort_by_key(|pod| {
+            (
+                pod.ready_at <= now_ms,
+                pod.unacked > 0,
+                !pod.is_drained,
+                pod.unacked,
+            )
+        });
         let surplus = self.pods.len() - wanted;
         for (number, pod) in self.pods.iter_mut().enumerate() {
             pod.is_drained = number < surplus;
@@ -267,6 +273,27 @@ fn long_jobs_get_pods_before_the_first_one_ends() {
     assert!(world.replicas >= 20, "{:?}", world.patches);
     world.run(0.0, 370);
     assert_eq!(world.ready, 0, "{:?}", world.patches);
+}
+
+#[test]
+fn single_long_job_starts_one_pod() {
+    let rate = 1.0 / 600.0;
+    let mut world = World::new(rule(Goal::DrainWithin(60_000)), rate, Some(rate));
+    world.run(0.0, 10);
+    world.publish(1.0);
+    world.run(0.0, 700);
+    assert_eq!(world.patches, [1, 0]);
+}
+
+#[test]
+fn long_jobs_after_short_ones_are_no_saturated_downstream() {
+    let mut world = World::new(rule(Goal::DrainWithin(600_000)), 10.0, Some(10.0));
+    world.publish(2_000.0);
+    world.run(0.0, 60);
+    assert_eq!(world.replicas, 1);
+    world.job_ms = 1_800_000.0;
+    world.run(0.0, 240);
+    assert_eq!(world.replicas, 50, "{:?}", world.patches);
 }
 
 #[test]

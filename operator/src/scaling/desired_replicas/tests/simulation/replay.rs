@@ -54,7 +54,7 @@ const USUAL: Load = Load {
     limits: at_most(0, 850, 20),
 };
 
-const LOADS: [Load; 9] = [
+const LOADS: [Load; 10] = [
     USUAL,
     Load {
         name: "short waiting times",
@@ -69,6 +69,15 @@ const LOADS: [Load; 9] = [
         job_ms: 20_000.0,
         prefetch: 1,
         limits: at_most(20, 850, 300),
+        ..USUAL
+    },
+    Load {
+        name: "jobs of five minutes",
+        arrivals: |_| 0.03,
+        job_ms: 300_000.0,
+        within_s: 60,
+        prefetch: 1,
+        limits: at_most(60, 700, 200),
         ..USUAL
     },
     Load {
