@@ -49,7 +49,7 @@ fn delete_leader(
     let prefix = format!("order-{}", std::process::id());
     let arguments = [prefix.as_str(), CONFIRMS];
     let publisher = start(publisher("publisher", &arguments))?;
-    let observed = Interruption::observe(publisher, || replicas.kill(leader))?;
+    let observed = Interruption::observe(publisher, || replicas.force_delete(leader))?;
     let next_leader = replicas.leader_after(leader)?;
     wait_until_ready(replicas.kubernetes, NAMESPACE, &format!("pod/{leader}"))?;
     replicas.wait_for(3)?;

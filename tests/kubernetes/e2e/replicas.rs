@@ -30,7 +30,7 @@ pub(crate) fn check(kubernetes: &Kubernetes) -> Result<()> {
     replicas.wait_for(3)?;
     let killed = replicas.leader()?;
     publish_during("failover", kubernetes, &mut ledger, || {
-        replicas.kill(&killed)
+        replicas.force_delete(&killed)
     })?;
     replicas.leader_after(&killed)?;
     replicas.wait_for(3)?;

@@ -34,6 +34,14 @@ for _ in range(20):
     channel.basic_publish('', 'archive', bytes(100_000))
 ";
 
+/// Publishes enough long jobs for all workers. The steady orders need about half of them, and fewer on a slow machine.
+const BATCH: &str = "
+import checkout, pika
+channel = pika.BlockingConnection().channel()
+for number in range(80):
+    checkout.send(channel, 'invoices', {'id': 1_000_000 + number})
+";
+
 pub(crate) fn check(kubernetes: &Kubernetes) -> Result<()> {
     let shop = Shop(Replicas {
         kubernetes,
@@ -47,6 +55,7 @@ fn disturb(shop: Shop<'_>) -> Result<()> {
     step("the shop is deployed", || shop.deploy())?;
     step("no worker runs", || shop.wait_for_workers(0))?;
     shop.scale_storefront(1)?;
+    shop.python("deployment/fulfilment", &["-c", BATCH])?;
     step("all workers run", || shop.wait_for_workers(MAX_WORKERS))?;
     for _ in 0..KILLED_LEADERS {
         step("the leader is killed", || shop.kill_leader())?;

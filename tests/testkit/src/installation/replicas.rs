@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 use crate::installation::wait_until_ready;
-use crate::kubernetes::Kubernetes;
+use crate::kubernetes::{Container, Kubernetes};
 use crate::machine::process::{HANG, wait_until};
 
 /// A MessageQueue whose number of replicas changes.
@@ -107,11 +107,20 @@ impl Replicas<'_> {
         self.members("{range .status.members[*]}{.name} {.role}{\"\\n\"}{end}")
     }
 
-    /// Deletes a pod, whose broker gets no time to stop.
+    /// Kills the broker of a pod with SIGKILL, and deletes the pod so that no back-off delays its restart.
+    ///
+    /// # Errors
+    /// The broker does not run on this machine, or the API server does not delete the pod.
+    pub fn kill(&self, pod: &str) -> Result<()> {
+        Container::of(self.kubernetes, self.namespace, pod)?.kill()?;
+        self.force_delete(pod)
+    }
+
+    /// Deletes a pod without its grace period. The kubelet still sends SIGTERM first, so a leader can hand over.
     ///
     /// # Errors
     /// The API server does not delete the pod.
-    pub fn kill(&self, pod: &str) -> Result<()> {
+    pub fn force_delete(&self, pod: &str) -> Result<()> {
         let delete = ["delete", "pod", pod];
         let options = ["--grace-period=0", "--force", "--wait=false"];
         self.kubectl(&[delete, options].concat()).map(drop)
