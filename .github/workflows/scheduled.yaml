@@ -39,7 +39,7 @@ jobs:
           - name: backups in S3
             command: make test-all PARTS="backup s3 e2e-backup e2e-disasters"
           - name: client suites
-            command: make test-all PARTS="conformance management differential"
+            command: make test-all PARTS="conformance management differential frameworks"
           - name: Kubernetes
             command: make test-all PARTS="e2e e2e-recovery e2e-shop api process nodes cert-manager kubernetes-provider"
           - name: optimised broker

@@ -3,12 +3,24 @@
 import logging
 import time
 
+import celery.exceptions
+
 import ledger
 import tasks
 
 
 def ask_for_result():
-    if tasks.add_tax.delay(100).get(timeout=5) == 120:
+    try:
+        total = tasks.add_tax.delay(100).get(timeout=5)
+    except celery.exceptions.TimeoutError:
+        # The workers are busy, or the result is lost. The connection still works.
+        raise
+    except Exception:
+        # If rpc:// fails to reconnect, it keeps its closed channel, and all later requests fail.
+        # This call discards the connection, so that the next request opens a new one.
+        tasks.app.backend.result_consumer.on_after_fork()
+        raise
+    if total == 120:
         ledger.arrived("celery_results")
 
 

@@ -16,6 +16,7 @@ mod container;
 mod dead_letter_changes;
 mod dead_letters;
 mod definitions;
+mod frameworks;
 mod half_open;
 mod hostile_names;
 mod identity;

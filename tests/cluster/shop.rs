@@ -7,7 +7,8 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
 use warren_testkit::applications::shop::build;
-use warren_testkit::command::tail;
+use warren_testkit::command::{output_of, tail};
+use warren_testkit::release::workspace;
 use warren_testkit::sample::sample_size;
 use warren_testkit::{Cluster, HANG, PodFiles, Service, wait_until};
 
@@ -51,6 +52,17 @@ fn shop_runs_each_job_once_through_killed_leaders_and_a_rolling_restart() -> Res
     details += &cluster.last_lines();
     failover.with_context(|| details.clone())?;
     ensure!(output.status.success(), "{details}");
+    Ok(())
+}
+
+#[test]
+fn ledger_finds_each_kind_of_problem() -> Result<()> {
+    output_of(
+        Command::new("python3")
+            .args(["-m", "unittest", "test_ledger"])
+            .current_dir(workspace().join("deploy/shop"))
+            .env("PYTHONDONTWRITEBYTECODE", "1"),
+    )?;
     Ok(())
 }
 

@@ -10,6 +10,7 @@ mod migration;
 mod ordering;
 mod player;
 mod script;
+mod shop;
 mod shovels;
 mod text;
 mod values;

@@ -235,6 +235,13 @@ pub(crate) const ALL: &[Part] = &[
         work: Work::Tests(Tests::Named("cluster", &["shop::"])),
     },
     Part {
+        name: "frameworks",
+        purpose: "Celery and Spring Boot behave as their pages in the documentation describe",
+        group: Group::All,
+        needs: &[Need::Root, Need::Clients],
+        work: Work::Tests(Tests::Named("broker", &["frameworks::"])),
+    },
+    Part {
         name: "backup",
         purpose: "backup to a directory, restore and standby",
         group: Group::Test,
