@@ -55,7 +55,7 @@ pub(super) struct QueueLoad {
     pub(super) lacks_consumers: bool,
     absence: ConsumerAbsence,
     backlog: Backlog,
-    /// See [`Self::starved_ms`].
+    /// Time for which messages have waited while connected consumers took none.
     starved_ms: u64,
     longest_job: Job,
     /// Time of the last consumer timeout within [`WARNING_MS`].
@@ -263,9 +263,10 @@ impl QueueLoad {
         }
     }
 
-    /// Time for which messages have waited while connected consumers took none.
-    pub(super) fn starved_ms(&self) -> u64 {
-        self.starved_ms
+    /// Returns whether all of `replicas` pods consume the queue, and have taken no waiting message for more than `ms`.
+    pub(super) fn is_starved_by_all(&self, replicas: u32, ms: u64) -> bool {
+        let peers = self.statistics.as_ref().map_or(0, |it| it.peers.len());
+        self.starved_ms > ms && peers >= replicas as usize
     }
 
     /// Pods that the queue needs beside the busy ones, if consumers have taken no waiting message for half of `drainWithin`.
@@ -273,7 +274,8 @@ impl QueueLoad {
     pub(super) fn pods_against_starvation(&self, goal: Goal) -> u64 {
         match goal {
             Goal::DrainWithin(within_ms) if self.starved_ms > within_ms / 2 => {
-                1 + (self.starved_ms - within_ms / 2) / SPARE_POD_MS
+                let ready = self.statistics.as_ref().map_or(0, |it| it.ready);
+                1 + ready.min((self.starved_ms - within_ms / 2) / SPARE_POD_MS)
             }
             _ => 0,
         }

@@ -30,7 +30,7 @@ impl WarningReason {
             Self::EarlyAcknowledgements => "EarlyAcknowledgements",
             Self::GracePeriodTooShort => "GracePeriodTooShort",
             Self::ConsumerTimedOut => "ConsumerTimedOut",
-            Self::PodsNotConsuming => "PodsNotRunning",
+            Self::PodsNotConsuming => "PodsNotConsuming",
             Self::ProtectionFailed => "ProtectionFailed",
         }
     }

@@ -292,7 +292,7 @@ impl Demand {
         // A drained pod can have a free process, for example beside a task that is due in an hour.
         if queues
             .values()
-            .any(|load| load.starved_ms() > DRAIN_STARVATION_MS)
+            .any(|load| load.is_starved_by_all(current, DRAIN_STARVATION_MS))
         {
             return DesiredReplicas::new(current, Reason::Unacked);
         }
