@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
 use warren_testkit::machine::reserved_port::ReservedPort;
 use warren_testkit::{
-    Broker, Connection, DataDirectory, Event, HANG, MemoryGroup, PodFiles, PodSidecar, to_queue,
-    wait_until,
+    Broker, Connection, DataDirectory, Event, HANG, MemoryGroup, PodFiles, PodSidecar, request_as,
+    to_queue, wait_until,
 };
 
 /// A broker with TLS that keeps its port over restarts, and the files that a pod has.
@@ -126,8 +127,8 @@ fn applications_notice_no_restart_of_the_broker() -> Result<()> {
     })
 }
 
-/// Publishes the jobs 1 and 2 to the queue `q`, and returns an application that has received the first one.
-fn application_with_job(sidecar: &PodSidecar) -> Result<Connection> {
+/// Returns an application that has published the jobs 1 and 2 to the queue `q`.
+fn application_with_queue(sidecar: &PodSidecar) -> Result<Connection> {
     let mut application = Connection::with_channel(sidecar.address)?;
     application.declare_queue("q", true, false)?;
     application.confirm_select()?;
@@ -135,6 +136,12 @@ fn application_with_job(sidecar: &PodSidecar) -> Result<Connection> {
         application.publish(to_queue("q"), true, body)?;
     }
     application.wait_for_confirms(2)?;
+    Ok(application)
+}
+
+/// Like [`application_with_queue`], after the application has received the first job.
+fn application_with_job(sidecar: &PodSidecar) -> Result<Connection> {
+    let mut application = application_with_queue(sidecar)?;
     application.consume("q", false, 1)?;
     ensure!(application.receive_message()?.body == b"1");
     Ok(application)
@@ -203,6 +210,46 @@ fn job_of_a_killed_pod_is_delivered_again_after_the_claim_timeout() -> Result<()
     let again = other.receive_message()?;
     ensure!(again.body == b"1" && again.redelivered, "{again:?}");
     Ok(())
+}
+
+#[test]
+fn drain_counts_the_job_of_a_sidecar_without_a_connection() -> Result<()> {
+    let (setup, broker) = SidecarSetup::new()?;
+    let sidecar = setup.start_sidecar()?;
+    let _application = application_with_job(&sidecar)?;
+    drop(sidecar);
+    wait_until(HANG, || Ok(broker.api("/api/connections")? == json!([])))?;
+    let path = "/api/warren/drains/127.0.0.1";
+    let drain = json!({"seconds": 60});
+    let (_, answer) = request_as("guest:guest", broker.management, "PUT", path, Some(&drain))?;
+    ensure!(answer["unacked"] == 1, "{answer}");
+    Ok(())
+}
+
+#[test]
+fn claim_needs_the_permission_to_consume() -> Result<()> {
+    ensure!(jobs_after_an_acknowledged_claim(".*")? == 1);
+    ensure!(jobs_after_an_acknowledged_claim("")? == 2);
+    Ok(())
+}
+
+/// Lets an application get job 1, and acknowledge it after a restart, with the permission `read`. Returns the number of remaining jobs.
+fn jobs_after_an_acknowledged_claim(read: &str) -> Result<Value> {
+    let (setup, broker) = SidecarSetup::new()?;
+    let sidecar = setup.start_sidecar()?;
+    let mut application = application_with_queue(&sidecar)?;
+    let job = application
+        .get_to_acknowledge("q")?
+        .context("job 1 is ready")?;
+    let permissions = json!({"configure": ".*", "write": ".*", "read": read});
+    broker.put("/api/permissions/%2F/guest", &permissions)?;
+    broker.kill()?;
+    let broker = setup.start_broker()?;
+    // The answer follows the restoration.
+    application.declare_queue("q", true, false)?;
+    application.ack(job.delivery_tag, false)?;
+    application.close()?;
+    Ok(broker.api("/api/queues/%2F/q")?["messages"].take())
 }
 
 #[test]

@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 
 use super::claim_window::ClaimWindow;
 use crate::command::Predecessor;
-use crate::identity::{ClaimToken, ConsumerKey};
+use crate::identity::{ClaimToken, ConnectionId, ConsumerKey};
 
 /// The claimants of one queue.
 #[derive(Debug, Default)]
@@ -234,6 +234,16 @@ impl Claimants {
             .iter()
             .filter_map(|(token, claimant)| match claimant.presence {
                 Presence::Lost { below } => Some((*token, below)),
+                _ => None,
+            })
+    }
+
+    /// Returns the connection of each connected claimant.
+    pub(super) fn connections(&self) -> impl Iterator<Item = ConnectionId> {
+        self.all
+            .values()
+            .filter_map(|claimant| match claimant.presence {
+                Presence::Connected(key) => Some(key.connection),
                 _ => None,
             })
     }

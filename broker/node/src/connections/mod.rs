@@ -176,6 +176,10 @@ impl Connections {
         }
     }
 
+    pub(crate) fn contains(&self, connection: ConnectionId) -> bool {
+        self.live.read().contains_key(&connection)
+    }
+
     pub(crate) fn remove(&self, connection: ConnectionId) {
         let entry = self.live.write().remove(&connection);
         if let Some(facts) = entry.and_then(|entry| entry.facts) {

@@ -92,7 +92,8 @@ impl Drains {
     /// Drains the consumers that `client` has on the selected queues, or without `selectors` on all queues except temporary
     /// ones. `time` replaces that of an earlier drain of the same queues.
     ///
-    /// Returns the client's unacknowledged messages of these queues. Once that number is 0, it stays 0.
+    /// Returns the client's unacknowledged messages of these queues. Each claimant without a connection counts as one, because
+    /// it can be this client. Once the number is 0, the client holds no message until the drain ends.
     ///
     /// # Errors
     /// See [`DrainError`].

@@ -331,7 +331,8 @@ impl ShardTask {
                 let held =
                     self.shard
                         .drain(&connections, &scope, drained, &mut self.bodies, output);
-                let _ = reply.send(held);
+                let is_open = |connection| self.connections.contains(connection);
+                let _ = reply.send(held + self.shard.absent_claimants(&*scope, is_open));
             }
             ShardSignal::Peek(queue, range, reply) => {
                 self.tick(output);

@@ -22,8 +22,8 @@ impl Shard {
     /// Begins or ends a drain for the current and future consumers of `connections`. The address of `scope` identifies the
     /// drain, and a connection gets no messages of a queue while any drain applies to it, not even with `basic.get`.
     ///
-    /// Consumers keep their unacknowledged messages. Returns their number in the queues of `scope`. Each claimant for which
-    /// one of these queues waits counts as a message, because it can be the drained client that has not reconnected yet.
+    /// Consumers keep their unacknowledged messages. Returns their number in the queues of `scope`. A client that
+    /// reconnects can hold more, see [`Self::absent_claimants`].
     pub fn drain(
         &mut self,
         connections: &[ConnectionId],
@@ -34,12 +34,6 @@ impl Shard {
     ) -> u64 {
         let shard_context = &mut ShardContext { bodies, out };
         let mut held = 0;
-        for queue in self.queues.values() {
-            let absent = queue.absent_claimants();
-            if absent > 0 && scope.contains(queue.id) {
-                held += absent;
-            }
-        }
         for &connection in connections {
             let changes = self.set_drain(connection, scope, drained);
             let mut ids = Vec::new();
@@ -60,6 +54,27 @@ impl Shard {
             }
         }
         held
+    }
+
+    /// Returns the number of claimants without a connection in the queues of `scope`. Each can be a drained client that still
+    /// runs a job.
+    ///
+    /// The input that ends a connection can wait for the log, so `is_open` decides whether a connection still exists.
+    pub fn absent_claimants(
+        &self,
+        scope: &dyn DrainScope,
+        is_open: impl Fn(ConnectionId) -> bool,
+    ) -> u64 {
+        let mut absent = 0;
+        for queue in self.queues.values() {
+            if let Some(claimants) = &queue.claimants
+                && scope.contains(queue.id)
+            {
+                absent += claimants.absent_count();
+                absent += claimants.connections().filter(|id| !is_open(*id)).count();
+            }
+        }
+        absent as u64
     }
 
     /// Adds or removes a drain of a connection. Returns false if that changes nothing.

@@ -52,9 +52,20 @@ fn client_is_not_idle_while_the_queue_waits_for_a_claim() {
     world.join_claimant(1, 1);
     let mut world = world.restarted();
     world.tick(NOW);
-    assert_eq!(drain(&mut world, 2, true), 1);
+    assert_eq!(world.shard.absent_claimants(&Only(QUEUE), |_| true), 1);
     world.tick(NOW + crate::limits::CLAIM_TIMEOUT_MILLIS);
-    assert_eq!(drain(&mut world, 2, true), 0);
+    assert_eq!(world.shard.absent_claimants(&Only(QUEUE), |_| true), 0);
+}
+
+#[test]
+fn claimant_is_absent_before_the_shard_has_handled_the_end_of_its_connection() {
+    let mut world = World::with(logged());
+    world.publish_bodies(&["job"]);
+    world.join_claimant(1, 1);
+    let shard = &world.shard;
+    assert_eq!(shard.absent_claimants(&Only(QUEUE), |_| true), 0);
+    assert_eq!(shard.absent_claimants(&Only(QUEUE), |_| false), 1);
+    assert_eq!(shard.absent_claimants(&Only(QueueId(2)), |_| false), 0);
 }
 
 #[test]
