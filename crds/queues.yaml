@@ -487,7 +487,7 @@ spec:
                           description: The risk, and its solution.
                           type: string
                         reason:
-                          description: "Kind of the risk: EarlyAcknowledgements, GracePeriodTooShort, ConsumerTimedOut, PodsNotConsuming or ProtectionFailed."
+                          description: "Kind of the risk: EarlyAcknowledgements, GracePeriodTooShort, ConsumerTimedOut, PodsNotConsuming, DrainFailed or ProtectionFailed."
                           type: string
                       required:
                       - message

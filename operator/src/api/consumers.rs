@@ -219,7 +219,7 @@ pub struct ConsumerStatus {
 /// A risk for the running jobs of a consumer.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct ConsumerWarning {
-    /// Kind of the risk: EarlyAcknowledgements, GracePeriodTooShort, ConsumerTimedOut, PodsNotConsuming or ProtectionFailed.
+    /// Kind of the risk: EarlyAcknowledgements, GracePeriodTooShort, ConsumerTimedOut, PodsNotConsuming, DrainFailed or ProtectionFailed.
     pub reason: String,
 
     /// The risk, and its solution.

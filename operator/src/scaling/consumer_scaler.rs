@@ -20,7 +20,7 @@ use super::listener::{Clock, Load, RETRY_DELAY_MAX, ScalerInput, SharedLoad};
 use super::pod_watch::PodWatch;
 use super::protection::Protection;
 use super::reason::Reason;
-use super::report::{PublishedReport, Report, Traffic, message};
+use super::report::{PublishedReport, REPORTED_FAILURES, Report, Traffic, message};
 use super::scale::TargetScale;
 use super::target_claims::Claim;
 use super::tasks::{ScaleChange, ScalingContext, SharedOutput};
@@ -41,9 +41,6 @@ const CHANGES_MAX: usize = 64;
 
 /// Time that the previous scaler of a target has to end, before a conflict is reported.
 const HANDOVER_TIME: Duration = Duration::from_secs(3);
-
-/// Consecutive failures of the API server from which the status reports them. A busy server fails single requests.
-const REPORTED_FAILURES: u32 = 3;
 
 /// Scales the target of one workload.
 pub(super) struct ConsumerScaler {
@@ -296,6 +293,7 @@ impl ConsumerScaler {
         }
         let error = target.pods.error().or(target.protection.error.as_deref());
         self.pod_facts.protection_error = error.map(ToOwned::to_owned);
+        self.pod_facts.drain_error = target.drains.error().map(ToString::to_string);
         self.pod_facts.grace_period = target.pods.grace_period();
         let consuming = consuming_pods(pods, &self.statistics().unwrap_or_default());
         self.pod_facts.record_consuming(consuming, replicas);

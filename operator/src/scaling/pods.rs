@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use k8s_openapi::api::apps::v1::ReplicaSet;
+use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use k8s_openapi::jiff::Timestamp;
@@ -80,6 +80,19 @@ impl TargetPods<'_> {
             replicas != Some(0) && is_controlled_by(set, &self.target.kind, &self.target.name)
         });
         Ok(sets.len() > 1)
+    }
+
+    /// Returns the first ordinal of the StatefulSet that runs `pods`, or `None` for another controller.
+    /// The names of the pods cannot show it, because the first pod may be missing.
+    pub(super) async fn first_ordinal(&self, pods: &[Pod]) -> Result<Option<u32>, kube::Error> {
+        let Some(owner) = stateful_set(pods) else {
+            return Ok(None);
+        };
+        let api: Api<StatefulSet> = Api::namespaced(self.client.clone(), self.namespace);
+        // Other API groups have a kind of this name, too. Their ordinals must start at 0.
+        let set = with_timeout(TIMEOUT, api.get_opt(&owner.name)).await?;
+        let start = set.and_then(|set| set.spec?.ordinals?.start);
+        Ok(Some(start.map_or(0, i32::unsigned_abs)))
     }
 
     /// Gives the `removable` pods the lowest deletion cost, and removes that cost from all other
@@ -197,9 +210,11 @@ fn owner_uid(pod: &Pod) -> Option<&str> {
 
 /// Returns whether a StatefulSet runs the pods. It can belong to a target of another kind.
 pub(super) fn has_ordinals(pods: &[Pod]) -> bool {
-    pods.first()
-        .and_then(controller)
-        .is_some_and(|owner| owner.kind == "StatefulSet")
+    stateful_set(pods).is_some()
+}
+
+fn stateful_set(pods: &[Pod]) -> Option<&OwnerReference> {
+    controller(pods.first()?).filter(|owner| owner.kind == "StatefulSet")
 }
 
 /// Number at the end of the pod's name.
@@ -209,16 +224,6 @@ pub(super) fn ordinal(pod: &Pod) -> u32 {
         .next()
         .and_then(|number| number.parse().ok())
         .unwrap_or(0)
-}
-
-/// First ordinal of a StatefulSet that requests `replicas` pods. It can be greater than 0. While
-/// pods are missing, the result can be too low but never too high, so that too many pods remain
-/// rather than too few.
-pub(super) fn first_ordinal(pods: &[Pod], replicas: u32) -> u32 {
-    let lowest = pods.iter().map(ordinal).min().unwrap_or(0);
-    let highest = alive(pods).into_iter().map(ordinal).max().unwrap_or(0);
-    let end = highest.saturating_add(1);
-    lowest.min(end.saturating_sub(replicas))
 }
 
 /// Numbers of pods before and after a change of the scale.
@@ -234,18 +239,18 @@ pub(super) struct Resize {
 /// those that `is_drained` selects come first, so that the selection is stable.
 pub(super) fn pods_to_remove<'a>(
     pods: &'a [Pod],
-    resize: Resize,
+    desired: u32,
+    first_ordinal: Option<u32>,
     statistics: &Statistics,
     is_drained: impl Fn(&Pod) -> bool,
 ) -> Vec<&'a Pod> {
     let mut alive = alive(pods);
-    if has_ordinals(pods) {
-        let first = first_ordinal(pods, resize.current);
-        alive.retain(|pod| ordinal(pod) - first >= resize.desired);
+    if let Some(first) = first_ordinal {
+        alive.retain(|pod| ordinal(pod) >= first.saturating_add(desired));
         alive.sort_by_key(|pod| Reverse(ordinal(pod)));
         return alive;
     }
-    let surplus = alive.len().saturating_sub(resize.desired as usize);
+    let surplus = alive.len().saturating_sub(desired as usize);
     alive.sort_by_cached_key(|pod| {
         (
             removal_rank(pod),

@@ -15,6 +15,9 @@ const STATISTICS_PERIOD: Duration = Duration::from_secs(60);
 /// second.
 const REASON_PERIOD: Duration = Duration::from_secs(10);
 
+/// Consecutive failures of a request from which the status reports them. A busy server fails single requests.
+pub(super) const REPORTED_FAILURES: u32 = 3;
+
 /// Limit for a message, in bytes. Messages can contain errors of the API server and the broker.
 const MESSAGE_LENGTH_MAX: usize = 512;
 

@@ -20,6 +20,7 @@ enum WarningReason {
     GracePeriodTooShort,
     ConsumerTimedOut,
     PodsNotConsuming,
+    DrainFailed,
     ProtectionFailed,
 }
 
@@ -31,6 +32,7 @@ impl WarningReason {
             Self::GracePeriodTooShort => "GracePeriodTooShort",
             Self::ConsumerTimedOut => "ConsumerTimedOut",
             Self::PodsNotConsuming => "PodsNotConsuming",
+            Self::DrainFailed => "DrainFailed",
             Self::ProtectionFailed => "ProtectionFailed",
         }
     }
@@ -41,6 +43,8 @@ impl WarningReason {
 pub(super) struct PodFacts {
     /// The shortest `terminationGracePeriodSeconds`, if the target has had pods.
     pub(super) grace_period: Option<Duration>,
+    /// The reason why pods cannot be drained.
+    pub(super) drain_error: Option<String>,
     /// The reason why busy pods cannot be protected.
     pub(super) protection_error: Option<String>,
     /// Time since which fewer pods consume than the target requests.
@@ -113,6 +117,14 @@ pub(super) fn warnings(
              They may lack an image, a node or a quota, or they crash or hang"
         );
         warn(WarningReason::PodsNotConsuming, message);
+    }
+    if let Some(error) = &pods.drain_error {
+        warn(
+            WarningReason::DrainFailed,
+            format!(
+                "no pod of {target} is removed, and terminating pods can get new jobs: {error}"
+            ),
+        );
     }
     if let Some(error) = &pods.protection_error
         && workload.protects_busy_pods

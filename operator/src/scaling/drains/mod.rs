@@ -24,10 +24,11 @@ use tracing::warn;
 use super::desired_replicas::DesiredReplicas;
 use super::listener::RETRY_DELAY_MAX;
 use super::pods::{
-    CONCURRENCY, Resize, TargetPods, alive, clients, first_ordinal, grace_period, has_ordinals,
-    is_running, is_starting, is_terminating, ordinal, pods_to_remove, removal_rank, unacked,
+    CONCURRENCY, Resize, TargetPods, alive, clients, grace_period, has_ordinals, is_running,
+    is_starting, is_terminating, ordinal, pods_to_remove, removal_rank,
 };
 use super::reason::Reason;
+use super::report::REPORTED_FAILURES;
 use super::scale::TargetScale;
 use crate::broker_api::statistics::{Peer, Statistics};
 use crate::broker_api::{BrokerApi, BrokerError, QueueSelector};
@@ -64,7 +65,7 @@ pub(super) struct ScaledQueues<'a> {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DrainError {
     /// The API server does not respond, or rejects a request.
-    #[error("cannot read or annotate pods: {}", error_message(.0))]
+    #[error("cannot read the pods and their controller, or annotate them: {}", error_message(.0))]
     ApiServer(#[from] kube::Error),
     /// The broker does not respond, or rejects a request.
     #[error("cannot drain pods at the broker: {0}")]
@@ -89,6 +90,8 @@ pub(super) struct Drains {
     /// Times since which drained pods have held no messages, by name.
     empty_since: HashMap<String, Instant>,
     retry: Retry,
+    /// The error of the last failed check.
+    error: Option<DrainError>,
 }
 
 /// A pod that should be removed.
@@ -111,7 +114,16 @@ impl Drains {
             has_new_terminating: false,
             empty_since: HashMap::new(),
             retry: Retry::at_least_every(RETRY_DELAY_MAX),
+            error: None,
         }
+    }
+
+    /// The reason why no pod can be drained, after several checks have failed in a row.
+    pub(super) fn error(&self) -> Option<&DrainError> {
+        if self.retry.failures() < REPORTED_FAILURES {
+            return None;
+        }
+        self.error.as_ref()
     }
 
     /// Makes the next update check the pods.
@@ -174,6 +186,7 @@ impl Drains {
                 Err(error) => {
                     let delay = self.retry.failed(now);
                     warn!(namespace = pods.namespace, workload = %pods.target, %error, ?delay, "cannot drain pods; trying again after the delay");
+                    self.error = Some(error);
                 }
             }
         }
@@ -228,10 +241,13 @@ impl Drains {
         let drained = self.known_drains(broker, &pods).await?;
         let terminating = terminating_to_drain(&pods, &drained, statistics);
         let is_rolling_out = target.is_rolling_out(&pods, resize).await?;
+        let first_ordinal = target.first_ordinal(&pods).await?;
         let mut leaving = if is_rolling_out {
             Vec::new()
         } else {
-            pods_to_remove(&pods, resize, statistics, |pod| is_drained(pod, &drained))
+            pods_to_remove(&pods, resize.desired, first_ordinal, statistics, |pod| {
+                is_drained(pod, &drained)
+            })
         };
         let leaving_max = DRAINED_PODS_MAX.saturating_sub(terminating.len());
         leaving.truncate(leaving_max);
@@ -247,7 +263,7 @@ impl Drains {
         if is_rolling_out {
             return Ok(DesiredReplicas::new(resize.current, Reason::RollingOut));
         }
-        Ok(remaining(&candidates, &pods, resize.current))
+        Ok(remaining(&candidates, &pods, first_ordinal))
     }
 
     /// Treats a pod that acknowledges early as busy until its grace period has passed since its last message.
@@ -380,8 +396,6 @@ fn candidates<'a>(
         .map(|(pod, held)| Candidate {
             pod,
             is_idle: *held == 0
-                // A drain misses the messages of a connection that has just failed, although its sidecar will claim them.
-                && unacked(pod, statistics) == 0
                 // An application may ignore SIGTERM while it starts. It would then consume messages until it
                 // is killed.
                 && !is_starting(pod, now)
@@ -448,10 +462,14 @@ fn removable<'a>(candidates: &[Candidate<'a>], pods: &[Pod]) -> Vec<&'a Pod> {
     removable
 }
 
-/// Number of pods that must remain for now, while the target requests `current` pods.
-fn remaining(candidates: &[Candidate<'_>], pods: &[Pod], current: u32) -> DesiredReplicas {
-    let replicas = if has_ordinals(pods) {
-        remaining_ordinals(candidates, pods, current)
+/// Number of pods that must remain for now.
+fn remaining(
+    candidates: &[Candidate<'_>],
+    pods: &[Pod],
+    first_ordinal: Option<u32>,
+) -> DesiredReplicas {
+    let replicas = if let Some(first) = first_ordinal {
+        remaining_ordinals(candidates, pods, first)
     } else {
         let count = alive(pods).len() - removable(candidates, pods).len();
         u32::try_from(count).unwrap_or(u32::MAX)
@@ -461,8 +479,7 @@ fn remaining(candidates: &[Candidate<'_>], pods: &[Pod], current: u32) -> Desire
 
 /// Number of pods of a StatefulSet that must remain: all up to the highest one that is busy or was
 /// not checked.
-fn remaining_ordinals(candidates: &[Candidate<'_>], pods: &[Pod], current: u32) -> u32 {
-    let first = first_ordinal(pods, current);
+fn remaining_ordinals(candidates: &[Candidate<'_>], pods: &[Pod], first: u32) -> u32 {
     let last_idle = candidates
         .iter()
         .take_while(|candidate| candidate.is_idle)
@@ -473,7 +490,7 @@ fn remaining_ordinals(candidates: &[Candidate<'_>], pods: &[Pod], current: u32) 
             let ends = alive(pods)
                 .into_iter()
                 .map(|pod| ordinal(pod).saturating_add(1));
-            ends.max().map_or(0, |end| end - first)
+            ends.max().map_or(0, |end| end.saturating_sub(first))
         }
     }
 }

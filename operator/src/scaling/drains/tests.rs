@@ -76,6 +76,8 @@ struct State {
     version: u64,
     workers: Vec<Worker>,
     made: u32,
+    /// The ordinal of the worker with the number 0.
+    first_ordinal: u32,
     /// Number of pods that fit on the node.
     room: usize,
     ready: u64,
@@ -203,6 +205,11 @@ impl State {
                 json!({"groupVersion": "example.dev/v1", "resources": [crews]}),
             );
         }
+        if path.contains("/statefulsets/") {
+            let ordinals = json!({"start": self.first_ordinal});
+            let spec = json!({"ordinals": ordinals, "selector": {}, "template": {}});
+            return (StatusCode::OK, json!({"metadata": {}, "spec": spec}));
+        }
         if path.ends_with("/replicasets") {
             return (StatusCode::OK, json!({"metadata": {}, "items": []}));
         }
@@ -296,7 +303,7 @@ impl State {
         };
         let mut pod = json!({
             "metadata": {
-                "name": name_of(worker),
+                "name": format!("workers-{}", self.first_ordinal + worker.number),
                 "labels": {"app": "workers", "pod-template-hash": "1a"},
                 "ownerReferences": [{"apiVersion": "apps/v1", "kind": kind, "name": owner, "uid": owner, "controller": true}],
                 "annotations": {},
@@ -349,6 +356,7 @@ impl World {
             version: 1,
             workers: Vec::new(),
             made: 0,
+            first_ordinal: 0,
             room: usize::MAX,
             ready: 0,
             job_ms: 5_000,
@@ -390,29 +398,33 @@ impl World {
     async fn pass(&mut self, seconds: u32, wanted: u32) {
         for _ in 0..seconds {
             self.state().step();
-            let statistics = self.state().statistics();
             let size = self.scale.last().cloned().unwrap();
             let mut replicas = wanted;
             if wanted <= size.replicas {
-                // The clock of the machine differs from that of the simulation.
-                self.drains.checked_at = None;
                 self.drains.retry.succeeded();
-                let queues = ScaledQueues {
-                    selectors: &[],
-                    statistics: &statistics,
-                    acknowledges_early: self.acknowledges_early,
-                    idle_time: Duration::ZERO,
-                };
-                let remaining = self
-                    .drains
-                    .update(&self.scale, Some(&self.broker), queues, wanted)
-                    .await;
-                replicas = remaining.replicas.clamp(wanted, size.replicas);
+                replicas = self.drain(wanted).await.clamp(wanted, size.replicas);
             }
             if replicas != size.replicas {
                 assert!(self.scale.set(replicas, &size).await.unwrap());
             }
         }
+    }
+
+    /// Checks the pods once. Returns the number that must remain.
+    async fn drain(&mut self, wanted: u32) -> u32 {
+        let statistics = self.state().statistics();
+        let queues = ScaledQueues {
+            selectors: &[],
+            statistics: &statistics,
+            acknowledges_early: self.acknowledges_early,
+            idle_time: Duration::ZERO,
+        };
+        // The clock of the machine differs from that of the simulation.
+        self.drains.make_due();
+        self.drains
+            .update(&self.scale, Some(&self.broker), queues, wanted)
+            .await
+            .replicas
     }
 
     fn replicas(&self) -> u32 {
@@ -677,6 +689,20 @@ async fn the_first_pod_of_a_stateful_set_may_be_missing() {
 }
 
 #[tokio::test]
+async fn stateful_set_keeps_its_busy_pod_while_the_first_is_missing_and_a_surplus_one_exists() {
+    for first_ordinal in [0, 5] {
+        let mut world = World::new(Controller::StatefulSet, Network::Plain, 3).await;
+        world.state().first_ordinal = first_ordinal;
+        world.state().workers[1].jobs.push(u64::MAX);
+        world.pass(1, 2).await;
+        assert_eq!(world.replicas(), 2);
+        // The controller deletes no surplus pod until the first one is ready again.
+        world.state().workers.remove(0);
+        assert_eq!(world.drain(1).await, 2);
+    }
+}
+
+#[tokio::test]
 async fn only_pods_without_messages_have_a_low_deletion_cost() {
     let mut world = World::new(Controller::Deployment, Network::Plain, 3).await;
     let costs = |world: &World| -> Vec<bool> {
@@ -734,6 +760,21 @@ async fn no_pod_is_removed_while_the_broker_cannot_drain() {
     world.state().is_out_of_order = false;
     world.pass(1, 1).await;
     assert_eq!(world.replicas(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeated_failure_of_a_drain_is_reported_until_one_succeeds() {
+    let mut world = World::new(Controller::Deployment, Network::Plain, 3).await;
+    world.state().is_out_of_order = true;
+    for _ in 0..REPORTED_FAILURES {
+        assert!(world.drains.error().is_none());
+        world.drain(1).await;
+        tokio::time::advance(2 * RETRY_DELAY_MAX).await;
+    }
+    assert!(matches!(world.drains.error(), Some(DrainError::Broker(_))));
+    world.state().is_out_of_order = false;
+    world.drain(1).await;
+    assert!(world.drains.error().is_none());
 }
 
 #[tokio::test]
