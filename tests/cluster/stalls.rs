@@ -234,3 +234,17 @@ fn sidecar_leaves_a_silent_leader_and_keeps_its_job() -> Result<()> {
     ensure!(begin.elapsed() < Duration::from_secs(55));
     Ok(())
 }
+
+/// The kubelet sends SIGTERM to a stalled broker, whose liveness probe fails.
+#[test]
+fn replaced_leader_ends_if_sigterm_has_arrived_during_its_stall() -> Result<()> {
+    let mut cluster = Cluster::start(3)?;
+    let leader = cluster.leader()?;
+    let broker = cluster.take(leader)?;
+    let _client = publish(&broker, "orders", 1)?;
+    broker.freeze()?;
+    cluster.leader_after(leader)?;
+    broker.terminate()?;
+    broker.resume()?;
+    broker.wait().map(drop)
+}

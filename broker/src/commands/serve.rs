@@ -8,6 +8,7 @@ use std::{env, io};
 
 use anyhow::Context;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::time::timeout;
 use tracing::{error, info, warn};
 use warren_admin::check_definitions;
 use warren_cli::error::{CONFLICT, CommandError};
@@ -48,6 +49,9 @@ const THREAD_TIMEOUT: Duration = Duration::from_millis(500);
 /// Tokio wakes idle threads in turn. With its default of ten seconds, the periodic checks of an idle node would keep a dozen
 /// threads of the last burst alive.
 const IDLE_THREAD_TIME: Duration = Duration::from_secs(2);
+
+/// The time that Tokio gets to report a signal that has arrived.
+const SIGNAL_DELAY: Duration = Duration::from_millis(1);
 
 /// The exit code if the node did not stop in time.
 const FAILED: i32 = 1;
@@ -95,8 +99,10 @@ async fn serve(sources: Sources, config: Config) -> anyhow::Result<()> {
     let grace = config.shutdown.grace();
     let node = tokio::select! {
         node = Broker::start(sources, config) => match node {
-            Err(error) if error.is::<MustRestart>() => return Err(restart(&[])),
-            Err(error) if error.is::<MustRecover>() => return Err(restart(&[(RECOVER_VARIABLE, "1")])),
+            Err(error) if error.is::<MustRestart>() => return restart_unless_stopped(signals, &[]).await,
+            Err(error) if error.is::<MustRecover>() => {
+                return restart_unless_stopped(signals, &[(RECOVER_VARIABLE, "1")]).await;
+            }
             Err(error) if error.is::<HasOtherNodes>() => return Err(missing_nodes(&error).into()),
             node => node?,
         },
@@ -114,16 +120,28 @@ async fn serve(sources: Sources, config: Config) -> anyhow::Result<()> {
         () = signals.received() => {}
         () = node.restart_requested() => {
             node.stop_to_restart().await;
-            return Err(restart(&[]));
+            return restart_unless_stopped(signals, &[]).await;
         }
         () = node.resigned() => {
             node.abandon().await;
-            return Err(restart(&[]));
+            return restart_unless_stopped(signals, &[]).await;
         }
     }
     tokio::spawn(force_exit(grace, signals));
     node.stop().await;
     Ok(())
+}
+
+/// Restarts the process, unless a signal has arrived while the node closed its connections. The new process would not know of it.
+async fn restart_unless_stopped(
+    mut signals: StopSignals,
+    variables: &[(&str, &str)],
+) -> anyhow::Result<()> {
+    if timeout(SIGNAL_DELAY, signals.received()).await.is_ok() {
+        info!("stopped");
+        return Ok(());
+    }
+    Err(restart(variables))
 }
 
 /// Adds the remedy to [`HasOtherNodes`]. The operator recognises this error by its exit code.
