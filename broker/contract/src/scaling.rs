@@ -18,7 +18,7 @@ pub fn explanation(reason: &str) -> Option<&'static str> {
         }
         "SingleActiveConsumer" => "the queue serves one consumer at a time",
         "Gathering" => "a burst is arriving, whose size is not known yet",
-        "Stabilizing" => "fewer pods are sufficient, if this stays so for a while",
+        "Stabilizing" => "the load or the number of pods has just changed, so the next step waits",
         "Draining" => "fewer pods are sufficient, but the others still work on messages",
         "RollingOut" => "the target replaces its pods; the number changes afterwards",
         _ => return None,

@@ -3,7 +3,7 @@
 use crate::broker_api::statistics::Statistics;
 
 /// Time that requested pods have to start and to connect, in milliseconds.
-const START_MAX_MS: u64 = 50_000;
+pub(super) const START_MAX_MS: u64 = 50_000;
 
 /// Time after which a connected consumer is treated as working. Pods that crash again and again can
 /// connect for a moment.

@@ -9,6 +9,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use k8s_openapi::jiff::Timestamp;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tracing::{info, warn};
@@ -18,6 +19,7 @@ use super::desired_replicas::{DesiredReplicas, STATISTICS_AGE_MAX_MS};
 use super::drains::{Drains, ScaledQueues, consuming_pods};
 use super::listener::{Clock, Load, RETRY_DELAY_MAX, ScalerInput, SharedLoad};
 use super::pod_watch::PodWatch;
+use super::pods::started_pods;
 use super::protection::Protection;
 use super::reason::Reason;
 use super::report::{PublishedReport, REPORTED_FAILURES, Report, Traffic, message};
@@ -264,7 +266,7 @@ impl ConsumerScaler {
             .await
     }
 
-    /// Protects busy pods if the workload asks for it, and records the state of the pods for the status.
+    /// Protects busy pods if the workload asks for it, and records the state of the pods.
     async fn protect(&mut self, workload: &Workload, target: &mut ScaledTarget) {
         let Some(replicas) = target.scale.last().map(|scale| scale.replicas) else {
             self.pod_facts = PodFacts::default();
@@ -297,6 +299,7 @@ impl ConsumerScaler {
         self.pod_facts.grace_period = target.pods.grace_period();
         let consuming = consuming_pods(pods, &self.statistics().unwrap_or_default());
         self.pod_facts.record_consuming(consuming, replicas);
+        self.load.lock().demand.started_pods = started_pods(pods, Timestamp::now());
     }
 
     /// Resolves when new statistics show that the workload needs more than `replicas` pods.

@@ -15,10 +15,11 @@ use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 
+use super::absence::START_MAX_MS;
 use super::scale::TIMEOUT;
 use crate::api::Target;
 use crate::api::names::FIELD_MANAGER;
-use crate::broker_api::statistics::Statistics;
+use crate::broker_api::statistics::{Peer, Statistics};
 use crate::platform::api_server::with_timeout;
 
 /// Annotation with the deletion cost of a pod. ReplicaSets read it.
@@ -82,16 +83,22 @@ impl TargetPods<'_> {
         Ok(sets.len() > 1)
     }
 
-    /// Returns the first ordinal of the StatefulSet that runs `pods`, or `None` for another controller.
-    /// The names of the pods cannot show it, because the first pod may be missing.
-    pub(super) async fn first_ordinal(&self, pods: &[Pod]) -> Result<Option<u32>, kube::Error> {
+    /// Returns the first ordinal of the StatefulSet that runs `pods` and requests `replicas`, or `None` for another controller.
+    pub(super) async fn first_ordinal(
+        &self,
+        pods: &[Pod],
+        replicas: u32,
+    ) -> Result<Option<u32>, kube::Error> {
         let Some(owner) = stateful_set(pods) else {
             return Ok(None);
         };
+        // The operator may not read the StatefulSets of other projects, such as OpenKruise.
+        if owner.api_version != "apps/v1" {
+            return Ok(Some(estimated_first_ordinal(pods, replicas)));
+        }
         let api: Api<StatefulSet> = Api::namespaced(self.client.clone(), self.namespace);
-        // Other API groups have a kind of this name, too. Their ordinals must start at 0.
-        let set = with_timeout(TIMEOUT, api.get_opt(&owner.name)).await?;
-        let start = set.and_then(|set| set.spec?.ordinals?.start);
+        let set = with_timeout(TIMEOUT, api.get(&owner.name)).await?;
+        let start = set.spec.and_then(|spec| spec.ordinals?.start);
         Ok(Some(start.map_or(0, i32::unsigned_abs)))
     }
 
@@ -226,6 +233,15 @@ pub(super) fn ordinal(pod: &Pod) -> u32 {
         .unwrap_or(0)
 }
 
+/// First ordinal of a StatefulSet that requests `replicas` pods, from the names of its pods. The result is too high only if
+/// the first pod is missing while a surplus pod exists.
+fn estimated_first_ordinal(pods: &[Pod], replicas: u32) -> u32 {
+    let lowest = pods.iter().map(ordinal).min().unwrap_or(0);
+    let highest = alive(pods).into_iter().map(ordinal).max().unwrap_or(0);
+    let end = highest.saturating_add(1);
+    lowest.min(end.saturating_sub(replicas))
+}
+
 /// Numbers of pods before and after a change of the scale.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Resize {
@@ -235,9 +251,32 @@ pub(super) struct Resize {
     pub(super) desired: u32,
 }
 
-/// The pods that the controller should remove, in its order. Idle pods come before busy ones. Among them,
-/// those that `is_drained` selects come first, so that the selection is stable.
+/// The pods that the controller should remove, in its order. Unless all pods go, one that consumes stays.
 pub(super) fn pods_to_remove<'a>(
+    pods: &'a [Pod],
+    resize: Resize,
+    first_ordinal: Option<u32>,
+    statistics: &Statistics,
+    is_drained: impl Fn(&Pod) -> bool,
+) -> Vec<&'a Pod> {
+    let beyond = |replicas| surplus_pods(pods, replicas, first_ordinal, statistics, &is_drained);
+    let consumes = |pod: &&Pod| consumers(pod, statistics) > 0;
+    let mut leaving = beyond(resize.desired);
+    let mut staying = alive(pods);
+    staying.retain(|pod| !leaving.iter().any(|other| std::ptr::eq(*other, *pod)));
+    if resize.desired == 0 || staying.iter().any(consumes) {
+        return leaving;
+    }
+    if let Some(last) = leaving.iter().rposition(consumes) {
+        // The controller deletes the pods beyond its current number in any case.
+        leaving.truncate(last.max(beyond(resize.current).len()));
+    }
+    leaving
+}
+
+/// The pods beyond `desired`, in the order of their removal. Idle pods come before busy ones, and start with the pod that has
+/// the fewest consumers. Among equal pods, those that `is_drained` selects come first, so that the selection is stable.
+fn surplus_pods<'a>(
     pods: &'a [Pod],
     desired: u32,
     first_ordinal: Option<u32>,
@@ -252,9 +291,16 @@ pub(super) fn pods_to_remove<'a>(
     }
     let surplus = alive.len().saturating_sub(desired as usize);
     alive.sort_by_cached_key(|pod| {
+        let is_busy = unacked(pod, statistics) > 0;
         (
             removal_rank(pod),
-            unacked(pod, statistics) > 0,
+            is_busy,
+            // A changing number of consumers must not move a drain between busy pods.
+            if is_busy {
+                0
+            } else {
+                consumers(pod, statistics)
+            },
             !is_drained(pod),
             unacked(pod, statistics),
             pod.name_any(),
@@ -266,14 +312,24 @@ pub(super) fn pods_to_remove<'a>(
 
 /// Unacknowledged messages of a pod.
 pub(super) fn unacked(pod: &Pod, statistics: &Statistics) -> u64 {
+    peers(pod, statistics)
+        .map(|peer| peer.unacked)
+        .fold(0, u64::saturating_add)
+}
+
+/// Consumers that a pod has on the scaled queues.
+fn consumers(pod: &Pod, statistics: &Statistics) -> u64 {
+    peers(pod, statistics)
+        .map(|peer| peer.consumers)
+        .fold(0, u64::saturating_add)
+}
+
+fn peers<'a>(pod: &'a Pod, statistics: &'a Statistics) -> impl Iterator<Item = &'a Peer> {
     let clients = clients(pod);
-    let mut unacked: u64 = 0;
-    for peer in &statistics.peers {
-        if clients.contains(&peer.client.as_str()) {
-            unacked = unacked.saturating_add(peer.unacked);
-        }
-    }
-    unacked
+    statistics
+        .peers
+        .iter()
+        .filter(move |peer| clients.contains(&peer.client.as_str()))
 }
 
 /// Names of this pod's consumers at the broker: the UID after a login with the pod's token, and
@@ -313,6 +369,25 @@ pub(super) fn is_running(pod: &Pod) -> bool {
             .as_ref()
             .is_some_and(|state| state.running.is_some())
     })
+}
+
+/// Number of pods that have run long enough to consume.
+pub(super) fn started_pods(pods: &[Pod], now: Timestamp) -> usize {
+    let latest = now - Duration::from_millis(START_MAX_MS);
+    alive(pods)
+        .into_iter()
+        .filter_map(running_since)
+        .filter(|since| *since <= latest)
+        .count()
+}
+
+/// Start time of the pod's first running container.
+fn running_since(pod: &Pod) -> Option<Timestamp> {
+    let containers = pod.status.as_ref()?.container_statuses.as_ref()?;
+    let running = containers
+        .iter()
+        .find_map(|container| container.state.as_ref()?.running.as_ref())?;
+    Some(running.started_at.as_ref()?.0)
 }
 
 /// Returns whether the pod can connect to the broker from an address that is not known yet.

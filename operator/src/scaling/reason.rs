@@ -29,7 +29,7 @@ pub(crate) enum Reason {
     OrderingKeys,
     /// A burst of messages arrives. The number of pods follows at its end.
     Gathering,
-    /// Fewer pods are enough, but not for long enough yet.
+    /// Fewer pods have not been enough for long, or new pods have had no time to help.
     Stabilizing,
     /// Fewer pods are enough, and the pods to remove still process messages.
     Draining,

@@ -121,9 +121,7 @@ pub(super) fn warnings(
     if let Some(error) = &pods.drain_error {
         warn(
             WarningReason::DrainFailed,
-            format!(
-                "no pod of {target} is removed, and terminating pods can get new jobs: {error}"
-            ),
+            format!("no pod of {target} is removed: {error}"),
         );
     }
     if let Some(error) = &pods.protection_error

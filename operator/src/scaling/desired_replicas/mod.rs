@@ -85,6 +85,8 @@ impl DesiredReplicas {
 #[derive(Debug, Default)]
 pub(super) struct Demand {
     pub(super) queues: Queues,
+    /// Pods of the target that have run long enough to consume.
+    pub(super) started_pods: usize,
     /// The sum of all queues, or `None` if none of them exists.
     total: Option<Statistics>,
     history: History,
@@ -352,6 +354,11 @@ impl Demand {
             need.raise((total.busy_peers() + spare_pods) as f64, Reason::Backlog);
         }
         let rule = workload.rule();
+        let replicas = need.replicas().max(rule.min_replicas).max(1);
+        // A new pod helps if the workers hang. One is enough to find out, because misconfigured workers look the same.
+        if self.started_pods >= replicas as usize && self.lacks_consumers(workload) {
+            need.raise(f64::from(replicas) + 1.0, Reason::ConsumersMissing);
+        }
         need.limit(rule.max_replicas, Reason::MaxReplicas);
         if need.replicas() < rule.min_replicas {
             return DesiredReplicas::new(rule.min_replicas, Reason::MinReplicas);
@@ -360,6 +367,11 @@ impl Demand {
             return DesiredReplicas::new(1, Reason::QueueMissing);
         }
         DesiredReplicas::new(need.replicas(), need.reason)
+    }
+
+    fn lacks_consumers(&self, workload: &Workload) -> bool {
+        let queues = self.queues.selected(&workload.selectors);
+        queues.values().any(|load| load.lacks_consumers)
     }
 
     /// One pod if a queue is missing that only the workload can declare, and otherwise none. Many workers declare their

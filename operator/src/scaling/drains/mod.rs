@@ -118,7 +118,7 @@ impl Drains {
         }
     }
 
-    /// The reason why no pod can be drained, after several checks have failed in a row.
+    /// The last error, if several checks have failed in a row.
     pub(super) fn error(&self) -> Option<&DrainError> {
         if self.retry.failures() < REPORTED_FAILURES {
             return None;
@@ -241,11 +241,11 @@ impl Drains {
         let drained = self.known_drains(broker, &pods).await?;
         let terminating = terminating_to_drain(&pods, &drained, statistics);
         let is_rolling_out = target.is_rolling_out(&pods, resize).await?;
-        let first_ordinal = target.first_ordinal(&pods).await?;
+        let first_ordinal = target.first_ordinal(&pods, resize.current).await?;
         let mut leaving = if is_rolling_out {
             Vec::new()
         } else {
-            pods_to_remove(&pods, resize.desired, first_ordinal, statistics, |pod| {
+            pods_to_remove(&pods, resize, first_ordinal, statistics, |pod| {
                 is_drained(pod, &drained)
             })
         };

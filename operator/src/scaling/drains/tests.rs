@@ -14,6 +14,7 @@ use tower::service_fn;
 use super::*;
 use crate::api::Target;
 use crate::broker_api::statistics::Peer;
+use crate::scaling::pods::started_pods;
 
 /// Kind of the controller that runs the pods of a target.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -626,6 +627,27 @@ async fn running_pod_without_a_consumer_is_noticed_except_behind_a_mesh() {
 }
 
 #[tokio::test]
+async fn pod_without_a_consumer_is_removed_before_an_idle_one() {
+    let mut world = World::new(Controller::Deployment, Network::Plain, 2).await;
+    world.pass(2, 2).await;
+    world.state().workers[1].ready_at = u64::MAX;
+    world.pass(10, 1).await;
+    assert_eq!(world.replicas(), 1);
+    assert_eq!(world.state().workers[0].number, 0);
+}
+
+#[tokio::test]
+async fn last_consuming_pod_stays_until_all_pods_go() {
+    let mut world = World::new(Controller::StatefulSet, Network::Plain, 3).await;
+    world.pass(2, 3).await;
+    world.state().workers[0].ready_at = u64::MAX;
+    world.pass(10, 1).await;
+    assert_eq!((world.replicas(), world.state().drained.len()), (2, 0));
+    world.pass(1, 0).await;
+    assert_eq!(world.replicas(), 0);
+}
+
+#[tokio::test]
 async fn missing_pods_need_no_drain() {
     for controller in ALL {
         let mut world = World::new(controller, Network::Plain, 2).await;
@@ -669,6 +691,15 @@ fn a_starting_pod_is_not_idle() {
         "something keeps it from starting"
     );
     assert!(!is_starting(&Pod::default(), now), "it has no node");
+}
+
+#[test]
+fn pod_counts_as_started_after_50_seconds() {
+    let container = json!({"state": {"running": {"startedAt": Timestamp::UNIX_EPOCH}}});
+    let running = json!({"status": {"containerStatuses": [container]}});
+    let pods = [serde_json::from_value(running).unwrap(), Pod::default()];
+    assert_eq!(started_pods(&pods, Timestamp::constant(49, 0)), 0);
+    assert_eq!(started_pods(&pods, Timestamp::constant(50, 0)), 1);
 }
 
 #[tokio::test]
@@ -765,6 +796,7 @@ async fn no_pod_is_removed_while_the_broker_cannot_drain() {
 #[tokio::test(start_paused = true)]
 async fn repeated_failure_of_a_drain_is_reported_until_one_succeeds() {
     let mut world = World::new(Controller::Deployment, Network::Plain, 3).await;
+    world.pass(2, 3).await;
     world.state().is_out_of_order = true;
     for _ in 0..REPORTED_FAILURES {
         assert!(world.drains.error().is_none());

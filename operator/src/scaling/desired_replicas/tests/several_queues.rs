@@ -380,3 +380,22 @@ async fn pods_that_do_not_consume_within_a_minute_cause_a_warning() {
         assert_eq!(reasons, expected);
     }
 }
+
+#[test]
+fn workload_whose_pods_do_not_consume_gets_one_more_pod() {
+    let with_minimum =
+        json!({"queue": "a", "minReplicas": 3, "maxReplicas": 9, "depthPerReplica": 5});
+    for (mut scaled, pods) in [
+        (Scaled::by_depth(&["a"]), 1),
+        (Scaled::by_time(&["a"]), 1),
+        (Scaled::of(&[with_minimum]), 3),
+    ] {
+        scaled.record(&[waiting("a", 2)]);
+        assert_eq!(scaled.desired(pods).replicas, pods);
+        scaled.demand.started_pods = pods as usize;
+        assert_eq!(scaled.desired_after(45, pods).replicas, pods);
+        assert_eq!(scaled.desired_after(10, pods).replicas, pods + 1);
+        scaled.demand.started_pods += 1;
+        assert_eq!(scaled.desired_after(600, pods + 1).replicas, pods + 1);
+    }
+}
