@@ -1,6 +1,6 @@
 //! Statistics of a queue at one moment, as the broker reports them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
@@ -101,6 +101,15 @@ impl Statistics {
     /// Returns whether the broker can drain single queues. That came in the same release as the field `paused`.
     pub(crate) fn has_selective_drains(&self) -> bool {
         self.paused.is_some()
+    }
+
+    /// The clients that have a consumer.
+    pub(crate) fn consuming_clients(&self) -> BTreeSet<String> {
+        self.peers
+            .iter()
+            .filter(|peer| peer.consumers > 0)
+            .map(|peer| peer.client.clone())
+            .collect()
     }
 
     /// Messages that are not completed.

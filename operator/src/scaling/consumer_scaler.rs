@@ -250,11 +250,16 @@ impl ConsumerScaler {
         statistics: &Statistics,
         desired: u32,
     ) -> DesiredReplicas {
+        let mut consuming_clients = Vec::new();
         let queues = {
             let demand = &self.load.lock().demand;
+            for load in demand.queues.selected(&workload.selectors).values() {
+                consuming_clients.extend(load.reported().map(Statistics::consuming_clients));
+            }
             ScaledQueues {
                 selectors: &workload.selectors,
                 statistics,
+                consuming_clients: &consuming_clients,
                 acknowledges_early: demand.acknowledges_early(workload),
                 idle_time: Duration::from_millis(demand.idle_ms(self.clock.now_ms())),
             }

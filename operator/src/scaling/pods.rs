@@ -251,32 +251,9 @@ pub(super) struct Resize {
     pub(super) desired: u32,
 }
 
-/// The pods that the controller should remove, in its order. Unless all pods go, one that consumes stays.
-pub(super) fn pods_to_remove<'a>(
-    pods: &'a [Pod],
-    resize: Resize,
-    first_ordinal: Option<u32>,
-    statistics: &Statistics,
-    is_drained: impl Fn(&Pod) -> bool,
-) -> Vec<&'a Pod> {
-    let beyond = |replicas| surplus_pods(pods, replicas, first_ordinal, statistics, &is_drained);
-    let consumes = |pod: &&Pod| consumers(pod, statistics) > 0;
-    let mut leaving = beyond(resize.desired);
-    let mut staying = alive(pods);
-    staying.retain(|pod| !leaving.iter().any(|other| std::ptr::eq(*other, *pod)));
-    if resize.desired == 0 || staying.iter().any(consumes) {
-        return leaving;
-    }
-    if let Some(last) = leaving.iter().rposition(consumes) {
-        // The controller deletes the pods beyond its current number in any case.
-        leaving.truncate(last.max(beyond(resize.current).len()));
-    }
-    leaving
-}
-
 /// The pods beyond `desired`, in the order of their removal. Idle pods come before busy ones, and start with the pod that has
 /// the fewest consumers. Among equal pods, those that `is_drained` selects come first, so that the selection is stable.
-fn surplus_pods<'a>(
+pub(super) fn surplus_pods<'a>(
     pods: &'a [Pod],
     desired: u32,
     first_ordinal: Option<u32>,

@@ -25,7 +25,7 @@ use super::desired_replicas::DesiredReplicas;
 use super::listener::RETRY_DELAY_MAX;
 use super::pods::{
     CONCURRENCY, Resize, TargetPods, alive, clients, grace_period, has_ordinals, is_running,
-    is_starting, is_terminating, ordinal, pods_to_remove, removal_rank,
+    is_starting, is_terminating, ordinal, removal_rank, surplus_pods,
 };
 use super::reason::Reason;
 use super::report::REPORTED_FAILURES;
@@ -55,6 +55,8 @@ pub(super) struct ScaledQueues<'a> {
     pub(super) selectors: &'a [QueueSelector],
     /// The sum of their statistics.
     pub(super) statistics: &'a Statistics,
+    /// The clients with consumers, for each queue.
+    pub(super) consuming_clients: &'a [BTreeSet<String>],
     /// True if a pod can be at work without an unacknowledged message.
     pub(super) acknowledges_early: bool,
     /// Time for which the queues have had no messages.
@@ -136,7 +138,10 @@ impl Drains {
         let mut terminating = BTreeSet::new();
         for pod in pods.iter().filter(|pod| is_terminating(pod)) {
             let uid = pod.uid().unwrap_or_default();
-            let is_drained = self.clients.as_ref().is_some_and(|it| is_drained(pod, it));
+            let is_drained = self
+                .clients
+                .as_ref()
+                .is_some_and(|it| has_client_in(pod, it));
             if !self.terminating.contains(&uid) && !is_drained {
                 self.has_new_terminating = true;
                 self.make_due();
@@ -215,6 +220,7 @@ impl Drains {
         let queues = ScaledQueues {
             selectors,
             statistics: &Statistics::default(),
+            consuming_clients: &[],
             acknowledges_early: false,
             idle_time: Duration::ZERO,
         };
@@ -245,9 +251,7 @@ impl Drains {
         let mut leaving = if is_rolling_out {
             Vec::new()
         } else {
-            pods_to_remove(&pods, resize, first_ordinal, statistics, |pod| {
-                is_drained(pod, &drained)
-            })
+            pods_to_remove(&pods, resize, first_ordinal, queues, &drained)
         };
         let leaving_max = DRAINED_PODS_MAX.saturating_sub(terminating.len());
         leaving.truncate(leaving_max);
@@ -333,6 +337,39 @@ impl Drains {
     }
 }
 
+/// The pods that the controller should remove, in its order. Unless all pods go, each queue keeps a pod that consumes it.
+fn pods_to_remove<'a>(
+    pods: &'a [Pod],
+    resize: Resize,
+    first_ordinal: Option<u32>,
+    queues: ScaledQueues<'_>,
+    drained: &BTreeSet<String>,
+) -> Vec<&'a Pod> {
+    let beyond = |replicas| {
+        surplus_pods(pods, replicas, first_ordinal, queues.statistics, |pod| {
+            has_client_in(pod, drained)
+        })
+    };
+    let mut leaving = beyond(resize.desired);
+    if resize.desired == 0 {
+        return leaving;
+    }
+    // The controller deletes the pods beyond its current number in any case.
+    let unavoidable = beyond(resize.current).len();
+    let mut staying = &clients_of(alive(pods)) - &clients_of(leaving.iter().copied());
+    for consuming in queues.consuming_clients {
+        if consuming.is_disjoint(&staying)
+            && let Some(last) = leaving
+                .iter()
+                .rposition(|pod| has_client_in(pod, consuming))
+            && last >= unavoidable
+        {
+            staying.extend(clients_of(leaving.split_off(last)));
+        }
+    }
+    leaving
+}
+
 /// The terminating pods that get no messages. Those that are `drained` already come first.
 fn terminating_to_drain<'a>(
     pods: &'a [Pod],
@@ -347,20 +384,18 @@ fn terminating_to_drain<'a>(
             continue;
         };
         // A broker of an earlier release would also stop the replies that a running job waits for.
-        let is_safe = statistics.has_selective_drains() || is_drained(pod, drained);
+        let is_safe = statistics.has_selective_drains() || has_client_in(pod, drained);
         if is_safe && now - end.0.as_second() <= OVERDUE_SECONDS {
             terminating.push(pod);
         }
     }
-    terminating.sort_by_key(|pod| !is_drained(pod, drained));
+    terminating.sort_by_key(|pod| !has_client_in(pod, drained));
     terminating.truncate(DRAINED_PODS_MAX);
     terminating
 }
 
-fn is_drained(pod: &Pod, drained: &BTreeSet<String>) -> bool {
-    clients(pod)
-        .into_iter()
-        .any(|client| drained.contains(client))
+fn has_client_in(pod: &Pod, set: &BTreeSet<String>) -> bool {
+    clients(pod).into_iter().any(|client| set.contains(client))
 }
 
 async fn drain_pod(

@@ -344,6 +344,8 @@ struct World {
     broker: BrokerApi,
     drains: Drains,
     acknowledges_early: bool,
+    /// The clients that also consume a second queue.
+    second_queue: BTreeSet<String>,
 }
 
 impl World {
@@ -386,6 +388,7 @@ impl World {
             broker,
             drains: Drains::new(),
             acknowledges_early: false,
+            second_queue: BTreeSet::new(),
         };
         world.pass(3, replicas).await;
         world
@@ -417,6 +420,7 @@ impl World {
         let queues = ScaledQueues {
             selectors: &[],
             statistics: &statistics,
+            consuming_clients: &[statistics.consuming_clients(), self.second_queue.clone()],
             acknowledges_early: self.acknowledges_early,
             idle_time: Duration::ZERO,
         };
@@ -645,6 +649,21 @@ async fn last_consuming_pod_stays_until_all_pods_go() {
     assert_eq!((world.replicas(), world.state().drained.len()), (2, 0));
     world.pass(1, 0).await;
     assert_eq!(world.replicas(), 0);
+}
+
+#[tokio::test]
+async fn last_consumer_of_a_second_queue_stays_beside_a_busy_pod() {
+    for controller in ALL {
+        let mut world = World::new(controller, Network::Plain, 2).await;
+        world.pass(2, 2).await;
+        world.state().workers[0].jobs.push(u64::MAX);
+        world.second_queue.insert("10.0.0.1".into());
+        world.pass(5, 1).await;
+        assert_eq!((world.replicas(), world.state().drained.len()), (2, 0));
+        world.second_queue.insert("10.0.0.0".into());
+        world.pass(1, 1).await;
+        assert_eq!(world.replicas(), 1);
+    }
 }
 
 #[tokio::test]
