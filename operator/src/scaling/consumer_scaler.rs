@@ -304,7 +304,9 @@ impl ConsumerScaler {
         self.pod_facts.grace_period = target.pods.grace_period();
         let consuming = consuming_pods(pods, &self.statistics().unwrap_or_default());
         self.pod_facts.record_consuming(consuming, replicas);
-        self.load.lock().demand.started_pods = started_pods(pods, Timestamp::now());
+        let demand = &mut self.load.lock().demand;
+        demand.has_pods_without_consumers = self.pod_facts.has_pods_without_consumers();
+        demand.started_pods = started_pods(pods, Timestamp::now());
     }
 
     /// Resolves when new statistics show that the workload needs more than `replicas` pods.

@@ -11,7 +11,7 @@ use kube::runtime::WatchStreamExt;
 use kube::runtime::watcher::{self, Event};
 use tracing::warn;
 
-use super::pods::{alive, grace_period, is_current_pod_of};
+use super::pods::{alive, grace_period, is_current_pod_of, restarts};
 use super::protection::is_about_protection;
 use super::scale::TargetScale;
 use crate::api::Target;
@@ -127,6 +127,7 @@ fn own(pod: Pod, target: &Target) -> Option<Pod> {
 
 /// Drops all fields that the operator does not read. Anyone who can create pods could otherwise fill the operator's memory.
 fn trimmed(pod: Pod) -> Pod {
+    let restart_count = restarts(&pod);
     let mut annotations = pod.metadata.annotations.unwrap_or_default();
     annotations.retain(|key, _| is_about_protection(key));
     for value in annotations.values_mut() {
@@ -157,6 +158,7 @@ fn trimmed(pod: Pod) -> Pod {
             pod_ips: status.pod_ips,
             container_statuses: Some(vec![ContainerStatus {
                 state: running,
+                restart_count,
                 ..ContainerStatus::default()
             }]),
             ..PodStatus::default()

@@ -348,14 +348,24 @@ pub(super) fn is_running(pod: &Pod) -> bool {
     })
 }
 
-/// Number of pods that have run long enough to consume.
+/// Number of pods that have had the time to consume, including those that crash or terminate.
 pub(super) fn started_pods(pods: &[Pod], now: Timestamp) -> usize {
     let latest = now - Duration::from_millis(START_MAX_MS);
-    alive(pods)
-        .into_iter()
-        .filter_map(running_since)
-        .filter(|since| *since <= latest)
+    pods.iter()
+        .filter(|pod| restarts(pod) > 0 || running_since(pod).is_some_and(|since| since <= latest))
         .count()
+}
+
+/// The most restarts of one of the pod's containers.
+pub(super) fn restarts(pod: &Pod) -> i32 {
+    let Some(status) = &pod.status else {
+        return 0;
+    };
+    let containers = status.container_statuses.iter().flatten();
+    containers
+        .map(|container| container.restart_count)
+        .max()
+        .unwrap_or(0)
 }
 
 /// Start time of the pod's first running container.

@@ -52,6 +52,12 @@ pub(super) struct PodFacts {
 }
 
 impl PodFacts {
+    /// Returns whether fewer pods than requested have consumed for [`START_TIME`].
+    pub(super) fn has_pods_without_consumers(&self) -> bool {
+        self.incomplete_since
+            .is_some_and(|since| since.elapsed() >= START_TIME)
+    }
+
     /// Records the number of `consuming` pods, while the target requests `replicas`.
     pub(super) fn record_consuming(&mut self, consuming: usize, replicas: u32) {
         if consuming < replicas as usize {
@@ -108,13 +114,10 @@ pub(super) fn warnings(
         );
         warn(WarningReason::ConsumerTimedOut, message);
     }
-    if pods
-        .incomplete_since
-        .is_some_and(|since| since.elapsed() >= START_TIME)
-    {
+    if pods.has_pods_without_consumers() {
         let message = format!(
             "fewer pods of {target} consume than it requests, so messages can wait longer than their rule allows: check the events and logs of its pods. \
-             They may lack an image, a node or a quota, or they crash or hang"
+             They may lack an image, a node or a quota, wait for a terminating pod, crash or hang"
         );
         warn(WarningReason::PodsNotConsuming, message);
     }

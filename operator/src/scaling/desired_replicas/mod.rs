@@ -85,8 +85,10 @@ impl DesiredReplicas {
 #[derive(Debug, Default)]
 pub(super) struct Demand {
     pub(super) queues: Queues,
-    /// Pods of the target that have run long enough to consume.
+    /// Pods of the target that have had the time to consume.
     pub(super) started_pods: usize,
+    /// True if fewer pods than requested have consumed for a while.
+    pub(super) has_pods_without_consumers: bool,
     /// The sum of all queues, or `None` if none of them exists.
     total: Option<Statistics>,
     history: History,
@@ -355,9 +357,9 @@ impl Demand {
         }
         let rule = workload.rule();
         let replicas = need.replicas().max(rule.min_replicas).max(1);
-        // A new pod helps if the workers hang. One is enough to find out, because misconfigured workers look the same.
+        // A new pod helps if another one hangs, crashes or terminates slowly. Misconfigured workers look the same, so one is the limit.
         if self.started_pods >= replicas as usize && self.lacks_consumers(workload) {
-            need.raise(f64::from(replicas) + 1.0, Reason::ConsumersMissing);
+            need.raise(f64::from(replicas) + 1.0, Reason::Backlog);
         }
         need.limit(rule.max_replicas, Reason::MaxReplicas);
         if need.replicas() < rule.min_replicas {
@@ -369,9 +371,12 @@ impl Demand {
         DesiredReplicas::new(need.replicas(), need.reason)
     }
 
+    /// Returns whether messages wait for pods that do not consume.
     fn lacks_consumers(&self, workload: &Workload) -> bool {
         let queues = self.queues.selected(&workload.selectors);
-        queues.values().any(|load| load.lacks_consumers)
+        let has_waiting = self.total.as_ref().is_some_and(|total| total.ready > 0);
+        (has_waiting && self.has_pods_without_consumers)
+            || queues.values().any(|load| load.lacks_consumers)
     }
 
     /// One pod if a queue is missing that only the workload can declare, and otherwise none. Many workers declare their

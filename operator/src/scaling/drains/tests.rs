@@ -713,12 +713,13 @@ fn a_starting_pod_is_not_idle() {
 }
 
 #[test]
-fn pod_counts_as_started_after_50_seconds() {
+fn pod_counts_as_started_after_50_seconds_or_a_crash() {
     let container = json!({"state": {"running": {"startedAt": Timestamp::UNIX_EPOCH}}});
     let running = json!({"status": {"containerStatuses": [container]}});
-    let pods = [serde_json::from_value(running).unwrap(), Pod::default()];
-    assert_eq!(started_pods(&pods, Timestamp::constant(49, 0)), 0);
-    assert_eq!(started_pods(&pods, Timestamp::constant(50, 0)), 1);
+    let crashed = json!({"status": {"containerStatuses": [{"restartCount": 1}]}});
+    let pods = [running, crashed, json!({})].map(|pod| serde_json::from_value(pod).unwrap());
+    assert_eq!(started_pods(&pods, Timestamp::constant(49, 0)), 1);
+    assert_eq!(started_pods(&pods, Timestamp::constant(50, 0)), 2);
 }
 
 #[tokio::test]

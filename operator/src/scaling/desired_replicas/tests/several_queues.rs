@@ -399,3 +399,14 @@ fn workload_whose_pods_do_not_consume_gets_one_more_pod() {
         assert_eq!(scaled.desired_after(600, pods + 1).replicas, pods + 1);
     }
 }
+
+#[test]
+fn messages_behind_a_terminating_pod_get_one_more_pod() {
+    let mut scaled = Scaled::by_depth(&["long", "short"]);
+    scaled.demand.started_pods = 1;
+    for (is_terminating, waiting, pods) in [(false, 2, 1), (true, 0, 1), (true, 2, 2)] {
+        scaled.demand.has_pods_without_consumers = is_terminating;
+        run_long_jobs(&mut scaled, 1, 1, waiting, 0);
+        assert_eq!(scaled.desired(1).replicas, pods);
+    }
+}
