@@ -4,17 +4,18 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use warren_testkit::applications::shop::write_image;
+use warren_testkit::installation::earlier_release::broker_image;
 use warren_testkit::installation::replicas::Replicas;
 use warren_testkit::installation::{KUBERNETES_HANG, TIMEOUT, state_of};
 use warren_testkit::kubernetes::Kubernetes;
-use warren_testkit::release::workspace;
+use warren_testkit::release::{Release, VERSION, workspace};
 use warren_testkit::wait_until;
 
 use crate::orders::NAMESPACE;
-use crate::step;
+use crate::{set_chart_value, step};
 
 const NAME: &str = "shop";
 const REPLICAS: u32 = 3;
@@ -42,25 +43,53 @@ for number in range(80):
     checkout.send(channel, 'invoices', {'id': 1_000_000 + number})
 ";
 
+/// A commit whose broker and sidecar keep running jobs over a restart.
+const EARLIER: &str = "7f0aa48b";
+
+/// Runs the shop with the current release.
 pub(crate) fn check(kubernetes: &Kubernetes) -> Result<()> {
+    run(kubernetes, |shop| shop.restart_brokers())
+}
+
+/// Starts the shop with the brokers and sidecars of an earlier release, and upgrades the brokers while all workers are busy.
+pub(crate) fn check_upgrade(kubernetes: &Kubernetes, release: &Release) -> Result<()> {
+    kubernetes.load_image(&broker_image(EARLIER)?)?;
+    let earlier = format!("earlier/broker:{VERSION}");
+    set_broker_image(kubernetes, &earlier)?;
+    run(kubernetes, |shop| {
+        shop.check_brokers_have(&earlier)?;
+        set_broker_image(kubernetes, &release.broker.name)?;
+        let queue = format!("mq/{NAME}");
+        shop.kubectl(&["wait", &queue, "--for=condition=UpgradePending", TIMEOUT])?;
+        shop.restart_brokers()?;
+        shop.check_brokers_have(&release.broker.name)
+    })
+}
+
+fn set_broker_image(kubernetes: &Kubernetes, image: &str) -> Result<()> {
+    let (repository, _) = image.rsplit_once(':').context("the image has no tag")?;
+    set_chart_value(kubernetes, &format!("brokerImage.repository={repository}"))
+}
+
+fn run(kubernetes: &Kubernetes, restart: impl FnOnce(Shop<'_>) -> Result<()>) -> Result<()> {
     let shop = Shop(Replicas {
         kubernetes,
         namespace: NAMESPACE,
         queue: NAME,
     });
-    disturb(shop).with_context(|| shop.state())
+    disturb(shop, restart).with_context(|| shop.state())
 }
 
-fn disturb(shop: Shop<'_>) -> Result<()> {
+fn disturb(shop: Shop<'_>, restart: impl FnOnce(Shop<'_>) -> Result<()>) -> Result<()> {
     step("the shop is deployed", || shop.deploy())?;
     step("no worker runs", || shop.wait_for_workers(0))?;
     shop.scale_storefront(1)?;
     shop.python("deployment/fulfilment", &["-c", BATCH])?;
     step("all workers run", || shop.wait_for_workers(MAX_WORKERS))?;
+    step("the brokers restart", || restart(shop))?;
     for _ in 0..KILLED_LEADERS {
         step("the leader is killed", || shop.kill_leader())?;
     }
-    step("the brokers restart", || shop.restart_brokers())?;
     step("the virtual host is full", || shop.fill_virtual_host())?;
     shop.scale_storefront(0)?;
     step("the workers finish and stop", || shop.wait_for_workers(0))?;
@@ -114,6 +143,15 @@ impl Shop<'_> {
         let before = self.broker_pods()?;
         self.kubectl(&["annotate", "mq", NAME, "warrenmq.dev/restart=1"])?;
         self.wait_for_new_brokers(&before, before.len())
+    }
+
+    fn check_brokers_have(self, image: &str) -> Result<()> {
+        let images = self.0.images()?;
+        ensure!(
+            images == [image; REPLICAS as usize],
+            "the brokers have {images:?}"
+        );
+        Ok(())
     }
 
     /// Waits until `count` ready pods have replaced some of `before`, and the shop works with them.

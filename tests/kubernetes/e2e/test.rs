@@ -213,6 +213,13 @@ fn release_is_upgraded_and_rolled_back() -> Result<()> {
     })
 }
 
+/// Needs Debian with Java and Maven.
+#[test]
+#[ignore = "builds an earlier release"]
+fn shop_keeps_its_jobs_during_an_upgrade() -> Result<()> {
+    with_kubernetes(shop::check_upgrade)
+}
+
 /// Takes a quarter of an hour.
 #[test]
 #[ignore = "takes long, and needs an idle machine"]
@@ -428,19 +435,11 @@ fn stops_and_starts(orders: Orders<'_>) -> Result<()> {
     orders.wait_until_ready()
 }
 
-/// The upgrade replaces the operator's pods one by one. The broker keeps running.
-fn upgrading_the_chart_restarts_no_broker(orders: Orders<'_>) -> Result<()> {
-    let Orders(kubernetes) = orders;
-    let pod = orders.field("pod/orders-0", "{.metadata.uid}")?;
+/// Upgrades the chart with one changed value, such as `log.filter=debug`, and waits for the new operators.
+fn set_chart_value(kubernetes: &Kubernetes, assignment: &str) -> Result<()> {
     let chart = workspace().join("charts/warren").display().to_string();
     let namespace = ["--namespace", installation::NAMESPACE];
-    let settings = [
-        "--reuse-values",
-        "--set",
-        "log.filter=debug",
-        "--wait",
-        TIMEOUT,
-    ];
+    let settings = ["--reuse-values", "--set", assignment, "--wait", TIMEOUT];
     kubernetes.helm(
         &[
             &["upgrade", "warren", &chart],
@@ -452,6 +451,14 @@ fn upgrading_the_chart_restarts_no_broker(orders: Orders<'_>) -> Result<()> {
     // Helm waits for only one of the two operators.
     let rollout = ["rollout", "status", "deployment/warren", TIMEOUT];
     kubernetes.kubectl(&[&["-n", installation::NAMESPACE], &rollout[..]].concat())?;
+    Ok(())
+}
+
+/// The upgrade replaces the operator's pods one by one. The broker keeps running.
+fn upgrading_the_chart_restarts_no_broker(orders: Orders<'_>) -> Result<()> {
+    let Orders(kubernetes) = orders;
+    let pod = orders.field("pod/orders-0", "{.metadata.uid}")?;
+    set_chart_value(kubernetes, "log.filter=debug")?;
     orders.patch(&json!({"service": {"annotations": {"example.com/seen": "yes"}}}))?;
     orders.wait_for(
         "jsonpath={.metadata.annotations.example\\.com/seen}=yes",
