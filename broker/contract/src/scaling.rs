@@ -7,7 +7,9 @@ pub fn explanation(reason: &str) -> Option<&'static str> {
         "Paused" => "the queue is paused, so its messages start no pods",
         "CoolingDown" => "the queue is empty, and the cooldown has not passed yet",
         "Depth" => "the number follows from the length of the queue and depthPerReplica",
-        "Backlog" => "this many pods complete the backlog within drainWithin",
+        "Backlog" => {
+            "this many pods complete the backlog within drainWithin, or make up for pods that do not consume"
+        }
         "Load" => "this many pods complete the messages that arrive",
         "Unacked" => "this many pods hold unacknowledged messages",
         "Measuring" => "the operator does not know yet how many messages a pod completes",

@@ -63,7 +63,7 @@ mod tests {
         );
         assert_eq!(
             lines[3],
-            "mail: this many pods complete the backlog within drainWithin"
+            "mail: this many pods complete the backlog within drainWithin, or make up for pods that do not consume"
         );
         assert_eq!(lines[4..], ["pdf: create it", "pdf: raise it"]);
         assert!(describe(&json!({})).contains("spec.consumers is empty"));
