@@ -41,13 +41,36 @@ pub(super) struct Dispatcher {
     amqp_clients: Arc<KeyedPermits<Arc<str>>>,
     /// Limits readers of queue statistics.
     statistics_readers: Arc<Semaphore>,
-    /// Limit large responses: see [`ResponseSize`].
-    lists: KeyedPermits<Arc<str>>,
-    objects: KeyedPermits<Arc<str>>,
+    responses: ResponsePermits,
+    /// Slow readers must not keep an administrator or the operator from revoking their access.
+    responses_of_administrators: ResponsePermits,
     bodies: RequestBodies,
 }
 
-/// Limits the requests a second of each user.
+/// Limits large responses: see [`ResponseSize`].
+struct ResponsePermits {
+    lists: KeyedPermits<Arc<str>>,
+    objects: KeyedPermits<Arc<str>>,
+}
+
+impl ResponsePermits {
+    fn new() -> Self {
+        Self {
+            lists: KeyedPermits::new(ANSWERS_AT_ONCE, ANSWERS_AT_ONCE / 2),
+            objects: KeyedPermits::new(OBJECTS_AT_ONCE, OBJECTS_AT_ONCE / 2),
+        }
+    }
+
+    fn of_size(&self, size: ResponseSize) -> Option<&KeyedPermits<Arc<str>>> {
+        match size {
+            ResponseSize::Fixed => None,
+            ResponseSize::Object => Some(&self.objects),
+            _ => Some(&self.lists),
+        }
+    }
+}
+
+/// Limits the requests a second of each [tenant](Caller::tenant).
 struct RequestRates {
     per_second: u32,
     limiter: Mutex<KeyedRateLimiter<Arc<str>>>,
@@ -75,8 +98,8 @@ impl Dispatcher {
             statistics_readers: Arc::new(Semaphore::new(STATISTICS_AT_ONCE)),
             // One tenant gets at most half of the permits, so that others do not wait for it.
             amqp_clients: Arc::new(KeyedPermits::new(INTERNAL_CLIENTS, INTERNAL_CLIENTS / 2)),
-            lists: KeyedPermits::new(ANSWERS_AT_ONCE, ANSWERS_AT_ONCE / 2),
-            objects: KeyedPermits::new(OBJECTS_AT_ONCE, OBJECTS_AT_ONCE / 2),
+            responses: ResponsePermits::new(),
+            responses_of_administrators: ResponsePermits::new(),
             bodies: RequestBodies::new(),
         }
     }
@@ -101,7 +124,7 @@ impl Dispatcher {
         let caller =
             Caller::authenticate(&parts.headers, client.address.ip(), slot, &self.handles).await?;
         if let Some(rates) = &self.request_rates {
-            rates.count(caller.identity.name(), Instant::now())?;
+            rates.count(&caller.tenant(), Instant::now())?;
         }
         Ok(ReceivedRequest {
             path: path_parameters(&mut parts).await?,
@@ -167,12 +190,12 @@ impl Dispatcher {
             memory: Arc::clone(&memory),
         };
         check_vhost(route, &request)?;
-        let permits = match route.response_size {
-            ResponseSize::Fixed => None,
-            ResponseSize::Object => Some(&self.objects),
-            _ => Some(&self.lists),
+        let responses = if request.caller.is_administrator() {
+            &self.responses_of_administrators
+        } else {
+            &self.responses
         };
-        if let Some(permits) = permits {
+        if let Some(permits) = responses.of_size(route.response_size) {
             let permit = acquire_permit(permits, &tenant, "responses").await?;
             request.permit = Some(Arc::new(permit));
             memory.allow(RESPONSE_OWN_BYTES);

@@ -132,12 +132,13 @@ impl Exchange {
 
     /// Calls `found` with each binding that matches one of the routing keys. Only headers exchanges
     /// call `headers`, and only random exchanges call `random`. Returns the work, as the number of
-    /// bindings or parts of binding keys that were compared.
+    /// bindings or parts of binding keys that were compared. A headers exchange stops beyond `cost_limit`.
     pub(super) fn matches<'t, 'h, 'm: 'h>(
         &'t self,
         message: &Envelope<'_>,
         headers: impl FnOnce() -> &'h MessageHeaders<'m>,
         random: &mut dyn FnMut() -> u128,
+        cost_limit: usize,
         mut found: impl FnMut(&'t Arc<Binding>),
     ) -> usize {
         let routing_key = message.routing_key;
@@ -162,7 +163,7 @@ impl Exchange {
             BindingTable::Topic(tree) => {
                 tree.matches_any(once(&routing_key).chain(message.further_keys), found)
             }
-            BindingTable::Headers(index) => index.matches(headers(), found),
+            BindingTable::Headers(index) => index.matches(headers(), cost_limit, found),
             BindingTable::ConsistentHash(weighted) => {
                 weighted.pick(message).into_iter().for_each(found);
                 1

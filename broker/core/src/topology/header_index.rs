@@ -15,7 +15,6 @@ use super::binding::Binding;
 use super::exchange::BindingSet;
 use super::headers::{MatchMode, MessageHeaders};
 use super::trie::{Key, Trie};
-use crate::limits::ROUTING_COST;
 use crate::stable_hash::name_hasher;
 
 /// Arguments by which a binding is indexed. Each one takes time when the binding is declared and deleted.
@@ -157,10 +156,11 @@ impl HeaderIndex {
     }
 
     /// Calls `found` with each binding that matches. Returns the cost as a number of small bindings, and
-    /// stops when it exceeds [`ROUTING_COST`].
+    /// stops when it exceeds `cost_limit`.
     pub(super) fn matches<'t>(
         &'t self,
         headers: &MessageHeaders<'_>,
+        cost_limit: usize,
         mut found: impl FnMut(&'t Arc<Binding>),
     ) -> usize {
         self.unconditional.iter().for_each(&mut found);
@@ -172,7 +172,7 @@ impl HeaderIndex {
         let indexed = hashes.filter_map(|hash| self.by_argument.get(&hash));
         for binding in indexed.flat_map(BindingSet::iter).chain(self.wide.iter()) {
             compared += 1;
-            if compared > ROUTING_COST {
+            if compared > cost_limit {
                 return compared;
             }
             // A binding for any of its arguments may be indexed by several of the headers.

@@ -389,8 +389,8 @@ impl Topology {
     /// Checks the memory for a new object.
     ///
     /// # Errors
-    /// 406 if exchanges, queues and bindings would exceed [`limits::TopologyLimits::memory_bytes`]. The last
-    /// quarter is for virtual hosts that use less than a quarter.
+    /// 406 if exchanges, queues and bindings would exceed [`limits::TopologyLimits::memory_bytes`], without the
+    /// part that is reserved for smaller virtual hosts.
     pub(super) fn check_memory(
         &self,
         vhost: &Vhost,
@@ -399,8 +399,7 @@ impl Topology {
     ) -> Result<(), Exception> {
         let used = self.memory_bytes();
         let limit = self.limits.memory_bytes;
-        let is_large = self.vhosts.size() > 1 && vhost.memory_bytes() > limit / 4;
-        let reserved = if is_large { limit / 4 } else { 0 };
+        let reserved = self.memory_reserved_for_others(vhost.memory_bytes().saturating_add(bytes));
         if used.saturating_add(bytes) <= limit - reserved {
             return Ok(());
         }
@@ -408,6 +407,21 @@ impl Topology {
             "cannot declare {named}: exchanges, queues and bindings use {used} of {limit} bytes of memory; \
              delete unused ones or give the broker more memory"
         )))
+    }
+
+    /// Returns the bytes of the memory for topology that a virtual host has to leave free if it uses `own` bytes.
+    ///
+    /// The last sixteenth is divided equally, so each virtual host gets its part even if all others take as much as they can.
+    fn memory_reserved_for_others(&self, own: u64) -> u64 {
+        let limit = self.limits.memory_bytes;
+        let vhosts = self.vhosts.size() as u64;
+        if vhosts <= 1 || own <= limit / 16 / vhosts {
+            0
+        } else if own <= limit / 4 {
+            limit / 16
+        } else {
+            limit / 4
+        }
     }
 
     /// Selects the id and the shard of a new queue.

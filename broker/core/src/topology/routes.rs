@@ -152,6 +152,11 @@ impl Routes {
         self.cost
     }
 
+    /// Returns the work beyond which [`Self::add_cost`] fails.
+    pub(super) fn cost_limit(&self) -> usize {
+        self.cost_limit
+    }
+
     /// Adds work. Returns an error at the limit for one message.
     pub(super) fn add_cost(&mut self, cost: usize) -> Result<(), RouteError> {
         self.cost += cost;

@@ -256,7 +256,8 @@ impl Vhost {
             }
             let mut matched = self.delay(exchange, message, routes);
             if !matched {
-                let cost = exchange.matches(message, decode, random, |binding| {
+                let cost_limit = routes.cost_limit();
+                let cost = exchange.matches(message, decode, random, cost_limit, |binding| {
                     matched = true;
                     match &binding.target {
                         BindingTarget::Queue(route) => routes.push(*route),

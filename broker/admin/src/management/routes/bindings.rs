@@ -41,9 +41,9 @@ pub(super) const ROUTES: &[Route] = &[
     get(
         "/api/bindings/{vhost}/e/{source}/q/{queue}",
         Access::Management,
-        ResponseSize::Topology,
+        ResponseSize::Object,
         BETWEEN,
-        Sync(between_queue),
+        Sync(between),
     ),
     post(
         "/api/bindings/{vhost}/e/{source}/q/{queue}",
@@ -67,9 +67,9 @@ pub(super) const ROUTES: &[Route] = &[
     get(
         "/api/bindings/{vhost}/e/{source}/e/{destination}",
         Access::Management,
-        ResponseSize::Topology,
+        ResponseSize::Object,
         BETWEEN,
-        Sync(between_exchanges),
+        Sync(between),
     ),
     post(
         "/api/bindings/{vhost}/e/{source}/e/{destination}",
@@ -244,14 +244,25 @@ fn list_of_vhost(request: &ApiRequest) -> ApiResult {
     request.sorted(to_json_list(request.vhost()?, request, |_| true)?)
 }
 
-fn between_queue(request: &ApiRequest) -> ApiResult {
-    request.sorted(to_json_list(request.vhost()?, request, |shown| {
-        is_between(request, shown)
-    })?)
-}
-
-fn between_exchanges(request: &ApiRequest) -> ApiResult {
-    between_queue(request)
+/// The operator reads each of its bindings here, so the memory must not depend on the size of the topology.
+fn between(request: &ApiRequest) -> ApiResult {
+    let vhost = request.vhost()?;
+    let implicit = queues::records(vhost)
+        .into_iter()
+        .map(|queue| BindingView::implicit(&queue.name));
+    let explicit = vhost
+        .bindings()
+        .filter_map(|record| BindingView::of(&record, &request.topology));
+    let mut found: Vec<_> = implicit
+        .chain(explicit)
+        .filter(|shown| is_between(request, shown))
+        .collect();
+    found.sort_unstable_by(|one, other| one.order().cmp(&other.order()));
+    request.sorted(
+        request
+            .memory
+            .collect(found.iter().map(|shown| shown.to_json(vhost)))?,
+    )
 }
 
 /// Returns whether the binding has the source and destination of the path.

@@ -247,6 +247,43 @@ async fn unread_large_responses_are_limited_and_small_ones_are_not() {
     world.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn unread_responses_of_other_users_do_not_delay_an_administrator() {
+    let world = World::start().await;
+    world.put("/queues/%2F/q", json!({"durable": true})).await;
+    let message = json!({"routing_key": "q", "payload": "x".repeat(200_000), "payload_encoding": "string", "properties": {}});
+    world
+        .post("/exchanges/%2F/amq.default/publish", message)
+        .await;
+    let get = json!({"count": 1, "ackmode": "ack_requeue_true", "encoding": "auto"});
+    let mut unread = Vec::new();
+    for user in ["one", "other"] {
+        let account = json!({"password": "secret", "tags": "management"});
+        world.put(&format!("/users/{user}"), account).await;
+        let rights = json!({"configure": ".*", "write": ".*", "read": ".*"});
+        world.put(&format!("/permissions/%2F/{user}"), rights).await;
+        for _ in 0..ANSWERS_AT_ONCE / 2 {
+            let request = world.request(
+                (user, "secret"),
+                Method::Post,
+                "/queues/%2F/q/get",
+                get.clone(),
+            );
+            let response = world
+                .router
+                .clone()
+                .oneshot(request)
+                .await
+                .expect("it cannot fail");
+            assert_eq!(response.status(), StatusCode::OK);
+            unread.push(response);
+        }
+    }
+    assert!(world.get("/bindings").await.is_array());
+    drop(unread);
+    world.stop().await;
+}
+
 /// The meeting of the test with the handler that it calls.
 static MEETING: Barrier = Barrier::new(2);
 

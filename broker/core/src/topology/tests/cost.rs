@@ -115,7 +115,7 @@ proptest! {
         let headers = encode(&headers);
         let headers = MessageHeaders::new(Table::new(&headers));
         let mut found = Vec::new();
-        index.matches(&headers, |binding| found.push(Arc::clone(binding)));
+        index.matches(&headers, ROUTING_COST, |binding| found.push(Arc::clone(binding)));
         let mut expected: Vec<_> = bindings
             .iter()
             .filter(|binding| headers.match_binding(binding.mode, Table::new(&binding.arguments)))
@@ -145,7 +145,7 @@ fn headers_exchange_compares_only_bindings_with_a_common_argument() {
     ]);
     let mut found = 0;
     let headers = MessageHeaders::new(Table::new(&headers));
-    let compared = index.matches(&headers, |_| found += 1);
+    let compared = index.matches(&headers, ROUTING_COST, |_| found += 1);
     assert_eq!(found, 1);
     assert!(compared <= 2, "{compared} bindings were compared");
 }
@@ -163,11 +163,11 @@ fn long_arguments_count_towards_the_cost_of_a_message() {
         bindings.for_each(|binding| index.insert(binding));
         let mut found = 0;
         let headers = MessageHeaders::new(Table::new(&headers));
-        let cost = index.matches(&headers, |_| found += 1);
+        let cost = index.matches(&headers, ROUTING_COST, |_| found += 1);
         assert!(cost > ROUTING_COST && found < 4_000, "{mode}: {found}");
         let all: Vec<_> = index.iter().map(Arc::clone).collect();
         all.iter().for_each(|binding| index.remove(binding));
-        assert_eq!(index.matches(&headers, |_| found += 1), 0);
+        assert_eq!(index.matches(&headers, ROUTING_COST, |_| found += 1), 0);
     }
 }
 
@@ -338,6 +338,30 @@ fn virtual_host_leaves_topology_memory_for_others() {
     }
     assert!(fixture.topology.memory_bytes() > 140_000);
     (0..20).for_each(|number| drop(fixture.execute_in("other", declare(number))));
+}
+
+#[test]
+fn virtual_host_gets_its_part_of_the_topology_memory_after_all_others() {
+    const LIMIT: u64 = 2 << 20;
+    let mut fixture = Fixture::with_limits(TopologyLimits {
+        memory_bytes: LIMIT,
+        ..TopologyLimits::default()
+    });
+    let others = ["a", "b", "c"];
+    for vhost in others {
+        fixture.put_vhost(vhost);
+    }
+    for vhost in others.into_iter().chain(["/"]) {
+        for number in 0_u32.. {
+            let declare = || declare_queue(&number.to_string(), |_| {});
+            if fixture.prepare_in(&node(), vhost, declare()).is_err() {
+                break;
+            }
+            fixture.execute_in(vhost, declare());
+        }
+    }
+    let part = LIMIT / 16 / 4;
+    assert!(fixture.vhost().memory_bytes() > part * 9 / 10);
 }
 
 #[test]

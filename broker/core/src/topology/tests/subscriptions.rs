@@ -151,6 +151,32 @@ fn expensive_bindings_cost_the_subscriber_its_copies_and_cause_no_error() {
 }
 
 #[test]
+fn few_wide_header_bindings_of_a_subscriber_cost_the_publisher_little() {
+    let arguments = table(|table| {
+        table.put("x-match", "any");
+        for number in 0..200 {
+            table.put(&format!("{number:030}"), "never");
+        }
+    });
+    let mut fixture = with_source();
+    subscribe(&mut fixture, "hostile", "//orders", "/", "#");
+    fixture.execute_in(
+        "hostile",
+        Action::BindExchange(bind("//orders", "amq.headers", "#")),
+    );
+    for number in 0..100 {
+        let binding = Bind {
+            arguments: arguments.clone(),
+            ..bind("amq.headers", "copies", &format!("{number}"))
+        };
+        fixture.execute_in("hostile", Action::BindQueue(binding));
+    }
+    open(&mut fixture, "/", &["hostile"]);
+    let cost = routes(&fixture, "orders", "paid").cost();
+    assert!(cost <= 3 * SUBSCRIBER_ROUTING_COST, "{cost}");
+}
+
+#[test]
 fn dead_letters_have_no_copies() {
     let mut fixture = with_source();
     subscribe(&mut fixture, "billing", "//orders", "/", "#");
