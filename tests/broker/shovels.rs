@@ -121,6 +121,22 @@ fn shovel_that_cannot_run_is_a_problem_of_the_node_until_it_is_deleted() -> Resu
     wait_until(HANG, || Ok(problems()? == "[]"))
 }
 
+#[test]
+fn shovel_that_connects_and_fails_at_each_message_is_a_problem_until_it_runs() -> Result<()> {
+    let (_directory, broker) = broker()?;
+    broker.put("/api/queues/%2F/from", &json!({"durable": true}))?;
+    publish(&broker, 1, 1)?;
+    let shovel = json!({"src-uri": "amqp://", "src-queue": "from", "dest-uri": "amqp://", "dest-exchange": "absent"});
+    broker.put(
+        "/api/parameters/shovel/%2F/test",
+        &json!({ "value": shovel }),
+    )?;
+    let problems = || anyhow::Ok(broker.api("/api/warren/problems")?.to_string());
+    wait_until(2 * HANG, || Ok(problems()?.contains("shovel_failed")))?;
+    broker.put("/api/exchanges/%2F/absent", &json!({"type": "fanout"}))?;
+    wait_until(2 * HANG, || Ok(problems()? == "[]"))
+}
+
 /// Starts two brokers. The source drops a message of its queue when a consumer returns it for the fourth time.
 fn with_delivery_limit(messages: u64) -> Result<[(DataDirectory, Broker); 2]> {
     let source = broker()?;

@@ -80,7 +80,7 @@ pub(crate) const GET_MESSAGES: usize = 1_000;
 pub(crate) const GET_BYTES: usize = 16 << 20;
 
 /// Lists that the management API creates at once, including messages. One user gets half of them.
-/// Others wait up to [`REQUEST_QUEUE_TIMEOUT`] and then get status 503.
+/// Others wait up to [`REQUEST_QUEUE_TIMEOUT`] and then get status 503. Administrators have as many of their own.
 pub(crate) const ANSWERS_AT_ONCE: usize = 4;
 
 /// Request bodies to the management API that are in memory at once, each up to [`BODY_BYTES`]. One
@@ -157,3 +157,6 @@ pub(crate) const IMPORT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Time after which a shovel that cannot run is a problem of the node. A restart of the other broker takes less.
 pub(crate) const SHOVEL_FAILURE_TIME: Duration = Duration::from_secs(20);
+
+/// Time for which a shovel has to run to end its failure. It can connect, and then fail at its first message.
+pub(crate) const SHOVEL_RECOVERY_TIME: Duration = Duration::from_secs(5);

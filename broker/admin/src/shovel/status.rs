@@ -9,13 +9,30 @@ use warren_platform::sync::Mutex;
 use super::memory::Shortage;
 use super::transfer::Transfer;
 use super::uri::BrokerUri;
+use crate::limits::SHOVEL_RECOVERY_TIME;
 
 /// The state of a shovel, which its task updates.
 #[derive(Debug)]
 pub(crate) struct Status {
     state: Mutex<(State, SystemTime)>,
-    /// The first of the failures since the shovel has last run, with its time.
-    failure: Mutex<Option<(String, Instant)>>,
+    failure: Mutex<Option<Failure>>,
+}
+
+/// A series of failed attempts.
+#[derive(Debug, Clone)]
+struct Failure {
+    /// Reason of the first attempt.
+    reason: String,
+    since: Instant,
+    /// Start of the current attempt, if it runs.
+    running_since: Option<Instant>,
+}
+
+impl Failure {
+    fn has_ended(&self) -> bool {
+        self.running_since
+            .is_some_and(|since| since.elapsed() >= SHOVEL_RECOVERY_TIME)
+    }
 }
 
 /// The phase of a shovel.
@@ -68,10 +85,11 @@ impl Status {
         }
     }
 
-    /// Returns the reason if the shovel has failed, and has not run since then for at least `duration`.
+    /// Returns the reason if the attempts of the shovel have failed for at least `duration`.
     pub(super) fn lasting_failure(&self, duration: Duration) -> Option<String> {
-        let (reason, since) = self.failure.lock().clone()?;
-        (since.elapsed() >= duration).then_some(reason)
+        let failure = self.failure.lock().clone()?;
+        let until = failure.running_since.unwrap_or_else(Instant::now);
+        (!failure.has_ended() && until - failure.since >= duration).then_some(failure.reason)
     }
 
     /// Returns the state, and the time since which the shovel is in it.
@@ -79,16 +97,29 @@ impl Status {
         self.state.lock().clone()
     }
 
-    pub(super) fn set(&self, state: State) {
-        match &state {
-            State::Starting => {}
-            State::Running(_) => *self.failure.lock() = None,
-            State::Terminated(reason) => {
-                self.failure
-                    .lock()
-                    .get_or_insert_with(|| (reason.clone(), Instant::now()));
-            }
+    fn update_failure(&self, state: &State) {
+        let mut failure = self.failure.lock();
+        if failure.as_ref().is_some_and(Failure::has_ended) {
+            *failure = None;
         }
+        match (state, failure.as_mut()) {
+            (State::Running(_), Some(failure)) => {
+                failure.running_since.get_or_insert_with(Instant::now);
+            }
+            (State::Terminated(_), Some(failure)) => failure.running_since = None,
+            (State::Terminated(reason), None) => {
+                *failure = Some(Failure {
+                    reason: reason.clone(),
+                    since: Instant::now(),
+                    running_since: None,
+                });
+            }
+            (State::Starting, _) | (State::Running(_), None) => {}
+        }
+    }
+
+    pub(super) fn set(&self, state: State) {
+        self.update_failure(&state);
         let mut status = self.state.lock();
         let is_same = matches!((&status.0, &state), (State::Running(_), State::Running(_)));
         if !is_same {
