@@ -522,6 +522,9 @@ pub(crate) const REVIEW_TIMEOUT: Duration = Duration::from_secs(5);
 /// time in it, so that connections opened together are reviewed at different times.
 pub(crate) const REVIEW_INTERVAL: Duration = Duration::from_secs(300);
 
+/// Interval between two checks of an API server whose last review has failed.
+pub(crate) const REVIEW_PROBE_INTERVAL: Duration = Duration::from_secs(10);
+
 /// Time for which a review stays valid, for accepted and for refused tokens.
 pub(crate) const REVIEW_LIFETIME: Duration = Duration::from_secs(60);
 pub(crate) const REVIEW_LIFETIME_REFUSED: Duration = Duration::from_secs(5);

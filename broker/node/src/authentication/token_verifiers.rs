@@ -61,10 +61,12 @@ impl TokenVerifiers {
         let service_accounts = if config.kubernetes == self.config.kubernetes {
             self.service_accounts.clone()
         } else {
-            config
-                .kubernetes
-                .clone()
-                .map(|kubernetes| Arc::new(TokenReviews::new(TokenReviewClient::new(kubernetes))))
+            config.kubernetes.clone().map(|kubernetes| {
+                Arc::new(TokenReviews::new(
+                    TokenReviewClient::new(kubernetes),
+                    metrics.problems.clone(),
+                ))
+            })
         };
         Self {
             config,

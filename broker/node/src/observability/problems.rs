@@ -66,10 +66,12 @@ pub enum ProblemKind {
     TlsExpired,
     /// Changed TLS files are invalid, so the earlier ones are still in use.
     TlsReloadFailed,
+    /// The API server of Kubernetes reviews no tokens, so ServiceAccounts cannot log in.
+    TokenReviewFailed,
 }
 
 impl ProblemKind {
-    const ALL: [Self; 24] = [
+    const ALL: [Self; 25] = [
         Self::RepairFailed,
         Self::FilesMissing,
         Self::SecondCluster,
@@ -94,6 +96,7 @@ impl ProblemKind {
         Self::DefinitionsIncomplete,
         Self::TlsExpired,
         Self::TlsReloadFailed,
+        Self::TokenReviewFailed,
     ];
 
     /// Problems of a follower that does not store new messages. They end when it leads.
@@ -138,6 +141,7 @@ impl ProblemKind {
             Self::DefinitionsIncomplete => "definitions_incomplete",
             Self::TlsExpired => "tls_expired",
             Self::TlsReloadFailed => "tls_reload_failed",
+            Self::TokenReviewFailed => "token_review_failed",
         }
     }
 }
@@ -168,7 +172,7 @@ impl Problems {
     ///
     /// # Errors
     /// Another metric has this name, which is a bug.
-    pub(super) fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
+    pub(crate) fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
         let help = "1 while the node has a problem that an administrator has to solve, by kind";
         let gauges = IntGaugeVec::new(Opts::new("warren_problem", help), &["kind"])?;
         registry.register(Box::new(gauges.clone()))?;

@@ -15,7 +15,6 @@ use crate::observability::metrics::LoginProtocol;
 
 impl<S: ClientStream> Connection<S> {
     fn handle_login_result(&mut self, authenticated: Option<Authenticated>) {
-        self.login = None;
         if authenticated.is_some() {
             self.user = None;
         }
@@ -39,6 +38,7 @@ impl<S: ClientStream> Connection<S> {
 
     /// Passes the result of an authentication to the session.
     pub(super) fn finish_login(&mut self, result: Result<Authenticated, LoginError>) {
+        self.login = None;
         match result {
             Err(LoginError::Review(ReviewError::Unavailable(_))) if !self.session.is_open() => {
                 let reason = "the broker cannot ask the API server of Kubernetes about the token; the log of the broker has the reason";

@@ -4,7 +4,8 @@
 //! and rejected tokens slow down further logins of their account.
 
 use std::net::IpAddr;
-use std::sync::{Arc, MutexGuard};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
 
 use sha2::{Digest, Sha256};
@@ -20,8 +21,10 @@ use super::{LoginError, Throttling};
 use crate::authentication::login_throttle::{LoginThrottle, Priority};
 use crate::limits::{
     REPEATED_REVIEWS_AT_ONCE, REVIEW_INTERVAL, REVIEW_LIFETIME, REVIEW_LIFETIME_REFUSED,
-    REVIEW_QUEUE_TIMEOUT, REVIEWS, REVIEWS_AT_ONCE, REVIEWS_OF_SOURCE_AT_ONCE,
+    REVIEW_PROBE_INTERVAL, REVIEW_QUEUE_TIMEOUT, REVIEWS, REVIEWS_AT_ONCE,
+    REVIEWS_OF_SOURCE_AT_ONCE,
 };
+use crate::observability::problems::{ProblemKind, Problems};
 use crate::throttling::lru_cache::LruCache;
 use crate::throttling::permits::{KeyedPermit, KeyedPermits};
 use crate::throttling::source_network;
@@ -35,6 +38,9 @@ pub(super) struct TokenReviews {
     /// Limits repeated reviews for open connections, so that logins do not wait for all of them.
     repeated: Semaphore,
     throttle: LoginThrottle,
+    /// True while [`report_outage`] runs.
+    is_probing: AtomicBool,
+    problems: Problems,
 }
 
 /// The review of a token, which is `None` until the API server has responded.
@@ -63,13 +69,15 @@ struct ThrottledLogin {
 }
 
 impl TokenReviews {
-    pub(super) fn new(client: TokenReviewClient) -> Self {
+    pub(super) fn new(client: TokenReviewClient, problems: Problems) -> Self {
         Self {
             client,
             cache: Mutex::new(LruCache::new(REVIEWS)),
             permits: KeyedPermits::new(REVIEWS_AT_ONCE, REVIEWS_OF_SOURCE_AT_ONCE),
             repeated: Semaphore::new(REPEATED_REVIEWS_AT_ONCE),
             throttle: LoginThrottle::new(),
+            is_probing: AtomicBool::new(false),
+            problems,
         }
     }
 
@@ -162,6 +170,14 @@ impl TokenReviews {
                     .throttle
                     .record_failure(&login.account, login.peer, now);
             }
+            if matches!(result, Err(ReviewError::Unavailable(_)))
+                && !reviews.is_probing.swap(true, Ordering::Relaxed)
+            {
+                tokio::spawn(report_outage(
+                    Arc::downgrade(&reviews),
+                    reviews.problems.clone(),
+                ));
+            }
             let lifetime = if result.is_ok() {
                 REVIEW_LIFETIME
             } else {
@@ -212,6 +228,28 @@ impl TokenReviews {
     fn cache(&self) -> MutexGuard<'_, LruCache<[u8; 32], CachedReview>> {
         self.cache.lock()
     }
+}
+
+/// Reports a problem while the API server reviews no token, and `reviews` is in use.
+///
+/// The task asks by itself, because a client's token can cause an error too, and because no further login may come.
+async fn report_outage(reviews: Weak<TokenReviews>, problems: Problems) {
+    loop {
+        sleep(REVIEW_PROBE_INTERVAL).await;
+        let Some(reviews) = reviews.upgrade() else {
+            break;
+        };
+        let Err(ReviewError::Unavailable(reason)) = reviews.client.review(b"probe").await else {
+            reviews.is_probing.store(false, Ordering::Relaxed);
+            break;
+        };
+        let message = format!(
+            "ServiceAccounts cannot log in, because the API server of Kubernetes reviews no tokens: {reason}. Check that the broker \
+             reaches the API server, and that its ServiceAccount may create TokenReviews. If that account was deleted, restart the broker"
+        );
+        problems.set(ProblemKind::TokenReviewFailed, message);
+    }
+    problems.clear(ProblemKind::TokenReviewFailed);
 }
 
 impl CachedReview {

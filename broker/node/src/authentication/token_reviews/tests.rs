@@ -25,7 +25,7 @@ struct ApiServer {
     asked: Arc<AtomicUsize>,
     /// The maximum number of simultaneous reviews.
     at_once: Arc<AtomicUsize>,
-    _directory: tempfile::TempDir,
+    directory: tempfile::TempDir,
     reviews: Arc<TokenReviews>,
 }
 
@@ -55,10 +55,7 @@ impl ApiServer {
                 .as_bytes()
                 .to_vec();
             let good = UnverifiedToken::parse(&token)
-                .expect("a token")
-                .unverified_claims()
-                .get("good")
-                .is_some();
+                .is_ok_and(|token| token.unverified_claims().get("good").is_some());
             let user = json!({"username": BILLING});
             json!({"status": {"authenticated": good, "audiences": ["warren"], "user": user}})
                 .to_string()
@@ -76,12 +73,13 @@ impl ApiServer {
         let config =
             format!("audience = 'warren'\napi_server = 'http://{address}'\ntoken_file = {token:?}");
         let accounts = TokenReviewClient::without_tls(toml::from_str(&config).expect("settings"));
-        let reviews = Arc::new(TokenReviews::new(accounts));
+        let problems = Problems::new(&prometheus::Registry::new()).expect("one metric");
+        let reviews = Arc::new(TokenReviews::new(accounts, problems));
         Self {
             address,
             asked: Arc::default(),
             at_once: Arc::default(),
-            _directory: directory,
+            directory,
             reviews,
         }
     }
@@ -304,4 +302,21 @@ async fn repeated_reviews_leave_permits_for_logins() {
         _ = again => panic!("the server waits for the login"),
         login = server.login(&login) => assert_eq!(&*login.expect("it is valid"), BILLING),
     }
+}
+
+#[tokio::test]
+async fn failing_reviews_are_a_problem_that_ends_without_a_further_login() {
+    let server = ApiServer::answering(1).await;
+    let own_token = server.directory.path().join("token");
+    std::fs::remove_file(&own_token).expect("removed");
+    let mut problems = server.reviews.problems.subscribe();
+    let mut wait_for_problem = async |expected: bool| {
+        let changed =
+            problems.wait_for(|all| all.contains_key(&ProblemKind::TokenReviewFailed) == expected);
+        timeout(12 * REVIEW_PROBE_INTERVAL, changed).await.is_ok()
+    };
+    assert!(server.login(&token(0, true)).await.is_err());
+    assert!(wait_for_problem(true).await);
+    std::fs::write(&own_token, "our-own").expect("written");
+    assert!(wait_for_problem(false).await);
 }
