@@ -121,7 +121,11 @@ struct Migration {
 fn report(migration: Migration) -> MigrationReport {
     let mut queues = migration.queues;
     // The sort is stable.
-    queues.sort_by_key(|queue| queue.state == MigrationState::Drained);
+    queues.sort_by_key(|queue| match queue.state {
+        MigrationState::Failed => 0,
+        MigrationState::Drained => 2,
+        _ => 1,
+    });
     queues.truncate(QUEUES_MAX);
     MigrationReport {
         status: MigrationStatus {
@@ -179,10 +183,10 @@ mod tests {
         let queue = |name: &str, state: &str| json!({"vhost": "/", "name": name, "state": state, "messages": 1});
         let answer = json!({
             "complete": false, "problem": null, "clients": 2,
-            "queues": [queue("a", "drained"), queue("b", "waiting"), queue("c", "moving")]
+            "queues": [queue("a", "drained"), queue("b", "waiting"), queue("c", "moving"), queue("d", "failed")]
         });
         let report = report(serde_json::from_value(answer).unwrap());
         let names: Vec<_> = report.status.queues.iter().map(|it| &it.name).collect();
-        assert_eq!(names, ["b", "c", "a"]);
+        assert_eq!(names, ["d", "b", "c", "a"]);
     }
 }

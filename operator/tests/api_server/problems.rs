@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, ServiceAccount};
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::runtime::wait::await_condition;
 use kube::{Api, ResourceExt};
@@ -14,7 +14,7 @@ use warren_operator::message_queue::reconcile::Outcome;
 use warren_operator::message_queue::status::{DEGRADED, READY, STALLED, find};
 
 use crate::kubernetes::{HANG, within};
-use crate::test_namespace::TestNamespace;
+use crate::test_namespace::{Controller, TestNamespace};
 
 impl TestNamespace {
     /// Reconciles until the condition Degraded has this reason, and returns its message.
@@ -79,6 +79,55 @@ async fn a_pod_refused_by_a_quota_is_reported() {
     setup.apply("hello", json!({})).await.unwrap();
     let message = setup.await_problem("hello", "PodRefused").await;
     assert!(message.contains("exceeded quota: compute"), "{message}");
+    setup.end().await;
+}
+
+#[tokio::test]
+async fn a_refused_pod_is_reported_beside_other_pods() {
+    let setup = TestNamespace::new("third-pod").await;
+    setup.create_quota(json!({"pods": "2"})).await;
+    setup.apply("hello", json!({"replicas": 3})).await.unwrap();
+    let message = setup.await_problem("hello", "PodRefused").await;
+    assert!(message.contains("exceeded quota: compute"), "{message}");
+    setup.end().await;
+}
+
+#[tokio::test]
+async fn the_service_account_stays_until_its_last_pod_has_ended() {
+    let setup = TestNamespace::new("used-account").await;
+    let controller = Controller::start(&setup).await;
+    setup
+        .apply("hello", json!({"serviceAccount": {}}))
+        .await
+        .unwrap();
+    let pods = setup.api::<Pod>();
+    let exists = |pod: Option<&Pod>| pod.is_some();
+    within(await_condition(pods.clone(), "hello-0", exists))
+        .await
+        .unwrap();
+    let set_finalizers = async |finalizers: Value| {
+        let patch = Patch::Merge(json!({"metadata": {"finalizers": finalizers}}));
+        pods.patch("hello-0", &PatchParams::default(), &patch)
+            .await
+            .unwrap();
+    };
+    set_finalizers(json!(["example.org/slow-shutdown"])).await;
+    let edited = setup.apply("hello", json!({})).await.unwrap();
+    let is_reconciled = |queue: Option<&MessageQueue>| {
+        queue.and_then(|it| it.status.as_ref()?.observed_generation) == edited.metadata.generation
+    };
+    within(await_condition(setup.api(), "hello", is_reconciled))
+        .await
+        .unwrap();
+    setup
+        .api::<ServiceAccount>()
+        .get("hello-broker")
+        .await
+        .unwrap();
+
+    set_finalizers(Value::Null).await;
+    setup.await_absence::<ServiceAccount>("hello-broker").await;
+    controller.end().await;
     setup.end().await;
 }
 

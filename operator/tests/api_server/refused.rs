@@ -421,6 +421,24 @@ fn certificates_of_cert_manager() -> Vec<(Value, &'static str)> {
     ]
 }
 
+/// Invalid settings of pods and Services, with their error messages.
+fn pods_and_services() -> Vec<(Value, &'static str)> {
+    vec![
+        (
+            json!({"env": [{"name": "WARREN_DATA_DIR", "value": "/"}]}),
+            "are settings of the broker",
+        ),
+        (
+            json!({"volumes": [{"name": "data", "mountPath": "/var/lib/warren", "secret": {"name": "s"}}]}),
+            "mountPath would hide files of the broker",
+        ),
+        (
+            json!({"service": {"nodePorts": {"amqps": 30_671}}}),
+            "nodePorts needs service.type NodePort or LoadBalancer",
+        ),
+    ]
+}
+
 #[tokio::test]
 async fn invalid_declarations_are_refused_with_a_reason() {
     let setup = TestNamespace::new("declared").await;
@@ -432,7 +450,8 @@ async fn invalid_declarations_are_refused_with_a_reason() {
         .chain(service_accounts())
         .chain(oauth())
         .chain(topology)
-        .chain(consumers());
+        .chain(consumers())
+        .chain(pods_and_services());
     let all: Vec<_> = all.chain(certificates_of_cert_manager()).collect();
     assert!(all.len() >= 30, "{}", all.len());
     let mut wrong = Vec::new();

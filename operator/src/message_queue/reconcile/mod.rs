@@ -328,6 +328,13 @@ async fn apply_objects(
     adopt_certificate(writer, plan, observed)
         .await
         .map_err(ReconcileError::Apply)?;
+    // The tokens of running pods would end with their ServiceAccount, even if it returned.
+    if desired.service_account.is_none()
+        && let Some(account) = &found.service_account
+        && is_account_in_use(context, plan, &account.name_any()).await?
+    {
+        desired.service_account = Some(account.clone());
+    }
     // Pods of the previous template could not start without these objects, so they stay until now.
     let leftovers = context
         .watches
@@ -390,6 +397,19 @@ async fn has_failed_start(
         return Ok(observe_pod_refusal(&context.client, set).await.is_some());
     }
     Ok(pods.iter().any(status::pods::has_failed_start))
+}
+
+/// Returns whether a broker pod has the ServiceAccount `name`.
+async fn is_account_in_use(
+    context: &Context,
+    plan: &Plan,
+    name: &str,
+) -> Result<bool, ReconcileError> {
+    let pods = observe_pods(&context.client, &plan.queue, plan.pods()).await?;
+    Ok(pods
+        .iter()
+        .flat_map(|pod| &pod.spec)
+        .any(|spec| spec.service_account_name.as_deref() == Some(name)))
 }
 
 /// Makes Kubernetes delete the Secret that cert-manager fills together with the MessageQueue.
@@ -537,8 +557,9 @@ async fn compute_status(
         }
         _ => Vec::new(),
     };
+    let has_missing_pod = pods.len() < usize::try_from(result.replicas).unwrap_or_default();
     let pod_refusal = match &result.stateful_set {
-        Some(set) if pods.is_empty() && !is_ready(set) => {
+        Some(set) if has_missing_pod && !is_ready(set) => {
             observe_pod_refusal(&context.client, set).await
         }
         _ => None,

@@ -3,7 +3,7 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 use super::{CUT_OVER, Problem, Reason, StatusInput};
-use crate::api::MigrationStatus;
+use crate::api::{MigrationState, MigrationStatus};
 
 /// Progress of the migration. The last one stays while the broker does not respond.
 pub(super) fn status(input: &StatusInput<'_>) -> Option<MigrationStatus> {
@@ -14,8 +14,28 @@ pub(super) fn status(input: &StatusInput<'_>) -> Option<MigrationStatus> {
     }
 }
 
-/// The reason why the migration moves no messages.
+/// The reason why the migration does not move some or all messages.
 pub(super) fn problem(input: &StatusInput<'_>) -> Option<Problem> {
+    unusable_source(input).or_else(|| failed_move(input))
+}
+
+fn failed_move(input: &StatusInput<'_>) -> Option<Problem> {
+    let queues = status(input)?.queues;
+    let failed = queues
+        .into_iter()
+        .find(|it| it.state == MigrationState::Failed)?;
+    Some(Problem {
+        reason: Reason::MoveFailed,
+        message: format!(
+            "the migration cannot move the queue {} in {}: {}. status.migration lists the other queues",
+            failed.name,
+            failed.vhost,
+            failed.reason.unwrap_or_default()
+        ),
+    })
+}
+
+fn unusable_source(input: &StatusInput<'_>) -> Option<Problem> {
     let condition = condition(input).filter(|it| Reason::SourceUnusable.is_in(it))?;
     Some(Problem {
         reason: Reason::SourceUnusable,
@@ -44,10 +64,30 @@ pub(super) fn condition(input: &StatusInput<'_>) -> Option<Condition> {
 mod tests {
     use serde_json::json;
 
-    use super::super::{compute, find};
+    use super::super::{DEGRADED, compute, find};
     use super::*;
     use crate::api::{MessageQueue, MessageQueueSpec};
     use crate::declarations::migration::MigrationReport;
+
+    #[test]
+    fn queue_that_cannot_move_degrades_the_message_queue() {
+        let spec = json!({"migrateFrom": {"managementSecretRef": {"name": "old"}}});
+        let queue = MessageQueue::new("hello", serde_json::from_value(spec).unwrap());
+        let failed = json!({"vhost": "/", "name": "jobs", "state": "failed", "reason": "connection refused"});
+        let report = MigrationReport {
+            status: serde_json::from_value(json!({"queues": [failed]})).unwrap(),
+            ..MigrationReport::default()
+        };
+        let status = compute(&StatusInput {
+            migration: Some(report),
+            locked_out: ["billing".to_owned()].into(),
+            ..StatusInput::of(&queue)
+        });
+        let degraded = find(&status, DEGRADED).unwrap();
+        assert_eq!(degraded.reason, "MoveFailed");
+        assert!(degraded.message.contains("jobs in /: connection refused"));
+        assert!(degraded.message.contains("another owner: billing"));
+    }
 
     #[test]
     fn condition_is_true_after_the_last_application_has_left_the_source() {

@@ -97,6 +97,16 @@ pub(crate) struct Problem {
     pub(crate) message: String,
 }
 
+impl Problem {
+    /// Adds the messages of problems with other causes. The reason stays.
+    fn with_further(mut self, problems: impl IntoIterator<Item = Self>) -> Self {
+        for further in problems {
+            self.message = format!("{}. Also: {}", self.message, further.message);
+        }
+        self
+    }
+}
+
 /// State from which a status is computed.
 pub(crate) struct StatusInput<'a> {
     /// The MessageQueue, with its previous status.
@@ -365,11 +375,13 @@ fn degraded(
         .or_else(|| volume::problem(input.queue, input.expansion))
         .or_else(|| tls::problem(input))
         .or_else(|| input.omission.clone())
-        .or_else(|| declarations::problem(declarations))
-        .or_else(|| migration::problem(input))
-        .or_else(|| locked_out(input))
-        .or_else(|| consumers::problem(input));
-    if let Some(problem) = problem {
+        .or_else(|| declarations::problem(declarations));
+    // The last two have other causes than the first, which must not hide them.
+    let mut problems = [problem, migration::problem(input), locked_out(input)]
+        .into_iter()
+        .flatten();
+    if let Some(problem) = problems.next().or_else(|| consumers::problem(input)) {
+        let problem = problem.with_further(problems);
         return input.condition(DEGRADED, true, problem.reason, &problem.message);
     }
     match leader::awaited(input, ready_replicas) {

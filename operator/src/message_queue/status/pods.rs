@@ -51,15 +51,16 @@ fn was_ready(pod: &Pod) -> bool {
 /// The first problem of the first pod that has one. `refusal` is the reason why Kubernetes creates
 /// no pod.
 pub(super) fn problem(pods: &[Pod], refusal: Option<&str>, now: Timestamp) -> Option<Problem> {
-    if let Some(refusal) = refusal {
-        return Some(refused(refusal));
-    }
-    pods.iter().find_map(|pod| {
+    let of_pod = pods.iter().find_map(|pod| {
         node_lost(pod)
             .or_else(|| unschedulable(pod, now))
             .or_else(|| container_problem(pod))
             .or_else(|| unprepared(pod, now))
-    })
+    });
+    match refusal {
+        Some(refusal) => Some(refused(refusal).with_further(of_pod)),
+        None => of_pod,
+    }
 }
 
 fn refused(refusal: &str) -> Problem {
@@ -67,7 +68,7 @@ fn refused(refusal: &str) -> Problem {
         reason: Reason::PodRefused,
         message: format!(
             "Kubernetes refuses to create a broker pod: {refusal}. Change the quota or policy, or change the pod with spec.resources, \
-             spec.storage, spec.podLabels or spec.podAnnotations. After a change of the quota or policy, set the annotation \
+             spec.storage, spec.runtimeClassName, spec.podLabels or spec.podAnnotations. After a change of the quota or policy, set the annotation \
              {RESTART_ANNOTATION} to another value, or wait until Kubernetes tries again"
         ),
     }

@@ -156,6 +156,8 @@ pub(crate) enum Reason {
     Complete,
     /// The source of a migration cannot be read.
     SourceUnusable,
+    /// A migration cannot move the messages of a queue.
+    MoveFailed,
 
     // Users, topology and consumers.
     /// The broker matches the declarations.
