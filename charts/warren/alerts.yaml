@@ -8,9 +8,10 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "No Warren operator runs. Consumers are not scaled, and statuses are not updated."
+      # With the label `reason`, each change of the reason would restart the wait.
       - alert: MessageQueueDegraded
-        expr: max by (namespace, messagequeue, reason) (warren_operator_message_queue_degraded) > 0
+        expr: max by (namespace, messagequeue) (warren_operator_message_queue_degraded) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The MessageQueue {{ $labels.messagequeue }} is degraded: {{ $labels.reason }}. `kubectl describe messagequeue` shows the remedy."
+          summary: "The MessageQueue {{ $labels.messagequeue }} is degraded. `kubectl describe messagequeue` shows the reason and the remedy."

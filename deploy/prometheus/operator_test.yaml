@@ -6,7 +6,8 @@ tests:
     input_series:
       - {series: 'warren_operator_leader{instance="a"}', values: "1x10 stale"}
       - {series: 'warren_operator_leader{instance="b"}', values: "0x30"}
-      - {series: 'warren_operator_message_queue_degraded{instance="a", namespace="shop", messagequeue="orders", reason="NoLeader"}', values: "1x10"}
+      - {series: 'warren_operator_message_queue_degraded{instance="a", namespace="shop", messagequeue="orders", reason="NoLeader"}', values: "1x2 stale"}
+      - {series: 'warren_operator_message_queue_degraded{instance="a", namespace="shop", messagequeue="orders", reason="BrokerFailed"}', values: "_x3 1x7"}
     alert_rule_test:
       - {eval_time: 14m, alertname: WarrenOperatorDown}
       - eval_time: 17m
@@ -18,6 +19,6 @@ tests:
       - eval_time: 6m
         alertname: MessageQueueDegraded
         exp_alerts:
-          - exp_labels: {severity: warning, namespace: shop, messagequeue: orders, reason: NoLeader}
+          - exp_labels: {severity: warning, namespace: shop, messagequeue: orders}
             exp_annotations:
-              summary: "The MessageQueue orders is degraded: NoLeader. `kubectl describe messagequeue` shows the remedy."
+              summary: "The MessageQueue orders is degraded. `kubectl describe messagequeue` shows the reason and the remedy."

@@ -32,11 +32,30 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The virtual host {{ $labels.vhost }} has reached max-stored-bytes: publishers wait."
+      - alert: VirtualHostQueuesNearLimit
+        expr: warren_vhost_queues / warren_vhost_max_queues >= 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The virtual host {{ $labels.vhost }} uses at least 90 % of max-queues. At the limit, declarations fail."
+      - alert: VirtualHostConnectionsNearLimit
+        expr: warren_vhost_connections / warren_vhost_max_connections >= 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The virtual host {{ $labels.vhost }} uses at least 90 % of max-connections. At the limit, clients cannot connect."
+      - alert: DeclarationsNotReady
+        expr: warren_vhost_declarations_not_ready > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A Queue or QueueAccess in the namespace {{ $labels.vhost }} is not ready. `kubectl get wq,wqa -o wide` shows the reason."
+      # The increase of the counter would miss the drops before the first scrape of a new leader.
       - alert: SubscribedMessagesDropped
-        expr: increase(warren_vhost_dropped_copies_total[10m]) > 0
+        expr: time() - max_over_time(warren_vhost_last_dropped_copy_timestamp_seconds[10m]) < 600
         labels: {severity: critical}
         annotations:
-          summary: "The virtual host {{ $labels.vhost }} loses messages of its subscriptions, because it or one of its queues is full."
+          summary: "The virtual host {{ $labels.vhost }} loses messages of its subscriptions at a limit. `kubectl warren doctor` shows the remedy."
       - alert: LowDiskWatermarkPredicted
         expr: predict_linear(rabbitmq_disk_space_available_bytes[6h], 86400) < rabbitmq_disk_space_available_limit_bytes and rabbitmq_disk_space_available_bytes > rabbitmq_disk_space_available_limit_bytes
         for: 1h
@@ -67,11 +86,17 @@ groups:
         annotations:
           summary: "The queue {{ $labels.queue }} in {{ $labels.vhost }} has grown for half an hour."
       - alert: QueueHasNoConsumers
-        expr: (rabbitmq_detailed_queue_consumers == 0) and on(instance, vhost, queue) (rabbitmq_detailed_queue_messages_ready > 0)
+        expr: (rabbitmq_detailed_queue_consumers{queue!~".+[.]dead-letters"} == 0) and on(instance, vhost, queue) (rabbitmq_detailed_queue_messages_ready > 0)
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "The queue {{ $labels.queue }} in {{ $labels.vhost }} has messages and no consumers."
+      - alert: QueueHasDeadLetters
+        expr: rabbitmq_detailed_queue_messages_ready{queue=~".+[.]dead-letters"} > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The queue {{ $labels.queue }} in {{ $labels.vhost }} has dead letters. `kubectl warren peek` shows them, and `replay` returns them."
       # Without consumers, QueueHasNoConsumers fires.
       - alert: QueueHasOldMessages
         expr: (warren_queue_oldest_message_age_seconds > 3600) and on(instance, vhost, queue) (rabbitmq_detailed_queue_consumers > 0)

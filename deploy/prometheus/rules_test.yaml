@@ -319,7 +319,6 @@ tests:
     input_series:
       - {series: 'up{job="warren-broker", instance="a"}', values: "1 1 1 stale"}
       - {series: 'up{job="warren-operator", instance="b"}', values: "1x10"}
-      - {series: 'warren_vhost_dropped_copies_total{instance="a", vhost="billing"}', values: "0 0 0 1x20"}
       - {series: 'rabbitmq_detailed_queue_messages{instance="a", vhost="/", queue="new"}', values: "0+5x40"}
     alert_rule_test:
       - {eval_time: 4m, alertname: BrokerHasNoPod}
@@ -328,12 +327,62 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations: {summary: "Prometheus finds no pod of the broker. `kubectl describe messagequeue` shows the reason."}
-      - {eval_time: 2m, alertname: SubscribedMessagesDropped}
-      - eval_time: 3m
+      - {eval_time: 29m, alertname: QueueIsGrowing}
+  # The series of a new leader begins with a drop, and a restart resets it.
+  - interval: 1m
+    input_series:
+      - {series: 'warren_vhost_last_dropped_copy_timestamp_seconds{instance="a", vhost="billing"}', values: "_x20 1190x2 0x20"}
+      - {series: 'warren_vhost_last_dropped_copy_timestamp_seconds{instance="a", vhost="audit"}', values: "0x40"}
+    alert_rule_test:
+      - {eval_time: 19m, alertname: SubscribedMessagesDropped}
+      - eval_time: 20m
         alertname: SubscribedMessagesDropped
         exp_alerts:
           - exp_labels: {severity: critical, instance: a, vhost: billing}
             exp_annotations:
-              summary: "The virtual host billing loses messages of its subscriptions, because it or one of its queues is full."
-      - {eval_time: 20m, alertname: SubscribedMessagesDropped}
-      - {eval_time: 29m, alertname: QueueIsGrowing}
+              summary: "The virtual host billing loses messages of its subscriptions at a limit. `kubectl warren doctor` shows the remedy."
+      - eval_time: 29m
+        alertname: SubscribedMessagesDropped
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a, vhost: billing}
+            exp_annotations:
+              summary: "The virtual host billing loses messages of its subscriptions at a limit. `kubectl warren doctor` shows the remedy."
+      - {eval_time: 30m, alertname: SubscribedMessagesDropped}
+  - interval: 1m
+    input_series:
+      - {series: 'warren_vhost_queues{instance="a", vhost="billing"}', values: "8x5 9x20"}
+      - {series: 'warren_vhost_max_queues{instance="a", vhost="billing"}', values: "10x26"}
+      - {series: 'warren_vhost_connections{instance="a", vhost="billing"}', values: "8x5 9x20"}
+      - {series: 'warren_vhost_max_connections{instance="a", vhost="billing"}', values: "10x26"}
+      - {series: 'warren_vhost_declarations_not_ready{instance="a", vhost="billing"}', values: "0x5 1x20"}
+      - {series: 'rabbitmq_detailed_queue_messages_ready{instance="a", vhost="billing", queue="jobs.dead-letters"}', values: "1x20"}
+      - {series: 'rabbitmq_detailed_queue_consumers{instance="a", vhost="billing", queue="jobs.dead-letters"}', values: "0x20"}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: VirtualHostQueuesNearLimit}
+      - eval_time: 12m
+        alertname: VirtualHostQueuesNearLimit
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, vhost: billing}
+            exp_annotations:
+              summary: "The virtual host billing uses at least 90 % of max-queues. At the limit, declarations fail."
+      - {eval_time: 10m, alertname: VirtualHostConnectionsNearLimit}
+      - eval_time: 12m
+        alertname: VirtualHostConnectionsNearLimit
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, vhost: billing}
+            exp_annotations:
+              summary: "The virtual host billing uses at least 90 % of max-connections. At the limit, clients cannot connect."
+      - {eval_time: 10m, alertname: DeclarationsNotReady}
+      - eval_time: 12m
+        alertname: DeclarationsNotReady
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, vhost: billing}
+            exp_annotations:
+              summary: "A Queue or QueueAccess in the namespace billing is not ready. `kubectl get wq,wqa -o wide` shows the reason."
+      - {eval_time: 12m, alertname: QueueHasNoConsumers}
+      - eval_time: 12m
+        alertname: QueueHasDeadLetters
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, vhost: billing, queue: jobs.dead-letters}
+            exp_annotations:
+              summary: "The queue jobs.dead-letters in billing has dead letters. `kubectl warren peek` shows them, and `replay` returns them."

@@ -66,7 +66,12 @@ fn use_optional_features(broker: &Broker) -> Result<()> {
     let delayed =
         serde_json::json!({"type": "x-delayed-message", "arguments": {"x-delayed-type": "direct"}});
     broker.put("/api/exchanges/%2F/later", &delayed)?;
-    for limit in ["max-stored-bytes", "max-published-bytes-per-second"] {
+    for limit in [
+        "max-connections",
+        "max-queues",
+        "max-stored-bytes",
+        "max-published-bytes-per-second",
+    ] {
         let path = format!("/api/vhost-limits/%2F/{limit}");
         broker.put(&path, &serde_json::json!({"value": 1 << 30}))?;
     }

@@ -25,3 +25,31 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, namespace: default, messagequeue: orders, service: orders-nodes}
             exp_annotations: {summary: "Prometheus finds no pod of the broker. `kubectl describe messagequeue` shows the reason."}
+  - interval: 1m
+    input_series:
+      - {series: 'up{namespace="default", service="orders-nodes", instance="a"}', values: "1x15 stale"}
+      - {series: 'warren_vhost_predeclared{namespace="default", service="orders-nodes", instance="a", vhost="billing"}', values: "1x15 stale"}
+      - {series: 'warren_vhost_declarations_not_ready{namespace="default", service="orders-nodes", instance="a", vhost="billing"}', values: "1x20"}
+      - {series: 'warren_vhost_last_dropped_copy_timestamp_seconds{namespace="default", service="orders-nodes", instance="a", vhost="billing"}', values: "0x11 700x3 stale"}
+      - {series: 'rabbitmq_detailed_queue_messages_ready{namespace="default", service="orders-nodes", instance="a", vhost="billing", queue="jobs"}', values: "1x20"}
+      - {series: 'rabbitmq_detailed_queue_consumers{namespace="default", service="orders-nodes", instance="a", vhost="billing", queue="jobs"}', values: "0x20"}
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: DeclarationsNotReady
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: billing, messagequeue: orders, service: orders-nodes, instance: a, vhost: billing}
+            exp_annotations:
+              summary: "A Queue or QueueAccess in the namespace billing is not ready. `kubectl get wq,wqa -o wide` shows the reason."
+      # The pod is gone by then.
+      - eval_time: 18m
+        alertname: SubscribedMessagesDropped
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: billing, messagequeue: orders, service: orders-nodes, instance: a, vhost: billing}
+            exp_annotations:
+              summary: "The virtual host billing loses messages of its subscriptions at a limit. `kubectl warren doctor` shows the remedy."
+      - eval_time: 15m
+        alertname: QueueHasNoConsumers
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: billing, messagequeue: orders, service: orders-nodes, instance: a, vhost: billing, queue: jobs}
+            exp_annotations:
+              summary: "The queue jobs in billing has messages and no consumers."

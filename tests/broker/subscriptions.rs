@@ -139,6 +139,11 @@ fn full_queue_of_a_subscriber_rejects_no_publish() -> Result<()> {
         [copies(&broker, "billing")?, copies(&broker, "audit")?],
         [(3, 7), (10, 0)]
     );
+    assert_eq!(
+        broker.api("/api/vhosts/billing")?["warnings"][0]["kind"],
+        "copies_dropped"
+    );
+    assert_eq!(broker.api("/api/vhosts/audit")?["warnings"], json!([]));
     broker.kill()?;
     assert_eq!(copies(&Broker::start(&directory)?, "billing")?.0, 3);
     Ok(())

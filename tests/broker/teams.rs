@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
 use warren_testkit::{Broker, Connection, DataDirectory, HTTP_OK, http_request, request_as};
 
@@ -268,5 +270,66 @@ fn team_reads_the_metrics_of_its_own_virtual_host_only() -> Result<()> {
         ensure!(page.contains(sample) && !page.contains(HIDDEN), "{page}");
     }
     assert_eq!(read(HIDDEN)?, read(ABSENT)?);
+    Ok(())
+}
+
+#[test]
+fn reached_limits_and_unready_declarations_have_warnings_and_metrics() -> Result<()> {
+    let teams = TwoTeams::start()?;
+    let broker = &teams.broker;
+    let set_limits = |value: u32| {
+        let limit = json!({ "value": value });
+        broker.put("/api/vhost-limits/hidden/max-connections", &limit)?;
+        broker.put("/api/vhost-limits/hidden/max-queues", &limit)
+    };
+    set_limits(2)?;
+    assert_eq!(broker.api("/api/vhosts/hidden")?["warnings"], json!([]));
+
+    set_limits(1)?;
+    let tags = json!({"tags": ["predeclared", "declarations-not-ready"]});
+    broker.put("/api/vhosts/hidden", &tags)?;
+    let vhost = broker.api("/api/vhosts/hidden")?;
+    let warnings = vhost["warnings"].as_array().context("no warnings")?;
+    let kinds: Vec<_> = warnings.iter().map(|it| &it["kind"]).collect();
+    assert_eq!(
+        kinds,
+        ["connection_limit", "queue_limit", "declarations_not_ready"]
+    );
+    let page = teams.scrape("/metrics", "Bearer first")?;
+    for name in [
+        "connections",
+        "max_connections",
+        "queues",
+        "max_queues",
+        "declarations_not_ready",
+    ] {
+        let sample = format!("warren_vhost_{name}{{vhost=\"hidden\"}} 1\n");
+        ensure!(page.contains(&sample), "{name}: {page}");
+    }
+    Ok(())
+}
+
+#[test]
+fn login_whose_token_cannot_be_reviewed_gets_the_reason_and_causes_a_problem() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let missing = directory.path().join("missing");
+    let config =
+        format!("[authentication.kubernetes]\naudience = 'warren'\ntoken_file = {missing:?}\n");
+    let broker = Broker::start_with_config(&directory, &config)?;
+    let claims = json!({"iss": "kubernetes", "sub": "system:serviceaccount:shop:app", "aud": "warren", "exp": u32::MAX, "kubernetes.io": {}});
+    let parts = [json!({"alg": "RS256"}), claims, json!("signature")];
+    let token = parts
+        .map(|part| BASE64_URL_SAFE_NO_PAD.encode(part.to_string()))
+        .join(".");
+    let refusal = Connection::open_as(broker.address, "", &token, "/")
+        .err()
+        .context("it was allowed")?;
+    ensure!(
+        format!("{refusal:#}").contains("cannot ask the API server"),
+        "{refusal:#}"
+    );
+    broker.wait_for_line(|line| line["kind"] == "token_review_failed")?;
+    let log = json!(broker.log_lines()).to_string();
+    ensure!(!log.contains("panic"), "{log}");
     Ok(())
 }

@@ -361,3 +361,89 @@ async fn retained_queue_keeps_its_policy_and_messages_beside_a_queue_that_differ
     }
     Ok(())
 }
+
+/// The queue `q` with one binding from `exchange`.
+fn bound_queue(exchange: &str) -> Value {
+    json!({"vhost": "shop", "name": "q", "bindings": [{"exchange": exchange, "routingKey": "k"}]})
+}
+
+#[tokio::test]
+async fn binding_stays_until_its_replacement_exists() -> Result<()> {
+    let mut managed = ManagedBroker::new()?;
+    for (exchange, expected) in [
+        ("amq.topic", "amq.topic"),
+        ("amq.dierct", "amq.topic"),
+        ("amq.direct", "amq.direct"),
+    ] {
+        let desired = namespace(&[], json!({"queues": [bound_queue(exchange)]}))?;
+        managed.declare(&desired).await?;
+        let path = "/api/queues/shop/q/bindings?columns=source";
+        let bindings = managed
+            .request_by_user(Method::GET, path, Value::Null)
+            .await?;
+        assert_eq!(bindings, json!([{"source": ""}, {"source": expected}]));
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn misspelt_argument_of_an_exchange_is_refused() -> Result<()> {
+    let exchange = json!({"vhost": "shop", "name": "x", "type": "topic", "arguments": {"alternate-exchang": "amq.fanout"}});
+    let desired = namespace(&[], json!({"exchanges": [exchange]}))?;
+    assert_eq!(
+        reasons(&ManagedBroker::new()?.declare(&desired).await?.topology),
+        [("exchange x in shop", ObjectReason::Refused)]
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn permissions_are_withdrawn_although_the_team_makes_its_bindings_unreadable() -> Result<()> {
+    let mut managed = ManagedBroker::new()?;
+    let withdrawn = namespace(&["app"], json!({"queues": [bound_queue("amq.topic")]}))?;
+    let mut granted = withdrawn.clone();
+    granted.state.users[0].rights =
+        serde_json::from_value(json!({"permissions": [{"vhost": "/", "write": ".*"}]}))?;
+    managed.declare(&granted).await?;
+    assert!(managed.exists("/api/permissions/%2F/app").await?);
+    for number in 0..100 {
+        let binding =
+            json!({"routing_key": number.to_string(), "arguments": {"note": "n".repeat(15_000)}});
+        managed
+            .request_by_user(Method::POST, "/api/bindings/shop/e/amq.topic/q/q", binding)
+            .await?;
+    }
+    assert!(managed.declare(&withdrawn).await.is_err());
+    assert!(!managed.exists("/api/permissions/%2F/app").await?);
+    Ok(())
+}
+
+#[tokio::test]
+async fn missing_dead_letter_queue_is_found_across_arguments_and_policy() -> Result<()> {
+    let queue = json!({"vhost": "shop", "name": "q", "arguments": {"x-dead-letter-exchange": ""}, "policy": {"dead-letter-routing-key": "typo"}});
+    let desired = namespace(&[], json!({"queues": [queue]}))?;
+    assert_eq!(
+        reasons(&ManagedBroker::new()?.declare(&desired).await?.topology),
+        [("policy q in shop", ObjectReason::ExchangeMissing)]
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn subscription_replaces_an_exchange_without_its_source() -> Result<()> {
+    let mut managed = ManagedBroker::new()?;
+    managed.declare(&namespace(&[], json!({}))?).await?;
+    let path = "/api/exchanges/shop/bank%2Fx";
+    let mut exchange = json!({"vhost": "shop", "name": "bank/x", "type": "topic", "durable": true, "internal": true});
+    managed
+        .request_by_user(Method::PUT, path, exchange.clone())
+        .await?;
+    exchange["arguments"] = json!({"x-source-vhost": "bank"});
+    let desired = namespace(&[], json!({"exchanges": [exchange]}))?;
+    assert_eq!(managed.declare(&desired).await?.topology, []);
+    let found = managed
+        .request_by_user(Method::GET, path, Value::Null)
+        .await?;
+    assert_eq!(found["arguments"], exchange["arguments"]);
+    Ok(())
+}

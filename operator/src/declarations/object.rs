@@ -100,6 +100,23 @@ impl BrokerObject {
         }
     }
 
+    /// Returns the queue or exchange that gets the messages, if this is a binding.
+    pub(crate) fn destination(&self) -> Option<Self> {
+        let Self::Binding {
+            vhost,
+            destination,
+            to,
+            ..
+        } = self
+        else {
+            return None;
+        };
+        Some(match to {
+            DestinationType::Queue => Self::Queue(vhost.clone(), destination.clone()),
+            DestinationType::Exchange => Self::Exchange(vhost.clone(), destination.clone()),
+        })
+    }
+
     /// Returns whether the object gives access to messages: a user, or a policy with subscribers.
     pub(crate) fn grants_access(&self) -> bool {
         self.is_user() || self.subscribed_exchange().is_some()

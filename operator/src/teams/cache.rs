@@ -25,8 +25,8 @@ pub(super) fn shrink_metadata(object: &mut impl Resource) {
     metadata.finalizers = None;
 }
 
-/// Marks a Queue beyond [`SPEC_LENGTH_MAX`], and removes its settings and exchanges. Subscribers stay if they fit, because
-/// they would otherwise miss messages.
+/// Marks a Queue beyond [`SPEC_LENGTH_MAX`], and removes its settings and exchanges. Subscribers and senders stay if
+/// they fit, because a refused edit must not cut off other teams.
 pub(super) fn shrink_queue(queue: &mut NamespaceQueue) {
     shrink_metadata(queue);
     let spec = &mut queue.spec;
@@ -34,9 +34,10 @@ pub(super) fn shrink_queue(queue: &mut NamespaceQueue) {
         return;
     }
     spec.settings = QueueSettings::default();
-    spec.exchanges.retain(|it| !it.subscribers.is_empty());
+    spec.exchanges
+        .retain(|it| !it.subscribers.is_empty() || !it.open_to.is_empty());
     for exchange in &mut spec.exchanges {
-        (exchange.arguments, exchange.open_to) = Default::default();
+        exchange.arguments.clear();
     }
     if !fits(&spec.exchanges) {
         spec.exchanges.clear();

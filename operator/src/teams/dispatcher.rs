@@ -20,7 +20,7 @@ use tracing::{debug, warn};
 
 use super::cache::{shrink_access, shrink_metadata, shrink_queue};
 use super::retained::RetainedQueues;
-use super::status::is_declared;
+use super::status::{has_own_vhost, is_declared};
 use super::worker::Worker;
 use super::{Offer, Team, TeamInput, TeamsOptions};
 use crate::api::names::QueueRef;
@@ -157,12 +157,7 @@ fn sorted<K: Resource<DynamicType = ()> + Clone>(stores: &[Store<K>]) -> Vec<Arc
 
 /// Adds the exchanges of `queue` to the teams that it names.
 fn open_exchanges(queue: &NamespaceQueue, teams: &mut HashMap<Team, TeamInput>) {
-    // A refused Queue has no virtual host. One with the name of its namespace can belong to others.
-    if queue
-        .status
-        .as_ref()
-        .is_none_or(|it| it.virtual_host.is_none())
-    {
+    if !queue.status.as_ref().is_some_and(has_own_vhost) {
         return;
     }
     for exchange in &queue.spec.exchanges {

@@ -16,6 +16,7 @@
 mod ca;
 mod cache;
 mod dispatcher;
+mod health;
 mod plan;
 mod retained;
 mod status;

@@ -14,6 +14,8 @@ const RECONCILING: &str = "Reconciling";
 pub(super) enum Reason {
     Declared,
     PublishersBlocked,
+    MessagesDropped,
+    LimitReached,
     MessageQueueMissing,
     BrokerUnavailable,
     ExchangeMissing,
@@ -36,7 +38,10 @@ impl Reason {
     /// fail at Stalled, so a missing object is Reconciling.
     fn condition(self) -> Option<&'static str> {
         match self {
-            Self::Declared | Self::PublishersBlocked => None,
+            Self::Declared
+            | Self::PublishersBlocked
+            | Self::MessagesDropped
+            | Self::LimitReached => None,
             Self::MessageQueueMissing
             | Self::BrokerUnavailable
             | Self::ExchangeMissing
@@ -81,8 +86,8 @@ impl Verdict {
     /// must be able to deploy the consumers that end this state.
     pub(super) fn publishers_blocked(limit: &str) -> Self {
         let message = format!(
-            "the messages of this namespace have reached its limit of {limit}, so its publishers wait, except for a small reserve, and messages of its subscriptions are dropped: consume or purge messages, or \
-             ask for more namespaceLimits.storedBytes"
+            "the messages of this namespace have reached its limit of {limit}, so its publishers wait, except for a small reserve, and messages of its subscriptions are dropped. Consume or purge messages, \
+             shorten the retention of streams, or ask for more namespaceLimits.storedBytes. `kubectl warren queues` also lists the queues of deleted Queues"
         );
         Self::accepted(Reason::PublishersBlocked, message)
     }
@@ -108,7 +113,7 @@ impl Verdict {
     }
 
     pub(super) fn is_ready(&self) -> bool {
-        matches!(self.reason, Reason::Declared | Reason::PublishersBlocked)
+        self.reason.condition().is_none()
     }
 }
 
@@ -215,6 +220,13 @@ pub(super) fn is_declared(status: &QueueStatus, generation: Option<i64>) -> bool
         && !status.conditions.iter().any(is_obstacle)
 }
 
+/// Returns whether the virtual host with the name of the Queue's namespace is known to belong to that namespace.
+pub(super) fn has_own_vhost(status: &QueueStatus) -> bool {
+    // Only the objects of an admitted namespace get this reason.
+    let too_long = Reason::TooLong.name();
+    status.virtual_host.is_some() || status.conditions.iter().any(|it| it.reason == too_long)
+}
+
 /// Returns whether two statuses differ at most in the order of their conditions, which the API
 /// server chooses.
 pub(super) fn is_same(one: &QueueStatus, other: &QueueStatus) -> bool {
@@ -262,6 +274,14 @@ mod tests {
         assert!(!is_declared(&status(Reason::Declared), Some(2)));
         assert!(!is_declared(&status(Reason::Refused), Some(1)));
         assert!(!is_declared(&status(Reason::BrokerUnavailable), Some(1)));
+    }
+
+    #[test]
+    fn queue_that_is_too_long_still_has_its_own_virtual_host() {
+        let none = QueueStatus::default();
+        let status = |reason| input(&none, 1).status(&Verdict::refused(reason, String::new()));
+        assert!(has_own_vhost(&status(Reason::TooLong)));
+        assert!(!has_own_vhost(&status(Reason::VirtualHostTaken)));
     }
 
     #[test]

@@ -1,8 +1,7 @@
 //! The worker of one team: keeps its objects in the broker, and writes their statuses.
 //!
 //! It synchronizes at once when a specification changes, and otherwise at least once a minute. That
-//! check costs one call to the broker while the broker's topology is unchanged, and one more with a limit
-//! of stored bytes.
+//! check costs two calls to the broker while the broker's topology is unchanged.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Debug;
@@ -24,6 +23,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tracing::{debug, info, warn};
 
+use super::health::VhostHealth;
 use super::plan::{TeamPlan, admit};
 use super::retained::RetainedQueues;
 use super::status::{Reason, StatusInput, Verdict, is_same};
@@ -183,6 +183,13 @@ impl Worker {
     }
 
     async fn try_synchronize(&mut self, input: &TeamInput) -> Result<Outcome, SyncError> {
+        let mut outcome = self.apply(input).await?;
+        self.check_health(input, &mut outcome).await?;
+        Ok(outcome)
+    }
+
+    /// Declares the team's objects, or ends its access.
+    async fn apply(&mut self, input: &TeamInput) -> Result<Outcome, SyncError> {
         let Some(broker) = &input.broker else {
             self.scaling.remove(&self.scaling_key());
             return self.without_broker(input).await;
@@ -217,9 +224,6 @@ impl Worker {
             replace_ready(&mut verdicts, &input.accesses, &verdict);
         }
         self.check_service_accounts(input, &mut verdicts).await?;
-        if let Some(verdict) = self.check_stored_bytes(broker).await? {
-            replace_ready(&mut verdicts, &input.queues, &verdict);
-        }
         Ok(Outcome::Applied(verdicts))
     }
 
@@ -261,23 +265,34 @@ impl Worker {
         Ok(())
     }
 
-    /// Returns the verdict for Queues if the limit of stored bytes blocks the team's publishers.
-    async fn check_stored_bytes(
-        &mut self,
-        broker: &SharedBroker,
-    ) -> Result<Option<Verdict>, BrokerError> {
-        let Some(limit) = &broker.settings.limits.stored_bytes else {
-            return Ok(None);
+    /// Records in the broker whether the team's objects are ready, and adds the limits that it has reached to their verdicts.
+    async fn check_health(
+        &self,
+        input: &TeamInput,
+        outcome: &mut Outcome,
+    ) -> Result<(), BrokerError> {
+        let Some(broker) = input
+            .broker
+            .as_ref()
+            .filter(|it| it.settings.endpoint.is_some())
+        else {
+            return Ok(());
         };
         let api = broker.api()?;
-        let sync = NamespaceSync::new(
-            &api,
-            &broker.settings.uid,
-            &self.team.namespace,
-            &mut self.cache,
-        );
-        let is_blocked = sync.are_publishers_blocked().await?;
-        Ok(is_blocked.then(|| Verdict::publishers_blocked(&limit.0)))
+        let health = VhostHealth::read(&api, &self.team.namespace).await?;
+        let Outcome::Applied(verdicts) = outcome else {
+            return health.record_readiness(&api, input.is_empty()).await;
+        };
+        for queue in &input.queues {
+            if let Some(verdict) = health.of_queue(queue, &broker.settings.limits) {
+                replace_ready(verdicts, std::slice::from_ref(queue), &verdict);
+            }
+        }
+        if let Some(verdict) = health.of_access() {
+            replace_ready(verdicts, &input.accesses, &verdict);
+        }
+        let is_ready = verdicts.values().all(Verdict::is_ready);
+        health.record_readiness(&api, is_ready).await
     }
 
     /// Handles a MessageQueue that is missing, paused, or not reconciled yet.

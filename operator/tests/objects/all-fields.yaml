@@ -909,17 +909,73 @@ spec:
     - alert: VirtualHostFull
       expr: >-
         label_replace((warren_vhost_blocked > 0 and warren_vhost_max_stored_bytes) and
-        on(instance) up{namespace="default", service="orders-nodes"} and on(vhost)
-        warren_vhost_predeclared{namespace="default", service="orders-nodes"}, "namespace",
-        "$1", "vhost", "(.+)") or ((warren_vhost_blocked > 0 and
-        warren_vhost_max_stored_bytes) and on(instance) up{namespace="default", service="orders-nodes"} unless
-        on(vhost) warren_vhost_predeclared{namespace="default", service="orders-nodes"})
+        on(namespace, service) max_over_time(up{namespace="default",
+        service="orders-nodes"}[10m]) and on(vhost)
+        max_over_time(warren_vhost_predeclared{namespace="default", service="orders-nodes"}[10m]), "namespace", "$1", "vhost", "(.+)") or
+        ((warren_vhost_blocked > 0 and warren_vhost_max_stored_bytes) and on(namespace, service)
+        max_over_time(up{namespace="default", service="orders-nodes"}[10m]) unless
+        on(vhost) max_over_time(warren_vhost_predeclared{namespace="default",
+        service="orders-nodes"}[10m]))
       for: 5m
       labels:
         messagequeue: orders
         severity: warning
       annotations:
         summary: "The virtual host {{ $labels.vhost }} has reached max-stored-bytes: publishers wait."
+    - alert: DeclarationsNotReady
+      expr: >-
+        label_replace((warren_vhost_declarations_not_ready > 0) and on(namespace,
+        service) max_over_time(up{namespace="default", service="orders-nodes"}[10m]) and
+        on(vhost) max_over_time(warren_vhost_predeclared{namespace="default",
+        service="orders-nodes"}[10m]), "namespace", "$1", "vhost", "(.+)") or
+        ((warren_vhost_declarations_not_ready > 0) and on(namespace, service) max_over_time(up{namespace="default",
+        service="orders-nodes"}[10m]) unless on(vhost)
+        max_over_time(warren_vhost_predeclared{namespace="default", service="orders-nodes"}[10m]))
+      for: 5m
+      labels:
+        messagequeue: orders
+        severity: warning
+      annotations:
+        summary: >-
+          A Queue or QueueAccess in the namespace {{ $labels.vhost }} is not ready.
+          `kubectl get wq,wqa -o wide` shows the reason.
+    - alert: SubscribedMessagesDropped
+      expr: >-
+        label_replace((time() -
+        max_over_time(warren_vhost_last_dropped_copy_timestamp_seconds[10m]) < 600) and on(namespace, service)
+        max_over_time(up{namespace="default", service="orders-nodes"}[10m]) and on(vhost)
+        max_over_time(warren_vhost_predeclared{namespace="default", service="orders-nodes"}[10m]), "namespace", "$1",
+        "vhost", "(.+)") or ((time() -
+        max_over_time(warren_vhost_last_dropped_copy_timestamp_seconds[10m]) < 600) and on(namespace, service)
+        max_over_time(up{namespace="default", service="orders-nodes"}[10m]) unless on(vhost)
+        max_over_time(warren_vhost_predeclared{namespace="default", service="orders-nodes"}[10m]))
+      labels:
+        messagequeue: orders
+        severity: critical
+      annotations:
+        summary: >-
+          The virtual host {{ $labels.vhost }} loses messages of its subscriptions at a
+          limit. `kubectl warren doctor` shows the remedy.
+    - alert: QueueHasNoConsumers
+      expr: >-
+        label_replace(((rabbitmq_detailed_queue_consumers{queue!~".+[.]dead-letters"}
+        == 0) and on(instance, vhost, queue) (rabbitmq_detailed_queue_messages_ready > 0))
+        and on(namespace, service) max_over_time(up{namespace="default",
+        service="orders-nodes"}[10m]) and on(vhost)
+        max_over_time(warren_vhost_predeclared{namespace="default", service="orders-nodes"}[10m]), "namespace", "$1", "vhost", "(.+)") or
+        (((rabbitmq_detailed_queue_consumers{queue!~".+[.]dead-letters"} == 0) and
+        on(instance, vhost, queue) (rabbitmq_detailed_queue_messages_ready > 0)) and on(namespace,
+        service) max_over_time(up{namespace="default", service="orders-nodes"}[10m])
+        unless on(vhost) max_over_time(warren_vhost_predeclared{namespace="default",
+        service="orders-nodes"}[10m]))
+      for: 10m
+      labels:
+        messagequeue: orders
+        severity: warning
+      annotations:
+        summary: >-
+          The queue {{ $labels.queue }} in {{ $labels.vhost }} has messages and no
+          consumers.
 ---
 apiVersion: v1
 kind: Service

@@ -522,8 +522,8 @@ spec:
           the reason.
     - alert: VirtualHostFull
       expr: >-
-        (warren_vhost_blocked > 0 and warren_vhost_max_stored_bytes) and on(instance)
-        up{namespace="default", service="hello-nodes"}
+        (warren_vhost_blocked > 0 and warren_vhost_max_stored_bytes) and on(namespace,
+        service) max_over_time(up{namespace="default", service="hello-nodes"}[10m])
       for: 5m
       labels:
         messagequeue: hello
@@ -531,3 +531,43 @@ spec:
         severity: warning
       annotations:
         summary: "The virtual host {{ $labels.vhost }} has reached max-stored-bytes: publishers wait."
+    - alert: DeclarationsNotReady
+      expr: >-
+        (warren_vhost_declarations_not_ready > 0) and on(namespace, service)
+        max_over_time(up{namespace="default", service="hello-nodes"}[10m])
+      for: 5m
+      labels:
+        messagequeue: hello
+        namespace: default
+        severity: warning
+      annotations:
+        summary: >-
+          A Queue or QueueAccess in the namespace {{ $labels.vhost }} is not ready.
+          `kubectl get wq,wqa -o wide` shows the reason.
+    - alert: SubscribedMessagesDropped
+      expr: >-
+        (time() - max_over_time(warren_vhost_last_dropped_copy_timestamp_seconds[10m])
+        < 600) and on(namespace, service) max_over_time(up{namespace="default",
+        service="hello-nodes"}[10m])
+      labels:
+        messagequeue: hello
+        namespace: default
+        severity: critical
+      annotations:
+        summary: >-
+          The virtual host {{ $labels.vhost }} loses messages of its subscriptions at a
+          limit. `kubectl warren doctor` shows the remedy.
+    - alert: QueueHasNoConsumers
+      expr: >-
+        ((rabbitmq_detailed_queue_consumers{queue!~".+[.]dead-letters"} == 0) and
+        on(instance, vhost, queue) (rabbitmq_detailed_queue_messages_ready > 0)) and
+        on(namespace, service) max_over_time(up{namespace="default", service="hello-nodes"}[10m])
+      for: 10m
+      labels:
+        messagequeue: hello
+        namespace: default
+        severity: warning
+      annotations:
+        summary: >-
+          The queue {{ $labels.queue }} in {{ $labels.vhost }} has messages and no
+          consumers.

@@ -24,6 +24,7 @@ mod statistics_json;
 #[cfg(test)]
 mod tests;
 mod ui;
+mod vhost_warnings;
 
 use std::sync::Arc;
 

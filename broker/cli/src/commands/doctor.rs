@@ -17,7 +17,7 @@ Examples:
 /// The first queues by urgency.
 const QUEUES: &str = "/api/warren/queues?page=1&page_size=20";
 
-const VHOSTS: &str = "/api/vhosts?disable_stats=true&columns=name,publishers_blocked";
+const VHOSTS: &str = "/api/vhosts?disable_stats=true&columns=name,publishers_blocked,warnings";
 
 const MEMBERS: &str = "/api/warren/members";
 
@@ -71,7 +71,7 @@ impl Doctor {
 
     fn find(&self) -> Result<Problems, CommandError> {
         let mut alarms = status::read_alarms(&self.client)?;
-        alarms.extend(self.full_vhosts()?);
+        alarms.extend(self.vhost_warnings()?);
         let mut nodes = status::read_problems(&self.client)?;
         nodes.extend(self.missing_voters()?);
         let call = Call::get("the queues cannot be diagnosed", QUEUES, MANAGEMENT);
@@ -126,19 +126,23 @@ impl Doctor {
         Ok(problems)
     }
 
-    /// Describes the virtual hosts that have reached their limit of stored bytes.
-    fn full_vhosts(&self) -> Result<Vec<String>, CommandError> {
+    /// Describes the virtual hosts that have reached a limit or miss messages.
+    fn vhost_warnings(&self) -> Result<Vec<String>, CommandError> {
         let call = Call::get("the virtual hosts cannot be read", VHOSTS, MANAGEMENT);
         let vhosts = response_json(&self.client.call(&call)?);
-        let all = vhosts.as_array().into_iter().flatten();
-        let full = all.filter(|vhost| vhost["publishers_blocked"] == true);
-        let describe = |vhost: &Value| {
-            let name = escape_control_characters(vhost["name"].as_str().unwrap_or_default());
-            format!(
-                "the virtual host {name} has reached max-stored-bytes: its publishers wait, and messages of its subscriptions are dropped"
-            )
-        };
-        Ok(full.map(describe).collect())
+        let text = |value: &Value| escape_control_characters(value.as_str().unwrap_or_default());
+        let mut lines = Vec::new();
+        for vhost in vhosts.as_array().into_iter().flatten() {
+            if vhost["publishers_blocked"] == true {
+                lines.push(format!(
+                    "the virtual host {} has reached max-stored-bytes: its publishers wait, and messages of its subscriptions are dropped",
+                    text(&vhost["name"])
+                ));
+            }
+            let warnings = vhost["warnings"].as_array().into_iter().flatten();
+            lines.extend(warnings.map(|warning| text(&warning["message"])));
+        }
+        Ok(lines)
     }
 }
 

@@ -78,6 +78,7 @@ mod tests;
 pub use access_control::{Identity, OpenConnections, Resource, Verb};
 pub use administration::{Administration, PolicyDeclaration};
 pub use administration_change::AdministrationChange;
+pub use arguments::exchange::EXCHANGE_ARGUMENTS;
 pub use change::{Change, ChangeError};
 pub use pattern::{Pattern, PatternError};
 pub use permission_records::{Permission, PermissionsRecord, TopicPermissionsRecord};

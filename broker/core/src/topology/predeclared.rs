@@ -18,14 +18,25 @@ use super::vhost::Vhost;
 /// Tag of a virtual host.
 const PREDECLARED_TAG: &str = "predeclared";
 
+/// Tag that the operator sets while a Queue or QueueAccess of the team is not ready.
+const NOT_READY_TAG: &str = "declarations-not-ready";
+
 /// Argument with the name of the tool that declares a queue or exchange.
 pub(super) const MANAGED_BY: &str = "x-managed-by";
 
 impl Vhost {
     /// Returns whether the virtual host has the tag `predeclared`.
     pub fn belongs_to_team(&self) -> bool {
-        let tags = &self.record().tags;
-        tags.iter().any(|tag| &**tag == PREDECLARED_TAG)
+        self.has_tag(PREDECLARED_TAG)
+    }
+
+    /// Returns whether the virtual host has the tag `declarations-not-ready`.
+    pub fn has_unready_declarations(&self) -> bool {
+        self.has_tag(NOT_READY_TAG)
+    }
+
+    fn has_tag(&self, name: &str) -> bool {
+        self.record().tags.iter().any(|tag| &**tag == name)
     }
 }
 

@@ -21,7 +21,7 @@ use super::vhost::Vhost;
 pub(super) const SUBSCRIBERS: &str = "subscribers";
 
 /// Argument of a subscription exchange. The name alone is ambiguous, because names of virtual hosts can contain `/`.
-const SOURCE_VHOST: &str = "x-source-vhost";
+pub(super) const SOURCE_VHOST: &str = "x-source-vhost";
 
 impl Topology {
     /// Like [`Vhost::route`], and adds the queues of subscribers.

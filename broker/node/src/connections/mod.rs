@@ -345,6 +345,11 @@ impl Connections {
         })
     }
 
+    /// Returns the number of connections that count against the limit of a virtual host.
+    pub fn count_in_vhost(&self, vhost: &str) -> usize {
+        count_of(&self.counts().by_vhost, vhost)
+    }
+
     fn counts(&self) -> MutexGuard<'_, OpenCounts> {
         self.opened.lock()
     }

@@ -1,14 +1,16 @@
-//! Metrics of virtual hosts that have limits of bytes or belong to teams.
+//! Metrics of virtual hosts that have limits or belong to teams.
+
+use warren_core::topology::Vhost;
 
 use super::MonitoringHandles;
 use super::selection::Selection;
 use super::text::{Family, TextWriter};
-use crate::overload::vhost_quotas::VhostQuota;
+use crate::overload::vhost_quotas::{DroppedCopies, VhostQuota};
 
 /// A metric of quotas. A quota without a value has no sample.
 type QuotaFamily = (Family, fn(&VhostQuota) -> Option<u64>);
 
-const FAMILIES: [QuotaFamily; 5] = [
+const QUOTA_FAMILIES: [QuotaFamily; 5] = [
     (
         Family::gauge(
             "stored_bytes",
@@ -43,15 +45,74 @@ const FAMILIES: [QuotaFamily; 5] = [
     ),
 ];
 
-const TEAM: Family = Family::gauge(
-    "predeclared",
-    "1 for each virtual host with the tag predeclared, which belongs to the namespace of its name",
-);
+/// A metric of virtual hosts. A virtual host without a value has no sample.
+type VhostFamily = (Family, fn(&Vhost, &MonitoringHandles) -> Option<u64>);
 
-const DROPPED_COPIES: Family = Family::counter(
-    "dropped_copies_total",
-    "Copies of subscribed messages that were dropped at a limit, by virtual host of the subscriber",
-);
+const VHOST_FAMILIES: [VhostFamily; 8] = [
+    (
+        Family::gauge(
+            "predeclared",
+            "1 for each virtual host with the tag predeclared, which belongs to the namespace of its name",
+        ),
+        |vhost, _| vhost.belongs_to_team().then_some(1),
+    ),
+    (
+        Family::gauge(
+            "declarations_not_ready",
+            "1 while a Queue or QueueAccess is not ready, by virtual host of its namespace",
+        ),
+        |vhost, _| {
+            vhost
+                .belongs_to_team()
+                .then(|| vhost.has_unready_declarations().into())
+        },
+    ),
+    (
+        Family::counter(
+            "dropped_copies_total",
+            "Copies of subscribed messages that were dropped at a limit, by virtual host of the subscriber",
+        ),
+        |vhost, handles| Some(dropped_copies(vhost, handles)?.count),
+    ),
+    (
+        Family::gauge(
+            "last_dropped_copy_timestamp_seconds",
+            "Time of the last dropped copy of a subscribed message, or 0, by virtual host of the subscriber",
+        ),
+        |vhost, handles| dropped_copies(vhost, handles)?.last_at.try_into().ok(),
+    ),
+    (
+        Family::gauge("queues", "Queues, by virtual host with a limit of queues"),
+        |vhost, _| {
+            let is_limited = vhost.record().limits.max_queues.is_some();
+            is_limited.then(|| vhost.queue_count() as u64)
+        },
+    ),
+    (
+        Family::gauge("max_queues", "Limit of queues, by virtual host"),
+        |vhost, _| vhost.record().limits.max_queues.map(u64::from),
+    ),
+    (
+        Family::gauge(
+            "connections",
+            "Open connections, by virtual host with a limit of connections",
+        ),
+        |vhost, handles| {
+            let is_limited = vhost.record().limits.max_connections.is_some();
+            is_limited.then(|| handles.connections.count_in_vhost(vhost.name()) as u64)
+        },
+    ),
+    (
+        Family::gauge("max_connections", "Limit of connections, by virtual host"),
+        |vhost, _| vhost.record().limits.max_connections.map(u64::from),
+    ),
+];
+
+fn dropped_copies(vhost: &Vhost, handles: &MonitoringHandles) -> Option<DroppedCopies> {
+    let dropped = handles.quotas.dropped_copies(vhost.name());
+    // Prometheus sees the first increase only if the series has existed before.
+    (dropped.count > 0 || vhost.belongs_to_team()).then_some(dropped)
+}
 
 /// Writes the metrics of the selected virtual hosts in Prometheus' text format.
 pub(super) fn write(text: &mut TextWriter, handles: &MonitoringHandles, selection: &Selection) {
@@ -59,7 +120,7 @@ pub(super) fn write(text: &mut TextWriter, handles: &MonitoringHandles, selectio
     let mut quotas = handles.quotas.all();
     quotas.retain(|vhost, _| selection.takes_vhost(vhost));
     if !quotas.is_empty() {
-        for (family, of) in FAMILIES {
+        for (family, of) in QUOTA_FAMILIES {
             own.family(&family);
             for (vhost, quota) in &quotas {
                 if let Some(value) = of(quota) {
@@ -69,25 +130,14 @@ pub(super) fn write(text: &mut TextWriter, handles: &MonitoringHandles, selectio
         }
     }
     let topology = handles.topology.load();
-    let selected = || {
-        topology
-            .vhosts()
-            .filter(|vhost| selection.takes_vhost(vhost.name()))
-    };
-    own.family(&TEAM);
-    for vhost in selected().filter(|vhost| vhost.belongs_to_team()) {
-        own.sample(TEAM.name, &[("vhost", vhost.name())], 1.0);
-    }
-    own.family(&DROPPED_COPIES);
-    for vhost in selected() {
-        let dropped = handles.quotas.dropped_copies(vhost.name());
-        // Prometheus sees the first increase only if the series has existed before.
-        if dropped > 0 || vhost.belongs_to_team() {
-            own.sample(
-                DROPPED_COPIES.name,
-                &[("vhost", vhost.name())],
-                dropped as f64,
-            );
+    for (family, of) in VHOST_FAMILIES {
+        own.family(&family);
+        for vhost in topology.vhosts() {
+            if selection.takes_vhost(vhost.name())
+                && let Some(value) = of(vhost, handles)
+            {
+                own.sample(family.name, &[("vhost", vhost.name())], value as f64);
+            }
         }
     }
     text.append(&own.take());

@@ -18,6 +18,7 @@ use warren_core::queue::QueueFilter;
 use warren_core::session::Counts;
 use warren_core::topology::{Route, SubscriberCopies, Topology, Vhost, VhostLimits};
 use warren_platform::sync::{Mutex, RwLock};
+use warren_platform::wall_clock::unix_seconds;
 
 use super::stored_bytes::{Claim, StoredBytes, UNKNOWN};
 use crate::connections::Connections;
@@ -38,8 +39,17 @@ pub struct VhostQuotas {
     by_vhost: RwLock<BTreeMap<Arc<str>, Arc<VhostQuota>>>,
     /// Requests a measurement of the quotas that are due.
     due: Arc<Notify>,
-    /// Number of copies that subscribers did not get, by their virtual host.
-    dropped_copies: Mutex<BTreeMap<Arc<str>, u64>>,
+    /// Copies that subscribers did not get, by their virtual host.
+    dropped_copies: Mutex<BTreeMap<Arc<str>, DroppedCopies>>,
+}
+
+/// The copies that one subscriber did not get since this node leads.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct DroppedCopies {
+    /// Number of copies.
+    pub count: u64,
+    /// Time of the last one in seconds since 1970, or 0 without one.
+    pub last_at: i64,
 }
 
 /// The limits of one virtual host, and their use. Other limits get a new value.
@@ -120,16 +130,24 @@ impl VhostQuotas {
 
     /// Counts copies that a subscriber did not get.
     pub(crate) fn record_dropped_copies(&self, vhost: &Arc<str>, count: u64) {
-        *self
-            .dropped_copies
-            .lock()
-            .entry(Arc::clone(vhost))
-            .or_default() += count;
+        let now = unix_seconds();
+        let mut all = self.dropped_copies.lock();
+        let dropped = all.entry(Arc::clone(vhost)).or_default();
+        dropped.count += count;
+        // The counter ends with this process, perhaps before a scrape. The log gets one line for each minute with drops.
+        if dropped.last_at / 60 != now / 60 {
+            warn!(%vhost, total = dropped.count, "dropping messages of subscriptions, because the subscriber has reached a limit");
+        }
+        dropped.last_at = now;
     }
 
-    /// Returns the number of copies that a subscriber did not get since this node leads.
-    pub fn dropped_copies(&self, vhost: &str) -> u64 {
-        self.dropped_copies.lock().get(vhost).copied().unwrap_or(0)
+    /// Returns the copies that a subscriber did not get.
+    pub fn dropped_copies(&self, vhost: &str) -> DroppedCopies {
+        self.dropped_copies
+            .lock()
+            .get(vhost)
+            .copied()
+            .unwrap_or_default()
     }
 
     /// Returns all quotas by the name of their virtual host.

@@ -16,20 +16,26 @@ pub(crate) const DELAYED_EXCHANGE: &str = "x-delayed-message";
 
 impl Sync<'_> {
     /// Like [`Self::delete_all`], but a queue that stays keeps its policy and its queue for dead
-    /// letters, because its consumers can still reject messages.
+    /// letters, because its consumers can still reject messages. A destination keeps its earlier bindings while the
+    /// broker refuses a new one, which may be their misspelt replacement.
     pub(super) async fn delete_leftovers(
         &mut self,
         leftovers: Vec<BrokerObject>,
         inherited: &[BrokerObject],
         desired: &DesiredState,
     ) -> Result<Vec<BrokerObject>, BrokerError> {
+        let mut refused = desired.objects();
+        refused.retain(|object| self.has_problem(object));
+        let (mut kept, leftovers): (Vec<_>, Vec<_>) = leftovers
+            .into_iter()
+            .partition(|old| refused.iter().any(|new| have_same_destination(old, new)));
         let (later, first): (Vec<_>, Vec<_>) = leftovers.iter().cloned().partition(|object| {
             // The broker deletes a virtual host only after its queues for dead letters.
             matches!(object, BrokerObject::Vhost(_))
                 || serves_one_of(object, &leftovers)
                 || serves_one_of(object, inherited)
         });
-        let mut kept = self.delete_all(first, desired).await?;
+        kept.extend(self.delete_all(first, desired).await?);
         let (needed, unused): (Vec<_>, Vec<_>) = later
             .into_iter()
             .partition(|object| serves_one_of(object, &kept) || serves_one_of(object, inherited));
@@ -104,6 +110,11 @@ fn serves_one_of(object: &BrokerObject, others: &[BrokerObject]) -> bool {
         _ => return false,
     };
     queue.is_some_and(|queue| others.contains(&BrokerObject::Queue(vhost.clone(), queue.into())))
+}
+
+/// Returns whether both objects are bindings to the same queue or exchange.
+fn have_same_destination(one: &BrokerObject, other: &BrokerObject) -> bool {
+    one.destination().is_some() && one.destination() == other.destination()
 }
 
 fn is_delayed_exchange(found: &Value) -> bool {

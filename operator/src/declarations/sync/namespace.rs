@@ -189,15 +189,6 @@ impl<'a> NamespaceSync<'a> {
         Ok(())
     }
 
-    /// Returns whether a limit of the virtual host blocks its publishers.
-    ///
-    /// # Errors
-    /// The broker does not respond.
-    pub(crate) async fn are_publishers_blocked(&self) -> Result<bool, BrokerError> {
-        let vhost = self.read_vhost().await?.unwrap_or_default();
-        Ok(vhost["publishers_blocked"] == true)
-    }
-
     /// Makes the broker match `desired`. The virtual host belongs to `uid` afterwards.
     ///
     /// # Errors
@@ -213,12 +204,15 @@ impl<'a> NamespaceSync<'a> {
         let mut records = stored.clone();
         records.adopt(&objects);
         records.adopt(&settings_of_queues(&stored.inherited, &objects));
-        // Revoked access must not wait for other objects, or for room in the list.
+        // Deleted and changed access comes first. A team can make each later step fail, and would keep its permissions.
         self.delete_users(&mut records.own, &needed).await?;
         records.inherited = self.keep_inherited(&records.inherited).await?;
         if !self.declare_vhost(uid, &desired.home).await? {
             return Ok(());
         }
+        let mut known_grants = records.own.clone();
+        known_grants.retain(BrokerObject::grants_access);
+        self.declare_among(&desired.state, &known_grants).await?;
         let desired = &self.without_refused_queues(desired, &records).await?;
         needed.extend(desired.kept.iter().map(key));
         let is_needed = |object: &BrokerObject| needed.contains(&key(object));
@@ -226,19 +220,14 @@ impl<'a> NamespaceSync<'a> {
         let mut objects = desired.state.objects();
         objects.retain(|object| !foreign.contains(object));
         self.add_new(&mut records, objects);
-        if records != stored
-            && let Err(error) = self.declared.write(self.sync.api, &records).await
-        {
-            // Known users can have lost permissions.
-            self.declare_users(&desired.state, &stored).await?;
-            return Err(error);
+        if records != stored {
+            self.declared.write(self.sync.api, &records).await?;
         }
         self.sync
             .declare_limits(self.namespace, &desired.limits)
             .await?;
-        self.declare_topology(&desired.state, &[&records.own[..], &foreign].concat())
+        self.declare_among(&desired.state, &[&records.own[..], &foreign].concat())
             .await?;
-        self.declare_users(&desired.state, &records).await?;
         self.declare_pauses(desired).await?;
         let (mut kept, leftovers): (Vec<_>, Vec<_>) = records
             .own
@@ -354,23 +343,8 @@ impl<'a> NamespaceSync<'a> {
         records.own.sort_by_key(|object| !object.is_user());
     }
 
-    /// Declares the users that are in `records`.
-    async fn declare_users(
-        &mut self,
-        desired: &DesiredState,
-        records: &Records,
-    ) -> Result<(), BrokerError> {
-        for user in &desired.users {
-            let object = BrokerObject::User(user.name.clone());
-            if records.all().any(|known| *known == object) {
-                self.sync.declare_user(user).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Declares the other objects that are in `owned`.
-    async fn declare_topology(
+    /// Declares the desired objects that are in `owned`. Users come last, so that a new one finds its queues.
+    async fn declare_among(
         &mut self,
         desired: &DesiredState,
         owned: &[BrokerObject],
@@ -378,7 +352,13 @@ impl<'a> NamespaceSync<'a> {
         let owned: HashSet<String> = owned.iter().map(key).collect();
         let mut declarations = desired.topology();
         declarations.retain(|it| owned.contains(&key(&it.object)));
-        self.sync.declare_all(&declarations).await
+        self.sync.declare_all(&declarations).await?;
+        for user in &desired.users {
+            if owned.contains(&key(&BrokerObject::User(user.name.clone()))) {
+                self.sync.declare_user(user).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Pauses the desired queues, and resumes the others that the operator has paused. A pause by an administrator is not in
@@ -517,9 +497,7 @@ impl<'a> NamespaceSync<'a> {
     async fn read_vhost(&self) -> Result<Option<Value>, BrokerError> {
         let path = BrokerObject::Vhost(self.namespace.to_owned()).path();
         self.sync
-            .get(&format!(
-                "{path}?disable_stats=true&columns=tags,publishers_blocked"
-            ))
+            .get(&format!("{path}?disable_stats=true&columns=tags"))
             .await
     }
 
@@ -657,7 +635,7 @@ fn is_namespace(name: &str) -> bool {
 }
 
 /// Returns the rest of the tag that begins with `start`.
-fn tag_value<'a>(vhost: &'a Value, start: &str) -> Option<&'a str> {
+pub(crate) fn tag_value<'a>(vhost: &'a Value, start: &str) -> Option<&'a str> {
     let mut tags = vhost["tags"].as_array()?.iter();
     tags.find_map(|tag| tag.as_str()?.strip_prefix(start))
 }

@@ -50,7 +50,8 @@ impl Sync<'_> {
         }
         for declaration in declarations {
             self.check_named_exchanges(declaration).await?;
-            self.check_dead_letter_queue(declaration).await?;
+            self.check_dead_letter_queue(declaration, declarations)
+                .await?;
             self.check_subscribers(&declaration.object).await?;
         }
         Ok(())
@@ -87,14 +88,20 @@ impl Sync<'_> {
     async fn check_dead_letter_queue(
         &mut self,
         declaration: &Declaration,
+        all: &[Declaration],
     ) -> Result<(), BrokerError> {
         let Declaration { object, body } = declaration;
-        let (vhost, settings, prefix) = match object {
-            BrokerObject::Queue(vhost, _) => (vhost, &body["arguments"], "x-"),
-            BrokerObject::Policy(vhost, _) => (vhost, &body["definition"], ""),
-            _ => return Ok(()),
+        let (BrokerObject::Queue(vhost, _) | BrokerObject::Policy(vhost, _)) = object else {
+            return Ok(());
         };
-        let setting = |key: &str| settings[format!("{prefix}dead-letter-{key}")].as_str();
+        // One of both settings can be an argument, and the other one a key of the policy. Arguments win.
+        let arguments = &queue_of_policy(declaration, all)
+            .unwrap_or(declaration)
+            .body["arguments"];
+        let setting = |key: &str| {
+            let argument = arguments[format!("x-dead-letter-{key}")].as_str();
+            argument.or_else(|| body["definition"][format!("dead-letter-{key}")].as_str())
+        };
         let (Some(""), Some(name)) = (setting("exchange"), setting("routing-key")) else {
             return Ok(());
         };

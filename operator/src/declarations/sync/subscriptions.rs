@@ -1,16 +1,16 @@
-//! Replaces a subscription exchange whose source has got another type.
+//! Replaces a subscription exchange whose source has got another type, or which an application has declared first.
 
 use http::Method;
 use serde_json::Value;
 
-use super::{Sync, list};
+use super::{DELAYED_EXCHANGE, Sync, list};
 use crate::api::ObjectReason;
 use crate::broker_api::BrokerError;
 use crate::declarations::desired::Declaration;
 use crate::declarations::object::{BrokerObject, SOURCE_VHOST};
 
 impl Sync<'_> {
-    /// Deletes a subscription exchange that has another type than its declaration. Returns false if it has to stay, because
+    /// Deletes a subscription exchange that has another type or source than its declaration. Returns false if it has to stay, because
     /// it has a binding that `all` would not create again.
     pub(super) async fn delete_outdated_subscription(
         &mut self,
@@ -22,8 +22,14 @@ impl Sync<'_> {
         if body["internal"] != true || !source.is_string() {
             return Ok(true);
         }
-        let found = self.read(object).await?.unwrap_or_default();
-        if found["arguments"][SOURCE_VHOST] != *source || found["type"] == body["type"] {
+        let Some(found) = self.read(object).await? else {
+            return Ok(true);
+        };
+        // The broker would accept a declaration that differs only in the source, and send no copies.
+        let is_current =
+            found["arguments"][SOURCE_VHOST] == *source && found["type"] == body["type"];
+        // A delayed exchange can contain messages. The broker refuses the declaration instead.
+        if is_current || found["type"] == DELAYED_EXCHANGE {
             return Ok(true);
         }
         let path = object.path();
@@ -31,7 +37,7 @@ impl Sync<'_> {
         let bindings = list(bindings.unwrap_or_default());
         if let Some(foreign) = bindings.iter().find(|it| !is_declared(it, all)) {
             let message = format!(
-                "the source of {object} now has the type {}, and an application has bound {} to it: remove this binding",
+                "{object} has to be replaced by a subscription of the type {}, but an application has bound {} to it: remove this binding",
                 body["type"], foreign["destination"]
             );
             self.add_problem(object, ObjectReason::ArgumentsDiffer, message);

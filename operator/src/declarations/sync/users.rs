@@ -239,7 +239,10 @@ impl Sync<'_> {
     async fn revoke_vhost(&mut self, name: &str, vhost: &str) -> Result<(), BrokerError> {
         let user = BrokerObject::User(name.to_owned());
         self.revoke(&user, &permission_path(name, vhost)).await?;
-        let path = format!("/api/connections/username/{}", encoded(name));
+        let path = format!(
+            "/api/connections/username/{}?columns=name,vhost",
+            encoded(name)
+        );
         for connection in list(self.get(&path).await?.unwrap_or_default()) {
             if let Some(name) = connection["name"].as_str()
                 && connection["vhost"] == vhost

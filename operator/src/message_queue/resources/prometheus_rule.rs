@@ -64,23 +64,28 @@ fn groups(plan: &Plan) -> Vec<RuleGroup> {
 }
 
 /// Limits an alert to the brokers of one MessageQueue. Each alert has the label `instance`, which
-/// joins it with `up`.
+/// joins it with `up`. Those about virtual hosts have all labels of their target.
 fn scoped(plan: &Plan, alert: Alert) -> Alert {
     let namespace = &plan.queue.namespace;
     let service = NodesService::name(&plan.queue);
     let brokers = format!(r#"{{namespace="{namespace}", service="{service}"}}"#);
-    let mut expr = match alert.alert.as_str() {
-        NO_POD => format!("absent(up{brokers})"),
-        _ => format!("({}) and on(instance) up{brokers}", alert.expr),
-    };
-    let mut labels = alert.labels;
     let names_vhost = alert
         .annotations
         .values()
         .any(|text| text.contains("$labels.vhost"));
+    let mut expr = match alert.alert.as_str() {
+        NO_POD => format!("absent(up{brokers})"),
+        // An alert about dropped messages has to outlast the pod that dropped them.
+        _ if names_vhost => format!(
+            "({}) and on(namespace, service) max_over_time(up{brokers}[10m])",
+            alert.expr
+        ),
+        _ => format!("({}) and on(instance) up{brokers}", alert.expr),
+    };
+    let mut labels = alert.labels;
     if names_vhost && plan.spec.allowed_namespaces.is_some() {
         // The virtual host of a team has the name of its namespace. Other series keep the namespace of the broker.
-        let teams = format!("on(vhost) warren_vhost_predeclared{brokers}");
+        let teams = format!("on(vhost) max_over_time(warren_vhost_predeclared{brokers}[10m])");
         expr = format!(
             r#"label_replace({expr} and {teams}, "namespace", "$1", "vhost", "(.+)") or ({expr} unless {teams})"#
         );

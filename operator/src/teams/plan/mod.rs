@@ -143,7 +143,12 @@ impl TeamPlan {
             plan.objects.insert(queue.uid().unwrap_or_default(), object);
         }
         for queue in &queues {
-            plan.check_bindings(queue);
+            let problem = plan
+                .missing_exchange(queue)
+                .or_else(|| plan.unbound_dead_letter_exchange(queue));
+            if let Some(problem) = problem {
+                plan.add_problem(queue, problem);
+            }
             plan.retain_exchanges(queue);
         }
         for (exchange, subscribers) in &plan.subscribers {
@@ -271,18 +276,49 @@ impl TeamPlan {
     }
 
     /// Reports a binding to an exchange that neither a Queue nor an application can declare.
-    fn check_bindings(&mut self, queue: &NamespaceQueue) {
+    fn missing_exchange(&self, queue: &NamespaceQueue) -> Option<Verdict> {
         let bindings = queue.spec.settings.bindings.iter();
         let own = bindings.filter(|it| subscriptions::source(&self.vhost, it).is_none());
         let mut exchanges = own.map(|it| &it.exchange);
-        let Some(missing) =
-            exchanges.find(|name| !self.has_exchange(name) && !self.is_declarable(name))
-        else {
-            return;
-        };
+        let missing =
+            exchanges.find(|name| !self.has_exchange(name) && !self.is_declarable(name))?;
+        Some(exchange_missing(missing))
+    }
+
+    /// Reports a dead-letter exchange to which neither a Queue nor an application binds a queue.
+    fn unbound_dead_letter_exchange(&self, queue: &NamespaceQueue) -> Option<Verdict> {
+        // The bindings of a refused Queue are unknown.
+        if self.desired.keeps_topology {
+            return None;
+        }
+        let QueueSettings {
+            arguments, policy, ..
+        } = &queue.spec.settings;
+        let name = arguments
+            .get("x-dead-letter-exchange")
+            .or_else(|| policy.get("dead-letter-exchange"))?
+            .as_str()?;
+        let topology = &self.desired.state.topology;
+        let is_bound = topology.bindings.iter().any(|it| it.source == name);
+        let has_alternate = topology
+            .exchanges
+            .iter()
+            .any(|it| it.name == name && it.arguments.contains_key("alternate-exchange"));
+        // The synchronization reports an exchange that does not exist.
+        if !self.has_exchange(name) || is_bound || has_alternate || self.is_declarable(name) {
+            return None;
+        }
+        let message = format!(
+            "no Queue of this namespace is bound to the dead-letter exchange {name}, so dead letters can be dropped: bind one, or use deadLetters"
+        );
+        Some(Verdict::accepted(Reason::QueueMissing, message))
+    }
+
+    /// Gives a verdict to a Queue that has no problem yet.
+    fn add_problem(&mut self, queue: &NamespaceQueue, problem: Verdict) {
         let object = self.objects.get_mut(&queue.uid().unwrap_or_default());
         if let Some(object) = object.filter(|object| object.verdict.is_ready()) {
-            object.verdict = exchange_missing(missing);
+            object.verdict = problem;
         }
     }
 

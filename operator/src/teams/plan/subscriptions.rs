@@ -7,9 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
 
-use crate::api::{
-    Arguments, DestinationType, Exchange, ExchangeBinding, ForeignExchange, NamespaceQueue, Policy,
-};
+use crate::api::{Arguments, Exchange, ExchangeBinding, ForeignExchange, NamespaceQueue, Policy};
 use crate::declarations::object::{BrokerObject, SOURCE_VHOST, SUBSCRIBERS_POLICY};
 use crate::declarations::queues::{POLICY_PRIORITY, policy_pattern};
 use crate::teams::Offer;
@@ -20,8 +18,8 @@ pub(super) struct LocalBindings {
     pub(super) bindings: Vec<ExchangeBinding>,
     /// The subscription exchanges of these bindings.
     pub(super) exchanges: Vec<Exchange>,
-    /// The objects of subscriptions whose source is not declared. If they exist they stay, so that no message is missed when
-    /// the source returns. The broker sends copies only while the policy of the owner permits it.
+    /// The subscription exchanges whose source is not declared. If they exist they stay with their bindings, so that no message
+    /// is missed when the source returns. The broker sends copies only while the policy of the owner permits it.
     pub(super) kept: Vec<BrokerObject>,
     /// The first subscription that gets no messages.
     pub(super) problem: Option<Verdict>,
@@ -49,10 +47,10 @@ impl LocalBindings {
                 exchange,
             } = &source;
             let name = format!("{namespace}/{exchange}");
+            local.bind(name.clone(), binding);
             let message = match offered.get(&source) {
                 Some(offer) if offer.is_declared => {
                     local.add_exchange(vhost, &name, namespace, offer);
-                    local.bind(name, binding);
                     continue;
                 }
                 Some(_) => format!(
@@ -66,7 +64,9 @@ impl LocalBindings {
             local
                 .problem
                 .get_or_insert_with(|| Verdict::accepted(Reason::NotOpened, message));
-            local.keep(vhost, name, queue, binding);
+            local
+                .kept
+                .push(BrokerObject::Exchange(vhost.to_owned(), name));
         }
         local
     }
@@ -93,25 +93,6 @@ impl LocalBindings {
                 arguments: Arguments::from([(SOURCE_VHOST.to_owned(), json!(namespace))]),
             });
         }
-    }
-
-    fn keep(
-        &mut self,
-        vhost: &str,
-        exchange: String,
-        queue: &NamespaceQueue,
-        binding: &ExchangeBinding,
-    ) {
-        self.kept
-            .push(BrokerObject::Exchange(vhost.to_owned(), exchange.clone()));
-        self.kept.push(BrokerObject::Binding {
-            vhost: vhost.to_owned(),
-            source: exchange,
-            destination: queue.queue_name(),
-            to: DestinationType::Queue,
-            key: binding.routing_key.clone(),
-            arguments: binding.arguments.clone(),
-        });
     }
 }
 

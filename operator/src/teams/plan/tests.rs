@@ -347,7 +347,7 @@ fn subscription_keeps_its_binding_while_the_owner_is_not_ready() {
     let spec =
         json!({"bindings": [{"namespace": "billing", "exchange": "invoices", "routingKey": "#"}]});
     let mut subscribed = Vec::new();
-    for (is_declared, expected, bindings) in [
+    for (is_declared, expected, exchanges) in [
         (Some(true), Reason::Declared, 1),
         (Some(false), Reason::NotOpened, 0),
         (None, Reason::NotOpened, 0),
@@ -367,9 +367,10 @@ fn subscription_keeps_its_binding_while_the_owner_is_not_ready() {
         let plan = TeamPlan::new(&team(), &BrokerSettings::default(), &input);
         let topology = &plan.desired.state.topology;
         assert_eq!(
-            (reason(&plan, "copies"), topology.bindings.len()),
-            (expected, bindings)
+            (reason(&plan, "copies"), topology.exchanges.len()),
+            (expected, exchanges)
         );
+        assert_eq!(topology.bindings.len(), 1, "an edited binding is declared");
         assert!(
             topology
                 .bindings
@@ -395,13 +396,38 @@ fn subscription_keeps_its_binding_while_the_owner_is_not_ready() {
 }
 
 #[test]
-fn queue_that_is_too_long_keeps_its_subscribers() {
-    let exchanges = json!([{"name": "orders", "subscribers": ["billing"]}]);
+fn queue_that_is_too_long_keeps_its_subscribers_and_senders() {
+    let exchanges = json!([{"name": "orders", "subscribers": ["billing"]}, {"name": "commands", "openTo": ["billing"]}]);
     let spec =
         json!({"exchanges": exchanges, "arguments": {"x-note": "x".repeat(SPEC_LENGTH_MAX)}});
     let mut queue: Arc<NamespaceQueue> = object("a", 0, spec);
     shrink_queue(Arc::make_mut(&mut queue));
+    assert_eq!(queue.spec.exchanges[1].open_to, ["billing"]);
     let plan = plan_of(vec![queue], Vec::new());
     assert_eq!(reason(&plan, "a"), Reason::TooLong);
     assert_eq!(plan.desired.state.topology.policies.len(), 1);
+}
+
+#[test]
+fn dead_letter_exchange_without_a_binding_is_reported() {
+    let spec =
+        json!({"exchanges": [{"name": "failed"}], "policy": {"dead-letter-exchange": "failed"}});
+    let source: Arc<NamespaceQueue> = object("jobs", 0, spec);
+    let bound = object(
+        "letters",
+        1,
+        json!({"bindings": [{"exchange": "failed", "routingKey": "#"}]}),
+    );
+    let declaring = object(
+        "worker",
+        1,
+        json!({"serviceAccount": "w", "declare": ["*"]}),
+    );
+    for (queues, accesses, expected) in [
+        (vec![source.clone()], vec![], Reason::QueueMissing),
+        (vec![source.clone(), bound], vec![], Reason::Declared),
+        (vec![source], vec![declaring], Reason::Declared),
+    ] {
+        assert_eq!(reason(&plan_of(queues, accesses), "jobs"), expected);
+    }
 }

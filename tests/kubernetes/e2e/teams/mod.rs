@@ -274,6 +274,25 @@ impl Team<'_> {
         wait_for_rows(self.kubernetes, &command, "", expected)
     }
 
+    /// Waits until the broker knows whether all objects are ready, which the alert `DeclarationsNotReady` depends on.
+    fn wait_for_readiness_in_broker(self, is_ready: bool) -> Result<()> {
+        retry(KUBERNETES_HANG, || {
+            let listed =
+                rabbitmqadmin(self.kubernetes, &["--format", "raw_json", "list", "vhosts"])?;
+            let vhosts: Vec<Value> = serde_json::from_str(&listed)?;
+            let vhost = vhosts
+                .iter()
+                .find(|it| it["name"] == self.name)
+                .context("no virtual host")?;
+            let warnings = vhost["warnings"].as_array().context("no warnings")?;
+            let has_warning = warnings
+                .iter()
+                .any(|it| it["kind"] == "declarations_not_ready");
+            ensure!(has_warning != is_ready, "{vhost}");
+            Ok(())
+        })
+    }
+
     fn wait_until_no_user_is_left(self) -> Result<()> {
         let prefix = format!("system:serviceaccount:{}:", self.name);
         wait_for_rows(self.kubernetes, &["list_users"], &prefix, &[])
@@ -457,11 +476,15 @@ fn changes_are_applied_or_reported(team: Team<'_>) -> Result<()> {
         message.contains("queue limit in vhost 'stock' (3)"),
         "{message}"
     );
+    team.wait_for("queueaccess/parts", "LimitReached")?;
+    team.wait_for_readiness_in_broker(false)?;
     team.kubectl(&["delete", "queue/surplus", "queue/third"])?;
+    team.wait_for_readiness_in_broker(true)?;
 
     team.set_allowed(false)?;
     team.wait_for("queueaccess/parts", "NotAllowed")?;
     team.wait_until_no_user_is_left()?;
+    team.wait_for_readiness_in_broker(false)?;
     team.set_allowed(true)?;
     team.wait_for("queueaccess/parts", "Declared")?;
     team.wait_for_queues(&["parts 0"])

@@ -53,7 +53,8 @@ pub(crate) fn check_shops(kubernetes: &Kubernetes) -> Result<()> {
         wait_until(KUBERNETES_HANG, || Ok(dropped(west)? > 0))?;
         both_ship()?;
         broker.patch(&json!({"namespaceLimits": {"storedBytes": "100Mi"}}))?;
-        west.wait_for("queue/copies", "Declared").map(drop)
+        west.wait_for("queue/copies", "MessagesDropped")?;
+        east.wait_for("queue/copies", "Declared").map(drop)
     })?;
     step("the ledgers are right", || {
         std::thread::scope(|scope| {

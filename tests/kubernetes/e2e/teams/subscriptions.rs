@@ -54,7 +54,8 @@ fn team_handles_its_dead_letters(team: Team<'_>, owner: Team<'_>) -> Result<()> 
     team.apply(&object("QueueAccess", "operator", access))?;
     team.patch("queue/news", &json!({"policy": null}))?;
     team.wait_for("queue/news", "Declared")?;
-    team.wait_for("queueaccess/operator", "Declared")?;
+    // The team has all three queues of its limit.
+    team.wait_for("queueaccess/operator", "LimitReached")?;
     let queues = team.warren("queues", &["vhost", "name", "messages"], "")?;
     ensure!(
         queues.contains("news.dead-letters") && !queues.contains(owner.name),

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
-use warren_core::topology::{Action, ExchangeDeclaration, ExchangeRecord, Vhost};
+use warren_core::topology::{
+    Action, EXCHANGE_ARGUMENTS, ExchangeDeclaration, ExchangeRecord, Vhost,
+};
 
 use crate::json::{arguments, fields};
 use crate::management::json::of_table;
@@ -139,6 +141,16 @@ async fn declare(request: ApiRequest) -> ApiResult {
     let name = request.exchange_name("exchange").to_owned();
     let vhost = request.target_vhost()?;
     let is_new = vhost.exchange(&name).is_none();
+    if request.query.flag("strict")
+        && let Some(key) = arguments
+            .keys()
+            .find(|key| !EXCHANGE_ARGUMENTS.contains(&key.as_str()))
+    {
+        return Err(ApiError::bad_request(format!(
+            "the argument {key} is unknown and would have no effect; exchanges have the arguments {}",
+            EXCHANGE_ARGUMENTS.join(", ")
+        )));
+    }
     let arguments = arguments::table(&arguments).map_err(ApiError::bad_request)?;
     let declaration = ExchangeDeclaration {
         name,

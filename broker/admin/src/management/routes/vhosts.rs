@@ -18,6 +18,7 @@ use crate::management::response::{ApiError, ApiResponse, ApiResult};
 use crate::management::route_types::Handler::{Async, Sync};
 use crate::management::route_types::{Access, ResponseSize, Route, delete, get, post, put};
 use crate::management::statistics_json::{Count, Fields};
+use crate::management::vhost_warnings::warnings;
 
 pub(super) const ROUTES: &[Route] = &[
     get(
@@ -144,7 +145,8 @@ fn to_json(request: &ApiRequest, vhost: &Vhost) -> Fields {
         "cluster_state": {node::name(): "running"},
         "topology_memory": vhost.memory_bytes(),
         "publishers_blocked": quota.is_some_and(|quota| quota.alarm().is_some()),
-        "dropped_copies": request.handles.quotas.dropped_copies(vhost.name()),
+        "dropped_copies": request.handles.quotas.dropped_copies(vhost.name()).count,
+        "warnings": warnings(vhost, &request.handles),
     });
     object.as_object().cloned().unwrap_or_default()
 }

@@ -6,6 +6,8 @@
 //! | `hash-header` | `x-consistent-hash` | name of the header to hash |
 //! | `hash-property` | `x-consistent-hash` | property to hash: `message_id`, `correlation_id` or `timestamp`; excludes `hash-header` |
 //! | `x-delayed-type` | `x-delayed-message` | exchange type that routes the message after its delay |
+//! | `x-source-vhost` | subscription exchanges | virtual host of the source exchange |
+//! | `x-managed-by` | all | name of the tool that declares the exchange |
 
 use alloc::format;
 use alloc::string::String;
@@ -13,10 +15,22 @@ use alloc::string::String;
 use warren_amqp::Value;
 
 use super::super::hash_exchange::HashInput;
+use super::super::predeclared::MANAGED_BY;
 use super::super::records::{DELAYED_TYPE, ExchangeKind};
+use super::super::subscriptions::SOURCE_VHOST;
 use super::{check_same, check_size, lookup, precondition, wrong_type};
 use crate::Exception;
 use crate::value_text::printable;
+
+/// Names of the arguments of `exchange.declare` that have an effect.
+pub const EXCHANGE_ARGUMENTS: [&str; 6] = [
+    "alternate-exchange",
+    "hash-header",
+    "hash-property",
+    "x-delayed-type",
+    SOURCE_VHOST,
+    MANAGED_BY,
+];
 
 /// Checks the arguments of a new exchange. `exchange` is its name in error texts.
 pub(in super::super) fn check(

@@ -175,7 +175,14 @@ fn check_objects(plan: &Plan, file: &str) {
     let mut objects = Objects::build(plan);
     // These alerts show the formats of all.
     if let Some(rule) = &mut objects.prometheus_rule {
-        let shown = ["BrokerDown", "BrokerHasNoPod", "VirtualHostFull"];
+        let shown = [
+            "BrokerDown",
+            "BrokerHasNoPod",
+            "VirtualHostFull",
+            "DeclarationsNotReady",
+            "SubscribedMessagesDropped",
+            "QueueHasNoConsumers",
+        ];
         let rules = &mut rule.spec.groups[0].rules;
         rules.retain(|it| shown.contains(&it.alert.as_str()));
     }

@@ -1,0 +1,76 @@
+//! States of a virtual host in which its applications fail or miss messages, although the node is healthy.
+
+use serde::Serialize;
+use warren_core::limits::SUBSCRIBER_ROUTING_COST;
+use warren_core::topology::Vhost;
+use warren_platform::wall_clock::unix_seconds;
+
+use super::ApiHandles;
+
+/// Time for which a dropped copy causes a warning, as it does the alert `SubscribedMessagesDropped`.
+const DROPPED_COPY_MINUTES: i64 = 10;
+
+/// An entry of `warnings` in the management API.
+#[derive(Debug, Serialize)]
+pub(super) struct VhostWarning {
+    kind: WarningKind,
+    /// The cause and the remedy. The operator copies it to statuses, so it has no number that changes by itself.
+    message: String,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum WarningKind {
+    CopiesDropped,
+    ConnectionLimit,
+    QueueLimit,
+    DeclarationsNotReady,
+}
+
+/// Returns the warnings of a virtual host, the most severe one first.
+pub(super) fn warnings(vhost: &Vhost, handles: &ApiHandles) -> Vec<VhostWarning> {
+    let name = vhost.name();
+    let limits = vhost.record().limits;
+    let mut warnings = Vec::new();
+    if unix_seconds() - handles.quotas.dropped_copies(name).last_at < DROPPED_COPY_MINUTES * 60 {
+        warnings.push(VhostWarning {
+            kind: WarningKind::CopiesDropped,
+            message: format!(
+                "the broker has dropped subscribed messages for the virtual host {name} in the last {DROPPED_COPY_MINUTES} minutes. \
+                 Check its limit of stored bytes and the length limits of its queues, and keep the bindings of a subscription \
+                 below {SUBSCRIBER_ROUTING_COST}"
+            ),
+        });
+    }
+    if let Some(limit) = limits.max_connections
+        && handles.connections.count_in_vhost(name) >= limit as usize
+    {
+        warnings.push(VhostWarning {
+            kind: WarningKind::ConnectionLimit,
+            message: format!(
+                "the virtual host {name} has reached its limit of {limit} connections, so the broker refuses further ones. Close \
+                 some, or ask for a higher limit. Connections of other teams that send to it count, too"
+            ),
+        });
+    }
+    if let Some(limit) = limits.max_queues
+        && vhost.queue_count() >= limit as usize
+    {
+        warnings.push(VhostWarning {
+            kind: WarningKind::QueueLimit,
+            message: format!(
+                "the virtual host {name} has reached its limit of {limit} queues, so the broker refuses further ones, also \
+                 temporary ones. Delete some, or ask for a higher limit"
+            ),
+        });
+    }
+    if vhost.has_unready_declarations() {
+        warnings.push(VhostWarning {
+            kind: WarningKind::DeclarationsNotReady,
+            message: format!(
+                "a Queue or QueueAccess is not ready. `kubectl get wq,wqa --namespace {name} -o wide` shows the reason"
+            ),
+        });
+    }
+    warnings
+}

@@ -1,0 +1,173 @@
+//! The health of a team's virtual host, in both directions.
+//!
+//! The broker knows which limits a team has reached, and the statuses show them. The operator knows whether the team's objects
+//! are ready, and records that in a tag of the virtual host. The broker exports it for an alert: its metrics need a token, while
+//! those of the operator would show the names of teams to each pod.
+
+use http::{Method, StatusCode};
+use serde_json::{Value, json};
+
+use super::status::{Reason, Verdict};
+use crate::api::{NamespaceQueue, VhostLimits};
+use crate::broker_api::{BrokerApi, BrokerError};
+use crate::declarations::object::BrokerObject;
+use crate::declarations::sync::namespace::{OWNER_TAG, tag_value};
+
+/// Tag of a virtual host while a Queue or QueueAccess of its namespace is not ready.
+const NOT_READY_TAG: &str = "declarations-not-ready";
+
+const COLUMNS: &str = "description,tags,default_queue_type,publishers_blocked,warnings";
+
+/// A virtual host as the broker reports it.
+pub(super) struct VhostHealth {
+    name: String,
+    /// The [`COLUMNS`], or null if the virtual host does not exist.
+    found: Value,
+}
+
+impl VhostHealth {
+    /// Reads the virtual host of a namespace.
+    ///
+    /// # Errors
+    /// The broker does not respond.
+    pub(super) async fn read(api: &BrokerApi, namespace: &str) -> Result<Self, BrokerError> {
+        let path = format!("{}?disable_stats=true&columns={COLUMNS}", path(namespace));
+        let answer = api.call(Method::GET, &path, None).await?;
+        let found = match answer.status {
+            StatusCode::NOT_FOUND => Value::Null,
+            status if status.is_success() => answer.body,
+            _ => return Err(BrokerError::Unavailable(answer.reason())),
+        };
+        Ok(Self {
+            name: namespace.to_owned(),
+            found,
+        })
+    }
+
+    /// Returns the verdict for a Queue without a problem of its own, if a limit affects it.
+    pub(super) fn of_queue(&self, queue: &NamespaceQueue, limits: &VhostLimits) -> Option<Verdict> {
+        if let Some(limit) = &limits.stored_bytes
+            && self.found["publishers_blocked"] == true
+        {
+            return Some(Verdict::publishers_blocked(&limit.0));
+        }
+        let bindings = &queue.spec.settings.bindings;
+        let subscribes = bindings
+            .iter()
+            .flat_map(|it| &it.namespace)
+            .any(|source| *source != self.name);
+        if subscribes {
+            self.warning("copies_dropped", Reason::MessagesDropped)
+        } else {
+            None
+        }
+    }
+
+    /// Returns the verdict for a QueueAccess without a problem of its own, if a limit affects its applications.
+    pub(super) fn of_access(&self) -> Option<Verdict> {
+        self.warning("connection_limit", Reason::LimitReached)
+            .or_else(|| self.warning("queue_limit", Reason::LimitReached))
+    }
+
+    fn warning(&self, kind: &str, reason: Reason) -> Option<Verdict> {
+        let warnings = self.found["warnings"].as_array()?;
+        let warning = warnings.iter().find(|it| it["kind"] == kind)?;
+        Some(Verdict::accepted(
+            reason,
+            warning["message"].as_str()?.to_owned(),
+        ))
+    }
+
+    /// Records whether all objects of the team are ready. Writes only a change.
+    ///
+    /// # Errors
+    /// The broker does not respond.
+    pub(super) async fn record_readiness(
+        &self,
+        api: &BrokerApi,
+        is_ready: bool,
+    ) -> Result<(), BrokerError> {
+        let Some(tags) = self.changed_tags(is_ready) else {
+            return Ok(());
+        };
+        // The broker resets each field that the request omits.
+        let body = json!({
+            "description": self.found["description"],
+            "default_queue_type": self.found["default_queue_type"],
+            "tags": tags,
+        });
+        let answer = api
+            .call(Method::PUT, &path(&self.name), Some(&body))
+            .await?;
+        if answer.status.is_success() {
+            Ok(())
+        } else {
+            Err(BrokerError::Unavailable(answer.reason()))
+        }
+    }
+
+    fn changed_tags(&self, is_ready: bool) -> Option<Vec<Value>> {
+        // The virtual host of an administrator can have the name of a namespace.
+        tag_value(&self.found, OWNER_TAG)?;
+        let mut tags = self.found["tags"].as_array()?.clone();
+        let was_ready = tags.iter().all(|tag| tag != NOT_READY_TAG);
+        if is_ready == was_ready {
+            return None;
+        }
+        if is_ready {
+            tags.retain(|tag| tag != NOT_READY_TAG);
+        } else {
+            tags.push(NOT_READY_TAG.into());
+        }
+        Some(tags)
+    }
+}
+
+fn path(vhost: &str) -> String {
+    BrokerObject::Vhost(vhost.to_owned()).path()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn health(found: Value) -> VhostHealth {
+        VhostHealth {
+            name: "shop".into(),
+            found,
+        }
+    }
+
+    #[test]
+    fn tag_is_written_only_for_a_change_in_the_virtual_host_of_a_namespace() {
+        let ready = json!(["namespace-uid:1"]);
+        let not_ready = json!(["namespace-uid:1", NOT_READY_TAG]);
+        for (tags, is_ready, expected) in [
+            (&ready, true, &Value::Null),
+            (&ready, false, &not_ready),
+            (&not_ready, false, &Value::Null),
+            (&not_ready, true, &ready),
+            (&json!(["production"]), false, &Value::Null),
+            (&Value::Null, false, &Value::Null),
+        ] {
+            let changed = health(json!({ "tags": tags })).changed_tags(is_ready);
+            assert_eq!(json!(changed), *expected, "{tags} {is_ready}");
+        }
+    }
+
+    #[test]
+    fn dropped_copies_concern_only_queues_that_subscribe() {
+        let health =
+            health(json!({"warnings": [{"kind": "copies_dropped", "message": "dropped"}]}));
+        for (source, expected) in [("billing", Some(Reason::MessagesDropped)), ("shop", None)] {
+            let queue = json!({"metadata": {}, "spec": {
+                "messageQueue": {"name": "shared", "namespace": "platform"},
+                "bindings": [{"namespace": source, "exchange": "orders"}],
+            }});
+            let queue = serde_json::from_value(queue).unwrap();
+            let verdict = health.of_queue(&queue, &VhostLimits::default());
+            assert_eq!(verdict.map(|it| it.reason), expected);
+        }
+        assert_eq!(health.of_access(), None);
+    }
+}
