@@ -232,6 +232,12 @@ impl Relay {
             WakeReason::Stopping => {
                 self.is_stopping.mark_unchanged();
                 self.connection.stop();
+                if let publishes @ 1.. = self.connection.entrusted_publishes() {
+                    warn!(
+                        publishes,
+                        "waiting for the broker to accept publishes; they are lost if the grace period of the pod ends first"
+                    );
+                }
             }
         }
     }

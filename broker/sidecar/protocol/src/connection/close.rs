@@ -34,12 +34,29 @@ impl Connection {
             && let Ok(ToServer::ConnectionCloseOk(_) | ToServer::ConnectionClose(_)) =
                 ToServer::decode(payload)
         {
-            self.application = ApplicationState::Closed;
+            self.end_application();
         }
     }
 
-    /// Closes the application's connection with a reason.
+    /// Ends the wait for an answer of the application. Kept publishes outlive its socket.
+    pub(super) fn end_application(&mut self) {
+        self.deadline = None;
+        self.application = if self.has_unconfirmed() {
+            ApplicationState::Left
+        } else {
+            ApplicationState::Closed
+        };
+    }
+
+    /// Closes the application's connection with a reason, and drops its publishes.
     pub(super) fn refuse_application(&mut self, refusal: &Refusal, out: &mut Output) {
+        self.send_refusal(refusal, out);
+        self.drop_channels(out);
+        self.close_broker_if_settled(out);
+    }
+
+    /// Sends `connection.close` to the application.
+    pub(super) fn send_refusal(&mut self, refusal: &Refusal, out: &mut Output) {
         out.notices.push(alloc::format!(
             "closing the connection of the application: {}",
             refusal.text
@@ -48,10 +65,6 @@ impl Connection {
         ToClient::ConnectionClose(refusal.connection_close(&text)).encode(0, out.application.end());
         self.application = ApplicationState::Refused;
         self.deadline = Some(self.now.saturating_add(HANDSHAKE_MILLIS));
-        for channel in core::mem::take(&mut self.channels).into_values() {
-            self.buffered -= channel.size();
-        }
-        self.close_broker_if_settled(out);
     }
 
     /// Closes the connection to the broker if the application has ended and all publishes are
@@ -107,6 +120,15 @@ impl Connection {
             "the broker refuses the last publishes of an application: {}",
             refusal.text
         ));
+        self.drop_channels(out);
+    }
+
+    fn drop_channels(&mut self, out: &mut Output) {
+        if let count @ 1.. = self.entrusted_publishes() {
+            out.notices.push(alloc::format!(
+                "dropping publishes that the broker has not confirmed: {count}"
+            ));
+        }
         for channel in core::mem::take(&mut self.channels).into_values() {
             self.buffered -= channel.size();
         }
@@ -205,6 +227,13 @@ impl Connection {
         let Some(channel) = self.channels.get_mut(&number) else {
             return;
         };
+        if self.application == ApplicationState::Left && !channel.publishes.is_empty() {
+            out.notices.push(alloc::format!(
+                "dropping publishes that the broker has not confirmed: {}; {}",
+                channel.publishes.len(),
+                close.reply_text
+            ));
+        }
         self.buffered -= channel.clear();
         let refused = ChannelState::Refused { broker_waits };
         let before = core::mem::replace(&mut channel.state, refused);

@@ -215,7 +215,7 @@ impl Connection {
                     // The frames behind an invalid one cannot be found.
                     consumed = bytes.len();
                     if self.application == ApplicationState::Refused {
-                        self.application = ApplicationState::Closed;
+                        self.end_application();
                     } else {
                         self.refuse_application(&refusal, out);
                     }
@@ -284,7 +284,9 @@ impl Connection {
     pub fn needs_broker(&self) -> bool {
         match self.application {
             ApplicationState::Opening | ApplicationState::Running => true,
-            ApplicationState::Closing | ApplicationState::Left => self.has_unconfirmed(),
+            ApplicationState::Closing | ApplicationState::Refused | ApplicationState::Left => {
+                self.has_unconfirmed()
+            }
             _ => false,
         }
     }
@@ -345,7 +347,7 @@ impl Connection {
         }
         if matches!(
             self.application,
-            ApplicationState::Closing | ApplicationState::Left
+            ApplicationState::Closing | ApplicationState::Refused | ApplicationState::Left
         ) {
             self.stop_consuming();
         }
@@ -364,6 +366,7 @@ impl Connection {
             return;
         }
         self.application = ApplicationState::Left;
+        self.deadline = None;
         self.application_partial = 0;
         for channel in self.channels.values_mut() {
             channel.publish = None;
@@ -400,6 +403,15 @@ impl Connection {
     /// Returns true if the application has declared queues that can end with the connection to the broker.
     pub fn has_temporary_queues(&self) -> bool {
         self.declarations.has_queues()
+    }
+
+    /// Returns the number of publishes that only the sidecar has. Their application uses no confirms, so it will not repeat them.
+    pub fn entrusted_publishes(&self) -> usize {
+        let channels = self.channels.values();
+        channels
+            .filter(|channel| channel.confirms_from.is_none())
+            .map(|channel| channel.publishes.len())
+            .sum()
     }
 
     /// Stops deliveries, because the process ends. Acknowledgements and publishes still pass.

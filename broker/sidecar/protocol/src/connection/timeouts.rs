@@ -9,6 +9,7 @@ use warren_amqp::frame::HEARTBEAT;
 use super::application::ApplicationState;
 use super::broker::BrokerState;
 use super::{Connection, Output};
+use crate::declarations::Declarations;
 use crate::error::Refusal;
 use crate::limits::{BROKER_HEARTBEAT_SECS, BROKER_SILENCE_MILLIS, OPEN_MILLIS};
 
@@ -53,10 +54,9 @@ impl Connection {
     pub fn tick(&mut self, now: u64, out: &mut Output) {
         self.now = now;
         if self.deadline.is_some_and(|deadline| deadline <= now) {
-            self.deadline = None;
             out.notices
                 .push("the application has not answered in time".into());
-            self.application = ApplicationState::Closed;
+            self.end_application();
         }
         if self.open_deadline().is_some_and(|deadline| deadline <= now) {
             self.open_application(out);
@@ -87,13 +87,13 @@ impl Connection {
                 !self.is_accepted || self.is_refused()
             }
             // The last publishes wait until the broker is reachable.
-            ApplicationState::Left => self.is_refused(),
+            ApplicationState::Left => self.is_refused() && !self.keeps_publishes(),
             _ => false,
         }
     }
 
     fn refuse_after_waiting(&mut self, out: &mut Output) {
-        let reason = self.failure.take().map_or_else(
+        let reason = self.failure.clone().map_or_else(
             || "the broker does not answer".into(),
             |failure| failure.text,
         );
@@ -103,10 +103,29 @@ impl Connection {
         );
         let refusal = Refusal::new(ReplyCode::NotAllowed, text);
         if self.application == ApplicationState::Left {
+            self.failure = None;
             self.drop_publishes(&refusal, out);
+        } else if self.keeps_publishes() {
+            self.send_refusal(&refusal, out);
+            self.stop_consuming();
+            // The next connection of the application may own its exclusive queues by then.
+            self.declarations = Declarations::default();
+            out.notices.push(alloc::format!(
+                "keeping publishes until the broker accepts them: {}",
+                self.entrusted_publishes()
+            ));
         } else {
             self.refuse_application(&refusal, out);
         }
+    }
+
+    /// Returns whether publishes outlast a refusal, because their permission may return. They must not block the other
+    /// connections, or the end of the pod.
+    fn keeps_publishes(&self) -> bool {
+        self.is_accepted
+            && self.entrusted_publishes() > 0
+            && !self.is_buffer_full
+            && !self.is_stopping
     }
 
     /// Milliseconds between heartbeats of the application, or 0 without heartbeats.

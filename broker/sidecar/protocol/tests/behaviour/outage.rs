@@ -334,3 +334,67 @@ fn alarm_of_the_broker_ends_with_its_connection() {
     let expected = ["connection.blocked", "connection.unblocked"];
     assert_eq!(script.sent_to_application(), expected);
 }
+
+/// An application publishes twice while the broker refuses it, until the sidecar closes its connection.
+fn refused_publisher(has_confirms: bool) -> Script {
+    let mut script = Script::with_channel(Settings::default());
+    if has_confirms {
+        script.select_confirms();
+    }
+    script.disconnect();
+    script
+        .connection
+        .broker_connected(b"token", script.now, &mut script.output);
+    script.broker(0, &refused(403, "ACCESS_REFUSED - Login was refused"));
+    script.disconnect();
+    script.publish(b"first");
+    script.publish(b"second");
+    script.wait(limits::ACCEPT_MILLIS);
+    assert!(
+        script
+            .sent_to_application()
+            .concat()
+            .contains("connection.close")
+    );
+    script.application(0, &ToServer::ConnectionCloseOk(connection::CloseOk));
+    script.wait(100 * limits::ACCEPT_MILLIS);
+    script
+}
+
+#[test]
+fn publishes_without_confirms_wait_for_the_return_of_their_permission() {
+    assert!(
+        refused_publisher(true).connection.is_finished(),
+        "the application repeats them"
+    );
+    let mut script = refused_publisher(false);
+    assert!(script.connection.has_application_left() && script.connection.needs_broker());
+    script.connect();
+    assert_eq!(
+        script
+            .sent_to_broker()
+            .concat()
+            .matches("basic.publish")
+            .count(),
+        2
+    );
+}
+
+#[test]
+fn refused_publishes_block_neither_other_connections_nor_the_end_of_the_pod() {
+    for is_stopping in [true, false] {
+        let mut script = refused_publisher(false);
+        if is_stopping {
+            script.connection.stop();
+        } else {
+            script.connection.set_buffer_full(true, &mut script.output);
+        }
+        assert!(script.connection.next_deadline().unwrap() <= script.now);
+        script.connection.tick(script.now, &mut script.output);
+        assert!(script.connection.is_finished());
+        assert_eq!(
+            script.output.notices.last().unwrap(),
+            "dropping publishes that the broker has not confirmed: 2"
+        );
+    }
+}

@@ -145,7 +145,7 @@ impl Script {
         self.application_bytes(&bytes);
     }
 
-    /// Ends the application with an error. If it has left, the broker refuses its login until the time is over.
+    /// Ends the application with an error. If it has left, the broker refuses its login until the sidecar stops.
     pub(crate) fn refuse(&mut self) {
         let invalid = [0; 8];
         self.connection.set_buffer_full(false, &mut self.output);
@@ -163,6 +163,7 @@ impl Script {
             };
             self.broker(0, &ToClient::ConnectionClose(close));
             self.disconnect();
+            self.connection.stop();
             self.wait(limits::ACCEPT_MILLIS);
         }
     }
