@@ -137,6 +137,30 @@ fn shovel_that_connects_and_fails_at_each_message_is_a_problem_until_it_runs() -
     wait_until(2 * HANG, || Ok(problems()? == "[]"))
 }
 
+#[test]
+fn shovel_with_a_full_destination_is_a_problem_until_it_moves_a_message() -> Result<()> {
+    let (_directory, broker) = broker()?;
+    broker.put("/api/queues/%2F/from", &json!({"durable": true}))?;
+    publish(&broker, 2, 1)?;
+    let set_length = |length: u32| {
+        let definition = json!({"max-length": length, "overflow": "reject-publish"});
+        broker.put(
+            "/api/policies/%2F/to",
+            &json!({"pattern": "^to$", "definition": definition}),
+        )
+    };
+    set_length(1)?;
+    let shovel = json!({"src-uri": "amqp://", "src-queue": "from", "dest-uri": "amqp://", "dest-queue": "to"});
+    broker.put(
+        "/api/parameters/shovel/%2F/test",
+        &json!({ "value": shovel }),
+    )?;
+    let problems = || anyhow::Ok(broker.api("/api/warren/problems")?.to_string());
+    wait_until(2 * HANG, || Ok(problems()?.contains("its queue is full")))?;
+    set_length(2)?;
+    wait_until(2 * HANG, || Ok(problems()? == "[]"))
+}
+
 /// Starts two brokers. The source drops a message of its queue when a consumer returns it for the fourth time.
 fn with_delivery_limit(messages: u64) -> Result<[(DataDirectory, Broker); 2]> {
     let source = broker()?;

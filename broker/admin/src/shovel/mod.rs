@@ -126,7 +126,7 @@ impl Shovels {
         for ((vhost, name), shovel) in self.running.lock().iter() {
             if let Some(reason) = shovel.status.lasting_failure(SHOVEL_FAILURE_TIME) {
                 let message = format!(
-                    "the shovel '{name}' in virtual host '{vhost}' moves no messages. Correct or delete it; `rabbitmqctl shovel_status` lists all shovels. Reason: {reason}"
+                    "the shovel '{name}' in virtual host '{vhost}' moves no messages. Remove the cause, or delete the shovel; `rabbitmqctl shovel_status` lists all shovels. Reason: {reason}"
                 );
                 return problems.set(ProblemKind::ShovelFailed, message);
             }

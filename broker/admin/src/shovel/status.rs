@@ -16,6 +16,16 @@ use crate::limits::SHOVEL_RECOVERY_TIME;
 pub(crate) struct Status {
     state: Mutex<(State, SystemTime)>,
     failure: Mutex<Option<Failure>>,
+    stall: Mutex<Option<Stall>>,
+}
+
+/// A blockage since which the destination has confirmed no message. It outlasts the retries of a refused message.
+#[derive(Debug, Clone, Copy)]
+struct Stall {
+    blockage: Blockage,
+    since: Instant,
+    /// Number of confirmed messages before it.
+    confirmed: u64,
 }
 
 /// A series of failed attempts.
@@ -82,11 +92,17 @@ impl Status {
         Self {
             state: Mutex::new((State::Starting, SystemTime::now())),
             failure: Mutex::default(),
+            stall: Mutex::default(),
         }
     }
 
-    /// Returns the reason if the attempts of the shovel have failed for at least `duration`.
+    /// Returns the reason if the shovel has been blocked, or its attempts have failed, for at least `duration`.
     pub(super) fn lasting_failure(&self, duration: Duration) -> Option<String> {
+        if let Some(stall) = *self.stall.lock()
+            && stall.since.elapsed() >= duration
+        {
+            return Some(stall.blockage.to_string());
+        }
         let failure = self.failure.lock().clone()?;
         let until = failure.running_since.unwrap_or_else(Instant::now);
         (!failure.has_ended() && until - failure.since >= duration).then_some(failure.reason)
@@ -118,7 +134,29 @@ impl Status {
         }
     }
 
+    fn update_stall(&self, state: &State) {
+        let mut stall = self.stall.lock();
+        let State::Running(running) = state else {
+            *stall = None;
+            return;
+        };
+        let confirmed = running.forwarded.saturating_sub(running.pending as u64);
+        let is_idle = running.pending == 0 && running.blockage.is_none();
+        if is_idle || stall.is_some_and(|stall| stall.confirmed != confirmed) {
+            *stall = None;
+        }
+        if let Some(blockage) = running.blockage {
+            let since = stall.map_or_else(Instant::now, |stall| stall.since);
+            *stall = Some(Stall {
+                blockage,
+                since,
+                confirmed,
+            });
+        }
+    }
+
     pub(super) fn set(&self, state: State) {
+        self.update_stall(&state);
         self.update_failure(&state);
         let mut status = self.state.lock();
         let is_same = matches!((&status.0, &state), (State::Running(_), State::Running(_)));
