@@ -9,11 +9,12 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::Topology;
 use super::access_control::{Resource, Verb};
 use super::prepare::{done, string_argument};
 use super::request::{Action, Outcome, Prepared, Request};
 use super::vhost::Vhost;
+use super::{Topology, arguments};
+use crate::Exception;
 
 /// Tag of a virtual host.
 const PREDECLARED_TAG: &str = "predeclared";
@@ -64,6 +65,24 @@ impl Topology {
             }
             _ => None,
         }
+    }
+
+    /// Refuses a repeated exchange of another type. The application would publish messages that match none of its bindings.
+    pub(super) fn check_repeated_type(&self, request: &Request) -> Result<(), Exception> {
+        let Action::DeclareExchange(declared) = &request.action else {
+            return Ok(());
+        };
+        let vhost = self.vhost(&request.vhost);
+        let Some(current) = vhost.and_then(|vhost| vhost.exchange(&declared.name)) else {
+            return Ok(());
+        };
+        // A topic exchange routes each message that a direct one would.
+        let is_covered = declared.kind == "direct" && current.type_name() == "topic";
+        if declared.passive || is_covered {
+            return Ok(());
+        }
+        let named = arguments::exchange_named(&current.name, &current.vhost);
+        arguments::check_property("type", &named, declared.kind.as_str(), current.type_name())
     }
 
     /// A permission to publish to an exchange also matches the queue with its name. Users who can read

@@ -33,6 +33,7 @@ impl Topology {
     /// the channel.
     pub fn prepare(&self, request: &Request) -> Result<Prepared, Exception> {
         if let Some(prepared) = self.repeated_declaration(request) {
+            self.check_repeated_type(request)?;
             return Ok(prepared);
         }
         match &request.action {

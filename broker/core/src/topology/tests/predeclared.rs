@@ -41,7 +41,7 @@ const CONSUMER: [&str; 3] = ["", "", "^invoices$"];
 fn declarations_of_a_consumer() -> [Action; 3] {
     [
         declare_queue("invoices", |_| {}),
-        declare_exchange("orders", "fanout", |_| {}),
+        declare_exchange("orders", "direct", |_| {}),
         Action::BindQueue(bind("orders", "invoices", "paid")),
     ]
 }
@@ -52,6 +52,17 @@ fn consumer_repeats_declarations_with_other_arguments_only_with_the_tag() {
         for action in declarations_of_a_consumer() {
             assert_eq!(code(&mut declared(tag), CONSUMER, action), expected);
         }
+    }
+}
+
+#[test]
+fn consumer_learns_of_an_exchange_that_routes_differently() {
+    for (passive, expected) in [(false, 406), (true, 200)] {
+        let action = declare_exchange("orders", "fanout", |it| it.passive = passive);
+        assert_eq!(
+            code(&mut declared("predeclared"), CONSUMER, action),
+            expected
+        );
     }
 }
 
@@ -105,7 +116,8 @@ fn user_who_may_declare_repeats_only_managed_objects_with_other_arguments() {
     }));
     for (action, expected) in [
         (declare_queue("managed", |_| {}), 200),
-        (declare_exchange("managed", "fanout", |_| {}), 200),
+        (declare_exchange("managed", "direct", |_| {}), 200),
+        (declare_exchange("managed", "fanout", |_| {}), 406),
         (declare_queue("invoices", |_| {}), 406),
         (declare_exchange("orders", "fanout", |_| {}), 406),
     ] {
