@@ -56,6 +56,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The virtual host {{ $labels.vhost }} loses messages of its subscriptions at a limit. `kubectl warren doctor` shows the remedy."
+      - alert: DeadLettersDropped
+        expr: time() - max_over_time(warren_vhost_last_dropped_dead_letter_timestamp_seconds[10m]) < 600
+        labels: {severity: warning}
+        annotations:
+          summary: "The virtual host {{ $labels.vhost }} loses dead letters that no queue accepts. `kubectl warren doctor` names their queue."
       - alert: LowDiskWatermarkPredicted
         expr: predict_linear(rabbitmq_disk_space_available_bytes[6h], 86400) < rabbitmq_disk_space_available_limit_bytes and rabbitmq_disk_space_available_bytes > rabbitmq_disk_space_available_limit_bytes
         for: 1h

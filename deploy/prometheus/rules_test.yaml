@@ -350,6 +350,18 @@ tests:
       - {eval_time: 30m, alertname: SubscribedMessagesDropped}
   - interval: 1m
     input_series:
+      - {series: 'warren_vhost_last_dropped_dead_letter_timestamp_seconds{instance="a", vhost="billing"}', values: "0x19 1190x20"}
+    alert_rule_test:
+      - {eval_time: 19m, alertname: DeadLettersDropped}
+      - eval_time: 20m
+        alertname: DeadLettersDropped
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, vhost: billing}
+            exp_annotations:
+              summary: "The virtual host billing loses dead letters that no queue accepts. `kubectl warren doctor` names their queue."
+      - {eval_time: 30m, alertname: DeadLettersDropped}
+  - interval: 1m
+    input_series:
       - {series: 'warren_vhost_queues{instance="a", vhost="billing"}', values: "8x5 9x20"}
       - {series: 'warren_vhost_max_queues{instance="a", vhost="billing"}', values: "10x26"}
       - {series: 'warren_vhost_connections{instance="a", vhost="billing"}', values: "8x5 9x20"}

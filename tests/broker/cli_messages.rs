@@ -332,3 +332,73 @@ fn repeated_move_ends_an_interrupted_one() -> Result<()> {
         .context("the message has moved")?;
     Ok(())
 }
+
+#[test]
+fn user_without_shovels_moves_all_messages_that_fit_and_purges_the_rest() -> Result<()> {
+    let mut orders = OrdersBroker::start()?;
+    let broker = &orders.broker;
+    broker.put(
+        "/api/users/team",
+        &json!({"password": "guest", "tags": "management"}),
+    )?;
+    broker.put(
+        "/api/permissions/%2F/team",
+        &json!({"configure": "", "write": ".*", "read": ".*"}),
+    )?;
+    let limit = json!({"x-max-length": 2, "x-overflow": "reject-publish"});
+    broker.put(
+        "/api/queues/%2F/short",
+        &json!({"durable": true, "arguments": limit}),
+    )?;
+    for _ in 0..3 {
+        orders.publish("orders")?;
+    }
+    let url = format!("--url=http://{}", broker.management);
+    let as_team = |arguments: &[&str]| run(&[arguments, &[&url, "--user=team"]].concat(), &[]);
+
+    let moved = as_team(&["move", "orders", "short", "--all"])?;
+    assert_eq!(moved.output, "moved messages: 2\n");
+    ensure!(
+        moved.code == Some(1) && moved.errors.contains("full"),
+        "{}",
+        moved.errors
+    );
+    assert_eq!(
+        as_team(&["replay", "dead", "--all"])?.output,
+        "moved messages: 0\n"
+    );
+
+    assert_eq!(as_team(&["purge", "short"])?.code, Some(2));
+    assert_eq!(orders.client.declare_queue("short", true, true)?.0, 2);
+    assert_eq!(as_team(&["purge", "short", "--yes"])?.code, Some(0));
+    assert_eq!(orders.client.declare_queue("short", true, true)?.0, 0);
+    Ok(())
+}
+
+#[test]
+fn refused_moves_do_not_count_towards_the_delivery_limit() -> Result<()> {
+    let orders = OrdersBroker::start()?;
+    for (name, arguments) in [
+        (
+            "limited",
+            json!({"x-queue-type": "quorum", "x-delivery-limit": 1}),
+        ),
+        (
+            "full",
+            json!({"x-max-length": 0, "x-overflow": "reject-publish"}),
+        ),
+    ] {
+        orders.broker.put(
+            &format!("/api/queues/%2F/{name}"),
+            &json!({"durable": true, "arguments": arguments}),
+        )?;
+    }
+    orders.publish("limited")?;
+    for _ in 0..4 {
+        assert_eq!(orders.run(&["move", "limited", "full"])?.code, Some(1));
+        wait_until(HANG, || {
+            Ok(orders.broker.api("/api/queues/%2F/limited")?["messages_ready"] == 1)
+        })?;
+    }
+    Ok(())
+}

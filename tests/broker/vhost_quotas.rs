@@ -679,3 +679,89 @@ fn measure_confirms_beside_the_flood_of_a_neighbour() -> Result<()> {
     }
     Ok(())
 }
+
+/// Lets the dead letters of [`QUEUE`] go to the queue `dead`.
+fn set_dead_letter_queue(broker: &Broker) -> Result<()> {
+    let definition = json!({"dead-letter-exchange": "", "dead-letter-routing-key": "dead"});
+    broker.put(
+        "/api/policies/team/dead",
+        &json!({"pattern": QUEUE, "definition": definition}),
+    )
+}
+
+#[test]
+fn full_virtual_host_replays_and_moves_more_than_its_reserve() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let broker = full_broker(&directory, 100)?;
+    let mut connection = connect(&broker, "team")?;
+    connection.declare_queue("dead", true, false)?;
+    set_dead_letter_queue(&broker)?;
+    for _ in 0..30 {
+        reject_one(&mut connection, QUEUE)?;
+    }
+    wait_until(HANG, || Ok(length(&mut connection, "dead")? == 30))?;
+    for (action, field) in [("dead/replay", "replayed"), ("orders/move", "moved")] {
+        let path = format!("/api/warren/queues/team/{action}");
+        let mut left = 30;
+        // A request has a time limit.
+        while left > 0 {
+            let body = json!({"count": left, "destination": "dead"});
+            let (_, answer) =
+                request_as("guest:guest", broker.management, "POST", &path, Some(&body))?;
+            let moved = answer[field].as_u64().unwrap_or_default();
+            ensure!(moved > 0, "{action}: {answer}");
+            left -= moved;
+        }
+    }
+    assert_eq!(length(&mut connection, QUEUE)?, 70);
+    assert_eq!(length(&mut connection, "dead")?, 30);
+    ensure!(broker.api("/api/vhosts/team")?["publishers_blocked"] == true);
+    Ok(())
+}
+
+#[test]
+fn unroutable_dead_letter_causes_a_warning_with_its_queue() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let broker = broker_with(&directory, STORED, 1 << 30)?;
+    let mut connection = connect(&broker, "team")?;
+    set_dead_letter_queue(&broker)?;
+    publish(&mut connection)?;
+    reject_one(&mut connection, QUEUE)?;
+    wait_until(HANG, || {
+        let warning = &broker.api("/api/vhosts/team")?["warnings"][0];
+        Ok(warning["kind"] == "dead_letters_dropped" && warning["queue"] == QUEUE)
+    })?;
+    broker.wait_for_metric(
+        "warren_vhost_dropped_dead_letters_total{vhost=\"team\"}",
+        |value| value > 0.0,
+    )?;
+    assert_eq!(broker.api("/api/vhosts/%2F")?["warnings"], json!([]));
+    Ok(())
+}
+
+#[test]
+fn dead_letter_that_waits_while_its_policy_is_removed_is_counted() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let broker = broker_with(&directory, STORED, 1 << 30)?;
+    let definition = json!({"dead-letter-exchange": "amq.fanout", "dead-letter-strategy": "at-least-once", "overflow": "reject-publish"});
+    let policy = "/api/policies/team/jobs";
+    broker.put(
+        policy,
+        &json!({"pattern": "jobs", "definition": definition}),
+    )?;
+    broker.put(
+        "/api/queues/team/jobs",
+        &json!({"durable": true, "arguments": {"x-queue-type": "quorum"}}),
+    )?;
+    let mut connection = connect(&broker, "team")?;
+    connection.publish(to_queue("jobs"), true, b"")?;
+    confirm_or_block(&mut connection)?;
+    reject_one(&mut connection, "jobs")?;
+    wait_until(HANG, || {
+        Ok(broker.api("/api/queues/team/jobs")?["messages_dlx"] == 1)
+    })?;
+    request_as("guest:guest", broker.management, "DELETE", policy, None)?;
+    wait_until(HANG, || {
+        Ok(broker.api("/api/vhosts/team")?["warnings"][0]["queue"] == "jobs")
+    })
+}

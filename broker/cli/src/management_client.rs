@@ -345,7 +345,17 @@ impl Server {
             why.push_str(": ");
             why.push_str(reason);
         }
+        let has_user_token =
+            self.local_token.is_none() && self.authorization.starts_with("Bearer ");
         match status {
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if has_user_token => {
+                let hint = format!(
+                    "the user of the token needs the tag {} and a permission for the queue. A QueueAccess gives the tag \
+                     management with `management: true`, and permissions with `declare`",
+                    call.tags
+                );
+                call.error(error::ACCESS_REFUSED, why, &hint)
+            }
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
                 let hint = format!(
                     "set --user and --password-file of a user with the tag {}",

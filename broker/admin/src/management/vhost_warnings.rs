@@ -3,25 +3,24 @@
 use serde::Serialize;
 use warren_core::limits::SUBSCRIBER_ROUTING_COST;
 use warren_core::topology::Vhost;
-use warren_platform::wall_clock::unix_seconds;
+use warren_node::overload::dropped_messages::RECENT_DROP_MINUTES;
 
 use super::ApiHandles;
-
-/// Time for which a dropped copy causes a warning, as it does the alert `SubscribedMessagesDropped`.
-const DROPPED_COPY_MINUTES: i64 = 10;
 
 /// An entry of `warnings` in the management API.
 #[derive(Debug, Serialize)]
 pub(super) struct VhostWarning {
+    #[serde(flatten)]
     kind: WarningKind,
     /// The cause and the remedy. The operator copies it to statuses, so it has no number that changes by itself.
     message: String,
 }
 
 #[derive(Debug, Serialize)]
-#[serde(rename_all = "snake_case")]
+#[serde(tag = "kind", rename_all = "snake_case")]
 enum WarningKind {
     CopiesDropped,
+    DeadLettersDropped { queue: String },
     ConnectionLimit,
     QueueLimit,
     DeclarationsNotReady,
@@ -32,15 +31,28 @@ pub(super) fn warnings(vhost: &Vhost, handles: &ApiHandles) -> Vec<VhostWarning>
     let name = vhost.name();
     let limits = vhost.record().limits;
     let mut warnings = Vec::new();
-    if unix_seconds() - handles.quotas.dropped_copies(name).last_at < DROPPED_COPY_MINUTES * 60 {
+    let drops = handles.quotas.dropped.of(name);
+    if drops.copies.is_recent() {
         warnings.push(VhostWarning {
             kind: WarningKind::CopiesDropped,
             message: format!(
-                "the broker has dropped subscribed messages for the virtual host {name} in the last {DROPPED_COPY_MINUTES} minutes. \
+                "the broker has dropped subscribed messages for the virtual host {name} in the last {RECENT_DROP_MINUTES} minutes. \
                  Check its limit of stored bytes and the length limits of its queues, and keep the bindings of a subscription \
                  below {SUBSCRIBER_ROUTING_COST}"
             ),
         });
+    }
+    for (queue, drops) in &drops.dead_letters_by_queue {
+        if drops.is_recent() {
+            warnings.push(VhostWarning {
+                kind: WarningKind::DeadLettersDropped { queue: queue.to_string() },
+                message: format!(
+                    "the broker has dropped dead letters of the queue {queue} in the virtual host {name} in the last \
+                     {RECENT_DROP_MINUTES} minutes. Check that its dead-letter exchange routes them to another queue, and that this \
+                     queue is not full"
+                ),
+            });
+        }
     }
     if let Some(limit) = limits.max_connections
         && handles.connections.count_in_vhost(name) >= limit as usize

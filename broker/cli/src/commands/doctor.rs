@@ -32,6 +32,8 @@ pub struct Doctor {
 /// The problems of a node.
 struct Problems {
     alarms: Vec<String>,
+    /// True if `alarms` has one of the memory or the disk.
+    has_resource_alarm: bool,
     /// Problems of the node itself, and of the other nodes of its cluster.
     nodes: Vec<Value>,
     /// The most urgent queues.
@@ -51,6 +53,7 @@ impl Doctor {
                     nodes,
                     queues,
                     others,
+                    ..
                 } = &problems;
                 let report = json!({
                     "apiVersion": "warren/v1", "alarms": alarms, "nodes": nodes, "queues": queues, "other_queues": others,
@@ -63,14 +66,25 @@ impl Doctor {
         match problems.count() {
             0 => Ok(()),
             count => {
-                let hint = "see the report above; a memory or disk alarm ends when consumers have acknowledged enough messages";
-                Err(CommandError::unhealthy(format!("number of problems: {count}"), hint).into())
+                let hint = if problems.has_resource_alarm {
+                    "see the report above; a memory or disk alarm ends when consumers have acknowledged enough messages"
+                } else {
+                    "see the report above"
+                };
+                Err(CommandError::new(
+                    "the check has failed",
+                    1,
+                    format!("number of problems: {count}"),
+                    hint,
+                )
+                .into())
             }
         }
     }
 
     fn find(&self) -> Result<Problems, CommandError> {
         let mut alarms = status::read_alarms(&self.client)?;
+        let has_resource_alarm = !alarms.is_empty();
         alarms.extend(self.vhost_warnings()?);
         let mut nodes = status::read_problems(&self.client)?;
         nodes.extend(self.missing_voters()?);
@@ -91,6 +105,7 @@ impl Doctor {
         Ok(Problems {
             others: all.saturating_sub(queues.len() as u64),
             alarms,
+            has_resource_alarm,
             nodes,
             queues,
         })

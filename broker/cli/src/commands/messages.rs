@@ -1,10 +1,11 @@
-//! `warren-broker peek`, `publish` and `replay`: the messages of a queue.
+//! `warren-broker peek`, `publish`, `replay` and `purge`: the messages of a queue.
 
 use std::path::PathBuf;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use clap::Args;
+use hyper::Method;
 use serde_json::{Value, json};
 
 use crate::error::{self, CommandError, NOT_FOUND};
@@ -25,7 +26,12 @@ Examples:
 pub(super) const REPLAY_EXAMPLES: &str = "\
 Examples:
   warren-broker peek orders.dead
-  warren-broker replay orders.dead --count 50";
+  warren-broker replay orders.dead --count 50
+  warren-broker replay orders.dead --all";
+
+pub(super) const PURGE_EXAMPLES: &str = "\
+Examples:
+  warren-broker purge orders.dead --yes";
 
 /// Bytes of each payload in a table.
 const SHOWN_BYTES: u32 = 100;
@@ -76,6 +82,20 @@ pub struct Replay {
     /// Number of dead letters.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     count: u64,
+    /// Replay as many dead letters as the queue has now.
+    #[arg(long, conflicts_with = "count")]
+    all: bool,
+    #[command(flatten)]
+    client: ManagementClient,
+}
+
+#[derive(Debug, Args)]
+pub struct Purge {
+    #[command(flatten)]
+    queue: QueueName,
+    /// Confirm the deletion. Without it, the command only prints the number of messages, and fails.
+    #[arg(long)]
+    yes: bool,
     #[command(flatten)]
     client: ManagementClient,
 }
@@ -86,6 +106,30 @@ impl QueueName {
         let vhost = encode(&self.vhost);
         let queue = encode(&self.queue);
         format!("/api/warren/queues/{vhost}/{queue}/{resource}")
+    }
+
+    /// Returns the path of the queue in RabbitMQ's part of the API.
+    fn object_path(&self) -> String {
+        format!(
+            "/api/queues/{}/{}",
+            encode(&self.vhost),
+            encode(&self.queue)
+        )
+    }
+
+    /// Returns the number of messages in the queue, also of those that consumers hold.
+    pub(super) fn length(&self, client: &ManagementClient) -> Result<u64, CommandError> {
+        let path = self.object_path();
+        let call = Call::get("the queue cannot be read", &path, MANAGEMENT);
+        let queue = response_json(&client.call(&call)?);
+        Ok(queue["messages"].as_u64().unwrap_or_default())
+    }
+
+    /// Prints the number of messages that a command has left in the queue. An error must not make a script repeat that command.
+    pub(super) fn report_rest(&self, client: &ManagementClient) {
+        if let Ok(rest @ 1..) = self.length(client) {
+            eprintln!("messages left in '{}': {rest}", self.queue);
+        }
     }
 
     /// Changes the messages of the queue, and returns the answer.
@@ -158,11 +202,39 @@ impl Publish {
 impl Replay {
     /// Moves the first dead letters back to the queues that they came from, and prints their number.
     pub(super) fn run(&self) -> anyhow::Result<()> {
-        move_messages(self.count, |count| {
+        let total = if self.all {
+            self.queue.length(&self.client)?
+        } else {
+            self.count
+        };
+        move_messages(total, |count| {
             let body = json!({ "count": count });
             let answer = self.queue.change(&self.client, "replay", &body)?;
             Ok(answer["replayed"].as_u64().unwrap_or_default())
-        })
+        })?;
+        self.queue.report_rest(&self.client);
+        Ok(())
+    }
+}
+
+impl Purge {
+    /// Deletes the messages that no consumer holds.
+    pub(super) fn run(&self) -> anyhow::Result<()> {
+        let QueueName { queue, vhost } = &self.queue;
+        let path = format!("{}/contents", self.queue.object_path());
+        let call = Call {
+            method: Method::DELETE,
+            ..Call::get("the queue is not purged", &path, MANAGEMENT)
+        };
+        if !self.yes {
+            let length = self.queue.length(&self.client)?;
+            let reason = format!("messages of '{queue}' in the virtual host '{vhost}': {length}");
+            return Err(call.error(2, reason, "add --yes to delete them").into());
+        }
+        self.client.call(&call)?;
+        stdout::print(format!("purged queue '{queue}'\n").as_bytes())?;
+        self.queue.report_rest(&self.client);
+        Ok(())
     }
 }
 
@@ -173,13 +245,14 @@ pub(super) fn move_messages(
     request: impl Fn(u64) -> Result<u64, CommandError>,
 ) -> anyhow::Result<()> {
     let mut done = 0;
-    loop {
-        let moved = request((total - done).min(REQUEST_MESSAGES));
-        done += moved.as_ref().copied().unwrap_or_default();
-        let is_queue_empty = matches!(moved, Ok(0));
-        if moved.is_err() || is_queue_empty || done >= total {
-            stdout::print(format!("moved messages: {done}\n").as_bytes())?;
-            return Ok(moved.map(drop)?);
+    let mut result = Ok(());
+    while done < total && result.is_ok() {
+        match request((total - done).min(REQUEST_MESSAGES)) {
+            Ok(0) => break,
+            Ok(moved) => done += moved,
+            Err(error) => result = Err(error),
         }
     }
+    stdout::print(format!("moved messages: {done}\n").as_bytes())?;
+    Ok(result?)
 }

@@ -47,6 +47,9 @@ pub enum RemoteCommand {
     /// Move the first dead letters of a queue back to the queues that they came from.
     #[command(after_help = messages::REPLAY_EXAMPLES)]
     Replay(messages::Replay),
+    /// Delete the messages of a queue, except those that consumers hold.
+    #[command(after_help = messages::PURGE_EXAMPLES)]
+    Purge(messages::Purge),
     /// Move messages to another queue or broker, or give a queue another type.
     #[command(after_help = moves::EXAMPLES)]
     Move(moves::Move),
@@ -74,6 +77,7 @@ impl RemoteCommand {
             Self::Peek(peek) => peek.run(),
             Self::Publish(publish) => publish.run(),
             Self::Replay(replay) => replay.run(),
+            Self::Purge(purge) => purge.run(),
             Self::Move(moved) => moved.run(),
             Self::Drain(drain) => drain.run(),
             Self::Relay(relay) => relay.run(),

@@ -12,7 +12,7 @@ use warren_contract::names::REPLACED;
 
 use super::messages::{QueueName, move_messages};
 use crate::error::{self, CommandError};
-use crate::management_client::{Call, ManagementClient, encode, json as response_json};
+use crate::management_client::{Call, MANAGEMENT, ManagementClient, encode, json as response_json};
 use crate::stdout;
 
 pub(super) const EXAMPLES: &str = "\
@@ -27,7 +27,7 @@ basic.cancel: they have to subscribe again, as after a deletion. Applications th
 overtake old ones that no consumer takes; if the order matters, stop the publishers first. The command refuses a change that \
 could drop messages.
 
-With --all and --to, a shovel in the broker moves the messages. It goes on if you interrupt the command.";
+For an administrator with --all or --to, a shovel in the broker moves the messages. It goes on if you interrupt the command.";
 
 /// Pause between two looks at a running move.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -47,7 +47,7 @@ pub struct Move {
     /// Number of messages.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     count: u64,
-    /// Move all messages that the queue has now. The destination is declared if it does not exist.
+    /// Move all messages that the queue has now. For an administrator, the destination is declared if it does not exist.
     #[arg(long, conflicts_with = "count")]
     all: bool,
     /// Move all messages to another broker: its AMQP URI with user and password; - reads it from standard input.
@@ -76,7 +76,10 @@ impl Move {
             return Ok(self.replace()?);
         }
         if !self.all && self.to.is_none() {
-            return self.move_first();
+            return self.move_first(self.count);
+        }
+        if self.to.is_none() && !self.may_use_shovels()? {
+            return self.move_first(self.queue.length(&self.client)?);
         }
         if self.state(&self.queue.queue)?["auto_delete"] == true {
             let reason = "the broker would delete this auto-delete queue with its messages if the move is interrupted";
@@ -108,12 +111,22 @@ impl Move {
     }
 
     /// Moves the first messages to another queue of the virtual host, and prints their number.
-    fn move_first(&self) -> anyhow::Result<()> {
-        move_messages(self.count, |count| {
+    fn move_first(&self, total: u64) -> anyhow::Result<()> {
+        move_messages(total, |count| {
             let body = json!({ "count": count, "destination": self.destination });
             let answer = self.queue.change(&self.client, "move", &body)?;
             Ok(answer["moved"].as_u64().unwrap_or_default())
-        })
+        })?;
+        self.queue.report_rest(&self.client);
+        Ok(())
+    }
+
+    fn may_use_shovels(&self) -> Result<bool, CommandError> {
+        let call = Call::get(PURPOSE, "/api/whoami", MANAGEMENT);
+        let user = response_json(&self.client.call(&call)?);
+        Ok(user["tags"]
+            .as_array()
+            .is_some_and(|tags| tags.contains(&TAGS.into())))
     }
 
     /// Declares another queue in the place of this one, and moves the messages. Continues an interrupted replacement.

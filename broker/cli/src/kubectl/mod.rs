@@ -68,6 +68,8 @@ enum Command {
     Publish(InPod),
     /// Move dead letters back to the queues that they came from.
     Replay(InPod),
+    /// Delete the messages of a queue, except those that consumers hold.
+    Purge(InPod),
     /// Move the first messages of a queue to the end of another one.
     Move(InPod),
     /// Print the progress of spec.migrateFrom: `kubectl warren migration NAME status`.
@@ -184,6 +186,7 @@ impl Plugin {
             Command::Peek(in_pod) => (&["peek"], in_pod),
             Command::Publish(in_pod) => (&["publish"], in_pod),
             Command::Replay(in_pod) => (&["replay"], in_pod),
+            Command::Purge(in_pod) => (&["purge"], in_pod),
             Command::Move(in_pod) => (&["move"], in_pod),
             Command::Migration(in_pod) => (&["migration"], in_pod),
             Command::Backup(in_pod) => (&["backup"], in_pod),

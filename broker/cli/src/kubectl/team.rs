@@ -15,12 +15,13 @@ use crate::commands::relay::RELAY_PORT;
 use crate::management_client::TOKEN_VARIABLE;
 
 /// The commands that concern one virtual host, and whether they name a queue in it.
-const COMMANDS: [(&str, bool); 6] = [
+const COMMANDS: [(&str, bool); 7] = [
     ("doctor", false),
     ("queues", false),
     ("peek", true),
     ("publish", true),
     ("replay", true),
+    ("purge", true),
     ("move", true),
 ];
 

@@ -63,6 +63,8 @@ pub struct DeadLetterRouter {
     published: u64,
     /// Work of routing since the last [`Self::take_routing_cost`].
     routing_cost: usize,
+    /// Dropped messages since the last [`Self::take_dropped`], by source queue.
+    dropped: BTreeMap<QueueId, u64>,
     /// Buffer that is empty between calls.
     routes: Routes,
     /// Counters since they were last taken.
@@ -158,6 +160,16 @@ impl DeadLetterRouter {
         core::mem::take(&mut self.routing_cost)
     }
 
+    /// Numbers of unroutable and rejected messages since the last call, by source queue.
+    pub fn take_dropped(&mut self) -> BTreeMap<QueueId, u64> {
+        core::mem::take(&mut self.dropped)
+    }
+
+    fn count_drop(&mut self, source: Source) {
+        self.counts.dropped += 1;
+        *self.dropped.entry(source.queue).or_default() += 1;
+    }
+
     fn route(&mut self, shard: ShardId, dead_letter: &DeadLetter, context: &mut RouterContext<'_>) {
         let source = Source {
             shard,
@@ -167,6 +179,7 @@ impl DeadLetterRouter {
         let Some(dead_letter_target) = self.target_cache.find(dead_letter.queue, context.topology)
         else {
             // The queue was deleted, or its dead-letter exchange was removed, after the message had left.
+            self.count_drop(source);
             return self.acknowledge(source);
         };
         let mut outgoing = OutgoingMessage::new(dead_letter, &dead_letter_target);
@@ -187,7 +200,9 @@ impl DeadLetterRouter {
         if targets.is_empty() && dead_letter_target.at_least_once {
             return self.return_to_queue(source);
         }
-        self.counts.dropped += u64::from(targets.is_empty());
+        if targets.is_empty() {
+            self.count_drop(source);
+        }
         // Queues that accepted the message at an earlier try must not get it twice.
         let accepted = self.partial_deliveries.take(source);
         if let Some(accepted) = &accepted {
@@ -303,7 +318,9 @@ impl DeadLetterRouter {
                 .insert(in_flight.source, in_flight.accepted);
             return self.return_to_queue(in_flight.source);
         }
-        self.counts.dropped += u64::from(in_flight.refused);
+        if in_flight.refused {
+            self.count_drop(in_flight.source);
+        }
         self.counts.confirmed += u64::from(!in_flight.refused);
         self.counts.at_least_once += u64::from(!in_flight.refused && in_flight.at_least_once);
         self.acknowledge(in_flight.source);

@@ -196,11 +196,11 @@ impl XDeath {
     }
 }
 
-/// Copies an entry with its count increased by one.
+/// Copies an entry with its count increased by one. A client may have written the entry, so it never gets the count 1 of a new one.
 fn count_up(death: Table<'_>, table: &mut TableBuilder<'_>) {
     for (field, value) in death.iter().filter_map(Result::ok) {
         match (field, value.as_integer()) {
-            ("count", Some(count)) => table.put(field, count.saturating_add(1)),
+            ("count", Some(count)) => table.put(field, count.max(1).saturating_add(1)),
             _ => table.put(field, value),
         };
     }

@@ -77,6 +77,9 @@ impl Queue {
             self.count_dead_letters(reason, 1, context);
         }
         if !self.dead_letters_messages() {
+            if from == State::Deferred {
+                *context.out.dropped_dead_letters.entry(self.id).or_default() += 1;
+            }
             self.remove(position, from, context);
         } else if self.can_leave(context.budget) {
             self.send_to_router(position, from, reason, context);

@@ -226,8 +226,11 @@ impl Session {
             .open_channel(self.channels.len(), &mut |open| {
                 topology.may_open_channel(identity, open)
             })?;
-        let kept_addresses =
-            KeptAddresses::parse(open.out_of_band, &self.vhost, identity, topology)?;
+        let kept_addresses = if self.keeps_addresses {
+            Some(KeptAddresses::default())
+        } else {
+            KeptAddresses::parse(open.out_of_band, &self.vhost, identity, topology)?
+        };
         self.has_publish_options |= publisher.is_some() || kept_addresses.is_some();
         let channel = Channel {
             publisher,

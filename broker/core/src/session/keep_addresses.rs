@@ -28,7 +28,7 @@ pub const ALL_REDELIVERED: &str = ";redelivered";
 pub const REDELIVERED_HEADER: &str = "x-redelivered";
 
 /// The settings of a channel that publishes moved messages.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct KeptAddresses {
     /// The publisher of numbered messages.
     publisher: Option<u128>,

@@ -232,6 +232,8 @@ pub struct Session {
     owns_queues: bool,
     /// Set if a channel has had a publisher with `PublishOptions`.
     has_publish_options: bool,
+    /// See [`Self::with_kept_addresses`].
+    keeps_addresses: bool,
     /// Number of channels that have published.
     publishers: usize,
     confirm_watch: ConfirmWatch,
@@ -283,6 +285,7 @@ impl Session {
             claim_bytes: 0,
             owns_queues: false,
             has_publish_options: false,
+            keeps_addresses: false,
             publishers: 0,
             confirm_watch: ConfirmWatch::Off,
             routes: RouteCache::new(),
@@ -305,6 +308,16 @@ impl Session {
     pub fn with_message_limits(self, message_limits: MessageLimits) -> Self {
         Self {
             message_limits,
+            ..self
+        }
+    }
+
+    /// Gives all channels the option [`KEEP_ADDRESSES`], whatever tags the user has. Only for the node's own clients, which take
+    /// the addresses from stored messages.
+    #[must_use]
+    pub fn with_kept_addresses(self, keeps_addresses: bool) -> Self {
+        Self {
+            keeps_addresses,
             ..self
         }
     }

@@ -22,12 +22,32 @@ pub fn connect_inside(
     user: Authenticated,
     peer: SocketAddr,
 ) -> (DuplexStream, ConnectionId) {
+    connect(server, user, peer, false)
+}
+
+/// Like [`connect_inside`], for a client that acknowledges a fetched message for each one that it publishes. It may use the whole
+/// reserve of a full virtual host. Its messages go to the queue that it has declared last, and keep their exchange and routing key.
+pub fn connect_mover(
+    server: &Arc<AmqpServer>,
+    user: Authenticated,
+    peer: SocketAddr,
+) -> (DuplexStream, ConnectionId) {
+    connect(server, user, peer, true)
+}
+
+fn connect(
+    server: &Arc<AmqpServer>,
+    user: Authenticated,
+    peer: SocketAddr,
+    is_mover: bool,
+) -> (DuplexStream, ConnectionId) {
     let handshake = HandshakeGuard::inside(server);
     let (ours, theirs) = duplex(INTERNAL_CLIENT_PIPE_BYTES);
     let local: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
     let id = server.next_connection_id();
     let facts = ConnectionInfo {
         inside: Some(user),
+        is_mover,
         ..ConnectionInfo::new(id, peer, local, wall_clock_ms())
     };
     let span = error_span!("connection", connection_id = id.0, %peer);

@@ -38,7 +38,7 @@ use crate::paging::Paging;
 use crate::shard::drains::Drains;
 use crate::statistics::Statistics;
 
-pub use internal_connection::connect_inside;
+pub use internal_connection::{connect_inside, connect_mover};
 pub use listener::Admission;
 pub(crate) use listener::listen;
 

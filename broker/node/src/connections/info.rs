@@ -31,6 +31,8 @@ pub struct ConnectionInfo {
     /// The user of the management API on whose behalf the node opened the connection. `None` for
     /// connections of clients.
     pub inside: Option<Authenticated>,
+    /// True if the node opened the connection to move messages between queues of its virtual host.
+    pub(crate) is_mover: bool,
     /// The opened virtual host and the user. Set after the login.
     pub(crate) opened: OnceLock<OpenedVhost>,
     /// The client's pod. Set after a login with a token of a pod.
@@ -110,6 +112,7 @@ impl ConnectionInfo {
             connected_at_ms,
             tls: None,
             inside: None,
+            is_mover: false,
             opened: OnceLock::new(),
             pod: OnceLock::new(),
             meter: Meter::default(),

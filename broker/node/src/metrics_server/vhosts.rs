@@ -5,7 +5,8 @@ use warren_core::topology::Vhost;
 use super::MonitoringHandles;
 use super::selection::Selection;
 use super::text::{Family, TextWriter};
-use crate::overload::vhost_quotas::{DroppedCopies, VhostQuota};
+use crate::overload::dropped_messages::Drops;
+use crate::overload::vhost_quotas::VhostQuota;
 
 /// A metric of quotas. A quota without a value has no sample.
 type QuotaFamily = (Family, fn(&VhostQuota) -> Option<u64>);
@@ -48,7 +49,7 @@ const QUOTA_FAMILIES: [QuotaFamily; 5] = [
 /// A metric of virtual hosts. A virtual host without a value has no sample.
 type VhostFamily = (Family, fn(&Vhost, &MonitoringHandles) -> Option<u64>);
 
-const VHOST_FAMILIES: [VhostFamily; 8] = [
+const VHOST_FAMILIES: [VhostFamily; 10] = [
     (
         Family::gauge(
             "predeclared",
@@ -82,6 +83,25 @@ const VHOST_FAMILIES: [VhostFamily; 8] = [
         |vhost, handles| dropped_copies(vhost, handles)?.last_at.try_into().ok(),
     ),
     (
+        Family::counter(
+            "dropped_dead_letters_total",
+            "Dead letters that were unroutable or rejected by their next queue, by virtual host",
+        ),
+        |vhost, handles| Some(dropped_dead_letters(vhost, handles)?.count),
+    ),
+    (
+        Family::gauge(
+            "last_dropped_dead_letter_timestamp_seconds",
+            "Time of the last dropped dead letter, or 0, by virtual host",
+        ),
+        |vhost, handles| {
+            dropped_dead_letters(vhost, handles)?
+                .last_at
+                .try_into()
+                .ok()
+        },
+    ),
+    (
         Family::gauge("queues", "Queues, by virtual host with a limit of queues"),
         |vhost, _| {
             let is_limited = vhost.record().limits.max_queues.is_some();
@@ -108,10 +128,17 @@ const VHOST_FAMILIES: [VhostFamily; 8] = [
     ),
 ];
 
-fn dropped_copies(vhost: &Vhost, handles: &MonitoringHandles) -> Option<DroppedCopies> {
-    let dropped = handles.quotas.dropped_copies(vhost.name());
+fn dropped_copies(vhost: &Vhost, handles: &MonitoringHandles) -> Option<Drops> {
+    exported(vhost, handles.quotas.dropped.of(vhost.name()).copies)
+}
+
+fn dropped_dead_letters(vhost: &Vhost, handles: &MonitoringHandles) -> Option<Drops> {
+    exported(vhost, handles.quotas.dropped.of(vhost.name()).dead_letters)
+}
+
+fn exported(vhost: &Vhost, drops: Drops) -> Option<Drops> {
     // Prometheus sees the first increase only if the series has existed before.
-    (dropped.count > 0 || vhost.belongs_to_team()).then_some(dropped)
+    (drops.count > 0 || vhost.belongs_to_team()).then_some(drops)
 }
 
 /// Writes the metrics of the selected virtual hosts in Prometheus' text format.

@@ -102,6 +102,17 @@ impl StoredBytes {
 
     /// Returns the bytes that are free for a claim, below the limit and in the reserve.
     pub(super) fn free(&self, claim: Claim) -> u64 {
+        let used = self.measured + self.unmeasured + self.reserved;
+        self.end(claim).saturating_sub(used)
+    }
+
+    /// Returns whether the measured messages fill the whole reserve, so that waiting for a measurement frees no space.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.measured >= self.end(Claim::Transit)
+    }
+
+    /// Returns the size up to which a claim gets space.
+    fn end(&self, claim: Claim) -> u64 {
         let Some(limit) = self.limit else {
             return u64::MAX;
         };
@@ -109,10 +120,7 @@ impl StoredBytes {
             Claim::Backlog => limit / 8,
             Claim::Transit => limit / 4,
         };
-        let used = self.measured + self.unmeasured + self.reserved;
-        self.reserve_start
-            .saturating_add(reserve)
-            .saturating_sub(used)
+        self.reserve_start.saturating_add(reserve)
     }
 
     /// Counts granted bytes until [`Self::release`].
@@ -185,7 +193,9 @@ mod tests {
     fn reserve_ends_at_a_quarter_of_the_limit_and_consumers_free_it() {
         let mut account = StoredBytes::new(Some(800), 800);
         assert_eq!(fill(&mut account, Claim::Backlog), 900);
+        assert!(!account.is_exhausted());
         assert_eq!(fill(&mut account, Claim::Transit), 1_000);
+        assert!(account.is_exhausted());
         account.set_measured(870, 0);
         assert_eq!(account.free(Claim::Backlog), 30);
         assert_eq!(fill(&mut account, Claim::Transit), 1_000);

@@ -18,8 +18,8 @@ use warren_core::queue::QueueFilter;
 use warren_core::session::Counts;
 use warren_core::topology::{Route, SubscriberCopies, Topology, Vhost, VhostLimits};
 use warren_platform::sync::{Mutex, RwLock};
-use warren_platform::wall_clock::unix_seconds;
 
+use super::dropped_messages::DroppedMessages;
 use super::stored_bytes::{Claim, StoredBytes, UNKNOWN};
 use crate::connections::Connections;
 use crate::limits::{QUOTA_INTERVAL, QUOTA_PAUSE, SHORT_QUEUE_BYTES};
@@ -30,6 +30,9 @@ use crate::throttling::rate_limiter::ByteRateLimiter;
 /// The reason in `connection.blocked` while the queues of a virtual host are too large.
 pub(crate) const FULL: &str = "the virtual host has reached max-stored-bytes";
 
+/// The reason for a refused move in a full virtual host.
+const NO_RESERVE: &str = "the virtual host has used up max-stored-bytes and its reserve; consume or purge messages first";
+
 /// The reason in `connection.blocked` if a virtual host may publish 0 bytes per second.
 const NO_RATE: &str = "max-published-bytes-per-second of the virtual host is 0";
 
@@ -39,17 +42,8 @@ pub struct VhostQuotas {
     by_vhost: RwLock<BTreeMap<Arc<str>, Arc<VhostQuota>>>,
     /// Requests a measurement of the quotas that are due.
     due: Arc<Notify>,
-    /// Copies that subscribers did not get, by their virtual host.
-    dropped_copies: Mutex<BTreeMap<Arc<str>, DroppedCopies>>,
-}
-
-/// The copies that one subscriber did not get since this node leads.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct DroppedCopies {
-    /// Number of copies.
-    pub count: u64,
-    /// Time of the last one in seconds since 1970, or 0 without one.
-    pub last_at: i64,
+    /// Messages that did not reach their queues, mostly because of a limit.
+    pub dropped: DroppedMessages,
 }
 
 /// The limits of one virtual host, and their use. Other limits get a new value.
@@ -115,7 +109,7 @@ impl VhostQuotas {
     pub(crate) fn admit_copies(&self, copies: SubscriberCopies<'_>, bytes: u64) -> bool {
         let quota = self.get(copies.vhost);
         if copies.are_too_expensive || quota.as_ref().is_some_and(|quota| quota.is_full()) {
-            self.record_dropped_copies(copies.vhost, copies.count);
+            self.dropped.record_copies(copies.vhost, copies.count);
             return false;
         }
         if let Some(quota) = quota {
@@ -126,28 +120,6 @@ impl VhostQuotas {
             }
         }
         true
-    }
-
-    /// Counts copies that a subscriber did not get.
-    pub(crate) fn record_dropped_copies(&self, vhost: &Arc<str>, count: u64) {
-        let now = unix_seconds();
-        let mut all = self.dropped_copies.lock();
-        let dropped = all.entry(Arc::clone(vhost)).or_default();
-        dropped.count += count;
-        // The counter ends with this process, perhaps before a scrape. The log gets one line for each minute with drops.
-        if dropped.last_at / 60 != now / 60 {
-            warn!(%vhost, total = dropped.count, "dropping messages of subscriptions, because the subscriber has reached a limit");
-        }
-        dropped.last_at = now;
-    }
-
-    /// Returns the copies that a subscriber did not get.
-    pub fn dropped_copies(&self, vhost: &str) -> DroppedCopies {
-        self.dropped_copies
-            .lock()
-            .get(vhost)
-            .copied()
-            .unwrap_or_default()
     }
 
     /// Returns all quotas by the name of their virtual host.
@@ -178,9 +150,7 @@ impl VhostQuotas {
             quotas.insert(Arc::clone(&record.name), quota);
         }
         *self.by_vhost.write() = quotas;
-        self.dropped_copies
-            .lock()
-            .retain(|vhost, _| topology.vhost(vhost).is_some());
+        self.dropped.retain_existing(topology);
         for vhost in changed.iter().chain(before.keys()) {
             connections.notify_quota(vhost);
         }
@@ -219,6 +189,13 @@ impl VhostQuota {
     /// Returns the reason for which publishers are blocked, or `None` if all of them may publish.
     pub fn alarm(&self) -> Option<&'static str> {
         self.rate_alarm().or_else(|| self.is_full().then_some(FULL))
+    }
+
+    /// Returns the reason for which messages cannot move between the queues of the virtual host.
+    pub fn move_alarm(&self) -> Option<&'static str> {
+        let is_exhausted = self.stored.lock().is_exhausted();
+        self.rate_alarm()
+            .or_else(|| is_exhausted.then_some(NO_RESERVE))
     }
 
     /// Returns the reason for `connection.blocked` if no client may publish at all.
@@ -284,6 +261,11 @@ impl VhostQuota {
     /// Reserves space for a transaction whose messages [`Self::reserve_message`] has admitted.
     pub(crate) fn reserve_admitted(self: &Arc<Self>, bytes: u64) -> Option<Reservation> {
         self.reserve(bytes, bytes, Claim::Transit)
+    }
+
+    /// Reserves space for a message that leaves another queue after its confirm. The last one may exceed the reserve.
+    pub(crate) fn reserve_move(self: &Arc<Self>, bytes: u64) -> Option<Reservation> {
+        self.reserve(bytes, 1, Claim::Transit)
     }
 
     /// Reserves space for the growth of a dead letter.

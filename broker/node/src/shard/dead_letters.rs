@@ -205,8 +205,24 @@ impl DeadLetterTask {
             self.handles
                 .metrics
                 .count_dead_letters(&std::mem::take(&mut self.router.counts));
+            self.record_drops();
             if let Err(ShardStopped) = result {
                 return info!("the node is stopping: no more dead letters are routed");
+            }
+        }
+    }
+
+    /// Records dropped dead letters for their virtual hosts. An unroutable delayed message is only a late unroutable publish.
+    fn record_drops(&mut self) {
+        let topology = self.handles.topology.load();
+        for (queue, count) in self.router.take_dropped() {
+            if let Some(queue) = topology.queue_by_id(queue)
+                && queue.delayed_exchange().is_none()
+            {
+                self.handles
+                    .quotas
+                    .dropped
+                    .record_dead_letters(queue, count);
             }
         }
     }

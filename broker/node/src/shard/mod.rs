@@ -435,6 +435,11 @@ impl ShardTask {
     }
 
     fn log_removed_dead_letters(&self, output: &mut ShardOutput) {
+        while let Some((queue, count)) = output.dropped_dead_letters.pop_first() {
+            if let Some(queue) = self.topology.load().queue_by_id(queue) {
+                self.quotas.dropped.record_dead_letters(queue, count);
+            }
+        }
         for (queue, dead_letters) in output.removed_dead_letters.drain(..) {
             if let Some(queue) = self.topology.load().queue_by_id(queue) {
                 warn!(
@@ -469,7 +474,7 @@ impl ShardTask {
         // So does this: the count is complete when the publisher has its confirm.
         while let Some((queue, count)) = output.dropped_copies.pop_first() {
             if let Some(queue) = self.topology.load().queue_by_id(queue) {
-                self.quotas.record_dropped_copies(&queue.vhost, count);
+                self.quotas.dropped.record_copies(&queue.vhost, count);
             }
         }
         for (connection, events) in output.take_events() {

@@ -13,7 +13,9 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use sha2::{Digest, Sha256};
-use warren_core::topology::{Action, Bind, BindingRecord, Destination, Topology, Vhost};
+use warren_core::topology::{
+    Action, Bind, BindingRecord, Destination, ExchangeKind, Topology, Vhost,
+};
 
 use super::{exchanges, queues};
 use crate::json::{arguments, fields};
@@ -338,6 +340,16 @@ async fn bind(request: ApiRequest) -> ApiResult {
     } = request.json()?;
     let vhost = request.target_vhost()?;
     let ends = BindingEnds::of(&request);
+    if request.query.flag("strict")
+        && vhost
+            .exchange(ends.source)
+            .is_some_and(|it| it.kind == ExchangeKind::Headers)
+        && let Some(key) = ignored_argument(&arguments)
+    {
+        return Err(ApiError::bad_request(format!(
+            "the argument {key} would have no effect; correct its name, or set x-match to all-with-x or any-with-x to compare this header"
+        )));
+    }
     let arguments = arguments::table(&arguments).map_err(ApiError::bad_request)?;
     // Arguments are sorted here and in the topology, so the binding gets this key.
     let key = properties_key(&routing_key, &arguments);
@@ -364,6 +376,17 @@ async fn bind(request: ApiRequest) -> ApiResult {
     );
     request.change(vhost.name(), action).await?;
     Ok(ApiResponse::CreatedAt(place))
+}
+
+/// Returns an argument that a headers exchange neither knows nor compares.
+fn ignored_argument(arguments: &BTreeMap<String, Json>) -> Option<&String> {
+    let mode = arguments.get("x-match").and_then(Json::as_str);
+    if matches!(mode, Some("all-with-x" | "any-with-x")) {
+        return None;
+    }
+    arguments
+        .keys()
+        .find(|key| key.starts_with("x-") && *key != "x-match")
 }
 
 /// The characters that a properties key keeps in a path.

@@ -11,8 +11,9 @@ use serde_json::{Map, Value as Json, json};
 use tokio::time::timeout;
 use warren_amqp::{BasicProperties, Header};
 use warren_core::topology::{Action, QueueDeclaration};
-use warren_node::amqp_server::connect_inside;
+use warren_node::amqp_server::{connect_inside, connect_mover};
 use warren_node::authentication::Authenticated;
+use warren_node::overload::vhost_quotas::VhostQuota;
 use warren_platform::blocking;
 
 use super::queues;
@@ -63,11 +64,38 @@ pub(super) async fn with_client<T>(
     request: &ApiRequest,
     deed: impl AsyncFnOnce(&mut AmqpClient) -> Result<T, ApiError>,
 ) -> Result<T, ApiError> {
+    run_client(request, ClientRole::Application, deed).await
+}
+
+/// Like [`with_client`], to move messages between queues. That also works in a full virtual host.
+pub(super) async fn with_mover<T>(
+    request: &ApiRequest,
+    deed: impl AsyncFnOnce(&mut AmqpClient) -> Result<T, ApiError>,
+) -> Result<T, ApiError> {
+    refuse_if_blocked(request, VhostQuota::move_alarm)?;
+    run_client(request, ClientRole::Mover, deed).await
+}
+
+/// The rules by which a client gets space in a full virtual host.
+#[derive(Debug, Clone, Copy)]
+enum ClientRole {
+    Application,
+    Mover,
+}
+
+async fn run_client<T>(
+    request: &ApiRequest,
+    role: ClientRole,
+    deed: impl AsyncFnOnce(&mut AmqpClient) -> Result<T, ApiError>,
+) -> Result<T, ApiError> {
     let work = async {
         let _permit = request.amqp_clients.acquire(request.caller.tenant()).await;
-        let mut client = connect(request).await?;
-        let result = deed(&mut client).await?;
-        client.close().await?;
+        let mut client = connect(request, role).await?;
+        let result = deed(&mut client).await;
+        // Also after an error, so that fetched messages are back in their queue before the next request.
+        let closed = client.close().await;
+        let result = result?;
+        closed?;
         Ok(result)
     };
     timeout(INTERNAL_CLIENT_TIMEOUT, work).await.map_err(|_| {
@@ -78,7 +106,7 @@ pub(super) async fn with_client<T>(
 }
 
 /// Connects to the virtual host of the path as the caller.
-async fn connect(request: &ApiRequest) -> Result<AmqpClient, ApiError> {
+async fn connect(request: &ApiRequest, role: ClientRole) -> Result<AmqpClient, ApiError> {
     let caller = &request.caller;
     let user = Authenticated {
         identity: caller.identity.clone(),
@@ -91,7 +119,11 @@ async fn connect(request: &ApiRequest) -> Result<AmqpClient, ApiError> {
         vhost: request.parameter("vhost"),
         ..ClientLogin::INSIDE
     };
-    let (stream, _) = connect_inside(&request.handles.amqp, user, request.peer);
+    let server = &request.handles.amqp;
+    let (stream, _) = match role {
+        ClientRole::Application => connect_inside(server, user, request.peer),
+        ClientRole::Mover => connect_mover(server, user, request.peer),
+    };
     Ok(AmqpClient::open(stream, &login).await?)
 }
 
@@ -150,10 +182,17 @@ async fn publish(request: ApiRequest) -> ApiResult {
 
 /// Refuses a publish during a resource alarm, because it would wait until the alarm ends.
 pub(super) fn refuse_during_alarm(request: &ApiRequest) -> Result<(), ApiError> {
+    refuse_if_blocked(request, VhostQuota::alarm)
+}
+
+fn refuse_if_blocked(
+    request: &ApiRequest,
+    vhost_alarm: fn(&VhostQuota) -> Option<&'static str>,
+) -> Result<(), ApiError> {
     let handles = &request.handles;
     let quota = handles.quotas.get(request.parameter("vhost"));
     let reason = handles.alarms.current().reason();
-    let Some(reason) = reason.or_else(|| quota?.alarm()) else {
+    let Some(reason) = reason.or_else(|| quota.as_deref().and_then(vhost_alarm)) else {
         return Ok(());
     };
     Err(ApiError::new(

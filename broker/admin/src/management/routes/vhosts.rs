@@ -145,7 +145,7 @@ fn to_json(request: &ApiRequest, vhost: &Vhost) -> Fields {
         "cluster_state": {node::name(): "running"},
         "topology_memory": vhost.memory_bytes(),
         "publishers_blocked": quota.is_some_and(|quota| quota.alarm().is_some()),
-        "dropped_copies": request.handles.quotas.dropped_copies(vhost.name()).count,
+        "dropped_copies": request.handles.quotas.dropped.of(vhost.name()).copies.count,
         "warnings": warnings(vhost, &request.handles),
     });
     object.as_object().cloned().unwrap_or_default()

@@ -13,11 +13,14 @@ async fn reject(world: &World, payloads: &[&str]) {
     for payload in payloads {
         world.publish("jobs", payload).await;
     }
+    reject_jobs(world, payloads.len()).await;
+}
+
+/// Rejects the `count` messages of `jobs`.
+async fn reject_jobs(world: &World, count: usize) {
     let body = json!({"count": 100, "ackmode": "reject_requeue_false", "encoding": "auto"});
     world.post("/queues/%2F/jobs/get", body).await;
-    while world.get("/queues/%2F/dead?columns=messages_ready").await["messages_ready"]
-        != payloads.len()
-    {
+    while world.get("/queues/%2F/dead?columns=messages_ready").await["messages_ready"] != count {
         tokio::task::yield_now().await;
     }
 }
@@ -126,5 +129,81 @@ async fn messages_move_to_another_queue_in_order() {
     );
     let left = world.get("/warren/queues/%2F/dead/messages").await;
     assert_eq!(left[0]["payload"], "three");
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replayed_and_moved_messages_have_their_first_address_and_reach_one_queue() {
+    let world = World::start().await;
+    reject(&world, &[]).await;
+    world.put("/queues/%2F/audit", json!({})).await;
+    for queue in ["jobs", "audit"] {
+        world
+            .post(
+                &format!("/bindings/%2F/e/amq.topic/q/{queue}"),
+                json!({"routing_key": "#"}),
+            )
+            .await;
+    }
+    let message = json!({"routing_key": "order.paid", "payload": "", "payload_encoding": "string", "properties": {}});
+    world
+        .post("/exchanges/%2F/amq.topic/publish", message)
+        .await;
+    reject_jobs(&world, 1).await;
+    for (action, destination) in [("dead/replay", "jobs"), ("jobs/move", "dead")] {
+        let body = json!({"count": 1, "destination": destination});
+        world
+            .post(&format!("/warren/queues/%2F/{action}"), body)
+            .await;
+        let messages = world
+            .get(&format!("/warren/queues/%2F/{destination}/messages"))
+            .await;
+        assert_eq!(messages[0]["exchange"], "amq.topic", "{action}");
+        assert_eq!(messages[0]["routing_key"], "order.paid", "{action}");
+    }
+    assert_eq!(world.get("/queues/%2F/audit").await["messages"], 1);
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn move_stops_before_its_destination_drops_a_message() {
+    for limit in [
+        json!({"x-max-length": 2}),
+        json!({"x-max-length-bytes": 10}),
+    ] {
+        let world = World::start().await;
+        reject(&world, &["one", "two", "three"]).await;
+        world
+            .put("/queues/%2F/short", json!({ "arguments": limit }))
+            .await;
+        let path = "/warren/queues/%2F/dead/move";
+        let body = json!({"count": 3, "destination": "short"});
+        assert_eq!(
+            world.post(path, body.clone()).await.body,
+            json!({"moved": 2})
+        );
+        let refused = world.post(path, body).await;
+        assert!(refused.reason().contains("would drop"), "{refused:?}");
+        assert_eq!(world.get("/queues/%2F/short").await["messages"], 2);
+        assert_eq!(world.get("/queues/%2F/dead").await["messages"], 1);
+        world.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn x_death_of_a_client_does_not_choose_the_address_of_a_replay() {
+    let world = World::start().await;
+    reject(&world, &[]).await;
+    let death = json!({"queue": "jobs", "reason": "rejected", "count": 0, "exchange": "admin", "routing-keys": ["refund"]});
+    let message = json!({"routing_key": "jobs", "payload": "", "payload_encoding": "string", "properties": {"headers": {"x-death": [death]}}});
+    world
+        .post("/exchanges/%2F/amq.default/publish", message)
+        .await;
+    reject_jobs(&world, 1).await;
+    world
+        .post("/warren/queues/%2F/dead/replay", json!({"count": 1}))
+        .await;
+    let messages = world.get("/warren/queues/%2F/jobs/messages").await;
+    assert_eq!(messages[0]["routing_key"], "jobs");
     world.stop().await;
 }

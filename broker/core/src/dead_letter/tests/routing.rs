@@ -261,6 +261,7 @@ fn unroutable_dead_letter_is_dropped_or_returned() {
         (node.router.in_flight_count(), node.router.counts.dropped),
         (0, 2)
     );
+    assert_eq!(node.router.take_dropped(), [(once, 2)].into());
 }
 
 #[test]

@@ -63,6 +63,7 @@ impl ConnectionAccounting {
         server.metrics.connections_opened.inc();
         Self {
             server,
+            space: ConnectionSpace::new(facts.is_mover),
             facts,
             handshake: Some(handshake),
             opened: None,
@@ -77,7 +78,6 @@ impl ConnectionAccounting {
             held: 0,
             publish_volume: None,
             quota: None,
-            space: ConnectionSpace::new(),
         }
     }
 

@@ -207,6 +207,7 @@ impl<S: ClientStream> Connection<S> {
                 .with_message_limits(server.message_limits)
                 .with_heartbeat(server.heartbeat_secs)
                 .with_passwords(passwords)
+                .with_kept_addresses(facts.is_mover)
                 .with_tracing(server.traces.as_ref().map(|traces| traces.one_in))
                 .with_certified_user(
                     facts

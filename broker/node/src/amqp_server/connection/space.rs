@@ -16,6 +16,8 @@ pub(super) struct ConnectionSpace {
     /// The connection was refused for its volume. It stays heavy while the virtual host is full, because waiting would
     /// make it light, and it would take the reserve from others.
     is_heavy: bool,
+    /// Each publish of the connection replaces a message in another queue.
+    is_mover: bool,
     /// The space of messages that are not complete.
     reservations: Vec<Reservation>,
     /// The space of the last commit, until the shards have answered it.
@@ -23,10 +25,11 @@ pub(super) struct ConnectionSpace {
 }
 
 impl ConnectionSpace {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(is_mover: bool) -> Self {
         Self {
             volume: PublishVolume::new(Instant::now()),
             is_heavy: false,
+            is_mover,
             reservations: Vec::new(),
             commit: None,
         }
@@ -45,6 +48,7 @@ impl ConnectionSpace {
         };
         let is_light = has_consumers || (!self.is_heavy && self.volume.is_light(Instant::now()));
         let reservation = match request {
+            SpaceRequest::Message { bytes, .. } if self.is_mover => quota.reserve_move(bytes),
             SpaceRequest::Message { bytes, queues } => {
                 quota.reserve_message(bytes, queues, is_light)
             }

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use serde::Deserialize;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
-use warren_amqp::Header;
+use warren_amqp::{Header, Table};
 use warren_core::topology::{Destination, Topology, Vhost};
 use warren_core::{Message, QueueId};
 
-use super::moves::{COPIES, message_count, move_first};
+use super::mover::{Address, COPIES, message_count, move_first};
 use super::peek::{read_messages, readable_queue};
 use crate::amqp_client::FetchedMessage;
 use crate::json::fields;
@@ -17,7 +17,6 @@ use crate::management::request::ApiRequest;
 use crate::management::response::{ApiError, ApiResponse, ApiResult};
 use crate::management::route_types::Handler::Async;
 use crate::management::route_types::{Access, Route, post};
-use crate::management::routes::messages::{refuse_during_alarm, with_client};
 
 pub(crate) const ROUTES: &[Route] = &[post(
     "/api/warren/queues/{vhost}/{queue}/replay",
@@ -68,8 +67,14 @@ pub(crate) fn collectors(topology: &Topology, vhost: &Vhost) -> BTreeSet<QueueId
 
 /// A dead letter in the queue that a replay empties.
 struct DeadLetter {
-    source: String,
+    origin: Origin,
     digest: Digest,
+}
+
+/// The queue that a dead letter has left, and its address there.
+struct Origin {
+    queue: String,
+    address: Address,
 }
 
 /// The SHA-256 hash of a header and a body.
@@ -85,31 +90,19 @@ struct Replay {
 async fn replay(request: ApiRequest) -> ApiResult {
     let Replay { count } = request.json()?;
     let count = message_count(count)?;
-    refuse_during_alarm(&request)?;
     let charged = request.memory.charged();
     let letters = first_dead_letters(&request, count).await?;
     request.memory.refund_to(charged);
-    let name = request.parameter("queue");
-    let replayed = with_client(&request, async |client| {
-        // Another client may have taken the expected message.
-        let back = |at: usize, got: &FetchedMessage| {
-            let expected = letters.get(at)?;
-            if expected.digest != digest(&got.header, &got.body) {
-                return None;
-            }
-            Some(expected.source.clone())
-        };
-        move_first(
-            client,
-            &request.memory,
-            name,
-            letters.len(),
-            &REMOVED_HEADERS,
-            back,
-        )
-        .await
-    })
-    .await?;
+    let sources: Vec<&str> = letters.iter().map(|it| it.origin.queue.as_str()).collect();
+    // Another client may have taken the expected message.
+    let address = |at: usize, got: &FetchedMessage| {
+        let expected = letters.get(at)?;
+        if expected.digest != digest(&got.header, &got.body) {
+            return None;
+        }
+        Some(expected.origin.address.clone())
+    };
+    let replayed = move_first(&request, &sources, &REMOVED_HEADERS, address).await?;
     Ok(ApiResponse::Json(json!({"replayed": replayed})))
 }
 
@@ -125,16 +118,16 @@ async fn first_dead_letters(
     let queue = readable_queue(request)?;
     let mut letters = Vec::new();
     for delivery in read_messages(request, queue, 0, count).await? {
-        let problem = match source(&delivery.message) {
+        let problem = match origin(&delivery.message) {
             None => String::from(
                 "the next message is not a dead letter: a client published it to this queue",
             ),
-            Some(name) if vhost.queue(&name).is_none() => {
+            Some(Origin { queue: name, .. }) if vhost.queue(&name).is_none() => {
                 format!("the next message came from queue '{name}', which no longer exists")
             }
-            Some(source) => {
+            Some(origin) => {
                 let digest = digest(&delivery.header(), delivery.message.body());
-                letters.push(DeadLetter { source, digest });
+                letters.push(DeadLetter { origin, digest });
                 continue;
             }
         };
@@ -154,15 +147,30 @@ fn digest(header: &[u8], body: &[u8]) -> Digest {
     hash.finalize().into()
 }
 
-/// Returns the queue in the newest entry of `x-death`. Clients can publish this header too, and could name a queue to
+/// Reads the newest entry of `x-death`. Clients can publish this header too, and could name a queue to
 /// which they may not write.
-fn source(message: &Message) -> Option<String> {
+fn origin(message: &Message) -> Option<Origin> {
     if !message.is_dead_letter() {
         return None;
     }
     let header = Header::decode(message.header()).ok()?;
     let headers = header.properties.headers().ok()??;
     let newest = headers.get("x-death").ok()??.as_array()?.iter().next()?;
-    let queue = newest.ok()?.as_table()?.get("queue").ok()??;
-    queue.as_str().map(str::to_owned)
+    let death = newest.ok()?.as_table()?;
+    Some(Origin {
+        queue: death.get("queue").ok()??.as_str()?.to_owned(),
+        address: address_in(death).unwrap_or_default(),
+    })
+}
+
+/// Returns the address in an entry that the broker has written. A repeated one can come from the publisher, with any address.
+fn address_in(death: Table<'_>) -> Option<Address> {
+    if death.get("count").ok()??.as_integer()? != 1 {
+        return None;
+    }
+    let keys = death.get("routing-keys").ok()??.as_array()?;
+    Some(Address {
+        exchange: death.get("exchange").ok()??.as_str()?.to_owned(),
+        routing_key: keys.iter().next()?.ok()?.as_str()?.to_owned(),
+    })
 }

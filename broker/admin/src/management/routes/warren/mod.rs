@@ -8,6 +8,7 @@ pub(super) mod history;
 pub(super) mod members;
 pub(super) mod migration;
 mod missing_definitions;
+mod mover;
 pub(super) mod moves;
 pub(super) mod peek;
 pub(super) mod problems;

@@ -2,25 +2,21 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
-use tokio::time::Instant;
-use warren_amqp::{BasicProperties, DecodeError, Header, Table, TableBuilder, content};
 use warren_core::ConnectionId;
-use warren_core::queue::{Overflow, QueueFilter, QueueKind, QueueSettings, QueueStatistics};
+use warren_core::queue::{QueueFilter, QueueSettings, QueueStatistics};
 use warren_core::topology::{Action, QueueDeclaration, QueueRecord, Request, Topology};
 
-use crate::amqp_client::{AmqpClient, CHANNEL, FetchedMessage, SettleMode};
+use super::mover::{Address, COPIES, drops_head, message_count, move_first};
+use crate::amqp_client::FetchedMessage;
 use crate::json::{arguments, fields};
-use crate::limits::GET_MESSAGES;
-use crate::management::memory::RequestMemory;
 use crate::management::request::ApiRequest;
 use crate::management::response::{ApiError, ApiResponse, ApiResult};
 use crate::management::route_types::Handler::Async;
 use crate::management::route_types::{Access, Route, post};
-use crate::management::routes::messages::{receive_body, refuse_during_alarm, with_client};
+use crate::management::routes::messages::refuse_during_alarm;
 use crate::management::routes::queues;
 
 pub(crate) const ROUTES: &[Route] = &[
@@ -38,13 +34,6 @@ pub(crate) const ROUTES: &[Route] = &[
         Async(|request| Box::pin(move_messages(request))),
     ),
 ];
-
-/// The header that copies a message to further queues. A moved message does not keep it.
-pub(super) const COPIES: &str = "CC";
-
-/// Time after which a request ends before its last message. It is shorter than the time limit of the request, which
-/// could interrupt the move of a message and duplicate it.
-const MOVE_TIME: Duration = Duration::from_secs(10);
 
 /// The body of a move.
 #[derive(Deserialize)]
@@ -141,12 +130,9 @@ fn check_replacement(
             ));
         }
     }
-    let has_limit = new.max_length.is_some() || new.max_length_bytes.is_some();
-    let drops_head =
-        has_limit && new.overflow == Overflow::DropHead && new.kind != QueueKind::Stream;
     let reason = if new.ordering_key.is_some() || new.single_active_consumer {
         "the queue promises an order, and new messages would overtake the old ones"
-    } else if messages > 0 && drops_head {
+    } else if messages > 0 && drops_head(new) {
         "the queue drops messages at its length limit, and the old ones would push out new ones"
     } else {
         return Ok(());
@@ -173,89 +159,13 @@ async fn move_messages(request: ApiRequest) -> ApiResult {
             "the destination '{destination}' is not a queue of this virtual host"
         )));
     }
-    refuse_during_alarm(&request)?;
-    let moved = with_client(&request, async |client| {
-        let to = |_: usize, _: &FetchedMessage| Some(destination.clone());
-        move_first(client, &request.memory, &queue.name, count, &[COPIES], to).await
-    })
-    .await?;
-    Ok(ApiResponse::Json(json!({"moved": moved})))
-}
-
-/// Checks the number of messages in a request.
-pub(super) fn message_count(count: i64) -> Result<usize, ApiError> {
-    usize::try_from(count)
-        .ok()
-        .filter(|count| (1..=GET_MESSAGES).contains(count))
-        .ok_or_else(|| ApiError::bad_request(format!("count must be 1 to {GET_MESSAGES}")))
-}
-
-/// Moves the first `count` messages of a queue, in order, and returns the number of moved ones. Each message is
-/// acknowledged after its new queue has confirmed it.
-///
-/// `destination`: returns the new queue of a message, by its number from 0. `None` ends the move.
-pub(super) async fn move_first(
-    client: &mut AmqpClient,
-    memory: &RequestMemory,
-    queue: &str,
-    count: usize,
-    removed_headers: &[&str],
-    destination: impl Fn(usize, &FetchedMessage) -> Option<String>,
-) -> Result<usize, ApiError> {
-    let begin = Instant::now();
-    let charged = memory.charged();
-    for moved in 0..count {
-        if begin.elapsed() >= MOVE_TIME {
-            return Ok(moved);
-        }
-        let Some(mut got) = client.get_header(queue).await? else {
-            return Ok(moved);
-        };
-        memory.refund_to(charged);
-        match receive_body(client, &mut got, memory).await {
-            Ok(()) => {}
-            Err(error) if moved == 0 => return Err(error),
-            Err(_) => return Ok(moved),
-        }
-        let is_moved = match destination(moved, &got) {
-            Some(new) => publish_again(client, &new, &got, removed_headers).await?,
-            None => false,
-        };
-        if !is_moved {
-            client.settle(got.tag, SettleMode::Requeue).await;
-            return Ok(moved);
-        }
-        client.settle(got.tag, SettleMode::Ack).await;
-    }
-    Ok(count)
-}
-
-/// Publishes a message to a queue. Returns false if the queue does not exist.
-async fn publish_again(
-    client: &mut AmqpClient,
-    queue: &str,
-    message: &FetchedMessage,
-    removed_headers: &[&str],
-) -> Result<bool, ApiError> {
-    let header =
-        header_without(&message.header, removed_headers).map_err(|_| ApiError::defect())?;
-    let published = client.publish_with_header("", queue, &header, &message.body);
-    Ok(published.await?)
-}
-
-/// Returns the header frame without these headers, and without `user-id`. The broker accepts only the name of the user
-/// who publishes.
-fn header_without(payload: &[u8], removed: &[&str]) -> Result<Vec<u8>, DecodeError> {
-    let original = Header::decode(payload)?;
-    let headers = original.properties.headers()?.unwrap_or_default();
-    let headers = TableBuilder::build(|table| {
-        table.copy(headers, |name| !removed.contains(&name));
-    });
-    let changed = BasicProperties {
-        headers: (!headers.is_empty()).then(|| Table::new(&headers)),
-        ..BasicProperties::default()
+    let address = |_: usize, got: &FetchedMessage| {
+        Some(Address {
+            exchange: got.exchange.clone(),
+            routing_key: got.routing_key.clone(),
+        })
     };
-    let mut frame = Vec::new();
-    content::encode_changed_header(CHANNEL, &original, &changed, true, &mut frame)?;
-    Ok(frame)
+    let destinations = vec![destination.as_str(); count];
+    let moved = move_first(&request, &destinations, &[COPIES], address).await?;
+    Ok(ApiResponse::Json(json!({"moved": moved})))
 }
