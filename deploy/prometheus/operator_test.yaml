@@ -22,3 +22,14 @@ tests:
           - exp_labels: {severity: warning, namespace: shop, messagequeue: orders}
             exp_annotations:
               summary: "The MessageQueue orders is degraded. `kubectl describe messagequeue` shows the reason and the remedy."
+  - interval: 1m
+    input_series:
+      - {series: 'warren_operator_teams_without_broker{instance="a"}', values: "0x9 2x10"}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: MessageQueueMissing}
+      - eval_time: 15m
+        alertname: MessageQueueMissing
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: "Queues or QueueAccesses name a MessageQueue that does not exist. `kubectl get wq,wqa --all-namespaces` shows them."

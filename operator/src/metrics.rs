@@ -36,6 +36,8 @@ pub struct Metrics {
     pub(crate) watch_errors: IntCounter,
     /// 1 while this operator is the leader, otherwise 0.
     pub(crate) leader: IntGauge,
+    /// Teams whose objects report that their MessageQueue does not exist. Labels would reveal their names.
+    pub(crate) teams_without_broker: IntGauge,
     /// MessageQueues, by the `result` of their last reconcile.
     queues: IntGaugeVec,
     /// Result of the last reconcile of each MessageQueue.
@@ -75,6 +77,10 @@ impl Metrics {
             "warren_operator_leader",
             "1 while this operator is the leader, otherwise 0.",
         );
+        let teams_without_broker = Opts::new(
+            "warren_operator_teams_without_broker",
+            "Namespaces whose Queues or QueueAccesses name a missing MessageQueue, once for each such name.",
+        );
         let queues = Opts::new(
             "warren_operator_message_queues",
             "MessageQueues, by result of their last reconcile.",
@@ -99,6 +105,7 @@ impl Metrics {
             writes: register(&registry, IntCounterVec::new(writes, &["kind"])?)?,
             watch_errors: register(&registry, IntCounter::with_opts(watch_errors)?)?,
             leader: register(&registry, IntGauge::with_opts(leader)?)?,
+            teams_without_broker: register(&registry, IntGauge::with_opts(teams_without_broker)?)?,
             queues: register(&registry, IntGaugeVec::new(queues, &["result"])?)?,
             registry,
             results: Mutex::default(),
@@ -184,6 +191,7 @@ impl Metrics {
     /// Records that another operator is the leader. Its metrics contain the MessageQueues.
     pub(crate) fn set_standby(&self) {
         self.leader.set(0);
+        self.teams_without_broker.set(0);
         self.results().clear();
         self.queues.reset();
         self.retain_degradations(|_| false);
@@ -262,6 +270,7 @@ mod tests {
                 "warren_operator_reconcile_duration_seconds histogram",
                 "warren_operator_reconcile_errors_total counter",
                 "warren_operator_reconciles_total counter",
+                "warren_operator_teams_without_broker gauge",
                 "warren_operator_watch_errors_total counter",
                 "warren_operator_writes_total counter",
             ]

@@ -447,3 +447,123 @@ async fn subscription_replaces_an_exchange_without_its_source() -> Result<()> {
     assert_eq!(found["arguments"], exchange["arguments"]);
     Ok(())
 }
+
+#[tokio::test]
+async fn routing_key_for_dead_letters_needs_an_exchange() -> Result<()> {
+    let desired = queue_with_policy("quorum", &json!({"dead-letter-routing-key": "dead"}))?;
+    assert_eq!(
+        reasons(&ManagedBroker::new()?.declare(&desired).await?.topology),
+        [("policy q in shop", ObjectReason::ExchangeMissing)]
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn binding_with_an_ignored_argument_is_refused() -> Result<()> {
+    let mut managed = ManagedBroker::new()?;
+    for (arguments, expected) in [
+        (
+            json!({"x-mach": "any", "a": "1"}),
+            Some(ObjectReason::Refused),
+        ),
+        (json!({"x-match": "any", "a": "1"}), None),
+        (json!({"x-match": "any-with-x", "x-tenant": "1"}), None),
+    ] {
+        let queue = json!({"vhost": "shop", "name": "q", "bindings": [{"exchange": "amq.headers", "arguments": arguments}]});
+        let report = managed
+            .declare(&namespace(&[], json!({"queues": [queue]}))?)
+            .await?;
+        assert_eq!(
+            report.topology.first().map(|it| it.reason),
+            expected,
+            "{arguments}"
+        );
+    }
+    Ok(())
+}
+
+/// Publishes a message, which a delayed exchange keeps for an hour. Returns whether it was routed.
+async fn publish(managed: &ManagedBroker, exchange: &str, key: &str) -> Result<bool> {
+    let properties = json!({"headers": {"x-delay": 3_600_000}});
+    let message = json!({"properties": properties, "routing_key": key, "payload": "x", "payload_encoding": "string"});
+    let path = format!("/api/exchanges/shop/{exchange}/publish");
+    let answer = managed
+        .request_by_user(Method::POST, &path, message)
+        .await?;
+    Ok(answer["routed"] == true)
+}
+
+#[tokio::test]
+async fn retained_queue_gets_the_bindings_of_a_queue_that_differs() -> Result<()> {
+    let mut managed = ManagedBroker::new()?;
+    let mut topology = json!({
+        "queues": [{"vhost": "shop", "name": "q"}],
+        "bindings": [{"vhost": "shop", "source": "amq.topic", "destination": "q", "routingKey": "k"}],
+    });
+    managed.declare(&namespace(&[], topology.clone())?).await?;
+    assert!(publish(&managed, "amq.topic", "k").await?);
+    managed.declare(&namespace(&[], json!({}))?).await?;
+    topology["queues"][0]["arguments"] = json!({"x-max-length": 9});
+    let report = managed.declare(&namespace(&[], topology)?).await?;
+    assert_eq!(
+        reasons(&report.topology),
+        [("queue q in shop", ObjectReason::ArgumentsDiffer)]
+    );
+    assert!(publish(&managed, "amq.topic", "k").await?);
+    Ok(())
+}
+
+#[tokio::test]
+async fn empty_queue_stays_while_retained_messages_are_on_their_way_to_it() -> Result<()> {
+    let retry = |name: &str, exchange: &str, key: &str| json!({"vhost": "shop", "name": name, "policy": {"dead-letter-exchange": exchange, "dead-letter-routing-key": key}});
+    let topology = json!({
+        "exchanges": [{"vhost": "shop", "name": "x", "type": "x-delayed-message", "arguments": {"x-delayed-type": "direct"}}],
+        "queues": [bound_queue("x"), retry("by-name", "", "q"), retry("by-exchange", "x", "k")],
+    });
+    for (exchange, key, store, is_bound) in [
+        ("x", "k", "amq.delayed.x", true),
+        ("amq.default", "by-exchange", "by-exchange", true),
+        ("amq.default", "by-name", "by-name", false),
+    ] {
+        let mut managed = ManagedBroker::new()?;
+        managed.declare(&namespace(&[], topology.clone())?).await?;
+        publish(&managed, exchange, key).await?;
+        managed.release(&BTreeSet::new()).await?;
+        assert!(managed.exists("/api/queues/shop/q").await?, "{store}");
+        assert_eq!(
+            managed.exists("/api/bindings/shop/e/x/q/q/k").await?,
+            is_bound,
+            "{store}"
+        );
+
+        let contents = format!("/api/queues/shop/{store}/contents");
+        managed
+            .request_by_user(Method::DELETE, &contents, Value::Null)
+            .await?;
+        managed.release(&BTreeSet::new()).await?;
+        assert!(!managed.exists("/api/queues/shop/q").await?, "{store}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn queue_for_dead_letters_stays_while_the_next_policy_is_refused() -> Result<()> {
+    let mut managed = ManagedBroker::new()?;
+    let queue = json!({"vhost": "shop", "name": "q", "type": "classic", "deadLetters": {}});
+    managed
+        .declare(&namespace(&[], json!({"queues": [queue]}))?)
+        .await?;
+    for (policy, stays) in [
+        (json!({"delivery-limit": 5}), true),
+        (json!({"max-length": 5}), false),
+    ] {
+        managed
+            .declare(&queue_with_policy("classic", &policy)?)
+            .await?;
+        assert_eq!(
+            managed.exists("/api/queues/shop/q.dead-letters").await?,
+            stays
+        );
+    }
+    Ok(())
+}

@@ -129,12 +129,20 @@ impl ServiceAccount {
     /// Name of its user in the broker, in the format of Kubernetes. `home` is the namespace of the
     /// MessageQueue.
     pub(crate) fn user(&self, home: &str) -> String {
-        let namespace = if self.namespace.is_empty() {
+        format!(
+            "system:serviceaccount:{}:{}",
+            self.namespace_or(home),
+            self.name
+        )
+    }
+
+    /// Returns the namespace of the account, which is `home` by default.
+    pub(crate) fn namespace_or<'a>(&'a self, home: &'a str) -> &'a str {
+        if self.namespace.is_empty() {
             home
         } else {
             &self.namespace
-        };
-        format!("system:serviceaccount:{namespace}:{}", self.name)
+        }
     }
 }
 

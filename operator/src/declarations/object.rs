@@ -100,6 +100,16 @@ impl BrokerObject {
         }
     }
 
+    /// Returns the exchange at which the messages start, if this is a binding.
+    pub(crate) fn source(&self) -> Option<Self> {
+        match self {
+            Self::Binding { vhost, source, .. } => {
+                Some(Self::Exchange(vhost.clone(), source.clone()))
+            }
+            _ => None,
+        }
+    }
+
     /// Returns the queue or exchange that gets the messages, if this is a binding.
     pub(crate) fn destination(&self) -> Option<Self> {
         let Self::Binding {

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use http::Method;
 use k8s_openapi::NamespaceResourceScope;
-use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
+use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret, ServiceAccount};
 use kube::api::{Patch, PatchParams};
 use kube::runtime::reflector::ObjectRef;
 use kube::{Api, Client, Resource, ResourceExt};
@@ -32,6 +32,7 @@ use tracing::{debug, info, warn};
 use super::backup::{self, ReportLimiter};
 use super::desired::{DesiredState, DesiredUser, Login};
 use super::migration::{self, MigrationReport, continue_migration, end_migration};
+use super::object::BrokerObject;
 use super::password::Password;
 use super::read_limiter::ReadQuota;
 use super::sync::{SyncCache, SyncReport, synchronize};
@@ -81,6 +82,8 @@ pub(super) struct Worker {
     mounted_versions: Option<Vec<Option<String>>>,
     /// Passwords from Secrets.
     passwords: HashMap<SecretKey, Login>,
+    /// Users whose ServiceAccounts did not exist at the last read.
+    missing_accounts: BTreeSet<String>,
     /// Client of the broker, and the endpoint that it uses.
     broker: Option<(Endpoint, BrokerApi)>,
     cache: SyncCache,
@@ -140,6 +143,7 @@ impl Worker {
             next_read: Instant::now(),
             mounted_versions: None,
             passwords: HashMap::new(),
+            missing_accounts: BTreeSet::new(),
             broker: None,
             cache: SyncCache::default(),
             synced_version: None,
@@ -192,11 +196,12 @@ impl Worker {
         }
     }
 
-    /// Reads all Secrets and ConfigMaps, and sets the time of the next read.
+    /// Reads all Secrets, ConfigMaps and ServiceAccounts, and sets the time of the next read.
     async fn read_objects(&mut self, spec: &DeclarationSpec) {
         self.check_mounted_objects(spec).await;
         self.check_copied_config_maps(spec).await;
         self.read_passwords(&spec.auth).await;
+        self.check_service_accounts(&spec.auth).await;
         let secrets: BTreeSet<&str> = spec
             .auth
             .users
@@ -204,6 +209,7 @@ impl Worker {
             .map(|user| user.password_secret_ref.name.as_str())
             .collect();
         let count = secrets.len()
+            + spec.auth.service_accounts.len()
             + usize::from(spec.external_secret.is_some())
             + spec.copied_config_maps.len();
         let period = self
@@ -374,6 +380,32 @@ impl Worker {
         }
     }
 
+    /// Finds the declared ServiceAccounts that do not exist.
+    async fn check_service_accounts(&mut self, auth: &Auth) {
+        let home = &self.queue.namespace;
+        let mut missing = BTreeSet::new();
+        for account in &auth.service_accounts {
+            let user = account.user(home);
+            let api: Api<ServiceAccount> =
+                Api::namespaced(self.client.clone(), account.namespace_or(home));
+            self.quota.wait().await;
+            let is_missing = match with_timeout(TIMEOUT, api.get_metadata_opt(&account.name)).await
+            {
+                Ok(found) => found.is_none(),
+                // With `watchNamespaces`, the operator may not read the accounts of other namespaces.
+                Err(_) => self.missing_accounts.contains(&user),
+            };
+            if is_missing {
+                missing.insert(user);
+            }
+        }
+        if missing != self.missing_accounts {
+            self.missing_accounts = missing;
+            // The next synchronization publishes the status.
+            self.synced_version = None;
+        }
+    }
+
     /// Reads a Secret, or returns `None` if it does not exist.
     async fn read_secret(&self, name: &str) -> Result<Option<Secret>, kube::Error> {
         self.quota.wait().await;
@@ -507,7 +539,7 @@ impl Worker {
             return Ok(());
         }
         let desired = self.desired_state(spec);
-        let report =
+        let mut report =
             synchronize(&api, &spec.uid, &desired, &mut self.cache, Instant::now()).await?;
         let is_synced = report.users.is_empty() && report.topology.is_empty();
         // Without a stored version, the next call synchronizes again.
@@ -516,6 +548,13 @@ impl Worker {
         // The connection can close, because no call follows until the declaration changes.
         if self.is_empty {
             self.broker = None;
+        }
+        for user in &self.missing_accounts {
+            report.users.push(ObjectProblem {
+                object: BrokerObject::User(user.clone()).to_string(),
+                reason: ObjectReason::ServiceAccountMissing,
+                message: "the ServiceAccount does not exist: create it, or correct its name and namespace".to_owned(),
+            });
         }
         self.publish(report);
         Ok(())

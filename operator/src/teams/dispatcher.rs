@@ -20,7 +20,7 @@ use tracing::{debug, warn};
 
 use super::cache::{shrink_access, shrink_metadata, shrink_queue};
 use super::retained::RetainedQueues;
-use super::status::{has_own_vhost, is_declared};
+use super::status::{Reason, has_own_vhost, has_reason, is_declared};
 use super::worker::Worker;
 use super::{Offer, Team, TeamInput, TeamsOptions};
 use crate::api::names::QueueRef;
@@ -200,6 +200,16 @@ fn offer_exchanges(queue: &NamespaceQueue, teams: &mut HashMap<Team, TeamInput>)
     }
 }
 
+/// Returns whether the objects of a team report a missing MessageQueue. The alerts of that broker are deleted with it.
+fn lacks_broker(input: &TeamInput) -> bool {
+    let queues = input.queues.iter().flat_map(|it| &it.status);
+    let accesses = input.accesses.iter().flat_map(|it| &it.status);
+    queues
+        .map(|status| &status.conditions)
+        .chain(accesses.map(|status| &status.conditions))
+        .any(|conditions| has_reason(conditions, Reason::MessageQueueMissing))
+}
+
 struct Dispatcher {
     options: TeamsOptions,
     stores: Stores,
@@ -252,6 +262,11 @@ impl Dispatcher {
     fn dispatch(&mut self, brokers: &Brokers, found: Vec<Team>) {
         self.inputs.retain(|_, input| !input.is_closed());
         let mut teams = self.stores.teams();
+        let without_broker = teams.values().filter(|it| lacks_broker(it)).count();
+        self.options
+            .metrics
+            .teams_without_broker
+            .set(without_broker as i64);
         // The objects of other namespaces are unknown, and not deleted.
         let scopes = &self.options.scopes;
         let is_watched = |team: &Team| scopes.iter().any(|it| it.contains(&team.namespace));

@@ -44,12 +44,19 @@ impl VhostHealth {
         })
     }
 
-    /// Returns the verdict for a Queue without a problem of its own, if a limit affects it.
+    /// Returns the verdict for a Queue without a problem of its own, if a limit affects it or it loses messages.
     pub(super) fn of_queue(&self, queue: &NamespaceQueue, limits: &VhostLimits) -> Option<Verdict> {
         if let Some(limit) = &limits.stored_bytes
             && self.found["publishers_blocked"] == true
         {
             return Some(Verdict::publishers_blocked(&limit.0));
+        }
+        let name = queue.queue_name();
+        if let Some(warning) = self
+            .warnings("dead_letters_dropped")
+            .find(|it| it["queue"] == name)
+        {
+            return verdict(warning, Reason::MessagesDropped);
         }
         let bindings = &queue.spec.settings.bindings;
         let subscribes = bindings
@@ -70,12 +77,12 @@ impl VhostHealth {
     }
 
     fn warning(&self, kind: &str, reason: Reason) -> Option<Verdict> {
-        let warnings = self.found["warnings"].as_array()?;
-        let warning = warnings.iter().find(|it| it["kind"] == kind)?;
-        Some(Verdict::accepted(
-            reason,
-            warning["message"].as_str()?.to_owned(),
-        ))
+        verdict(self.warnings(kind).next()?, reason)
+    }
+
+    fn warnings(&self, kind: &str) -> impl Iterator<Item = &Value> {
+        let all = self.found["warnings"].as_array().into_iter().flatten();
+        all.filter(move |it| it["kind"] == kind)
     }
 
     /// Records whether all objects of the team are ready. Writes only a change.
@@ -123,6 +130,11 @@ impl VhostHealth {
     }
 }
 
+fn verdict(warning: &Value, reason: Reason) -> Option<Verdict> {
+    let message = warning["message"].as_str()?;
+    Some(Verdict::accepted(reason, message.to_owned()))
+}
+
 fn path(vhost: &str) -> String {
     BrokerObject::Vhost(vhost.to_owned()).path()
 }
@@ -152,6 +164,18 @@ mod tests {
         ] {
             let changed = health(json!({ "tags": tags })).changed_tags(is_ready);
             assert_eq!(json!(changed), *expected, "{tags} {is_ready}");
+        }
+    }
+
+    #[test]
+    fn dropped_dead_letters_concern_only_their_queue() {
+        let warning = json!({"kind": "dead_letters_dropped", "queue": "a", "message": "dropped"});
+        let health = health(json!({ "warnings": [warning] }));
+        for (name, expected) in [("a", Some(Reason::MessagesDropped)), ("b", None)] {
+            let queue = json!({"metadata": {"name": name}, "spec": {"messageQueue": {"name": "shared", "namespace": "platform"}}});
+            let queue = serde_json::from_value(queue).unwrap();
+            let verdict = health.of_queue(&queue, &VhostLimits::default());
+            assert_eq!(verdict.map(|it| it.reason), expected);
         }
     }
 

@@ -158,7 +158,9 @@ impl StatusInput<'_> {
         self.status(&Verdict {
             reason: Reason::BrokerUnavailable,
             message: message.to_owned(),
-            is_accepted: self.previous.virtual_host.is_some(),
+            // The status loses the reason TooLong, from which senders know that the virtual host belongs to the team.
+            is_accepted: self.previous.virtual_host.is_some()
+                || has_reason(&self.previous.conditions, Reason::TooLong),
         })
     }
 
@@ -222,9 +224,15 @@ pub(super) fn is_declared(status: &QueueStatus, generation: Option<i64>) -> bool
 
 /// Returns whether the virtual host with the name of the Queue's namespace is known to belong to that namespace.
 pub(super) fn has_own_vhost(status: &QueueStatus) -> bool {
-    // Only the objects of an admitted namespace get this reason.
-    let too_long = Reason::TooLong.name();
-    status.virtual_host.is_some() || status.conditions.iter().any(|it| it.reason == too_long)
+    // Only the objects of an admitted namespace get these reasons. A renamed Queue is TakenBy until its predecessor is deleted.
+    status.virtual_host.is_some()
+        || has_reason(&status.conditions, Reason::TooLong)
+        || has_reason(&status.conditions, Reason::TakenBy)
+}
+
+/// Returns whether one of the conditions has this reason.
+pub(super) fn has_reason(conditions: &[Condition], reason: Reason) -> bool {
+    conditions.iter().any(|it| it.reason == reason.name())
 }
 
 /// Returns whether two statuses differ at most in the order of their conditions, which the API
@@ -277,10 +285,15 @@ mod tests {
     }
 
     #[test]
-    fn queue_that_is_too_long_still_has_its_own_virtual_host() {
+    fn queue_that_is_too_long_or_taken_still_has_its_own_virtual_host() {
         let none = QueueStatus::default();
         let status = |reason| input(&none, 1).status(&Verdict::refused(reason, String::new()));
-        assert!(has_own_vhost(&status(Reason::TooLong)));
+        let too_long = status(Reason::TooLong);
+        assert!(has_own_vhost(&too_long));
+        assert!(has_own_vhost(
+            &input(&too_long, 1).unavailable("down", true)
+        ));
+        assert!(has_own_vhost(&status(Reason::TakenBy)));
         assert!(!has_own_vhost(&status(Reason::VirtualHostTaken)));
     }
 

@@ -176,10 +176,19 @@ impl Worker {
         ) {
             warn!(team = %self.team, %error, "cannot synchronize the Queues and QueueAccesses of a namespace; trying again");
         }
-        Outcome::Unavailable {
+        let is_lasting = self.failing_since.get_or_insert(now).elapsed() >= OUTAGE_GRACE;
+        let mut outcome = Outcome::Unavailable {
             message: format!("MessageQueue {}: {error}", self.team.queue),
-            is_lasting: self.failing_since.get_or_insert(now).elapsed() >= OUTAGE_GRACE,
+            is_lasting,
+        };
+        // If the error concerns only this team, no alert about the broker fires.
+        if is_lasting
+            && matches!(error, SyncError::Broker(_))
+            && let Err(error) = self.check_health(input, &mut outcome).await
+        {
+            debug!(team = %self.team, %error, "cannot record that the objects of a namespace are not ready");
         }
+        outcome
     }
 
     async fn try_synchronize(&mut self, input: &TeamInput) -> Result<Outcome, SyncError> {

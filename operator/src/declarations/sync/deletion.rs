@@ -14,10 +14,13 @@ use crate::declarations::object::BrokerObject;
 /// Type of exchanges that keep messages until their delay is over.
 pub(crate) const DELAYED_EXCHANGE: &str = "x-delayed-message";
 
+/// Start of the name of the queue with the messages of a delayed exchange.
+const DELAYED_QUEUE_PREFIX: &str = "amq.delayed.";
+
 impl Sync<'_> {
     /// Like [`Self::delete_all`], but a queue that stays keeps its policy and its queue for dead
-    /// letters, because its consumers can still reject messages. A destination keeps its earlier bindings while the
-    /// broker refuses a new one, which may be their misspelt replacement.
+    /// letters, because its consumers can still reject messages. Objects also stay while the broker refuses their
+    /// replacement, and while retained messages are on their way to them.
     pub(super) async fn delete_leftovers(
         &mut self,
         leftovers: Vec<BrokerObject>,
@@ -26,13 +29,17 @@ impl Sync<'_> {
     ) -> Result<Vec<BrokerObject>, BrokerError> {
         let mut refused = desired.objects();
         refused.retain(|object| self.has_problem(object));
-        let (mut kept, leftovers): (Vec<_>, Vec<_>) = leftovers
-            .into_iter()
-            .partition(|old| refused.iter().any(|new| have_same_destination(old, new)));
+        let awaited = self
+            .routes_of_retained_messages(&leftovers, desired)
+            .await?;
+        let (mut kept, leftovers): (Vec<_>, Vec<_>) = leftovers.into_iter().partition(|old| {
+            awaited.contains(old) || refused.iter().any(|new| may_replace(new, old))
+        });
         let (later, first): (Vec<_>, Vec<_>) = leftovers.iter().cloned().partition(|object| {
             // The broker deletes a virtual host only after its queues for dead letters.
             matches!(object, BrokerObject::Vhost(_))
                 || serves_one_of(object, &leftovers)
+                || serves_one_of(object, &kept)
                 || serves_one_of(object, inherited)
         });
         kept.extend(self.delete_all(first, desired).await?);
@@ -42,6 +49,73 @@ impl Sync<'_> {
         kept.extend(needed);
         kept.extend(self.delete_all(unused, desired).await?);
         Ok(kept)
+    }
+
+    /// Returns the bindings and destinations that the delayed messages and dead letters of `leftovers` need.
+    async fn routes_of_retained_messages(
+        &self,
+        leftovers: &[BrokerObject],
+        desired: &DesiredState,
+    ) -> Result<Vec<BrokerObject>, BrokerError> {
+        let mut routes = Vec::new();
+        for object in leftovers.iter().filter(|it| desired.deletes(it)) {
+            match self.next_hop(object).await? {
+                // The queue's own queue for dead letters stays as long as the queue does.
+                Some(queue) if serves_one_of(&queue, leftovers) => {}
+                Some(queue @ BrokerObject::Queue(..)) => routes.push(queue),
+                // An exchange that is still declared would fill the retained queues with new messages.
+                Some(exchange) if leftovers.contains(&exchange) => {
+                    for binding in leftovers
+                        .iter()
+                        .filter(|it| it.source().as_ref() == Some(&exchange))
+                    {
+                        routes.push(binding.clone());
+                        routes.extend(binding.destination());
+                    }
+                }
+                _ => {}
+            }
+        }
+        Ok(routes)
+    }
+
+    /// Returns the queue or exchange to which the broker can pass the messages of `object`. `None`: it has no such messages.
+    async fn next_hop(&self, object: &BrokerObject) -> Result<Option<BrokerObject>, BrokerError> {
+        let (vhost, store) = match object {
+            BrokerObject::Queue(vhost, name) => (vhost, name.clone()),
+            BrokerObject::Exchange(vhost, name) => (vhost, format!("{DELAYED_QUEUE_PREFIX}{name}")),
+            _ => return Ok(None),
+        };
+        let path = BrokerObject::Queue(vhost.clone(), store).path();
+        let query = "columns=messages,arguments,effective_policy_definition";
+        let found = self
+            .get(&format!("{path}?{query}"))
+            .await?
+            .unwrap_or_default();
+        if found["messages"].as_u64().unwrap_or_default() == 0 {
+            return Ok(None);
+        }
+        if matches!(object, BrokerObject::Exchange(..)) {
+            return Ok(Some(object.clone()));
+        }
+        let setting = |key: &str| {
+            let argument = found["arguments"][format!("x-{key}")].as_str();
+            argument.or_else(|| found["effective_policy_definition"][key].as_str())
+        };
+        Ok(
+            match (
+                setting("dead-letter-exchange"),
+                setting("dead-letter-routing-key"),
+            ) {
+                (Some(""), Some(queue)) => {
+                    Some(BrokerObject::Queue(vhost.clone(), queue.to_owned()))
+                }
+                (Some(exchange), _) => {
+                    Some(BrokerObject::Exchange(vhost.clone(), exchange.to_owned()))
+                }
+                (None, _) => None,
+            },
+        )
     }
 
     /// Deletes objects that are no longer declared. Returns those that cannot be deleted now.
@@ -112,9 +186,16 @@ fn serves_one_of(object: &BrokerObject, others: &[BrokerObject]) -> bool {
     queue.is_some_and(|queue| others.contains(&BrokerObject::Queue(vhost.clone(), queue.into())))
 }
 
-/// Returns whether both objects are bindings to the same queue or exchange.
-fn have_same_destination(one: &BrokerObject, other: &BrokerObject) -> bool {
-    one.destination().is_some() && one.destination() == other.destination()
+/// Returns whether `new` may take the place of `old`: a binding with the same destination, or the policy that ends the use of a
+/// queue for dead letters.
+fn may_replace(new: &BrokerObject, old: &BrokerObject) -> bool {
+    match new {
+        BrokerObject::Binding { .. } => new.destination() == old.destination(),
+        BrokerObject::Policy(vhost, queue) => {
+            *old == BrokerObject::Queue(vhost.clone(), format!("{queue}{DEAD_LETTERS_SUFFIX}"))
+        }
+        _ => false,
+    }
 }
 
 fn is_delayed_exchange(found: &Value) -> bool {

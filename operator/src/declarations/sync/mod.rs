@@ -181,8 +181,10 @@ impl Sync<'_> {
     /// Declares an object, unless it looks as after its last declaration.
     async fn declare(&mut self, declaration: &Declaration) -> Result<(), BrokerError> {
         let query = match declaration.object {
-            // A misspelt argument could not be corrected once the object exists.
-            BrokerObject::Queue(..) | BrokerObject::Exchange(..) => "?strict=true",
+            // A misspelt argument would go unnoticed, and could not be corrected once a queue or exchange exists.
+            BrokerObject::Queue(..) | BrokerObject::Exchange(..) | BrokerObject::Binding { .. } => {
+                "?strict=true"
+            }
             _ => "",
         };
         self.declare_with(declaration, query).await

@@ -67,7 +67,7 @@ pub struct DesiredNamespace {
 }
 
 impl DesiredNamespace {
-    /// Neither changes nor deletes a queue, its settings among `recorded`, and its dead letters.
+    /// Neither changes nor deletes a queue, its settings among `recorded`, and its dead letters. Only a recorded queue gets bindings.
     fn leave_queue(&mut self, name: &str, recorded: &[BrokerObject]) {
         let names = [name.to_owned(), format!("{name}{DEAD_LETTERS_SUFFIX}")];
         let own = recorded.iter().filter(|object| match object {
@@ -82,9 +82,15 @@ impl DesiredNamespace {
         let topology = &mut self.state.topology;
         topology.queues.retain(|it| it.name != name);
         topology.policies.retain(|it| it.name != name);
-        topology
-            .bindings
-            .retain(|it| it.destination != name || it.destination_type != DestinationType::Queue);
+        // The retained queue of a replaced Queue has lost its bindings, and its consumers still need the messages.
+        let is_own = recorded
+            .iter()
+            .any(|it| matches!(it, BrokerObject::Queue(_, queue) if queue == name));
+        if !is_own {
+            topology.bindings.retain(|it| {
+                it.destination != name || it.destination_type != DestinationType::Queue
+            });
+        }
         self.paused.remove(name);
         for name in names {
             self.disposable.remove(&MessageStore::Queue(name));

@@ -84,7 +84,7 @@ impl Sync<'_> {
         Ok(())
     }
 
-    /// Reports dead letters that the default exchange would route to a queue that does not exist.
+    /// Reports a routing key for dead letters that has no exchange, or that names a missing queue.
     async fn check_dead_letter_queue(
         &mut self,
         declaration: &Declaration,
@@ -95,21 +95,27 @@ impl Sync<'_> {
             return Ok(());
         };
         // One of both settings can be an argument, and the other one a key of the policy. Arguments win.
-        let arguments = &queue_of_policy(declaration, all)
-            .unwrap_or(declaration)
-            .body["arguments"];
+        let own_queue = queue_of_policy(declaration, all);
+        let arguments = &own_queue.unwrap_or(declaration).body["arguments"];
         let setting = |key: &str| {
             let argument = arguments[format!("x-dead-letter-{key}")].as_str();
             argument.or_else(|| body["definition"][format!("dead-letter-{key}")].as_str())
         };
-        let (Some(""), Some(name)) = (setting("exchange"), setting("routing-key")) else {
+        let Some(name) = setting("routing-key") else {
             return Ok(());
         };
         let queue = BrokerObject::Queue(vhost.clone(), name.to_owned());
-        if !self.has_problem(object) && self.read(&queue).await?.is_none() {
-            let message = format!(
+        let message = match setting("exchange") {
+            // The queues of a shared policy can have the exchange as an argument.
+            None if own_queue.is_some() => format!(
+                "its dead-letter-routing-key {name} has no effect: set dead-letter-exchange, to \"\" if the key is the name of a queue"
+            ),
+            Some("") if self.read(&queue).await?.is_none() => format!(
                 "its dead letters go to the queue {name}, which does not exist: declare the queue"
-            );
+            ),
+            _ => return Ok(()),
+        };
+        if !self.has_problem(object) {
             self.add_problem(object, ObjectReason::ExchangeMissing, message);
         }
         Ok(())

@@ -84,6 +84,8 @@ pub(super) struct TeamPlan {
     vhost: String,
     /// Names of the Queues that own the queues.
     owners: HashMap<String, String>,
+    /// Names of the oldest Queues that declare the exchanges.
+    exchange_owners: HashMap<String, String>,
     /// Namespaces that may subscribe, by exchange.
     subscribers: BTreeMap<String, BTreeSet<String>>,
     /// The entries of `declare` of the QueueAccesses of applications.
@@ -110,6 +112,7 @@ impl TeamPlan {
             objects: HashMap::new(),
             vhost: team.namespace.clone(),
             owners: HashMap::new(),
+            exchange_owners: HashMap::new(),
             subscribers: BTreeMap::new(),
             declarable: input
                 .accesses
@@ -240,7 +243,7 @@ impl TeamPlan {
         topology.queues.append(&mut own.topology.queues);
         topology.policies.append(&mut own.topology.policies);
         topology.bindings.append(&mut own.topology.bindings);
-        let mut verdict = self.add_exchanges(own.topology.exchanges);
+        let mut verdict = self.add_exchanges(queue, own.topology.exchanges);
         if verdict.is_ready() {
             verdict = bindings.problem.unwrap_or(verdict);
         }
@@ -248,16 +251,21 @@ impl TeamPlan {
     }
 
     /// Adds the exchanges that no earlier Queue has declared.
-    fn add_exchanges(&mut self, exchanges: Vec<Exchange>) -> Verdict {
+    fn add_exchanges(&mut self, queue: &NamespaceQueue, exchanges: Vec<Exchange>) -> Verdict {
         let known = &mut self.desired.state.topology.exchanges;
         let mut verdict = Verdict::ready();
         for exchange in exchanges {
+            let owner = self
+                .exchange_owners
+                .entry(exchange.name.clone())
+                .or_insert_with(|| queue.name_any());
             match known.iter().find(|known| known.name == exchange.name) {
                 None => known.push(exchange),
                 Some(known) if *known == exchange => {}
                 Some(Exchange { name, type_, .. }) => {
                     let message = format!(
-                        "an older Queue declares exchange {name} differently, with the type {type_}: use the same type and arguments"
+                        "Queue {owner} declares exchange {name} with the type {type_}, and both need the same type and arguments: \
+                         correct {owner} if it reports ArgumentsDiffer, and otherwise this Queue"
                     );
                     verdict = Verdict::accepted(Reason::ExchangeConflict, message);
                 }
@@ -369,6 +377,13 @@ impl TeamPlan {
                 .queues
                 .iter()
                 .map(|it| it.name.clone()),
+        );
+        // An application can declare a queue with any of these names.
+        let published = accesses.iter().flat_map(|it| &it.spec.publish);
+        queues.extend(
+            published
+                .filter(|name| self.is_declarable(name) && !self.has_exchange(name))
+                .cloned(),
         );
         let mut users: BTreeMap<String, Grants> = BTreeMap::new();
         let mut too_long = Vec::new();

@@ -431,3 +431,29 @@ fn dead_letter_exchange_without_a_binding_is_reported() {
         assert_eq!(reason(&plan_of(queues, accesses), "jobs"), expected);
     }
 }
+
+#[test]
+fn producer_reaches_a_queue_that_its_worker_declares() {
+    for (name, has_default_exchange) in [("jobs", true), ("events", false)] {
+        let queue = object("q", 1, json!({"exchanges": [{"name": "events"}]}));
+        let accesses = vec![
+            object(
+                "producer",
+                1,
+                json!({"serviceAccount": "producer", "publish": [name]}),
+            ),
+            object(
+                "worker",
+                1,
+                json!({"serviceAccount": "worker", "declare": ["*"]}),
+            ),
+        ];
+        let plan = plan_of(vec![queue], accesses);
+        let write = &plan.desired.state.users[0].rights.permissions[0].write;
+        assert_eq!(
+            write.contains(r"amq\.default"),
+            has_default_exchange,
+            "{write}"
+        );
+    }
+}
