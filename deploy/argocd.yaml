@@ -20,6 +20,9 @@ data:
     if is_true("Stalled") then
       return {status = "Degraded", message = conditions.Stalled.message}
     end
+    if is_true("Degraded") and not is_true("Ready") and not is_true("Available") then
+      return {status = "Degraded", message = conditions.Degraded.message}
+    end
     return {status = is_true("Ready") and "Healthy" or "Progressing", message = conditions.Ready.message}
   resource.customizations.health.warrenmq.dev_Queue: *health
   resource.customizations.health.warrenmq.dev_QueueAccess: *health

@@ -109,7 +109,7 @@ These rules allow kinds and verbs. admission-policies.yaml limits the contents o
   verbs: [get, list, watch, patch, delete]
 - apiGroups: [""]
   resources: [persistentvolumeclaims]
-  verbs: [get, patch]
+  verbs: [get, list, watch, patch]
 - apiGroups: [""]
   resources: [secrets]
   verbs: [get, create, patch]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::core::PartialObjectMeta;
 use kube::runtime::WatchStreamExt;
 use kube::runtime::controller::{
@@ -108,13 +108,20 @@ pub async fn run(options: ControllerOptions, synced: impl FnOnce() + Send, shutd
     let (installed, apis) = watch::channel(InstalledApis::default());
     let (queues, queue_changes) = watch_metadata(scope.api(&client), all_objects());
     let pods = scope.api::<PartialObjectMeta<Pod>>(&client);
+    let volume_claims = scope.api::<PartialObjectMeta<PersistentVolumeClaim>>(&client);
     let controller = Controller::for_stream(queue_changes, queues.clone())
         .with_config(ControllerConfig::default().concurrency(CONCURRENCY_MAX))
         .watches_stream(
             watcher(pods, owned_objects())
                 .default_backoff()
                 .touched_objects(),
-            queue_of_pod,
+            labelled_queue,
+        )
+        .watches_stream(
+            watcher(volume_claims, owned_objects())
+                .default_backoff()
+                .touched_objects(),
+            labelled_queue,
         )
         .reconcile_all_on(optional_apis::changes(apis.clone()))
         .reconcile_on(requests)
@@ -263,8 +270,8 @@ fn retry(queue: Arc<QueueMeta>, error: &ReconcileError, state: Arc<State>) -> Ac
     Action::requeue(delay)
 }
 
-/// The MessageQueue that a broker pod belongs to.
-fn queue_of_pod(pod: PartialObjectMeta<Pod>) -> Option<ObjectRef<QueueMeta>> {
-    let name = pod.labels().get(QUEUE_LABEL)?;
-    Some(ObjectRef::new(name).within(&pod.namespace()?))
+/// The MessageQueue that a broker pod or its volume claim belongs to.
+fn labelled_queue(object: impl ResourceExt) -> Option<ObjectRef<QueueMeta>> {
+    let name = object.labels().get(QUEUE_LABEL)?;
+    Some(ObjectRef::new(name).within(&object.namespace()?))
 }

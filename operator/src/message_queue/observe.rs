@@ -107,6 +107,21 @@ pub struct Observed {
     pub apis: InstalledApis,
 }
 
+impl Observed {
+    /// Returns the names of the deleted claims of the first `pods` brokers.
+    pub(crate) fn deleted_claims(&self, pods: i32) -> Vec<String> {
+        let queue = QueueRef::of(&self.queue);
+        let others = self.replication.iter().flat_map(|it| &it.claims);
+        self.volume_claim
+            .iter()
+            .chain(others)
+            .filter(|claim| claim.metadata.deletion_timestamp.is_some())
+            .filter_map(|claim| claim.metadata.name.clone())
+            .filter(|name| (0..pods).any(|ordinal| queue.volume_claim(ordinal) == *name))
+            .collect()
+    }
+}
+
 /// Certificates for connections.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ObservedTls {

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, ServiceAccount};
+use k8s_openapi::api::core::v1::{
+    PersistentVolumeClaim, Pod, ResourceQuota, Service, ServiceAccount,
+};
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::runtime::wait::await_condition;
 use kube::{Api, ResourceExt};
@@ -343,5 +345,26 @@ async fn the_api_server_stores_the_definition_as_it_is() {
     let stored = serde_json::to_value(stored).unwrap();
     let versions = |crd: &Value| crd["spec"]["versions"].clone();
     assert_eq!(versions(&applied), versions(&stored));
+    setup.end().await;
+}
+
+#[tokio::test]
+async fn a_load_balancer_is_a_problem_until_it_has_an_address() {
+    let setup = TestNamespace::new("load-balancer").await;
+    setup
+        .apply(
+            "hello",
+            json!({"replicas": 0, "service": {"type": "LoadBalancer"}}),
+        )
+        .await
+        .unwrap();
+    setup.await_problem("hello", "LoadBalancerPending").await;
+    let address = json!({"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}});
+    setup
+        .api::<Service>()
+        .patch_status("hello", &PatchParams::default(), &Patch::Merge(address))
+        .await
+        .unwrap();
+    setup.await_problem("hello", "AsExpected").await;
     setup.end().await;
 }

@@ -96,6 +96,26 @@ metadata:
 type: kubernetes.io/tls
 ---
 apiVersion: v1
+kind: ServiceAccount
+automountServiceAccountToken: false
+metadata:
+  annotations:
+    eks.amazonaws.com/role-arn: arn:aws:iam::111122223333:role/orders-backup
+  labels:
+    app.kubernetes.io/component: broker
+    app.kubernetes.io/managed-by: warren-operator
+    app.kubernetes.io/name: warren-broker
+    warrenmq.dev/messagequeue: orders
+  name: orders-broker
+  namespace: default
+  ownerReferences:
+  - apiVersion: warrenmq.dev/v1alpha1
+    controller: true
+    kind: MessageQueue
+    name: orders
+    uid: 0b7e4b4e-2f7c-4b8f-9a53-2d1c7f3e6a10
+---
+apiVersion: v1
 kind: ConfigMap
 data:
   authorities-7082adf5674fad13.crt: |
@@ -453,26 +473,6 @@ spec:
       warrenmq.dev/messagequeue: orders
   policyTypes:
   - Ingress
----
-apiVersion: v1
-kind: ServiceAccount
-automountServiceAccountToken: false
-metadata:
-  annotations:
-    eks.amazonaws.com/role-arn: arn:aws:iam::111122223333:role/orders-backup
-  labels:
-    app.kubernetes.io/component: broker
-    app.kubernetes.io/managed-by: warren-operator
-    app.kubernetes.io/name: warren-broker
-    warrenmq.dev/messagequeue: orders
-  name: orders-broker
-  namespace: default
-  ownerReferences:
-  - apiVersion: warrenmq.dev/v1alpha1
-    controller: true
-    kind: MessageQueue
-    name: orders
-    uid: 0b7e4b4e-2f7c-4b8f-9a53-2d1c7f3e6a10
 ---
 apiVersion: apps/v1
 kind: StatefulSet

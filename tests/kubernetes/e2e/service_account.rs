@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use warren_testkit::applications::client::{Account, Client, Program};
 use warren_testkit::installation::{KUBERNETES_HANG, TIMEOUT, wait_until_ready};
 use warren_testkit::kubernetes::Kubernetes;
+use warren_testkit::wait_until;
 
 use crate::orders::{NAMESPACE, manifest};
 
@@ -21,8 +22,7 @@ pub(crate) fn pods_log_in_with_the_token_of_their_service_account(
     kubernetes: &Kubernetes,
 ) -> Result<()> {
     for name in ["billing", "stranger"] {
-        let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name, "namespace": NAMESPACE}});
-        kubernetes.apply(&account.to_string())?;
+        create_account(kubernetes, name)?;
     }
     declare(kubernetes, json!([]))?;
     wait_until_ready(kubernetes, NAMESPACE, &format!("mq/{QUEUE}"))?;
@@ -50,6 +50,8 @@ pub(crate) fn pods_log_in_with_the_token_of_their_service_account(
         "unexpected output for stranger: {output:?}"
     );
 
+    deleted_accounts_are_reported_or_replaced(kubernetes)?;
+
     ensure!(
         may_review_tokens(kubernetes)?,
         "the broker's account may not review tokens"
@@ -63,6 +65,52 @@ pub(crate) fn pods_log_in_with_the_token_of_their_service_account(
         );
     }
     Ok(())
+}
+
+/// The status names a missing account of a client. The broker gets a new account of its own, and a token for it.
+fn deleted_accounts_are_reported_or_replaced(kubernetes: &Kubernetes) -> Result<()> {
+    let pod_uid = || {
+        let pod = format!("pod/{QUEUE}-0");
+        kubernetes.kubectl(&[
+            "-n",
+            NAMESPACE,
+            "get",
+            &pod,
+            "--ignore-not-found",
+            "-o",
+            "jsonpath={.metadata.uid}",
+        ])
+    };
+    let delete = |name: &str| {
+        kubernetes.kubectl(&[
+            "-n",
+            NAMESPACE,
+            "delete",
+            "serviceaccount",
+            name,
+            "--wait=false",
+        ])
+    };
+    delete("billing")?;
+    wait_for(
+        kubernetes,
+        r#"jsonpath={.status.conditions[?(@.type=="UsersReady")].reason}=ServiceAccountMissing"#,
+    )?;
+
+    let old_pod = pod_uid()?;
+    delete(&format!("{QUEUE}-broker"))?;
+    wait_until(KUBERNETES_HANG, || Ok(pod_uid()? != old_pod))?;
+    // The operator reads this account only while a broker is ready.
+    create_account(kubernetes, "billing")?;
+    wait_for(kubernetes, "condition=UsersReady=true")?;
+    wait_for(kubernetes, "condition=Progressing=false")?;
+    assert_eq!(output_of_pod(kubernetes, "billing")?, ["took one"]);
+    Ok(())
+}
+
+fn create_account(kubernetes: &Kubernetes, name: &str) -> Result<()> {
+    let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name, "namespace": NAMESPACE}});
+    kubernetes.apply(&account.to_string()).map(drop)
 }
 
 /// Returns whether the account of the broker may create TokenReviews. Other tests have such accounts,

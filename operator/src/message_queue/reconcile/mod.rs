@@ -31,7 +31,8 @@ use crate::message_queue::replication::leaderless::{self, Leaderless};
 use crate::message_queue::replication::{self, next_restart};
 use crate::message_queue::resources::owned::{Stage, is_controlled_by};
 use crate::message_queue::resources::pod_disruption_budget::{forbid_evictions, has_no_evictions};
-use crate::message_queue::resources::stateful_set::tls_secret_of;
+use crate::message_queue::resources::service::pending_load_balancer;
+use crate::message_queue::resources::stateful_set::{set_account_uid, tls_secret_of};
 use crate::message_queue::resources::{Objects, route};
 use crate::message_queue::status::{
     self, AVAILABLE, Problem, Reason, StatusInput, UPGRADE_PENDING, is_progressing,
@@ -44,7 +45,9 @@ use crate::message_queue::validate::{
 use crate::message_queue::volumes::expansion::{
     VolumeExpansion, expand_volume, keep_claim_template, own_claims,
 };
-use crate::message_queue::volumes::retention::{delete_surplus_volumes, retain_volume};
+use crate::message_queue::volumes::retention::{
+    delete_surplus_volumes, deleted_claims, retain_volume,
+};
 pub use outcome::{Outcome, ReconcileError, Reconciled};
 
 /// Time between two attempts to remove brokers from a cluster.
@@ -140,7 +143,10 @@ async fn apply_valid(
     } else {
         Box::pin(apply(context, &plan, observed)).await
     };
-    result.omission = result.omission.or(kept_replicas);
+    result.omission = result
+        .omission
+        .or(kept_replicas)
+        .or_else(|| pending_load_balancer(observed.objects.client_service.as_ref()?));
     result
 }
 
@@ -283,8 +289,10 @@ async fn apply_objects(
     result.expansion = expand_volume(writer, plan, observed)
         .await
         .map_err(ReconcileError::Apply)?;
-    result.omission =
-        omit_foreign_monitoring(&mut desired, found).or_else(|| route::missing_api(plan));
+    let foreign_monitoring = omit_foreign_monitoring(&mut desired, found);
+    result.omission = deleted_claims(plan, observed)
+        .or(foreign_monitoring)
+        .or_else(|| route::missing_api(plan));
     if let (Some(budget), Some(set)) = (&mut desired.disruption_budget, &found.stateful_set)
         && next_restart(observed, set).is_some()
     {
@@ -304,6 +312,16 @@ async fn apply_objects(
         if result.expansion.must_own_claim {
             own_claims(desired);
         }
+    }
+    writer
+        .apply(Stage::Account, &desired, &mut current)
+        .await
+        .map_err(ReconcileError::Apply)?;
+    if desired.service_account.is_some()
+        && let Some(uid) = current.service_account.as_ref().and_then(ResourceExt::uid)
+        && let Some(set) = &mut desired.stateful_set
+    {
+        set_account_uid(set, uid, result.kept_release.is_some());
     }
     writer
         .apply(Stage::Broker, &desired, &mut current)

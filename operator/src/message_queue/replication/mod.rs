@@ -144,7 +144,11 @@ async fn accept_or_remove_members(
     if requested <= 0 || requested >= pods {
         return None;
     }
+    let deleted = observed.deleted_claims(requested).join(", ");
     let result = match (broker, members) {
+        _ if !deleted.is_empty() => Err(format!(
+            "the volume claim {deleted} must stay, but it is deleted"
+        )),
         (Some(broker), Some(members)) => remove_surplus(broker, members, requested).await,
         _ => Err("no broker can remove members from the cluster now".to_owned()),
     };
@@ -254,7 +258,13 @@ pub(crate) fn next_restart<'a>(observed: &'a Observed, set: &StatefulSet) -> Opt
         leader: leader.and_then(|leader| leader.ordinal),
         has_problem: find_problem(replication.members.as_deref().unwrap_or_default()).is_some(),
     };
-    pods.next_restart(set)
+    let pod = pods.next_restart(set)?;
+    // Brokers that do not run restart together, and would lose all their deleted claims.
+    let claim = QueueRef::of(&observed.queue).volume_claim(restart::ordinal(pod));
+    if !restart::is_running(pod) && observed.deleted_claims(MAX_REPLICAS).contains(&claim) {
+        return None;
+    }
+    Some(pod)
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ pub(crate) mod pod_disruption_budget;
 pub mod prometheus_rule;
 pub(crate) mod route;
 pub(crate) mod secret;
-mod service;
+pub(crate) mod service;
 pub(crate) mod service_account;
 pub mod service_monitor;
 pub(crate) mod stateful_set;
@@ -100,6 +100,8 @@ owned_resources! {
     pub(crate) nodes_tls_secret: NodesTlsSecret,
     /// Request to cert-manager for a certificate, if `spec.tls.mode` is CertManager.
     pub(crate) certificate: TlsCertificate,
+    /// Account of the broker pods, if they need one.
+    pub(crate) service_account: BrokerServiceAccount,
     /// ConfigMap with the configuration file of the broker.
     pub config: BrokerConfigMap,
     /// Headless Service that gives each broker pod a DNS name.
@@ -110,8 +112,6 @@ owned_resources! {
     pub(crate) disruption_budget: BrokerDisruptionBudget,
     /// Restriction of connections to the brokers, if `spec.networkPolicy` is set.
     pub(crate) network_policy: BrokerNetworkPolicy,
-    /// Account of the broker pods, if they need one.
-    pub(crate) service_account: BrokerServiceAccount,
     /// Broker pods and their volumes.
     pub(crate) stateful_set: BrokerStatefulSet,
     /// Scrape configuration for Prometheus.

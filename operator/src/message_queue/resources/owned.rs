@@ -48,7 +48,9 @@ pub enum Stage {
     /// The request to cert-manager. If it fails, the later stages still run: the webhook of
     /// cert-manager can be unreachable.
     CertificateRequest,
-    /// The broker and all objects that its pods need.
+    /// The ServiceAccount of the brokers. The pod template needs its UID.
+    Account,
+    /// The broker and all other objects that its pods need.
     Broker,
     /// Scraping and alerts. A foreign object of the same name is left as it is, because brokers
     /// serve clients without them.

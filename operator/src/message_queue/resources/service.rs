@@ -9,6 +9,7 @@ use super::{
 };
 use crate::api::names::QueueRef;
 use crate::broker_api::METRICS_PORT;
+use crate::message_queue::status::{Problem, Reason};
 use crate::message_queue::validate::Plan;
 
 /// Service that clients connect to. It has only AMQP ports, so a LoadBalancer never publishes
@@ -132,4 +133,20 @@ fn port(name: &str, number: i32) -> ServicePort {
         protocol: Some("TCP".into()),
         ..ServicePort::default()
     }
+}
+
+/// Reports a Service of type LoadBalancer without an external address.
+pub(crate) fn pending_load_balancer(service: &Service) -> Option<Problem> {
+    if service.spec.as_ref()?.type_.as_deref() != Some("LoadBalancer") {
+        return None;
+    }
+    let status = service.status.as_ref();
+    let addresses = status.and_then(|it| it.load_balancer.as_ref()?.ingress.as_ref());
+    let name = service.metadata.name.as_ref()?;
+    addresses.is_none_or(Vec::is_empty).then(|| Problem {
+        reason: Reason::LoadBalancerPending,
+        message: format!(
+            "the load balancer has no address yet, so only clients in the cluster can connect; see `kubectl describe service {name}`"
+        ),
+    })
 }

@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::ServiceAccount;
 
 use super::metadata;
-use super::owned::OwnedResource;
+use super::owned::{OwnedResource, Stage};
 use crate::api::names::QueueRef;
 use crate::message_queue::validate::Plan;
 
@@ -15,6 +15,8 @@ pub(crate) struct BrokerServiceAccount;
 
 impl OwnedResource for BrokerServiceAccount {
     type Object = ServiceAccount;
+
+    const STAGE: Stage = Stage::Account;
 
     fn name(queue: &QueueRef) -> String {
         format!("{}-broker", queue.name)

@@ -47,6 +47,9 @@ pub(crate) const CONFIG_HASH_ANNOTATION: &str = "warrenmq.dev/config-hash";
 /// Annotation of the pod template with the hash of `spec.serviceAccount`.
 const ACCOUNT_HASH_ANNOTATION: &str = "warrenmq.dev/service-account-hash";
 
+/// Annotation of the pod template with the UID of the brokers' ServiceAccount.
+const ACCOUNT_UID_ANNOTATION: &str = "warrenmq.dev/service-account-uid";
+
 /// User and group of the broker. No password file has an entry for them.
 const NONROOT_ID: i64 = 65532;
 
@@ -242,6 +245,21 @@ fn template_annotations(plan: &Plan) -> BTreeMap<String, String> {
         annotations.insert(upgrade::RESTART_ANNOTATION.to_owned(), value.clone());
     }
     annotations
+}
+
+/// Ties the pods to the ServiceAccount with this UID. Their tokens end with it, so they must restart if it is created again.
+///
+/// `is_kept`: the template is that of an earlier release. If it lacks the annotation, adding it would restart the brokers.
+pub(crate) fn set_account_uid(set: &mut StatefulSet, uid: String, is_kept: bool) {
+    let template = &mut set.spec.get_or_insert_default().template;
+    let annotations = template
+        .metadata
+        .get_or_insert_default()
+        .annotations
+        .get_or_insert_default();
+    if !is_kept || annotations.contains_key(ACCOUNT_UID_ANNOTATION) {
+        annotations.insert(ACCOUNT_UID_ANNOTATION.to_owned(), uid);
+    }
 }
 
 /// Hash of everything in the broker's configuration that needs a restart, and of the name of the

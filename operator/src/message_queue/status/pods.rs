@@ -68,8 +68,8 @@ fn refused(refusal: &str) -> Problem {
         reason: Reason::PodRefused,
         message: format!(
             "Kubernetes refuses to create a broker pod: {refusal}. Change the quota or policy, or change the pod with spec.resources, \
-             spec.storage, spec.runtimeClassName, spec.podLabels or spec.podAnnotations. After a change of the quota or policy, set the annotation \
-             {RESTART_ANNOTATION} to another value, or wait until Kubernetes tries again"
+             spec.storage, spec.priorityClassName, spec.runtimeClassName, spec.podLabels or spec.podAnnotations. After a change of the \
+             quota or policy, set the annotation {RESTART_ANNOTATION} to another value, or wait until Kubernetes tries again"
         ),
     }
 }
@@ -121,7 +121,8 @@ fn unprepared(pod: &Pod, now: Timestamp) -> Option<Problem> {
     Some(Problem {
         reason: Reason::BrokerNotStarted,
         message: format!(
-            "the node cannot prepare volumes or network of pod {name}; see `kubectl describe pod {name}`"
+            "the node cannot prepare volumes or network of pod {name}; see `kubectl describe pod {name}`. If a Secret or \
+             ConfigMap is missing, create it or revert the change, because no other broker pod could start again either"
         ),
     })
 }

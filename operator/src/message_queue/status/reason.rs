@@ -80,6 +80,10 @@ pub(crate) enum Reason {
     MemoryAlarm,
     /// An existing volume does not match the specification.
     VolumeDiffers,
+    /// A volume claim is deleted, and ends with its pod.
+    VolumeDeleted,
+    /// The Service of type LoadBalancer has no external address.
+    LoadBalancerPending,
     /// The volume cannot be expanded.
     VolumeCannotGrow,
 

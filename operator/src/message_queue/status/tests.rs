@@ -314,7 +314,8 @@ fn a_node_has_a_minute_to_prepare_a_pod() {
     };
     assert_eq!(problem(59, false), None);
     assert_eq!(problem(60, true), None);
-    let message = "the node cannot prepare volumes or network of pod hello-0; see `kubectl describe pod hello-0`";
+    let message = "the node cannot prepare volumes or network of pod hello-0; see `kubectl describe pod hello-0`. If a Secret or \
+                   ConfigMap is missing, create it or revert the change, because no other broker pod could start again either";
     assert_eq!(problem(60, false).as_deref(), Some(message));
 }
 

@@ -371,6 +371,16 @@ pub enum Refusal {
         /// Name of the first broker's claim.
         first: String,
     },
+    /// All volumes end with their pods, which the change could stop.
+    #[error(
+        "each volume claim is deleted ({}), so all messages are lost when the broker pods end. The operator applies no change until \
+         then. Move or back up the messages, or set persistentVolumeReclaimPolicy of the volumes to Retain, and delete the pods",
+        claims.join(", ")
+    )]
+    VolumeDeleted {
+        /// Names of the volume claims.
+        claims: Vec<String>,
+    },
     /// cert-manager must issue the certificate, but it is not installed.
     #[error(
         "spec.tls.mode is CertManager, but cert-manager is not installed: the cluster does not know the kind Certificate of \
@@ -406,6 +416,7 @@ impl Refusal {
             | Self::Incomplete => Reason::InvalidSpec,
             Self::Foreign { .. } => Reason::ForeignObject,
             Self::OldVolumes { .. } => Reason::VolumeDiffers,
+            Self::VolumeDeleted { .. } => Reason::VolumeDeleted,
             Self::NoCertificate { .. } => Reason::CertificateMissing,
             Self::NoCertManager => Reason::CertManagerMissing,
         }
@@ -428,9 +439,26 @@ pub fn validate(plan: &Plan, observed: &Observed) -> Result<(), Refusal> {
     check_policies(&topology)?;
     check_length(&plan.spec.auth, &topology)?;
     check_volumes(observed)?;
+    check_deleted_claims(observed)?;
     check_owners(&Objects::build(plan), &observed.objects)?;
     check_user_names(plan)?;
     check_certificate(observed, &plan.tls)
+}
+
+/// Refuses a change that could end all pods at once while their claims are deleted. For a single broker, that is any change.
+fn check_deleted_claims(observed: &Observed) -> Result<(), Refusal> {
+    let Observed { queue, objects, .. } = observed;
+    let brokers = known_replicas(queue, objects);
+    let set = objects.stateful_set.as_ref();
+    let has_pods = set
+        .and_then(|set| set.status.as_ref())
+        .is_some_and(|status| status.replicas > 0);
+    let claims = observed.deleted_claims(brokers);
+    let are_all_deleted = i32::try_from(claims.len()) == Ok(brokers);
+    if has_pods && are_all_deleted && (brokers == 1 || queue.spec.replicas == 0) {
+        return Err(Refusal::VolumeDeleted { claims });
+    }
+    Ok(())
 }
 
 pub(crate) fn planned_tls(observed: &Observed) -> PlannedTls {

@@ -7,9 +7,10 @@ use serde_json::{Value, json};
 use super::*;
 use crate::api::{MessageQueue, MessageQueueStatus};
 use crate::broker_api::credentials::Credentials;
-use crate::message_queue::replication::ObservedReplication;
+use crate::message_queue::replication::{ObservedReplication, update_members};
 use crate::message_queue::resources::service_monitor::{ServiceMonitor, ServiceMonitorSpec};
 use crate::message_queue::resources::tests::{certificates, settings};
+use crate::message_queue::volumes::retention::deleted_claims;
 
 fn observed(spec: MessageQueueSpec, objects: Objects) -> Observed {
     let mut queue = MessageQueue::new("hello", spec);
@@ -454,4 +455,53 @@ fn policy_cannot_have_the_name_of_a_queue_with_its_own_policy() {
     assert!(with_queue(json!({"name": "q"})).is_ok());
     let refusal = with_queue(json!({"name": "q", "deadLetters": {}})).unwrap_err();
     assert!(matches!(refusal, Refusal::SamePolicy { .. }), "{refusal}");
+}
+
+#[test]
+fn no_change_restarts_a_single_broker_whose_claim_is_deleted() {
+    let claim =
+        json!({"metadata": {"name": "data-hello-0", "deletionTimestamp": "2026-01-01T00:00:00Z"}});
+    let refusal = Refusal::VolumeDeleted {
+        claims: vec!["data-hello-0".into()],
+    };
+    for (pods, expected) in [(1, Err(refusal)), (0, Ok(()))] {
+        let mut observed = observed(MessageQueueSpec::default(), Objects::default());
+        observed.objects = Objects::build(&valid_plan(&observed, &settings()).unwrap());
+        let set = observed.objects.stateful_set.as_mut().unwrap();
+        set.status.get_or_insert_default().replicas = pods;
+        observed.volume_claim = serde_json::from_value(claim.clone()).unwrap();
+        assert_eq!(valid_plan(&observed, &settings()).map(drop), expected);
+    }
+}
+
+#[tokio::test]
+async fn cluster_does_not_shrink_to_a_broker_whose_claim_is_deleted() {
+    let mut observed = observed(MessageQueueSpec::default(), Objects::default());
+    observed
+        .queue
+        .status
+        .get_or_insert_default()
+        .joined_replicas = Some(3);
+    let claim =
+        json!({"metadata": {"name": "data-hello-0", "deletionTimestamp": "2026-01-01T00:00:00Z"}});
+    observed.volume_claim = serde_json::from_value(claim).unwrap();
+    observed.replication = Some(ObservedReplication {
+        pods: Vec::new(),
+        claims: Vec::new(),
+        members: None,
+        certificates: Box::new(certificates()),
+    });
+    let mut plan = valid_plan(&observed, &settings()).unwrap();
+    let kept = update_members(None, &mut plan, &mut observed)
+        .await
+        .unwrap();
+    assert!(
+        kept.message.contains("data-hello-0 must stay"),
+        "{}",
+        kept.message
+    );
+    assert_eq!(
+        deleted_claims(&plan, &observed).unwrap().reason,
+        Reason::VolumeDeleted
+    );
 }

@@ -18,8 +18,10 @@ use serde_json::json;
 use crate::api::DeletionPolicy;
 use crate::api::names::FIELD_MANAGER;
 use crate::message_queue::apply::{ApplyError, Writer, write_error};
+use crate::message_queue::observe::Observed;
 use crate::message_queue::resources::owned::OwnedResource;
 use crate::message_queue::resources::stateful_set::BrokerStatefulSet;
+use crate::message_queue::status::{Problem, Reason};
 use crate::message_queue::validate::Plan;
 
 /// Removes the StatefulSet from the owners of `claim` if the broker is stopped and its volume must
@@ -84,6 +86,21 @@ pub(crate) fn delete_surplus_volumes(
     {
         policy.when_scaled = Some(DELETE.into());
     }
+}
+
+/// Reports the deleted claims of the brokers that `plan` needs. Kubernetes keeps each until its pod ends.
+pub(crate) fn deleted_claims(plan: &Plan, observed: &Observed) -> Option<Problem> {
+    // A single broker has a refusal instead.
+    plan.replication.as_ref()?;
+    let deleted = observed.deleted_claims(plan.pods());
+    (!deleted.is_empty()).then(|| Problem {
+        reason: Reason::VolumeDeleted,
+        message: format!(
+            "these volume claims are deleted, and end with their pods: {}. Delete one such pod at a time, and wait until its \
+             successor has copied the messages and is ready",
+            deleted.join(", ")
+        ),
+    })
 }
 
 const DELETE: &str = "Delete";

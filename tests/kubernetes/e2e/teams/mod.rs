@@ -313,7 +313,13 @@ fn refused_queue_recovers(team: Team<'_>) -> Result<()> {
     let limits = json!({"queues": 3, "connections": 20, "storedBytes": "8Gi", "publishedBytesPerSecond": 20_000_000});
     apply_broker(team.kubernetes, &limits)?;
     let broker = ["-n", PLATFORM, "get", "mq/shared", "-o", "json"];
-    check_health(&team.kubernetes.kubectl(&broker)?, "Current Healthy")?;
+    let mut broker: Value = serde_json::from_str(&team.kubernetes.kubectl(&broker)?)?;
+    check_health(&broker.to_string(), "Current Healthy")?;
+    broker["status"]["conditions"] = json!([
+        {"type": "Ready", "status": "False", "message": "no pod"},
+        {"type": "Degraded", "status": "True", "message": "no pod"},
+    ]);
+    check_health(&broker.to_string(), "InProgress Degraded")?;
     let message = team.wait_for("queue/parts", "NotAllowed")?;
     ensure!(message.contains("must match messaging=yes"), "{message}");
     team.check_health("queue/parts", "Failed Degraded")?;
