@@ -127,6 +127,15 @@ fn applications_notice_no_restart_of_the_broker() -> Result<()> {
     })
 }
 
+#[test]
+fn sidecar_keeps_its_ca_while_the_file_is_missing() -> Result<()> {
+    let (setup, _broker) = SidecarSetup::new()?;
+    let sidecar = setup.start_sidecar()?;
+    application_with_queue(&sidecar)?.close()?;
+    std::fs::remove_file(setup.files.path("ca.crt"))?;
+    application_with_queue(&sidecar)?.close()
+}
+
 /// Returns an application that has published the jobs 1 and 2 to the queue `q`.
 fn application_with_queue(sidecar: &PodSidecar) -> Result<Connection> {
     let mut application = Connection::with_channel(sidecar.address)?;

@@ -82,7 +82,8 @@ impl Token {
         };
         match service_account(&self.current.borrow()) {
             Some((namespace, name)) if home.is_some_and(|home| home != namespace) => format!(
-                "the MessageQueue {queue} does not admit the ServiceAccount {name} of the namespace {namespace}; check its QueueAccess"
+                "the MessageQueue {queue} does not admit the ServiceAccount {name} of the namespace {namespace}; check its QueueAccess, \
+                 or restart the pod if the account was deleted"
             ),
             Some((namespace, name)) => format!(
                 "the MessageQueue {queue} does not admit the ServiceAccount {name} of the namespace {namespace}; add it to spec.auth.serviceAccounts"

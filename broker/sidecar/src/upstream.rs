@@ -147,14 +147,15 @@ async fn wait_for_greeting(stream: &mut TlsStream<TcpStream>) -> io::Result<()> 
     Ok(())
 }
 
-/// Returns the last settings, or new ones if the CA file has changed.
+/// Returns the last settings, or new ones if the CA file has changed. The kubelet removes the file while its ConfigMap is deleted,
+/// so a missing one is no change.
 fn current_config(
     file: PathBuf,
     tls: &Mutex<Option<TlsSettings>>,
 ) -> Result<Arc<ClientConfig>, HttpsError> {
     let ca = std::fs::read(&file).unwrap_or_default();
     let mut tls = tls.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some(last) = tls.as_ref().filter(|last| last.ca == ca) {
+    if let Some(last) = tls.as_ref().filter(|last| last.ca == ca || ca.is_empty()) {
         return Ok(Arc::clone(&last.config));
     }
     let config = tls_config(&Authorities::File(file))?;

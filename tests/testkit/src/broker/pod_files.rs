@@ -84,7 +84,8 @@ impl PodFiles {
         })
     }
 
-    fn path(&self, file: &str) -> String {
+    /// Returns the path of a file of the pod, such as `ca.crt`.
+    pub fn path(&self, file: &str) -> String {
         self.0.path(file).display().to_string()
     }
 }
