@@ -567,3 +567,24 @@ async fn queue_for_dead_letters_stays_while_the_next_policy_is_refused() -> Resu
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn new_queue_has_its_dead_letters_although_its_policy_is_refused() -> Result<()> {
+    let mut managed = ManagedBroker::new()?;
+    let queue = json!({"vhost": "shop", "name": "q", "type": "quorum", "deadLetters": {}, "policy": {"max-lenght": 3}});
+    let desired = namespace(&[], json!({"queues": [queue]}))?;
+    for _ in 0..2 {
+        assert_eq!(
+            reasons(&managed.declare(&desired).await?.topology),
+            [("policy q in shop", ObjectReason::Refused)]
+        );
+    }
+    let queue = managed
+        .request_by_user(Method::GET, "/api/queues/shop/q", Value::Null)
+        .await?;
+    assert_eq!(
+        queue["effective_policy_definition"]["dead-letter-routing-key"],
+        "q.dead-letters"
+    );
+    Ok(())
+}

@@ -1,5 +1,6 @@
 //! Checks that accepted declarations take effect: the policies of single objects, and the exchanges that arguments name.
 
+use http::Method;
 use serde_json::Value;
 
 use super::Sync;
@@ -35,6 +36,7 @@ impl Sync<'_> {
                 if let Some(type_) = queue.body["arguments"]["x-queue-type"].as_str() {
                     let query = format!("?queue-type={type_}");
                     self.declare_with(declaration, &query).await?;
+                    self.keep_dead_letters(declaration).await?;
                     continue;
                 }
             }
@@ -54,6 +56,23 @@ impl Sync<'_> {
                 .await?;
             self.check_subscribers(&declaration.object).await?;
         }
+        Ok(())
+    }
+
+    /// Applies the route of dead letters from a refused policy without a predecessor. Its queue gets messages all the same.
+    async fn keep_dead_letters(&self, policy: &Declaration) -> Result<(), BrokerError> {
+        let Declaration { object, body } = policy;
+        let has_route = body["definition"]["dead-letter-exchange"].is_string();
+        if !has_route || !self.has_problem(object) || self.read(object).await?.is_some() {
+            return Ok(());
+        }
+        let mut route = body.clone();
+        if let Some(definition) = route["definition"].as_object_mut() {
+            definition
+                .retain(|key, _| key == "dead-letter-exchange" || key == "dead-letter-routing-key");
+        }
+        // The status has the first refusal, so a second one needs no report.
+        self.call(Method::PUT, &object.path(), Some(&route)).await?;
         Ok(())
     }
 
