@@ -740,6 +740,30 @@ fn unroutable_dead_letter_causes_a_warning_with_its_queue() -> Result<()> {
 }
 
 #[test]
+fn drop_at_the_default_delivery_limit_causes_a_warning_with_its_queue() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let broker = broker_with(&directory, STORED, 1 << 30)?;
+    broker.put("/api/vhosts/team", &json!({"default_queue_type": "quorum"}))?;
+    let mut connection = connect(&broker, "team")?;
+    publish(&mut connection)?;
+    for _ in 0..21 {
+        assert_eq!(broker.api("/api/vhosts/team")?["warnings"], json!([]));
+        let message = connection.get_to_acknowledge(QUEUE)?.context("a message")?;
+        let reject = basic::Reject {
+            delivery_tag: message.delivery_tag,
+            requeue: true,
+        };
+        connection.send(1, ToServer::BasicReject(reject))?;
+    }
+    assert_eq!(length(&mut connection, QUEUE)?, 0);
+    wait_until(HANG, || {
+        let warning = &broker.api("/api/vhosts/team")?["warnings"][0];
+        Ok(warning["kind"] == "dead_letters_dropped" && warning["queue"] == QUEUE)
+    })?;
+    Ok(())
+}
+
+#[test]
 fn dead_letter_that_waits_while_its_policy_is_removed_is_counted() -> Result<()> {
     let directory = DataDirectory::new()?;
     let broker = broker_with(&directory, STORED, 1 << 30)?;

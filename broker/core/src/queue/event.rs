@@ -176,7 +176,8 @@ pub struct ShardOutput {
     pub damaged: Vec<QueueId>,
     /// Number of copies that the queues of subscribers have rejected, by queue.
     pub dropped_copies: BTreeMap<QueueId, u64>,
-    /// Number of dead letters that still waited when their queue lost its dead-letter exchange, by queue.
+    /// Number of dead letters without a dead-letter exchange, by queue. They have exceeded the delivery limit, or still waited
+    /// when the queue lost this exchange.
     pub dropped_dead_letters: BTreeMap<QueueId, u64>,
 }
 

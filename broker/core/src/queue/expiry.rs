@@ -77,7 +77,8 @@ impl Queue {
             self.count_dead_letters(reason, 1, context);
         }
         if !self.dead_letters_messages() {
-            if from == State::Deferred {
+            // Quorum queues have a delivery limit by default, so their users may not expect this drop.
+            if from == State::Deferred || reason == DeadLetterReason::DeliveryLimit {
                 *context.out.dropped_dead_letters.entry(self.id).or_default() += 1;
             }
             self.remove(position, from, context);

@@ -85,7 +85,7 @@ const VHOST_FAMILIES: [VhostFamily; 10] = [
     (
         Family::counter(
             "dropped_dead_letters_total",
-            "Dead letters that were unroutable or rejected by their next queue, by virtual host",
+            "Dead letters that were unroutable, rejected by their next queue, or dropped at a delivery limit, by virtual host",
         ),
         |vhost, handles| Some(dropped_dead_letters(vhost, handles)?.count),
     ),

@@ -23,7 +23,8 @@ pub struct DroppedMessages(Mutex<BTreeMap<Arc<str>, VhostDrops>>);
 pub struct VhostDrops {
     /// Copies of messages that the virtual host has subscribed to.
     pub copies: Drops,
-    /// Dead letters that were unroutable, or that a queue has rejected.
+    /// Dead letters that were unroutable, that a queue has rejected, or that have exceeded the delivery limit of a queue
+    /// without a dead-letter exchange.
     pub dead_letters: Drops,
     /// The last of these dead letters, by the name of the queue that they have left.
     pub dead_letters_by_queue: BTreeMap<Arc<str>, Drops>,
@@ -78,7 +79,7 @@ impl DroppedMessages {
                 vhost = %queue.vhost,
                 queue = %queue.name,
                 total = drops.dead_letters.count,
-                "dropping dead letters, because they are unroutable or their next queue rejects them"
+                "dropping dead letters, because their queue has no dead-letter exchange, they are unroutable, or their next queue rejects them"
             );
             drops.dead_letters_by_queue.retain(|_, it| it.is_recent());
         }
