@@ -31,6 +31,9 @@ pub(crate) const DEAD_LETTERS_SUFFIX: &str = ".dead-letters";
     ),
     validation = Rule::new("!has(self.deadLetters) || !has(self.arguments) || !('x-dead-letter-exchange' in self.arguments) && !('x-dead-letter-routing-key' in self.arguments)").message(
         "x-dead-letter-exchange and x-dead-letter-routing-key would override deadLetters: remove them from arguments, or remove deadLetters"
+    ),
+    validation = Rule::new("!has(self.deadLetters) || !has(self.deadLetters.after) || !(has(self.policy) && 'delivery-limit' in self.policy) && !(has(self.arguments) && 'x-delivery-limit' in self.arguments)").message(
+        "deadLetters.after sets the delivery limit: remove it, or remove delivery-limit from policy and x-delivery-limit from arguments"
     )
 )]
 pub struct QueueSettings {
@@ -56,7 +59,7 @@ pub struct QueueSettings {
 
     /// Settings that can change while the queue exists, with the keys of a policy, such as
     /// max-length and message-ttl. The operator declares them as a policy with the name of the queue
-    /// and the priority 100.
+    /// and the priority 1000000.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "flat_arguments")]
     pub policy: Arguments,

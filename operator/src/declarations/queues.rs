@@ -10,8 +10,9 @@ use crate::api::{
     QueueType, Topology,
 };
 
-/// Priority of the policy of a queue or exchange.
-pub(crate) const POLICY_PRIORITY: i32 = 100;
+/// Priority of the policy of a queue or exchange. Only one policy applies to an object, so this is far above the usual
+/// priorities of administrators: their policy for all queues would otherwise end the route of dead letters.
+pub(crate) const POLICY_PRIORITY: i32 = 1_000_000;
 
 /// Returns `topology` with the objects that follow from the settings of its queues. The queues of the
 /// result have only arguments.

@@ -292,6 +292,14 @@ fn topology() -> Vec<(Value, &'static str)> {
             "other queues do not count deliveries",
         ),
         (
+            json!({"queues": [{"name": "q", "type": "quorum", "deadLetters": {"after": 5}, "policy": {"delivery-limit": 9}}]}),
+            "deadLetters.after sets the delivery limit",
+        ),
+        (
+            json!({"queues": [{"name": "q", "type": "quorum", "deadLetters": {"after": 5}, "arguments": {"x-delivery-limit": 9}}]}),
+            "deadLetters.after sets the delivery limit",
+        ),
+        (
             json!({"bindings": [{"source": "", "destination": "q"}]}),
             "spec.topology.bindings[0].source",
         ),
