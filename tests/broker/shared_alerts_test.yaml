@@ -15,9 +15,9 @@ tests:
       - eval_time: 8m
         alertname: VirtualHostFull
         exp_alerts:
-          - exp_labels: {severity: warning, namespace: billing, messagequeue: orders, service: orders-nodes, instance: a, vhost: billing}
+          - exp_labels: {severity: warning, namespace: billing, messagequeue: orders, service: orders-nodes, vhost: billing}
             exp_annotations: {summary: "The virtual host billing has reached max-stored-bytes: publishers wait."}
-          - exp_labels: {severity: warning, namespace: default, messagequeue: orders, service: orders-nodes, instance: a, vhost: own}
+          - exp_labels: {severity: warning, namespace: default, messagequeue: orders, service: orders-nodes, vhost: own}
             exp_annotations: {summary: "The virtual host own has reached max-stored-bytes: publishers wait."}
       - {eval_time: 10m, alertname: BrokerHasNoPod}
       - eval_time: 15m
@@ -37,19 +37,37 @@ tests:
       - eval_time: 15m
         alertname: DeclarationsNotReady
         exp_alerts:
-          - exp_labels: {severity: warning, namespace: billing, messagequeue: orders, service: orders-nodes, instance: a, vhost: billing}
+          - exp_labels: {severity: warning, namespace: billing, messagequeue: orders, service: orders-nodes, vhost: billing}
             exp_annotations:
               summary: "A Queue or QueueAccess in the namespace billing is not ready. `kubectl get wq,wqa -o wide` shows the reason."
       # The pod is gone by then.
       - eval_time: 18m
         alertname: SubscribedMessagesDropped
         exp_alerts:
-          - exp_labels: {severity: critical, namespace: billing, messagequeue: orders, service: orders-nodes, instance: a, vhost: billing}
+          - exp_labels: {severity: critical, namespace: billing, messagequeue: orders, service: orders-nodes, vhost: billing}
             exp_annotations:
               summary: "The virtual host billing loses messages of its subscriptions at a limit. `kubectl warren doctor` shows the remedy."
       - eval_time: 15m
         alertname: QueueHasNoConsumers
         exp_alerts:
-          - exp_labels: {severity: warning, namespace: billing, messagequeue: orders, service: orders-nodes, instance: a, vhost: billing, queue: jobs}
+          - exp_labels: {severity: warning, namespace: billing, messagequeue: orders, service: orders-nodes, vhost: billing, queue: jobs}
             exp_annotations:
               summary: "The queue jobs in billing has messages and no consumers."
+  # The leader changes in minute 6, which has no metrics of queues. The queue is purged in minute 13.
+  - interval: 1m
+    input_series:
+      - {series: 'up{namespace="default", service="orders-nodes", instance="a", pod="a"}', values: "1x5 stale"}
+      - {series: 'up{namespace="default", service="orders-nodes", instance="b", pod="b"}', values: "1x20"}
+      - {series: 'rabbitmq_detailed_queue_messages{namespace="default", service="orders-nodes", instance="a", pod="a", vhost="own", queue="jobs.dead-letters"}', values: "1x5 stale"}
+      - {series: 'rabbitmq_detailed_queue_messages{namespace="default", service="orders-nodes", instance="b", pod="b", vhost="own", queue="jobs.dead-letters"}', values: "_x7 1x5 0x5"}
+      - {series: 'rabbitmq_detailed_queue_messages_ready{namespace="default", service="orders-nodes", instance="a", pod="a", vhost="own", queue="jobs.dead-letters"}', values: "1x5 stale"}
+      - {series: 'rabbitmq_detailed_queue_messages_ready{namespace="default", service="orders-nodes", instance="b", pod="b", vhost="own", queue="jobs.dead-letters"}', values: "_x7 1x5 0x5"}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: QueueHasDeadLetters}
+      - eval_time: 10m
+        alertname: QueueHasDeadLetters
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: default, messagequeue: orders, service: orders-nodes, vhost: own, queue: jobs.dead-letters}
+            exp_annotations:
+              summary: "The queue jobs.dead-letters in own has dead letters. `kubectl warren peek` shows them, and `replay` returns them."
+      - {eval_time: 13m, alertname: QueueHasDeadLetters}

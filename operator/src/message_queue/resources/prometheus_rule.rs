@@ -64,28 +64,21 @@ fn groups(plan: &Plan) -> Vec<RuleGroup> {
 }
 
 /// Limits an alert to the brokers of one MessageQueue. Each alert has the label `instance`, which
-/// joins it with `up`. Those about virtual hosts have all labels of their target.
+/// joins it with `up`.
 fn scoped(plan: &Plan, alert: Alert) -> Alert {
     let namespace = &plan.queue.namespace;
     let service = NodesService::name(&plan.queue);
-    let brokers = format!(r#"{{namespace="{namespace}", service="{service}"}}"#);
-    let names_vhost = alert
-        .annotations
-        .values()
-        .any(|text| text.contains("$labels.vhost"));
+    let brokers = format!(r#"namespace="{namespace}", service="{service}""#);
+    let names_vhost = alert.names("vhost");
     let mut expr = match alert.alert.as_str() {
-        NO_POD => format!("absent(up{brokers})"),
-        // An alert about dropped messages has to outlast the pod that dropped them.
-        _ if names_vhost => format!(
-            "({}) and on(namespace, service) max_over_time(up{brokers}[10m])",
-            alert.expr
-        ),
-        _ => format!("({}) and on(instance) up{brokers}", alert.expr),
+        NO_POD => format!("absent(up{{{brokers}}})"),
+        _ if names_vhost => across_failovers(&alert, &brokers),
+        _ => format!("({}) and on(instance) up{{{brokers}}}", alert.expr),
     };
     let mut labels = alert.labels;
     if names_vhost && plan.spec.allowed_namespaces.is_some() {
         // The virtual host of a team has the name of its namespace. Other series keep the namespace of the broker.
-        let teams = format!("on(vhost) max_over_time(warren_vhost_predeclared{brokers}[10m])");
+        let teams = format!("on(vhost) max_over_time(warren_vhost_predeclared{{{brokers}}}[10m])");
         expr = format!(
             r#"label_replace({expr} and {teams}, "namespace", "$1", "vhost", "(.+)") or ({expr} unless {teams})"#
         );
@@ -98,6 +91,23 @@ fn scoped(plan: &Plan, alert: Alert) -> Alert {
         labels,
         ..alert
     }
+}
+
+/// Returns the expression of an alert about a virtual host or queue. A change of the leader neither resolves
+/// this alert nor restarts its wait. `brokers` has the label matchers of their pods.
+fn across_failovers(alert: &Alert, brokers: &str) -> String {
+    let current = &alert.expr;
+    // Queues and virtual hosts are on different pages, which Prometheus scrapes at different times.
+    let of_leader = if alert.names("queue") {
+        format!("rabbitmq_detailed_queue_messages{{{brokers}}}")
+    } else {
+        format!(r#"{{__name__=~"warren_vhost_.+", {brokers}}}"#)
+    };
+    // No pod has these metrics between the last scrape of the old leader and the first of the new one.
+    let last_known = format!("last_over_time(({current})[2m:30s]) unless on() {of_leader}");
+    // The pod that has dropped messages can be gone, and others may not have started.
+    let own = format!("on(namespace, service) max_over_time(up{{{brokers}}}[10m])");
+    format!("max without(instance, pod) ((({current}) or ({last_known})) and {own})")
 }
 
 /// Specification of a PrometheusRule (`monitoring.coreos.com/v1`), with the fields that the
@@ -146,6 +156,16 @@ pub struct Alert {
     pub for_: Option<String>,
     pub labels: BTreeMap<String, String>,
     pub annotations: BTreeMap<String, String>,
+}
+
+impl Alert {
+    /// Returns whether a text of the alert contains the value of this label.
+    fn names(&self, label: &str) -> bool {
+        let variable = format!("$labels.{label}");
+        self.annotations
+            .values()
+            .any(|text| text.contains(&variable))
+    }
 }
 
 #[cfg(test)]
