@@ -348,6 +348,12 @@ impl Server {
         let has_user_token =
             self.local_token.is_none() && self.authorization.starts_with("Bearer ");
         match status {
+            // AMQP has one reply code for a limit and for a missing permission.
+            StatusCode::UNAUTHORIZED if why.contains("connection limit (") => call.error(
+                error::ACCESS_REFUSED,
+                why,
+                "this command needs a connection. Stop an application for a moment, or raise the limit",
+            ),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if has_user_token => {
                 let hint = format!(
                     "the user of the token needs the tag {} and a permission for the queue. A QueueAccess gives the tag \

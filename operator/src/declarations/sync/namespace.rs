@@ -34,7 +34,8 @@ const PREDECLARED_TAG: &str = "predeclared";
 pub(crate) const INVENTORY_LENGTH_MAX: usize = 256 << 10;
 
 /// Remedy for an existing queue or exchange that differs from its Queue. An application may have declared it first.
-const DIFFERENCE_REMEDY: &str = "set type and arguments as it has them, or use another name";
+const DIFFERENCE_REMEDY: &str = "if it is durable and not auto-delete, set type and arguments as it has them. Otherwise use \
+    another name, or let an application delete it";
 
 /// An object that can contain messages.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
