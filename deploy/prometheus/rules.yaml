@@ -80,10 +80,10 @@ groups:
         annotations:
           summary: "More than 10 % of the connections to {{ $labels.instance }} open or close each second."
       - alert: UnroutableMessages
-        expr: increase(rabbitmq_channel_messages_unroutable_dropped_total[5m]) >= 1 or increase(rabbitmq_channel_messages_unroutable_returned_total[5m]) >= 1
+        expr: time() - max_over_time(warren_vhost_last_unroutable_message_timestamp_seconds[5m]) < 300
         labels: {severity: warning}
         annotations:
-          summary: "Clients of {{ $labels.instance }} publish messages that match no queue."
+          summary: "Clients of the virtual host {{ $labels.vhost }} publish messages that match no queue."
       - alert: QueueIsGrowing
         expr: deriv(rabbitmq_detailed_queue_messages[5m]) > 0
         for: 30m

@@ -71,8 +71,7 @@ tests:
             exp_annotations: {summary: "More than 10 % of the connections to a open or close each second."}
   - interval: 1m
     input_series:
-      - {series: 'rabbitmq_channel_messages_unroutable_dropped_total{instance="a"}', values: "0x5 3x20"}
-      - {series: 'rabbitmq_channel_messages_unroutable_returned_total{instance="a"}', values: "0x25"}
+      - {series: 'warren_vhost_last_unroutable_message_timestamp_seconds{instance="a", vhost="shop"}', values: "0x6 400x20"}
       - {series: 'rabbitmq_erlang_uptime_seconds{instance="a"}', values: "60 120 5 60 7 60 120 9 60 120 180"}
       - {series: 'rabbitmq_auth_attempts_failed_total{instance="a"}', values: "0+120x25"}
       - {series: 'warren_issuer_refresh_failures_total{instance="a"}', values: "0x5 5x20"}
@@ -89,12 +88,13 @@ tests:
       - {series: 'warren_log_sync_duration_seconds_bucket{instance="a", le="0.5"}', values: "0+60x25"}
       - {series: 'warren_log_sync_duration_seconds_bucket{instance="a", le="+Inf"}', values: "0+60x25"}
     alert_rule_test:
-      - {eval_time: 4m, alertname: UnroutableMessages}
+      - {eval_time: 6m, alertname: UnroutableMessages}
+      - {eval_time: 12m, alertname: UnroutableMessages}
       - eval_time: 8m
         alertname: UnroutableMessages
         exp_alerts:
-          - exp_labels: {severity: warning, instance: a}
-            exp_annotations: {summary: "Clients of a publish messages that match no queue."}
+          - exp_labels: {severity: warning, instance: a, vhost: shop}
+            exp_annotations: {summary: "Clients of the virtual host shop publish messages that match no queue."}
       - eval_time: 10m
         alertname: BrokerRestarts
         exp_alerts:

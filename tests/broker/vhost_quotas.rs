@@ -740,6 +740,25 @@ fn unroutable_dead_letter_causes_a_warning_with_its_queue() -> Result<()> {
 }
 
 #[test]
+fn unroutable_publishes_are_counted_for_their_virtual_host() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let broker = broker_with(&directory, STORED, 1 << 30)?;
+    for (vhost, count) in [("/", 1), ("team", 3)] {
+        let mut connection = connect(&broker, vhost)?;
+        publish(&mut connection)?;
+        for _ in 0..count {
+            connection.publish(to_queue("misspelt"), true, b"")?;
+            confirm_or_block(&mut connection)?;
+        }
+        broker.wait_for_metric(
+            &format!("warren_vhost_unroutable_messages_total{{vhost=\"{vhost}\"}}"),
+            |value| (value - f64::from(count)).abs() < 0.5,
+        )?;
+    }
+    Ok(())
+}
+
+#[test]
 fn drop_at_the_default_delivery_limit_causes_a_warning_with_its_queue() -> Result<()> {
     let directory = DataDirectory::new()?;
     let broker = broker_with(&directory, STORED, 1 << 30)?;

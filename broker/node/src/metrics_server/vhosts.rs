@@ -49,7 +49,7 @@ const QUOTA_FAMILIES: [QuotaFamily; 5] = [
 /// A metric of virtual hosts. A virtual host without a value has no sample.
 type VhostFamily = (Family, fn(&Vhost, &MonitoringHandles) -> Option<u64>);
 
-const VHOST_FAMILIES: [VhostFamily; 10] = [
+const VHOST_FAMILIES: [VhostFamily; 12] = [
     (
         Family::gauge(
             "predeclared",
@@ -102,6 +102,20 @@ const VHOST_FAMILIES: [VhostFamily; 10] = [
         },
     ),
     (
+        Family::counter(
+            "unroutable_messages_total",
+            "Messages of AMQP clients that matched no queue, by virtual host",
+        ),
+        |vhost, handles| Some(unroutable(vhost, handles)?.count),
+    ),
+    (
+        Family::gauge(
+            "last_unroutable_message_timestamp_seconds",
+            "Time of the last message of an AMQP client that matched no queue, or 0, by virtual host",
+        ),
+        |vhost, handles| unroutable(vhost, handles)?.last_at.try_into().ok(),
+    ),
+    (
         Family::gauge("queues", "Queues, by virtual host with a limit of queues"),
         |vhost, _| {
             let is_limited = vhost.record().limits.max_queues.is_some();
@@ -134,6 +148,10 @@ fn dropped_copies(vhost: &Vhost, handles: &MonitoringHandles) -> Option<Drops> {
 
 fn dropped_dead_letters(vhost: &Vhost, handles: &MonitoringHandles) -> Option<Drops> {
     exported(vhost, handles.quotas.dropped.of(vhost.name()).dead_letters)
+}
+
+fn unroutable(vhost: &Vhost, handles: &MonitoringHandles) -> Option<Drops> {
+    exported(vhost, handles.quotas.dropped.of(vhost.name()).unroutable)
 }
 
 fn exported(vhost: &Vhost, drops: Drops) -> Option<Drops> {

@@ -1,4 +1,4 @@
-//! Confirmed messages that did not reach a queue, by virtual host. No client gets an error for them.
+//! Confirmed messages that did not reach a queue, by virtual host.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,6 +23,8 @@ pub struct DroppedMessages(Mutex<BTreeMap<Arc<str>, VhostDrops>>);
 pub struct VhostDrops {
     /// Copies of messages that the virtual host has subscribed to.
     pub copies: Drops,
+    /// Messages of AMQP clients that matched no queue, including returned ones.
+    pub unroutable: Drops,
     /// Dead letters that were unroutable, that a queue has rejected, or that have exceeded the delivery limit of a queue
     /// without a dead-letter exchange.
     pub dead_letters: Drops,
@@ -68,6 +70,15 @@ impl DroppedMessages {
         if copies.add(count) {
             warn!(%vhost, total = copies.count, "dropping messages of subscriptions, because the subscriber has reached a limit");
         }
+    }
+
+    /// Counts publishes that matched no queue. They get no log line, because events without a subscriber are common.
+    pub(crate) fn record_unroutable(&self, vhost: &Arc<str>, count: u64) {
+        let mut all = self.0.lock();
+        all.entry(Arc::clone(vhost))
+            .or_default()
+            .unroutable
+            .add(count);
     }
 
     /// Counts dead letters of `queue` that did not reach a next queue.

@@ -151,6 +151,11 @@ impl<S: ClientStream> Connection<S> {
         self.unacked.update(&counts, &self.session);
         self.accounting.record_publishes(&counts, &self.session);
         self.server.metrics.count(&counts);
+        let unroutable = counts.unroutable_dropped + counts.unroutable_returned;
+        if unroutable > 0 {
+            let dropped = &self.server.quotas.dropped;
+            dropped.record_unroutable(self.session.vhost(), unroutable);
+        }
         for notice in self.output.notices.drain(..) {
             log_notice(&notice, &self.session, self.user.as_deref());
         }
