@@ -3529,7 +3529,7 @@ spec:
                           description: |-
                             Settings that can change while the queue exists, with the keys of a policy, such as
                             max-length and message-ttl. The operator declares them as a policy with the name of the queue
-                            and the priority 100.
+                            and the priority 1000000.
                           maxProperties: 16
                           type: object
                           x-kubernetes-validations:
@@ -3563,6 +3563,8 @@ spec:
                         rule: "!has(self.deadLetters) || !has(self.policy) || !('dead-letter-exchange' in self.policy) && !('dead-letter-routing-key' in self.policy)"
                       - message: "x-dead-letter-exchange and x-dead-letter-routing-key would override deadLetters: remove them from arguments, or remove deadLetters"
                         rule: "!has(self.deadLetters) || !has(self.arguments) || !('x-dead-letter-exchange' in self.arguments) && !('x-dead-letter-routing-key' in self.arguments)"
+                      - message: "deadLetters.after sets the delivery limit: remove it, or remove delivery-limit from policy and x-delivery-limit from arguments"
+                        rule: "!has(self.deadLetters) || !has(self.deadLetters.after) || !(has(self.policy) && 'delivery-limit' in self.policy) && !(has(self.arguments) && 'x-delivery-limit' in self.arguments)"
                       - message: "topology.queues: deadLetters.after needs the type quorum: set the field type"
                         rule: "!has(self.deadLetters) || !has(self.deadLetters.after) || has(self.type)"
                       - message: "topology.queues: only a binding of the kind Queue can name a namespace"

@@ -908,13 +908,18 @@ spec:
           the reason.
     - alert: VirtualHostFull
       expr: >-
-        label_replace((warren_vhost_blocked > 0 and warren_vhost_max_stored_bytes) and
-        on(namespace, service) max_over_time(up{namespace="default",
-        service="orders-nodes"}[10m]) and on(vhost)
-        max_over_time(warren_vhost_predeclared{namespace="default", service="orders-nodes"}[10m]), "namespace", "$1", "vhost", "(.+)") or
-        ((warren_vhost_blocked > 0 and warren_vhost_max_stored_bytes) and on(namespace, service)
-        max_over_time(up{namespace="default", service="orders-nodes"}[10m]) unless
-        on(vhost) max_over_time(warren_vhost_predeclared{namespace="default",
+        label_replace(max without(instance, pod) (((warren_vhost_blocked > 0 and
+        warren_vhost_max_stored_bytes) or (last_over_time((warren_vhost_blocked > 0 and
+        warren_vhost_max_stored_bytes)[2m:30s]) unless on() {__name__=~"warren_vhost_.+",
+        namespace="default", service="orders-nodes"})) and on(namespace, service)
+        max_over_time(up{namespace="default", service="orders-nodes"}[10m])) and on(vhost)
+        max_over_time(warren_vhost_predeclared{namespace="default", service="orders-nodes"}[10m]),
+        "namespace", "$1", "vhost", "(.+)") or (max without(instance, pod)
+        (((warren_vhost_blocked > 0 and warren_vhost_max_stored_bytes) or
+        (last_over_time((warren_vhost_blocked > 0 and warren_vhost_max_stored_bytes)[2m:30s]) unless on()
+        {__name__=~"warren_vhost_.+", namespace="default", service="orders-nodes"})) and on(namespace,
+        service) max_over_time(up{namespace="default", service="orders-nodes"}[10m]))
+        unless on(vhost) max_over_time(warren_vhost_predeclared{namespace="default",
         service="orders-nodes"}[10m]))
       for: 5m
       labels:
@@ -924,13 +929,18 @@ spec:
         summary: "The virtual host {{ $labels.vhost }} has reached max-stored-bytes: publishers wait."
     - alert: DeclarationsNotReady
       expr: >-
-        label_replace((warren_vhost_declarations_not_ready > 0) and on(namespace,
-        service) max_over_time(up{namespace="default", service="orders-nodes"}[10m]) and
-        on(vhost) max_over_time(warren_vhost_predeclared{namespace="default",
-        service="orders-nodes"}[10m]), "namespace", "$1", "vhost", "(.+)") or
-        ((warren_vhost_declarations_not_ready > 0) and on(namespace, service) max_over_time(up{namespace="default",
-        service="orders-nodes"}[10m]) unless on(vhost)
-        max_over_time(warren_vhost_predeclared{namespace="default", service="orders-nodes"}[10m]))
+        label_replace(max without(instance, pod) (((warren_vhost_declarations_not_ready
+        > 0) or (last_over_time((warren_vhost_declarations_not_ready > 0)[2m:30s])
+        unless on() {__name__=~"warren_vhost_.+", namespace="default",
+        service="orders-nodes"})) and on(namespace, service) max_over_time(up{namespace="default",
+        service="orders-nodes"}[10m])) and on(vhost)
+        max_over_time(warren_vhost_predeclared{namespace="default", service="orders-nodes"}[10m]), "namespace", "$1", "vhost", "(.+)") or
+        (max without(instance, pod) (((warren_vhost_declarations_not_ready > 0) or
+        (last_over_time((warren_vhost_declarations_not_ready > 0)[2m:30s]) unless on()
+        {__name__=~"warren_vhost_.+", namespace="default", service="orders-nodes"})) and
+        on(namespace, service) max_over_time(up{namespace="default",
+        service="orders-nodes"}[10m])) unless on(vhost) max_over_time(warren_vhost_predeclared{namespace="default",
+        service="orders-nodes"}[10m]))
       for: 5m
       labels:
         messagequeue: orders
@@ -941,13 +951,14 @@ spec:
           `kubectl get wq,wqa -o wide` shows the reason.
     - alert: SubscribedMessagesDropped
       expr: >-
-        label_replace((time() -
+        label_replace(max without(instance, pod) ((time() -
         max_over_time(warren_vhost_last_dropped_copy_timestamp_seconds[10m]) < 600) and on(namespace, service)
-        max_over_time(up{namespace="default", service="orders-nodes"}[10m]) and on(vhost)
-        max_over_time(warren_vhost_predeclared{namespace="default", service="orders-nodes"}[10m]), "namespace", "$1",
-        "vhost", "(.+)") or ((time() -
-        max_over_time(warren_vhost_last_dropped_copy_timestamp_seconds[10m]) < 600) and on(namespace, service)
-        max_over_time(up{namespace="default", service="orders-nodes"}[10m]) unless on(vhost)
+        max_over_time(up{namespace="default", service="orders-nodes"}[10m])) and on(vhost)
+        max_over_time(warren_vhost_predeclared{namespace="default",
+        service="orders-nodes"}[10m]), "namespace", "$1", "vhost", "(.+)") or (max without(instance, pod)
+        ((time() - max_over_time(warren_vhost_last_dropped_copy_timestamp_seconds[10m]) < 600)
+        and on(namespace, service) max_over_time(up{namespace="default",
+        service="orders-nodes"}[10m])) unless on(vhost)
         max_over_time(warren_vhost_predeclared{namespace="default", service="orders-nodes"}[10m]))
       labels:
         messagequeue: orders
@@ -958,16 +969,23 @@ spec:
           limit. `kubectl warren doctor` shows the remedy.
     - alert: QueueHasNoConsumers
       expr: >-
-        label_replace(((rabbitmq_detailed_queue_consumers{queue!~".+[.]dead-letters"}
-        == 0) and on(instance, vhost, queue) (rabbitmq_detailed_queue_messages_ready > 0))
-        and on(namespace, service) max_over_time(up{namespace="default",
-        service="orders-nodes"}[10m]) and on(vhost)
-        max_over_time(warren_vhost_predeclared{namespace="default", service="orders-nodes"}[10m]), "namespace", "$1", "vhost", "(.+)") or
-        (((rabbitmq_detailed_queue_consumers{queue!~".+[.]dead-letters"} == 0) and
-        on(instance, vhost, queue) (rabbitmq_detailed_queue_messages_ready > 0)) and on(namespace,
-        service) max_over_time(up{namespace="default", service="orders-nodes"}[10m])
-        unless on(vhost) max_over_time(warren_vhost_predeclared{namespace="default",
-        service="orders-nodes"}[10m]))
+        label_replace(max without(instance, pod)
+        ((((rabbitmq_detailed_queue_consumers{queue!~".+[.]dead-letters"} == 0) and on(instance, vhost, queue)
+        (rabbitmq_detailed_queue_messages_ready > 0)) or
+        (last_over_time(((rabbitmq_detailed_queue_consumers{queue!~".+[.]dead-letters"} == 0) and on(instance, vhost, queue)
+        (rabbitmq_detailed_queue_messages_ready > 0))[2m:30s]) unless on()
+        rabbitmq_detailed_queue_messages{namespace="default", service="orders-nodes"})) and on(namespace, service)
+        max_over_time(up{namespace="default", service="orders-nodes"}[10m])) and
+        on(vhost) max_over_time(warren_vhost_predeclared{namespace="default",
+        service="orders-nodes"}[10m]), "namespace", "$1", "vhost", "(.+)") or (max without(instance, pod)
+        ((((rabbitmq_detailed_queue_consumers{queue!~".+[.]dead-letters"} == 0) and
+        on(instance, vhost, queue) (rabbitmq_detailed_queue_messages_ready > 0)) or
+        (last_over_time(((rabbitmq_detailed_queue_consumers{queue!~".+[.]dead-letters"} == 0) and
+        on(instance, vhost, queue) (rabbitmq_detailed_queue_messages_ready > 0))[2m:30s])
+        unless on() rabbitmq_detailed_queue_messages{namespace="default",
+        service="orders-nodes"})) and on(namespace, service) max_over_time(up{namespace="default",
+        service="orders-nodes"}[10m])) unless on(vhost)
+        max_over_time(warren_vhost_predeclared{namespace="default", service="orders-nodes"}[10m]))
       for: 10m
       labels:
         messagequeue: orders
@@ -976,6 +994,29 @@ spec:
         summary: >-
           The queue {{ $labels.queue }} in {{ $labels.vhost }} has messages and no
           consumers.
+    - alert: QueueHasDeadLetters
+      expr: >-
+        label_replace(max without(instance, pod)
+        (((rabbitmq_detailed_queue_messages_ready{queue=~".+[.]dead-letters"} > 0) or
+        (last_over_time((rabbitmq_detailed_queue_messages_ready{queue=~".+[.]dead-letters"} > 0)[2m:30s]) unless on()
+        rabbitmq_detailed_queue_messages{namespace="default", service="orders-nodes"})) and
+        on(namespace, service) max_over_time(up{namespace="default",
+        service="orders-nodes"}[10m])) and on(vhost) max_over_time(warren_vhost_predeclared{namespace="default",
+        service="orders-nodes"}[10m]), "namespace", "$1", "vhost", "(.+)") or (max
+        without(instance, pod) (((rabbitmq_detailed_queue_messages_ready{queue=~".+[.]dead-letters"}
+        > 0) or
+        (last_over_time((rabbitmq_detailed_queue_messages_ready{queue=~".+[.]dead-letters"} > 0)[2m:30s]) unless on()
+        rabbitmq_detailed_queue_messages{namespace="default", service="orders-nodes"})) and on(namespace, service)
+        max_over_time(up{namespace="default", service="orders-nodes"}[10m])) unless on(vhost)
+        max_over_time(warren_vhost_predeclared{namespace="default", service="orders-nodes"}[10m]))
+      for: 10m
+      labels:
+        messagequeue: orders
+        severity: warning
+      annotations:
+        summary: >-
+          The queue {{ $labels.queue }} in {{ $labels.vhost }} has dead letters. `kubectl
+          warren peek` shows them, and `replay` returns them.
 ---
 apiVersion: v1
 kind: Service

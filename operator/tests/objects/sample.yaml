@@ -522,8 +522,11 @@ spec:
           the reason.
     - alert: VirtualHostFull
       expr: >-
-        (warren_vhost_blocked > 0 and warren_vhost_max_stored_bytes) and on(namespace,
-        service) max_over_time(up{namespace="default", service="hello-nodes"}[10m])
+        max without(instance, pod) (((warren_vhost_blocked > 0 and
+        warren_vhost_max_stored_bytes) or (last_over_time((warren_vhost_blocked > 0 and
+        warren_vhost_max_stored_bytes)[2m:30s]) unless on() {__name__=~"warren_vhost_.+", namespace="default",
+        service="hello-nodes"})) and on(namespace, service)
+        max_over_time(up{namespace="default", service="hello-nodes"}[10m]))
       for: 5m
       labels:
         messagequeue: hello
@@ -533,8 +536,10 @@ spec:
         summary: "The virtual host {{ $labels.vhost }} has reached max-stored-bytes: publishers wait."
     - alert: DeclarationsNotReady
       expr: >-
-        (warren_vhost_declarations_not_ready > 0) and on(namespace, service)
-        max_over_time(up{namespace="default", service="hello-nodes"}[10m])
+        max without(instance, pod) (((warren_vhost_declarations_not_ready > 0) or
+        (last_over_time((warren_vhost_declarations_not_ready > 0)[2m:30s]) unless on()
+        {__name__=~"warren_vhost_.+", namespace="default", service="hello-nodes"})) and
+        on(namespace, service) max_over_time(up{namespace="default", service="hello-nodes"}[10m]))
       for: 5m
       labels:
         messagequeue: hello
@@ -546,9 +551,9 @@ spec:
           `kubectl get wq,wqa -o wide` shows the reason.
     - alert: SubscribedMessagesDropped
       expr: >-
-        (time() - max_over_time(warren_vhost_last_dropped_copy_timestamp_seconds[10m])
-        < 600) and on(namespace, service) max_over_time(up{namespace="default",
-        service="hello-nodes"}[10m])
+        max without(instance, pod) ((time() -
+        max_over_time(warren_vhost_last_dropped_copy_timestamp_seconds[10m]) < 600) and on(namespace, service)
+        max_over_time(up{namespace="default", service="hello-nodes"}[10m]))
       labels:
         messagequeue: hello
         namespace: default
@@ -559,9 +564,13 @@ spec:
           limit. `kubectl warren doctor` shows the remedy.
     - alert: QueueHasNoConsumers
       expr: >-
-        ((rabbitmq_detailed_queue_consumers{queue!~".+[.]dead-letters"} == 0) and
-        on(instance, vhost, queue) (rabbitmq_detailed_queue_messages_ready > 0)) and
-        on(namespace, service) max_over_time(up{namespace="default", service="hello-nodes"}[10m])
+        max without(instance, pod)
+        ((((rabbitmq_detailed_queue_consumers{queue!~".+[.]dead-letters"} == 0) and on(instance, vhost, queue)
+        (rabbitmq_detailed_queue_messages_ready > 0)) or
+        (last_over_time(((rabbitmq_detailed_queue_consumers{queue!~".+[.]dead-letters"} == 0) and on(instance, vhost, queue)
+        (rabbitmq_detailed_queue_messages_ready > 0))[2m:30s]) unless on()
+        rabbitmq_detailed_queue_messages{namespace="default", service="hello-nodes"})) and on(namespace, service)
+        max_over_time(up{namespace="default", service="hello-nodes"}[10m]))
       for: 10m
       labels:
         messagequeue: hello
@@ -571,3 +580,19 @@ spec:
         summary: >-
           The queue {{ $labels.queue }} in {{ $labels.vhost }} has messages and no
           consumers.
+    - alert: QueueHasDeadLetters
+      expr: >-
+        max without(instance, pod)
+        (((rabbitmq_detailed_queue_messages_ready{queue=~".+[.]dead-letters"} > 0) or
+        (last_over_time((rabbitmq_detailed_queue_messages_ready{queue=~".+[.]dead-letters"} > 0)[2m:30s]) unless on()
+        rabbitmq_detailed_queue_messages{namespace="default", service="hello-nodes"})) and on(namespace, service)
+        max_over_time(up{namespace="default", service="hello-nodes"}[10m]))
+      for: 10m
+      labels:
+        messagequeue: hello
+        namespace: default
+        severity: warning
+      annotations:
+        summary: >-
+          The queue {{ $labels.queue }} in {{ $labels.vhost }} has dead letters. `kubectl
+          warren peek` shows them, and `replay` returns them.

@@ -96,18 +96,21 @@ fn scoped(plan: &Plan, alert: Alert) -> Alert {
 /// Returns the expression of an alert about a virtual host or queue. A change of the leader neither resolves
 /// this alert nor restarts its wait. `brokers` has the label matchers of their pods.
 fn across_failovers(alert: &Alert, brokers: &str) -> String {
-    let current = &alert.expr;
-    // Queues and virtual hosts are on different pages, which Prometheus scrapes at different times.
-    let of_leader = if alert.names("queue") {
-        format!("rabbitmq_detailed_queue_messages{{{brokers}}}")
-    } else {
-        format!(r#"{{__name__=~"warren_vhost_.+", {brokers}}}"#)
-    };
-    // No pod has these metrics between the last scrape of the old leader and the first of the new one.
-    let last_known = format!("last_over_time(({current})[2m:30s]) unless on() {of_leader}");
+    let mut expr = alert.expr.clone();
+    // No pod has the leader's metrics between the last scrape of the old leader and the first of the new one.
+    // The alerts without a wait look back by themselves.
+    if alert.for_.is_some() {
+        // Queues and virtual hosts are on different pages, which Prometheus scrapes at different times.
+        let of_leader = if alert.names("queue") {
+            format!("rabbitmq_detailed_queue_messages{{{brokers}}}")
+        } else {
+            format!(r#"{{__name__=~"warren_vhost_.+", {brokers}}}"#)
+        };
+        expr = format!("({expr}) or (last_over_time(({expr})[2m:30s]) unless on() {of_leader})");
+    }
     // The pod that has dropped messages can be gone, and others may not have started.
     let own = format!("on(namespace, service) max_over_time(up{{{brokers}}}[10m])");
-    format!("max without(instance, pod) ((({current}) or ({last_known})) and {own})")
+    format!("max without(instance, pod) (({expr}) and {own})")
 }
 
 /// Specification of a PrometheusRule (`monitoring.coreos.com/v1`), with the fields that the

@@ -182,6 +182,7 @@ fn check_objects(plan: &Plan, file: &str) {
             "DeclarationsNotReady",
             "SubscribedMessagesDropped",
             "QueueHasNoConsumers",
+            "QueueHasDeadLetters",
         ];
         let rules = &mut rule.spec.groups[0].rules;
         rules.retain(|it| shown.contains(&it.alert.as_str()));
