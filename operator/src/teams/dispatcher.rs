@@ -1,6 +1,6 @@
 //! Watches Queues, QueueAccesses and namespaces, and gives each team's objects to its worker.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use super::status::{Reason, has_own_vhost, has_reason, is_declared};
 use super::worker::Worker;
 use super::{Offer, Team, TeamInput, TeamsOptions};
 use crate::api::names::QueueRef;
-use crate::api::{ForeignExchange, NamespaceQueue, QueueAccess};
+use crate::api::{ForeignExchange, NamespaceExchange, NamespaceQueue, QueueAccess};
 use crate::declarations::sync::namespace::namespaces;
 use crate::message_queue::shared_brokers::Brokers;
 use crate::platform::scope::Scope;
@@ -164,10 +164,7 @@ fn open_exchanges(queue: &NamespaceQueue, teams: &mut HashMap<Team, TeamInput>) 
         for namespace in &exchange.open_to {
             let team = Team::new(&queue.spec.message_queue, Some(namespace.clone()));
             if let Some(input) = teams.get_mut(&team) {
-                input.opened.insert(ForeignExchange {
-                    namespace: queue.namespace().unwrap_or_default(),
-                    exchange: exchange.name.clone(),
-                });
+                add_offer(&mut input.opened, queue, exchange);
             }
         }
     }
@@ -175,28 +172,34 @@ fn open_exchanges(queue: &NamespaceQueue, teams: &mut HashMap<Team, TeamInput>) 
 
 /// Adds the exchanges of `queue` to their subscribers.
 fn offer_exchanges(queue: &NamespaceQueue, teams: &mut HashMap<Team, TeamInput>) {
-    let status = queue.status.as_ref();
-    let is_declared = status.is_some_and(|it| is_declared(it, queue.metadata.generation));
     for exchange in &queue.spec.exchanges {
         for namespace in &exchange.subscribers {
             let team = Team::new(&queue.spec.message_queue, Some(namespace.clone()));
-            let Some(input) = teams.get_mut(&team) else {
-                continue;
-            };
-            let source = ForeignExchange {
-                namespace: queue.namespace().unwrap_or_default(),
-                exchange: exchange.name.clone(),
-            };
-            let offer = input.offered.entry(source).or_insert_with(|| Offer {
-                type_: exchange.type_.clone(),
-                is_declared: false,
-            });
-            // Another Queue can name a type that the exchange does not have.
-            if is_declared {
-                offer.type_.clone_from(&exchange.type_);
-                offer.is_declared = true;
+            if let Some(input) = teams.get_mut(&team) {
+                add_offer(&mut input.offered, queue, exchange);
             }
         }
+    }
+}
+
+fn add_offer(
+    offers: &mut BTreeMap<ForeignExchange, Offer>,
+    queue: &NamespaceQueue,
+    exchange: &NamespaceExchange,
+) {
+    let source = ForeignExchange {
+        namespace: queue.namespace().unwrap_or_default(),
+        exchange: exchange.name.clone(),
+    };
+    let offer = offers.entry(source).or_insert_with(|| Offer {
+        type_: exchange.type_.clone(),
+        is_declared: false,
+    });
+    let status = queue.status.as_ref();
+    // Another Queue can name a type that the exchange does not have.
+    if status.is_some_and(|it| is_declared(it, queue.metadata.generation)) {
+        offer.type_.clone_from(&exchange.type_);
+        offer.is_declared = true;
     }
 }
 

@@ -22,7 +22,7 @@ mod retained;
 mod status;
 mod worker;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -91,17 +91,17 @@ struct TeamInput {
     /// QueueAccesses, in the order of their names.
     accesses: Vec<Arc<QueueAccess>>,
     /// Exchanges that other teams have opened to this one.
-    opened: BTreeSet<ForeignExchange>,
+    opened: BTreeMap<ForeignExchange, Offer>,
     /// Exchanges of other teams that have this one among their subscribers.
     offered: BTreeMap<ForeignExchange, Offer>,
 }
 
-/// An exchange of another team to which a team may subscribe.
+/// An exchange of another team to which a team may subscribe or publish.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Offer {
     /// Type of the exchange.
     type_: String,
-    /// True if a Queue with the offer is ready, so that the broker sends copies.
+    /// True if a Queue with the offer is ready, so that the broker has its policy and its bindings.
     is_declared: bool,
 }
 

@@ -450,12 +450,20 @@ impl TeamPlan {
             );
             return Verdict::accepted(Reason::QueueMissing, message);
         }
-        // The message is the same for an exchange that does not exist, so it reveals no names.
-        if let Some(closed) = spec.publish_to.iter().find(|it| !input.opened.contains(it)) {
-            let message = format!(
-                "no Queue of namespace {} has an exchange {} with {} in openTo",
-                closed.namespace, closed.exchange, self.vhost
-            );
+        for target in &spec.publish_to {
+            let message = match input.opened.get(target) {
+                Some(offer) if offer.is_declared => continue,
+                // The permission stays, because each edit of that Queue would otherwise close the sender's connections.
+                Some(_) => format!(
+                    "the Queue of namespace {} that declares exchange {} is not ready, so messages may reach no queue",
+                    target.namespace, target.exchange
+                ),
+                // The message is the same for an exchange that does not exist, so it reveals no names.
+                None => format!(
+                    "no Queue of namespace {} has an exchange {} with {} in openTo",
+                    target.namespace, target.exchange, self.vhost
+                ),
+            };
             return Verdict::accepted(Reason::NotOpened, message);
         }
         Verdict::ready()

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::api::{ForeignExchange, Permission, QueueAccessSpec, Rights};
 use crate::declarations::queues::escaped;
+use crate::teams::Offer;
 
 /// Limit of the broker for a pattern, in bytes. It would keep the earlier permissions of the user.
 pub(in crate::teams) const PATTERN_LENGTH_MAX: usize = 1_024;
@@ -46,7 +47,7 @@ impl Grants {
         access: &QueueAccessSpec,
         home: &str,
         queues: &BTreeSet<String>,
-        opened: &BTreeSet<ForeignExchange>,
+        opened: &BTreeMap<ForeignExchange, Offer>,
     ) -> bool {
         self.management |= access.management;
         let mut fits = true;
@@ -66,7 +67,11 @@ impl Grants {
         for name in &access.publish {
             fits &= insert(&mut self.write, name);
         }
-        for foreign in access.publish_to.iter().filter(|it| opened.contains(it)) {
+        for foreign in access
+            .publish_to
+            .iter()
+            .filter(|it| opened.contains_key(it))
+        {
             let exchanges = match foreign.namespace == home {
                 true => &mut self.write,
                 false => self.foreign.entry(foreign.namespace.clone()).or_default(),

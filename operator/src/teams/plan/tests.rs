@@ -22,15 +22,20 @@ fn object<K: serde::de::DeserializeOwned>(name: &str, second: u8, mut spec: Valu
     Arc::new(serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap())
 }
 
+fn offer(exchange: &str, is_declared: bool) -> (ForeignExchange, crate::teams::Offer) {
+    let source = ForeignExchange {
+        namespace: "billing".into(),
+        exchange: exchange.into(),
+    };
+    let type_ = "topic".into();
+    (source, crate::teams::Offer { type_, is_declared })
+}
+
 fn plan_of(queues: Vec<Arc<NamespaceQueue>>, accesses: Vec<Arc<QueueAccess>>) -> TeamPlan {
     let input = TeamInput {
         queues,
         accesses,
-        opened: [ForeignExchange {
-            namespace: "billing".into(),
-            exchange: "open".into(),
-        }]
-        .into(),
+        opened: [offer("open", true), offer("refused", false)].into(),
         ..TeamInput::default()
     };
     let broker = BrokerSettings {
@@ -141,6 +146,20 @@ fn queues_share_equal_exchanges_and_report_others() {
     assert_eq!(reason(&plan, "other"), Reason::ExchangeConflict);
     assert_eq!(reason(&plan, "lost"), Reason::ExchangeMissing);
     assert_eq!(plan.desired.state.topology.exchanges.len(), 1);
+}
+
+#[test]
+fn sender_is_ready_only_with_its_receiver_and_can_only_publish_there() {
+    for (exchange, expected) in [("open", Reason::Declared), ("refused", Reason::NotOpened)] {
+        let target = json!({"namespace": "billing", "exchange": exchange});
+        let spec = json!({"serviceAccount": "w", "declare": ["*"], "publishTo": [target]});
+        let plan = plan_of(vec![], vec![object("a", 1, spec)]);
+        assert_eq!(reason(&plan, "a"), expected);
+        assert_eq!(
+            json!(plan.desired.state.users[0].rights.permissions[1]),
+            json!({"vhost": "billing", "configure": "", "write": format!("^({exchange})$"), "read": ""})
+        );
+    }
 }
 
 #[test]
@@ -332,6 +351,7 @@ fn subscribers_of_all_queues_become_one_policy() {
         json!(policy.definition),
         json!({"subscribers": ["audit", "billing"]})
     );
+    assert_eq!(policy.pattern, "^orders$");
     assert_eq!(
         [reason(&plan, "a"), reason(&plan, "b")],
         [Reason::Declared; 2]
