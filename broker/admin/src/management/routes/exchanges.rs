@@ -141,15 +141,8 @@ async fn declare(request: ApiRequest) -> ApiResult {
     let name = request.exchange_name("exchange").to_owned();
     let vhost = request.target_vhost()?;
     let is_new = vhost.exchange(&name).is_none();
-    if request.query.flag("strict")
-        && let Some(key) = arguments
-            .keys()
-            .find(|key| !EXCHANGE_ARGUMENTS.contains(&key.as_str()))
-    {
-        return Err(ApiError::bad_request(format!(
-            "the argument {key} is unknown and would have no effect; exchanges have the arguments {}",
-            EXCHANGE_ARGUMENTS.join(", ")
-        )));
+    if request.query.flag("strict") {
+        check_effect(&arguments, &name, vhost)?;
     }
     let arguments = arguments::table(&arguments).map_err(ApiError::bad_request)?;
     let declaration = ExchangeDeclaration {
@@ -165,6 +158,37 @@ async fn declare(request: ApiRequest) -> ApiResult {
         .change(vhost.name(), Action::DeclareExchange(declaration))
         .await?;
     Ok(ApiResponse::put(is_new))
+}
+
+/// Refuses arguments that would have no effect, which RabbitMQ accepts.
+fn check_effect(
+    arguments: &BTreeMap<String, Json>,
+    name: &str,
+    vhost: &Vhost,
+) -> Result<(), ApiError> {
+    if let Some(key) = arguments
+        .keys()
+        .find(|key| !EXCHANGE_ARGUMENTS.contains(&key.as_str()))
+    {
+        return Err(ApiError::bad_request(format!(
+            "the argument {key} is unknown and would have no effect; exchanges have the arguments {}",
+            EXCHANGE_ARGUMENTS.join(", ")
+        )));
+    }
+    let Some(existing) = vhost.exchange(name) else {
+        return Ok(());
+    };
+    // Each declaration compares the other arguments.
+    let current = of_table(&existing.arguments);
+    for key in ["hash-header", "hash-property"] {
+        if arguments.get(key) != current.get(key) {
+            return Err(ApiError::bad_request(format!(
+                "inequivalent arg '{key}' for exchange '{name}': its value is {}",
+                current[key]
+            )));
+        }
+    }
+    Ok(())
 }
 
 async fn remove(request: ApiRequest) -> ApiResult {
