@@ -49,7 +49,7 @@ fn long_objects(count: usize) -> Vec<BrokerObject> {
 }
 
 #[tokio::test]
-async fn leftovers_count_against_the_limit_and_users_come_first() -> Result<()> {
+async fn leftovers_count_against_the_limit_but_stop_no_user() -> Result<()> {
     let mut managed = ManagedBroker::new()?;
     let leftovers = Records {
         own: long_objects(22),
@@ -68,7 +68,8 @@ async fn leftovers_count_against_the_limit_and_users_come_first() -> Result<()> 
     );
     assert!(!managed.exists("/api/queues/shop/q").await?);
     assert!(managed.exists("/api/users/app").await?);
-    assert!(inventory().read(&managed.api).await?.own[0].is_user());
+    let records = inventory().read(&managed.api).await?;
+    assert!(records.own.iter().any(BrokerObject::is_user));
     Ok(())
 }
 
@@ -586,5 +587,120 @@ async fn new_queue_has_its_dead_letters_although_its_policy_is_refused() -> Resu
         queue["effective_policy_definition"]["dead-letter-routing-key"],
         "q.dead-letters"
     );
+    Ok(())
+}
+
+#[tokio::test]
+async fn backlog_is_dead_lettered_only_when_its_route_exists() -> Result<()> {
+    let mut managed = ManagedBroker::new()?;
+    let mut queue = json!({"vhost": "shop", "name": "q", "type": "classic"});
+    managed
+        .declare(&namespace(&[], json!({"queues": [queue]}))?)
+        .await?;
+    for _ in 0..10 {
+        publish(&managed, "amq.default", "q").await?;
+    }
+    queue["deadLetters"] = json!({});
+    queue["policy"] = json!({"max-length": 1});
+    let mut desired = namespace(&[], json!({"queues": [queue]}))?;
+    desired.limits.queues = Some(1);
+    let report = managed.declare(&desired).await?;
+    assert_eq!(
+        reasons(&report.topology),
+        [
+            ("queue q.dead-letters in shop", ObjectReason::Refused),
+            ("policy q in shop", ObjectReason::ExchangeMissing),
+        ]
+    );
+
+    desired.limits.queues = Some(2);
+    managed.cache = SyncCache::default();
+    assert_eq!(managed.declare(&desired).await?.topology, []);
+    tasks::wait_for("nine dead letters", async || {
+        let path = "/api/queues/shop/q.dead-letters";
+        let queue = managed
+            .request_by_user(Method::GET, path, Value::Null)
+            .await;
+        queue.is_ok_and(|queue| queue["messages"] == 9)
+    })
+    .await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn policy_waits_for_its_target_unless_its_dead_letters_do() -> Result<()> {
+    let mut target = bound_queue("amq.direct");
+    target["arguments"] = json!({"x-misspelt": 1});
+    for (strategy, applies) in [("at-most-once", false), ("at-least-once", true)] {
+        let mut managed = ManagedBroker::new()?;
+        let mut source = json!({"vhost": "shop", "name": "source", "type": "quorum"});
+        managed
+            .declare(&namespace(&[], json!({"queues": [source]}))?)
+            .await?;
+        source["policy"] = json!({
+            "message-ttl": 1, "dead-letter-exchange": "amq.direct", "dead-letter-strategy": strategy, "overflow": "reject-publish",
+        });
+        managed
+            .declare(&namespace(&[], json!({"queues": [source, target]}))?)
+            .await?;
+        let policy = managed
+            .request_by_user(Method::GET, "/api/policies/shop/source", Value::Null)
+            .await?;
+        assert_eq!(policy["definition"]["message-ttl"] == 1, applies);
+    }
+    Ok(())
+}
+
+/// The queue `q` sends dead letters to `retry`, which returns them through the exchange `x`.
+fn retry_loop() -> Value {
+    let mut work = bound_queue("x");
+    work["policy"] = json!({"dead-letter-exchange": "", "dead-letter-routing-key": "retry"});
+    let retry = json!({"vhost": "shop", "name": "retry", "policy": {"dead-letter-exchange": "x", "dead-letter-routing-key": "k"}});
+    json!({"exchanges": [{"vhost": "shop", "name": "x"}], "queues": [work, retry]})
+}
+
+#[tokio::test]
+async fn retry_loop_stays_whole_until_it_is_empty_in_any_order_of_deletions() -> Result<()> {
+    for (last_declared, with_message) in [(0, "q"), (0, "retry"), (1, "q"), (1, "retry")] {
+        let mut managed = ManagedBroker::new()?;
+        managed.declare(&namespace(&[], retry_loop())?).await?;
+        let rest = json!({"queues": [retry_loop()["queues"][last_declared]]});
+        managed.declare(&namespace(&[], rest)?).await?;
+        assert!(publish(&managed, "amq.default", with_message).await?);
+        managed.release(&BTreeSet::new()).await?;
+        for path in [
+            "queues/shop/retry",
+            "policies/shop/retry",
+            "policies/shop/q",
+            "bindings/shop/e/x/q/q/k",
+        ] {
+            let exists = managed.exists(&format!("/api/{path}")).await?;
+            assert!(exists, "{path} {last_declared} {with_message}");
+        }
+
+        let contents = format!("/api/queues/shop/{with_message}/contents");
+        managed
+            .request_by_user(Method::DELETE, &contents, Value::Null)
+            .await?;
+        assert!(managed.release(&BTreeSet::new()).await?);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn other_input_of_a_hash_exchange_is_reported() -> Result<()> {
+    let mut managed = ManagedBroker::new()?;
+    let differs = vec![("exchange x in shop", ObjectReason::ArgumentsDiffer)];
+    for (header, expected) in [
+        ("customer", vec![]),
+        ("order", differs),
+        ("customer", vec![]),
+    ] {
+        let exchange = json!({"vhost": "shop", "name": "x", "type": "x-consistent-hash", "arguments": {"hash-header": header}});
+        let report = managed
+            .declare(&namespace(&[], json!({"exchanges": [exchange]}))?)
+            .await?;
+        assert_eq!(reasons(&report.topology), expected);
+    }
     Ok(())
 }

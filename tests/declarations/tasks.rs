@@ -82,7 +82,7 @@ impl ApiServer {
 }
 
 /// Waits until `holds` returns true, and returns the duration.
-async fn wait_for(what: &str, holds: impl AsyncFn() -> bool) -> Result<Duration> {
+pub(super) async fn wait_for(what: &str, holds: impl AsyncFn() -> bool) -> Result<Duration> {
     let start = Instant::now();
     let becomes_true = async {
         while !holds().await {

@@ -77,8 +77,8 @@ impl DesiredState {
         self.topology.vhosts.iter().map(vhost).collect()
     }
 
-    /// Returns the declarations of all objects in virtual hosts. Policies come before queues, so that each queue
-    /// has its policy from the start.
+    /// Returns the declarations of all objects in virtual hosts. Policies come before queues, so that a new queue
+    /// has its own policy from the start.
     pub fn topology(&self) -> Vec<Declaration> {
         let Topology {
             deletion_policy: _,

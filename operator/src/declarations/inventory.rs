@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A broker limits a parameter to 16 KiB, so the list can have several parts. `of` in the first
-//! part is their number.
+//! part is their number. An object never moves to another part, so an interrupted write cannot lose it.
 //!
 //! The list comes along when a backup is restored, a standby is promoted, or a retained volume is
 //! used again. The declarations of the new MessageQueue can arrive much later, so a missing one
@@ -46,6 +46,12 @@ impl Records {
         self.own.iter().chain(&self.inherited)
     }
 
+    /// Returns whether both lists have the same own and inherited objects, in any order.
+    pub(crate) fn has_objects_of(&self, other: &Self) -> bool {
+        let keys = |objects: &[BrokerObject]| objects.iter().map(key).collect::<HashSet<_>>();
+        keys(&self.own) == keys(&other.own) && keys(&self.inherited) == keys(&other.inherited)
+    }
+
     /// Takes ownership of the inherited objects that are among `declared`.
     pub(crate) fn adopt(&mut self, declared: &[BrokerObject]) {
         let declared: HashSet<String> = declared.iter().map(key).collect();
@@ -68,21 +74,18 @@ impl Records {
         self.inherited.extend(part.inherited);
     }
 
-    /// The parts that store the objects for the MessageQueue with the UID `owner`.
-    fn to_parts(&self, owner: &str) -> Vec<Part> {
+    /// The parts that store the objects for the MessageQueue with the UID `owner`, in place of `stored`.
+    fn to_parts(&self, owner: &str, stored: &[Option<Part>]) -> Vec<Part> {
         let own: HashSet<String> = self.own.iter().map(key).collect();
-        let mut all: Vec<BrokerObject> = self.all().cloned().collect();
-        // An interrupted write can lose objects that move between parts. Users must stay revocable.
-        all.sort_by_key(|object| !object.is_user());
-        let slices = parts(&all);
+        let groups = self.distribute(stored);
         let mut parts = Vec::new();
-        for slice in &slices {
-            let (objects, inherited) = slice
+        for group in &groups {
+            let (objects, inherited) = group
                 .iter()
                 .cloned()
                 .partition(|object| own.contains(&key(object)));
             parts.push(Part {
-                of: slices.len(),
+                of: groups.len(),
                 owner: Some(owner.to_owned()),
                 objects,
                 inherited,
@@ -90,9 +93,41 @@ impl Records {
         }
         parts
     }
+
+    /// Splits the objects into at least one group. Those in `stored` keep their place, and others join the first group with room.
+    /// Each group has at most [`PART_LENGTH_MAX`] bytes if all objects fit.
+    fn distribute(&self, stored: &[Option<Part>]) -> Vec<Vec<BrokerObject>> {
+        let mut unplaced: HashSet<String> = self.all().map(key).collect();
+        let mut groups = vec![Vec::new(); stored.len().max(1)];
+        let mut lengths = vec![0; groups.len()];
+        for (number, part) in stored.iter().enumerate() {
+            for object in part.iter().flat_map(Part::all) {
+                if unplaced.remove(&key(object)) {
+                    groups[number].push(object.clone());
+                    lengths[number] += length(object);
+                }
+            }
+        }
+        for object in self.all() {
+            if !unplaced.remove(&key(object)) {
+                continue;
+            }
+            let length = length(object);
+            if let Some(number) = lengths.iter().position(|it| it + length <= PART_LENGTH_MAX) {
+                groups[number].push(object.clone());
+                lengths[number] += length;
+            } else {
+                groups.push(vec![object.clone()]);
+                lengths.push(length);
+            }
+        }
+        let last_used = groups.iter().rposition(|group| !group.is_empty());
+        groups.truncate(last_used.unwrap_or(0) + 1);
+        groups
+    }
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, PartialEq)]
 struct Part {
     of: usize,
     /// UID of the MessageQueue that owns `objects`. Earlier releases wrote none.
@@ -100,6 +135,12 @@ struct Part {
     objects: Vec<BrokerObject>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     inherited: Vec<BrokerObject>,
+}
+
+impl Part {
+    fn all(&self) -> impl Iterator<Item = &BrokerObject> {
+        self.objects.iter().chain(&self.inherited)
+    }
 }
 
 /// A list of objects in the broker.
@@ -137,18 +178,21 @@ impl Inventory {
     /// The broker does not respond.
     pub async fn read(&self, api: &BrokerApi) -> Result<Records, BrokerError> {
         let mut records = Records::default();
-        let mut parts = 1;
-        let mut number = 0;
-        while number < parts {
-            if let Some(part) = read_part(api, &self.path(number)).await? {
-                if number == 0 {
-                    parts = part.of.min(PARTS_MAX);
-                }
-                records.add_part(part, &self.owner);
-            }
-            number += 1;
+        for part in self.read_parts(api).await?.into_iter().flatten() {
+            records.add_part(part, &self.owner);
         }
         Ok(records)
+    }
+
+    /// Returns the parts by number. `None`: this part is missing or cannot be decoded.
+    async fn read_parts(&self, api: &BrokerApi) -> Result<Vec<Option<Part>>, BrokerError> {
+        let first = read_part(api, &self.path(0)).await?;
+        let count = first.as_ref().map_or(1, |part| part.of.min(PARTS_MAX));
+        let mut parts = vec![first];
+        for number in 1..count {
+            parts.push(read_part(api, &self.path(number)).await?);
+        }
+        Ok(parts)
     }
 
     /// Adds `objects` before they are created. After an interruption the operator then still knows
@@ -179,7 +223,8 @@ impl Inventory {
     /// # Errors
     /// The list is too long to be read again, or the broker does not respond or rejects a parameter.
     pub async fn write(&self, api: &BrokerApi, records: &Records) -> Result<(), BrokerError> {
-        let mut parts = records.to_parts(&self.owner);
+        let stored = self.read_parts(api).await?;
+        let mut parts = records.to_parts(&self.owner, &stored);
         if parts.len() > PARTS_MAX {
             return Err(BrokerError::Unavailable(format!(
                 "the list of declared objects needs {} global parameters, and the limit is {PARTS_MAX}: delete unused objects in the broker",
@@ -191,6 +236,9 @@ impl Inventory {
         }
         // The first part is written last, because it contains the number of parts.
         for (number, part) in parts.iter().enumerate().rev() {
+            if stored.get(number).and_then(Option::as_ref) == Some(part) {
+                continue;
+            }
             let body = json!({"value": part});
             let answer = api
                 .call(Method::PUT, &self.path(number), Some(&body))
@@ -223,7 +271,7 @@ async fn read_part(api: &BrokerApi, path: &str) -> Result<Option<Part>, BrokerEr
     };
     // The operator writes no longer parts. The user chooses the broker's image, and it must not
     // fill the operator's memory.
-    let length: usize = part.objects.iter().chain(&part.inherited).map(length).sum();
+    let length: usize = part.all().map(length).sum();
     if length > PART_LENGTH_MAX {
         return Ok(None);
     }
@@ -247,41 +295,48 @@ fn check_success(answer: &Answer) -> Result<(), BrokerError> {
     Err(BrokerError::Unavailable(answer.reason()))
 }
 
-/// Splits the objects into at least one part. Each part has at most [`PART_LENGTH_MAX`] bytes if
-/// all objects fit.
-fn parts(objects: &[BrokerObject]) -> Vec<&[BrokerObject]> {
-    let mut parts = Vec::new();
-    let mut start = 0;
-    let mut part_length = 0;
-    for (index, object) in objects.iter().enumerate() {
-        let length = length(object);
-        if part_length + length > PART_LENGTH_MAX && index > start {
-            parts.push(&objects[start..index]);
-            start = index;
-            part_length = 0;
-        }
-        part_length += length;
-    }
-    parts.push(&objects[start..]);
-    parts
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn queues(numbers: std::ops::Range<usize>) -> Records {
+        let queue = |number| BrokerObject::Queue("v".repeat(128), format!("{number:0200}"));
+        Records {
+            own: numbers.map(queue).collect(),
+            inherited: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn interrupted_write_loses_no_object() {
+        let old = || queues(0..256).to_parts("first", &[]);
+        let stored: Vec<_> = old().into_iter().map(Some).collect();
+        // The new list fills the room of the deleted objects, so it has as many parts.
+        let new = || queues(50..300).to_parts("first", &stored);
+        assert_eq!(new().len(), stored.len());
+        for unwritten in 0..=stored.len() {
+            let mut mixed = old();
+            mixed.truncate(unwritten);
+            mixed.extend(new().into_iter().skip(unwritten));
+            let found = read(mixed, "first").own;
+            assert!(
+                queues(50..256).all().all(|it| found.contains(it)),
+                "{unwritten}"
+            );
+        }
+    }
+
     #[test]
     fn parts_respect_the_limit_and_contain_all_objects() {
-        let queue = |number: usize| BrokerObject::Queue("v".repeat(128), format!("{number:0200}"));
-        let all: Vec<BrokerObject> = (0..256).map(queue).collect();
-        let parts = parts(&all);
+        let all = queues(0..256);
+        let parts = all.distribute(&[]);
         assert!(parts.len() > 1 && parts.len() < 10, "{}", parts.len());
         assert!(
             parts
                 .iter()
                 .all(|part| serde_json::to_string(part).unwrap().len() <= PART_LENGTH_MAX + 2)
         );
-        assert_eq!(parts.concat(), all);
+        assert_eq!(parts.concat(), all.own);
     }
 
     fn user(name: &str) -> BrokerObject {
@@ -302,8 +357,8 @@ mod tests {
             own: vec![user("a")],
             inherited: vec![user("b")],
         };
-        assert_eq!(read(records.to_parts("first"), "first"), records);
-        let other = read(records.to_parts("first"), "second");
+        assert_eq!(read(records.to_parts("first", &[]), "first"), records);
+        let other = read(records.to_parts("first", &[]), "second");
         assert_eq!(other.own, []);
         assert_eq!(other.inherited, [user("a"), user("b")]);
     }
@@ -320,6 +375,6 @@ mod tests {
 
     #[test]
     fn an_empty_list_has_one_part() {
-        assert_eq!(parts(&[]), [&[] as &[BrokerObject]]);
+        assert_eq!(Records::default().to_parts("first", &[]).len(), 1);
     }
 }

@@ -17,10 +17,14 @@ pub(crate) const DELAYED_EXCHANGE: &str = "x-delayed-message";
 /// Start of the name of the queue with the messages of a delayed exchange.
 const DELAYED_QUEUE_PREFIX: &str = "amq.delayed.";
 
+/// Explanation of an object on a route in use, with the remedy.
+const AWAITED: &str = "it is no longer declared, but dead letters or delayed messages can still reach it. Declare it again, or remove \
+                       their source and consume its messages";
+
 impl Sync<'_> {
     /// Like [`Self::delete_all`], but a queue that stays keeps its policy and its queue for dead
     /// letters, because its consumers can still reject messages. Objects also stay while the broker refuses their
-    /// replacement, and while retained messages are on their way to them.
+    /// replacement, and while dead letters or delayed messages can reach them.
     pub(super) async fn delete_leftovers(
         &mut self,
         leftovers: Vec<BrokerObject>,
@@ -29,9 +33,13 @@ impl Sync<'_> {
     ) -> Result<Vec<BrokerObject>, BrokerError> {
         let mut refused = desired.objects();
         refused.retain(|object| self.has_problem(object));
-        let awaited = self
-            .routes_of_retained_messages(&leftovers, desired)
-            .await?;
+        let awaited = self.routes_in_use(&leftovers, desired).await?;
+        for object in leftovers
+            .iter()
+            .filter(|it| awaited.contains(it) && desired.deletes(it))
+        {
+            self.add_problem(object, ObjectReason::NotDeleted, AWAITED.to_owned());
+        }
         let (mut kept, leftovers): (Vec<_>, Vec<_>) = leftovers.into_iter().partition(|old| {
             awaited.contains(old) || refused.iter().any(|new| may_replace(new, old))
         });
@@ -51,71 +59,105 @@ impl Sync<'_> {
         Ok(kept)
     }
 
-    /// Returns the bindings and destinations that the delayed messages and dead letters of `leftovers` need.
-    async fn routes_of_retained_messages(
+    /// Returns the objects among `leftovers` that dead letters and delayed messages can still reach.
+    async fn routes_in_use(
         &self,
         leftovers: &[BrokerObject],
         desired: &DesiredState,
     ) -> Result<Vec<BrokerObject>, BrokerError> {
         let mut routes = Vec::new();
-        for object in leftovers.iter().filter(|it| desired.deletes(it)) {
-            match self.next_hop(object).await? {
-                // The queue's own queue for dead letters stays as long as the queue does.
-                Some(queue) if serves_one_of(&queue, leftovers) => {}
-                Some(queue @ BrokerObject::Queue(..)) => routes.push(queue),
-                // An exchange that is still declared would fill the retained queues with new messages.
-                Some(exchange) if leftovers.contains(&exchange) => {
-                    for binding in leftovers
-                        .iter()
-                        .filter(|it| it.source().as_ref() == Some(&exchange))
-                    {
-                        routes.push(binding.clone());
-                        routes.extend(binding.destination());
-                    }
+        if !leftovers.iter().any(|it| desired.deletes(it)) {
+            return Ok(routes);
+        }
+        // A declared queue counts even if it is empty. Its own deletion can follow in the next synchronization, with new messages.
+        let mut reached = desired.objects();
+        reached.retain(|it| matches!(it, BrokerObject::Queue(..)));
+        for object in leftovers {
+            if self.is_in_use(object).await? {
+                reached.push(object.clone());
+            }
+        }
+        let mut pending = reached.clone();
+        while let Some(object) = pending.pop() {
+            // The search ends at a declared exchange, because its bindings would fill the retained queues with new messages.
+            for next in self.next_steps(&object, leftovers).await? {
+                // The queue's own queue for dead letters stays as long as its policy does.
+                if !serves_one_of(&next, std::slice::from_ref(&object)) {
+                    routes.push(next.clone());
                 }
-                _ => {}
+                if !reached.contains(&next) {
+                    reached.push(next.clone());
+                    pending.push(next);
+                }
             }
         }
         Ok(routes)
     }
 
-    /// Returns the queue or exchange to which the broker can pass the messages of `object`. `None`: it has no such messages.
-    async fn next_hop(&self, object: &BrokerObject) -> Result<Option<BrokerObject>, BrokerError> {
-        let (vhost, store) = match object {
-            BrokerObject::Queue(vhost, name) => (vhost, name.clone()),
-            BrokerObject::Exchange(vhost, name) => (vhost, format!("{DELAYED_QUEUE_PREFIX}{name}")),
-            _ => return Ok(None),
+    /// Returns whether `object` is a queue or a delayed exchange with messages or consumers.
+    async fn is_in_use(&self, object: &BrokerObject) -> Result<bool, BrokerError> {
+        let queue = match object {
+            BrokerObject::Queue(..) => object.clone(),
+            BrokerObject::Exchange(vhost, name) => {
+                BrokerObject::Queue(vhost.clone(), format!("{DELAYED_QUEUE_PREFIX}{name}"))
+            }
+            _ => return Ok(false),
         };
-        let path = BrokerObject::Queue(vhost.clone(), store).path();
-        let query = "columns=messages,arguments,effective_policy_definition";
-        let found = self
-            .get(&format!("{path}?{query}"))
-            .await?
-            .unwrap_or_default();
-        if found["messages"].as_u64().unwrap_or_default() == 0 {
-            return Ok(None);
+        let path = format!("{}?columns=messages,consumers", queue.path());
+        let found = self.get(&path).await?.unwrap_or_default();
+        Ok(found["messages"].as_u64() > Some(0) || found["consumers"].as_u64() > Some(0))
+    }
+
+    /// Returns the objects among `leftovers` to which the broker passes the messages of `object`.
+    async fn next_steps(
+        &self,
+        object: &BrokerObject,
+        leftovers: &[BrokerObject],
+    ) -> Result<Vec<BrokerObject>, BrokerError> {
+        let target = match object {
+            BrokerObject::Queue(vhost, _) => self.dead_letter_target(vhost, object).await?,
+            BrokerObject::Exchange(..) => Some(object.clone()),
+            _ => object.destination(),
+        };
+        let Some(target) = target.filter(|it| leftovers.contains(it)) else {
+            return Ok(Vec::new());
+        };
+        // An object with the deletion policy Delete is gone by now.
+        if self.read(&target).await?.is_none() {
+            return Ok(Vec::new());
         }
-        if matches!(object, BrokerObject::Exchange(..)) {
-            return Ok(Some(object.clone()));
+        let mut steps = leftovers.to_vec();
+        steps.retain(|it| it.source().as_ref() == Some(&target));
+        if target != *object {
+            steps.push(target);
         }
+        Ok(steps)
+    }
+
+    /// Returns the queue or exchange that gets the dead letters of `queue`.
+    async fn dead_letter_target(
+        &self,
+        vhost: &str,
+        queue: &BrokerObject,
+    ) -> Result<Option<BrokerObject>, BrokerError> {
+        let path = format!(
+            "{}?columns=arguments,effective_policy_definition",
+            queue.path()
+        );
+        let found = self.get(&path).await?.unwrap_or_default();
         let setting = |key: &str| {
             let argument = found["arguments"][format!("x-{key}")].as_str();
             argument.or_else(|| found["effective_policy_definition"][key].as_str())
         };
-        Ok(
-            match (
-                setting("dead-letter-exchange"),
-                setting("dead-letter-routing-key"),
-            ) {
-                (Some(""), Some(queue)) => {
-                    Some(BrokerObject::Queue(vhost.clone(), queue.to_owned()))
-                }
-                (Some(exchange), _) => {
-                    Some(BrokerObject::Exchange(vhost.clone(), exchange.to_owned()))
-                }
-                (None, _) => None,
-            },
-        )
+        let target = match (
+            setting("dead-letter-exchange"),
+            setting("dead-letter-routing-key"),
+        ) {
+            (Some(""), Some(queue)) => BrokerObject::Queue(vhost.into(), queue.into()),
+            (Some(exchange), _) => BrokerObject::Exchange(vhost.into(), exchange.into()),
+            (None, _) => return Ok(None),
+        };
+        Ok(Some(target))
     }
 
     /// Deletes objects that are no longer declared. Returns those that cannot be deleted now.

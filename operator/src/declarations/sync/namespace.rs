@@ -328,7 +328,7 @@ impl<'a> NamespaceSync<'a> {
         self.sync.keep_inherited(&inherited).await
     }
 
-    /// Adds the missing `objects` to the own ones, whose users come first. If the list with its leftovers
+    /// Adds the missing `objects` to the own ones. If the list with its leftovers
     /// would be too long, only users are added.
     fn add_new(&mut self, records: &mut Records, mut objects: Vec<BrokerObject>) {
         let mut known: HashSet<String> = records.own.iter().map(key).collect();
@@ -347,7 +347,6 @@ impl<'a> NamespaceSync<'a> {
             self.sync
                 .add_problem(&object, ObjectReason::TooLong, message);
         }
-        records.own.sort_by_key(|object| !object.is_user());
     }
 
     /// Declares the desired objects that are in `owned`. Users come last, so that a new one finds its queues.
@@ -563,7 +562,7 @@ impl<'a> NamespaceSync<'a> {
             own: disposable,
             inherited: Vec::new(),
         };
-        if disposable != listed {
+        if !disposable.has_objects_of(&listed) {
             self.disposable.write(self.sync.api, &disposable).await?;
         }
         Ok(())

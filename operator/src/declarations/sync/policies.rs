@@ -1,4 +1,5 @@
-//! Checks that accepted declarations take effect: the policies of single objects, and the exchanges that arguments name.
+//! The order of declarations, and checks that accepted declarations take effect: the policies of single objects,
+//! and the exchanges that arguments name.
 
 use http::Method;
 use serde_json::Value;
@@ -24,46 +25,121 @@ impl Sync<'_> {
         &mut self,
         declarations: &[Declaration],
     ) -> Result<(), BrokerError> {
-        let mut policies = Vec::new();
+        let mut routes = Vec::new();
         for declaration in declarations {
-            if let Some(queue) = queue_of_policy(declaration, declarations) {
-                // A policy for another type could end the dead letters of the existing queue.
-                if self.has_other_type(queue).await? {
-                    continue;
-                }
-                policies.push((&declaration.object, &queue.object));
-                // So could a key for another type. The broker then refuses the policy, and the earlier one stays.
-                if let Some(type_) = queue.body["arguments"]["x-queue-type"].as_str() {
-                    let query = format!("?queue-type={type_}");
-                    self.declare_with(declaration, &query).await?;
-                    self.keep_dead_letters(declaration).await?;
-                    continue;
-                }
-            }
             if self
-                .delete_outdated_subscription(declaration, declarations)
+                .routes_existing_messages(declaration, declarations)
                 .await?
             {
-                self.declare(declaration).await?;
+                routes.push(declaration);
+            } else {
+                self.declare_one(declaration, declarations).await?;
             }
         }
-        for (policy, queue) in policies {
-            self.check_policy(policy, queue).await?;
+        // Such a policy can dead-letter a backlog at once, so its target has to exist before it.
+        for policy in routes {
+            if queue_of_policy(policy, declarations).is_some() && !waits_for_target(policy) {
+                self.check_targets(policy, declarations).await?;
+                self.check_dead_letter_bindings(policy, declarations);
+            }
+            self.declare_one(policy, declarations).await?;
         }
         for declaration in declarations {
-            self.check_named_exchanges(declaration).await?;
-            self.check_dead_letter_queue(declaration, declarations)
-                .await?;
+            if let Some(queue) = queue_of_policy(declaration, declarations) {
+                self.check_policy(&declaration.object, queue).await?;
+            }
+            self.check_targets(declaration, declarations).await?;
             self.check_subscribers(&declaration.object).await?;
         }
         Ok(())
     }
 
+    /// Returns whether `declaration` is the policy of an existing queue, or a shared policy with a dead-letter exchange.
+    async fn routes_existing_messages(
+        &self,
+        declaration: &Declaration,
+        all: &[Declaration],
+    ) -> Result<bool, BrokerError> {
+        match queue_of_policy(declaration, all) {
+            Some(queue) => Ok(self.read_queue(&queue.object).await?.is_some()),
+            None => Ok(has_dead_letter_exchange(declaration)),
+        }
+    }
+
+    async fn declare_one(
+        &mut self,
+        declaration: &Declaration,
+        all: &[Declaration],
+    ) -> Result<(), BrokerError> {
+        if let Some(queue) = queue_of_policy(declaration, all) {
+            return self.declare_policy_of(queue, declaration).await;
+        }
+        if self.delete_outdated_subscription(declaration, all).await? {
+            self.declare(declaration).await?;
+        }
+        Ok(())
+    }
+
+    /// Declares the policy of a single queue. If the policy has a problem, the earlier one stays.
+    async fn declare_policy_of(
+        &mut self,
+        queue: &Declaration,
+        policy: &Declaration,
+    ) -> Result<(), BrokerError> {
+        // A policy for another type could end the dead letters of the existing queue.
+        let found = self.read_queue(&queue.object).await?;
+        if found.is_some_and(|found| has_other_type(&found, queue)) {
+            return Ok(());
+        }
+        if !self.has_problem(&policy.object) {
+            // So could a key for another type. With this query, the broker refuses such a policy.
+            let query = match queue.body["arguments"]["x-queue-type"].as_str() {
+                Some(type_) => format!("?queue-type={type_}"),
+                None => String::new(),
+            };
+            self.declare_with(policy, &query).await?;
+        }
+        self.keep_dead_letters(policy).await
+    }
+
+    /// Reports a missing target of dead letters or of unroutable messages.
+    async fn check_targets(
+        &mut self,
+        declaration: &Declaration,
+        all: &[Declaration],
+    ) -> Result<(), BrokerError> {
+        self.check_named_exchanges(declaration).await?;
+        self.check_dead_letter_queue(declaration, all).await
+    }
+
+    /// Reports a policy if the broker has refused all declared bindings of its dead-letter exchange.
+    fn check_dead_letter_bindings(&mut self, policy: &Declaration, all: &[Declaration]) {
+        let name = policy.body["definition"]["dead-letter-exchange"].as_str();
+        let (BrokerObject::Policy(vhost, _), Some(name)) = (&policy.object, name) else {
+            return;
+        };
+        let exchange = Some(BrokerObject::Exchange(vhost.clone(), name.to_owned()));
+        let bindings: Vec<_> = all
+            .iter()
+            .filter(|it| it.object.source() == exchange)
+            .collect();
+        let are_refused =
+            !bindings.is_empty() && bindings.iter().all(|it| self.has_problem(&it.object));
+        if are_refused && !self.has_problem(&policy.object) {
+            let message = format!(
+                "the broker refuses the bindings of its dead-letter-exchange {name}: correct them or their queues"
+            );
+            self.add_problem(&policy.object, ObjectReason::ExchangeMissing, message);
+        }
+    }
+
     /// Applies the route of dead letters from a refused policy without a predecessor. Its queue gets messages all the same.
     async fn keep_dead_letters(&self, policy: &Declaration) -> Result<(), BrokerError> {
         let Declaration { object, body } = policy;
-        let has_route = body["definition"]["dead-letter-exchange"].is_string();
-        if !has_route || !self.has_problem(object) || self.read(object).await?.is_some() {
+        if !has_dead_letter_exchange(policy)
+            || !self.has_problem(object)
+            || self.read(object).await?.is_some()
+        {
             return Ok(());
         }
         let mut route = body.clone();
@@ -163,21 +239,12 @@ impl Sync<'_> {
         self.report.topology.iter().any(|it| it.object == object)
     }
 
-    /// Returns whether the queue exists with another type than its declaration.
-    async fn has_other_type(&self, queue: &Declaration) -> Result<bool, BrokerError> {
-        let Some(declared) = queue.body["arguments"].get("x-queue-type") else {
-            return Ok(false);
-        };
-        let found = self.read_queue(&queue.object).await?;
-        Ok(found.is_some_and(|found| found["type"] != *declared))
-    }
-
     /// Reports a queue that does not use its policy. The broker accepts a policy with a key for
     /// another type of queue, and then applies none of its keys.
     async fn check_policy(
         &mut self,
         policy: &BrokerObject,
-        queue: &BrokerObject,
+        queue: &Declaration,
     ) -> Result<(), BrokerError> {
         let BrokerObject::Policy(_, name) = policy else {
             return Ok(());
@@ -185,9 +252,13 @@ impl Sync<'_> {
         if self.has_problem(policy) {
             return Ok(());
         }
-        let Some(found) = self.read_queue(queue).await? else {
+        let Some(found) = self.read_queue(&queue.object).await? else {
             return Ok(());
         };
+        // The report about the queue names this cause.
+        if has_other_type(&found, queue) {
+            return Ok(());
+        }
         let cause = match found["policy"].as_str() {
             Some(effective) if effective == name => return Ok(()),
             Some(other) if !other.is_empty() => {
@@ -206,6 +277,24 @@ impl Sync<'_> {
         self.get(&format!("{}?columns=type,policy", queue.path()))
             .await
     }
+}
+
+/// Returns whether a queue with this policy keeps its dead letters until another queue accepts them.
+fn waits_for_target(policy: &Declaration) -> bool {
+    let definition = &policy.body["definition"];
+    has_dead_letter_exchange(policy)
+        && definition["dead-letter-strategy"] == "at-least-once"
+        && definition["overflow"] == "reject-publish"
+}
+
+fn has_dead_letter_exchange(policy: &Declaration) -> bool {
+    policy.body["definition"]["dead-letter-exchange"].is_string()
+}
+
+/// Returns whether the existing queue `found` has another type than its declaration.
+fn has_other_type(found: &Value, queue: &Declaration) -> bool {
+    let declared = queue.body["arguments"].get("x-queue-type");
+    declared.is_some_and(|declared| found["type"] != *declared)
 }
 
 /// The queue among `declarations` to which `policy` belongs, if it is the policy of a single queue.
