@@ -185,6 +185,18 @@ fn dashboards_and_a_service_monitor_come_when_asked_for() {
         of_kind("ServiceMonitor")[0]["spec"]["endpoints"][0]["interval"],
         "30s"
     );
+    // An alert needs the namespace of its MessageQueue, and only the series of this release.
+    assert_eq!(
+        of_kind("ServiceMonitor")[0]["spec"]["endpoints"][0]["honorLabels"],
+        true
+    );
+    let alerts = of_kind("PrometheusRule")[0]["spec"]["groups"][0]["rules"].clone();
+    for alert in alerts.as_array().unwrap() {
+        assert!(
+            alert["expr"].as_str().unwrap().contains("service="),
+            "{alert}"
+        );
+    }
 }
 
 #[test]

@@ -14,5 +14,6 @@ spec:
   {{- $service := printf "%s-metrics" (include "warren.fullname" . | trunc 55 | trimSuffix "-") }}
   {{- $leader := printf "warren_operator_leader{namespace=%q, service=%q}" .Release.Namespace $service }}
   {{- $degraded := printf "warren_operator_message_queue_degraded{service=%q}" $service }}
-  {{- .Files.Get "alerts.yaml" | replace "warren_operator_leader" $leader | replace "warren_operator_message_queue_degraded" $degraded | fromYaml | toYaml | nindent 2 }}
+  {{- $teams := printf "warren_operator_teams_without_broker{namespace=%q, service=%q}" .Release.Namespace $service }}
+  {{- .Files.Get "alerts.yaml" | replace "warren_operator_leader" $leader | replace "warren_operator_message_queue_degraded" $degraded | replace "warren_operator_teams_without_broker" $teams | fromYaml | toYaml | nindent 2 }}
 {{- end }}
