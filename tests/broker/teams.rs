@@ -6,7 +6,9 @@ use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
-use warren_testkit::{Broker, Connection, DataDirectory, HTTP_OK, http_request, request_as};
+use warren_testkit::{
+    Broker, Connection, DataDirectory, HTTP_OK, http_request, request_as, to_queue,
+};
 
 /// A part of all names of the other team, and the name of its virtual host.
 const HIDDEN: &str = "hidden";
@@ -27,7 +29,7 @@ const NAMED_PAGES: [&str; 3] = [
 struct TwoTeams {
     broker: Broker,
     token_file: PathBuf,
-    _connection: Connection,
+    connection: Connection,
     _directory: DataDirectory,
 }
 
@@ -66,7 +68,7 @@ impl TwoTeams {
             broker.put(&format!("/api/{path}"), &body)?;
         }
         Ok(Self {
-            _connection: Connection::open_as(broker.address, HIDDEN, HIDDEN, HIDDEN)?,
+            connection: Connection::open_as(broker.address, HIDDEN, HIDDEN, HIDDEN)?,
             broker,
             token_file,
             _directory: directory,
@@ -106,6 +108,8 @@ impl TwoTeams {
 fn with_names(path: &str, team: &str) -> String {
     let segments = path.split('/').map(|segment| match segment {
         "{vhost}" | "{user}" => team.to_owned(),
+        "{exchange}" | "{source}" | "{destination}" => format!("{team}-exchange"),
+        "{policy}" => format!("{team}-policy"),
         "{component}" => "vhost-limits".to_owned(),
         "{name}" if path.contains("global-parameters") => format!("warren_namespace_{team}"),
         _ if segment.starts_with('{') => format!("{team}-queue"),
@@ -218,6 +222,85 @@ fn no_route_of_the_management_api_reveals_names_of_another_team() -> Result<()> 
         teams.request("PUT", &path, &json!({"value": value}))
     };
     assert_eq!(shovel(HIDDEN)?.replace(HIDDEN, ABSENT), shovel(ABSENT)?);
+    Ok(())
+}
+
+#[test]
+fn sender_cannot_see_or_change_its_receiver_through_the_management_api() -> Result<()> {
+    let mut teams = TwoTeams::start()?;
+    teams.connection.confirm_select()?;
+    teams
+        .connection
+        .publish(to_queue("hidden-queue"), true, b"secret")?;
+    teams.connection.wait_for_confirms(1)?;
+    let broker = &teams.broker;
+    let publish_to = json!({"configure": "", "write": "^(orders)$", "read": ""});
+    broker.put("/api/permissions/hidden/own", &publish_to)?;
+    let definitions = broker.api("/api/definitions/hidden")?;
+    let connections = broker.api("/api/connections")?;
+    let name = connections[0]["name"].as_str().context("no connection")?;
+    let connection = name.replace(' ', "%20").replace('>', "%3E");
+    broker.api(&format!("/api/connections/{connection}"))?;
+    let bodies = [
+        json!({}),
+        json!({"count": 1, "destination": "own-queue"}),
+        json!({"count": 1, "ackmode": "ack_requeue_false", "encoding": "auto"}),
+        json!({"pattern": "", "definition": {"message-ttl": 0}}),
+    ];
+    for (method, route) in teams.routes()? {
+        let path = route
+            .replace("{connection}", &connection)
+            .replace("{channel}", &format!("{connection}%20(1)"));
+        let path = with_names(&path, HIDDEN);
+        for body in &bodies {
+            // A health check repeats its parameter.
+            let answer = teams
+                .request(&method, &path, body)?
+                .replace(r#""missing":["hidden-queue"]"#, "");
+            let reveals = ["hidden-", "secret", name]
+                .iter()
+                .any(|it| answer.contains(it));
+            ensure!(!reveals, "{method} {path}: {answer}");
+        }
+    }
+    assert_eq!(broker.api("/api/definitions/hidden")?, definitions);
+    ensure!(teams.connection.get("hidden-queue")?.is_some());
+    Ok(())
+}
+
+#[test]
+fn team_cannot_raise_its_own_limits_or_permissions() -> Result<()> {
+    let teams = TwoTeams::start()?;
+    let user = json!({"password": OWN, "tags": "management"});
+    teams.broker.put("/api/users/own", &user)?;
+    let limit = "/api/vhost-limits/own/max-queues";
+    teams.broker.put(limit, &json!({"value": 1}))?;
+    let parameter = "/api/parameters/vhost-limits/own/limits";
+    let all = json!({"configure": ".*", "write": ".*", "read": ".*"});
+    let policy = json!({"pattern": "", "definition": {"max-length": 1}});
+    for (method, path, body) in [
+        ("PUT", limit, json!({"value": 9})),
+        ("DELETE", limit, Value::Null),
+        ("PUT", parameter, json!({"value": {"max-queues": 9}})),
+        ("DELETE", parameter, Value::Null),
+        ("PUT", "/api/vhosts/own", json!({"tags": []})),
+        (
+            "PUT",
+            "/api/users/own",
+            json!({"password": OWN, "tags": "administrator"}),
+        ),
+        ("PUT", "/api/permissions/hidden/own", all),
+        ("PUT", "/api/operator-policies/own/all", policy),
+        (
+            "PUT",
+            "/api/global-parameters/warren_namespace_own_0",
+            json!({"value": {}}),
+        ),
+        ("POST", "/api/definitions/own", json!({})),
+    ] {
+        let answer = teams.request(method, path, &body)?;
+        ensure!(answer.starts_with("401"), "{method} {path}: {answer}");
+    }
     Ok(())
 }
 

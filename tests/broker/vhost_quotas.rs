@@ -750,10 +750,12 @@ fn unroutable_publishes_are_counted_for_their_virtual_host() -> Result<()> {
             connection.publish(to_queue("misspelt"), true, b"")?;
             confirm_or_block(&mut connection)?;
         }
-        broker.wait_for_metric(
-            &format!("warren_vhost_unroutable_messages_total{{vhost=\"{vhost}\"}}"),
-            |value| (value - f64::from(count)).abs() < 0.5,
-        )?;
+        let sample =
+            format!("warren_vhost_unroutable_messages_total{{vhost=\"{vhost}\"}} {count}\n");
+        wait_until(HANG, || Ok(broker.http("/metrics")?.1.contains(&sample)))?;
+        let time =
+            format!("warren_vhost_last_unroutable_message_timestamp_seconds{{vhost=\"{vhost}\"}}");
+        ensure!(broker.metric(&time)? > 0.0);
     }
     Ok(())
 }

@@ -437,6 +437,18 @@ fn pods_and_services() -> Vec<(Value, &'static str)> {
             "are settings of the broker",
         ),
         (
+            json!({"env": [{"name": "A"}]}),
+            "set either value or valueFrom",
+        ),
+        (
+            json!({"env": [{"name": "A", "valueFrom": {}}]}),
+            "needs either secretKeyRef or configMapKeyRef",
+        ),
+        (
+            json!({"volumes": [{"name": "a", "mountPath": "/mnt/a"}]}),
+            "set exactly one of secret",
+        ),
+        (
             json!({"volumes": [{"name": "data", "mountPath": "/var/lib/warren", "secret": {"name": "s"}}]}),
             "mountPath would hide files of the broker",
         ),

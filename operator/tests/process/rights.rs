@@ -329,6 +329,13 @@ fn forbidden_objects() -> Vec<(Value, Changes, &'static str)> {
         ),
         pod(
             vec![(
+                "/spec/template/spec/volumes/-",
+                json!({"name": "vault", "csi": {"driver": "secrets-store.csi.k8s.io", "readOnly": true, "nodePublishSecretRef": {"name": "other"}}}),
+            )],
+            volumes,
+        ),
+        pod(
+            vec![(
                 "/spec/volumeClaimTemplates/0/spec/dataSource",
                 json!({"kind": "PersistentVolumeClaim", "name": "postgres"}),
             )],

@@ -84,6 +84,17 @@ mod tests {
     }
 
     #[test]
+    fn slow_subscriber_does_not_slow_the_publisher() {
+        let outrun = OutrunQueues::default();
+        outrun.set(&[QueueId(1)].into());
+        let mut input = publish_to(1);
+        if let ShardInput::Publish(batch) = &mut input {
+            batch.copies.push(QueueId(1));
+        }
+        assert_eq!(outrun.find(&[input]), None);
+    }
+
+    #[test]
     fn publisher_finds_the_queue_that_it_outruns() {
         let outrun = OutrunQueues::default();
         assert_eq!(outrun.find(&[publish_to(1)]), None);

@@ -20,7 +20,7 @@ pub(crate) fn measure(kubernetes: &Kubernetes) -> Result<()> {
     apply_broker(kubernetes, &json!({"queues": 200}))?;
     let start = Instant::now();
     for number in 0..NAMESPACES {
-        let items = objects(&format!("team-{number}"));
+        let items = objects(number);
         kubernetes
             .apply(&json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string())?;
     }
@@ -95,17 +95,24 @@ fn new_operator_catches_up(kubernetes: &Kubernetes) -> Result<()> {
     Ok(())
 }
 
-/// A namespace with a QueueAccess and its Queues, each with a binding and dead letters.
-fn objects(name: &str) -> Vec<Value> {
+/// A namespace with a QueueAccess and its Queues, each with a binding and dead letters. Each team except the first two
+/// subscribes to the previous one. No team depends on the first one, whose objects are deleted.
+fn objects(team: usize) -> Vec<Value> {
+    let name = &format!("team-{team}");
     let queues: Vec<String> = (0..QUEUES)
         .map(|number| format!("queue-{number}"))
         .collect();
-    let access = json!({"serviceAccount": "default", "consume": queues, "publish": ["events"]});
+    let access = json!({"serviceAccount": "default", "consume": queues, "publish": ["events"], "declare": ["celery*"]});
     let mut objects = vec![object("QueueAccess", "all", access)];
     for queue in &queues {
         let bindings = [json!({"exchange": "events", "routingKey": queue})];
         let spec = json!({"exchanges": [{"name": "events"}], "bindings": bindings, "deadLetters": {"after": 5}});
         objects.push(object("Queue", queue, spec));
+    }
+    let first = &mut objects[1]["spec"];
+    first["exchanges"][0]["subscribers"] = json!([format!("team-{}", team + 1)]);
+    if team > 1 {
+        first["bindings"][0]["namespace"] = json!(format!("team-{}", team - 1));
     }
     for object in &mut objects {
         object["metadata"]["namespace"] = json!(name);

@@ -41,6 +41,10 @@ pub(super) fn check(subscriber: Team<'_>, owner: Team<'_>, bystander: Team<'_>) 
     publish(owner, "press", "withdrawn")?;
     subscriber.wait_for("queue/news", "NotOpened")?;
     wait_for_news(subscriber, &["news 1", "news.dead-letters 0"])?;
+    subscriber.warren("move", &["news", "news.dead-letters", "--all"], "")?;
+    wait_for_news(subscriber, &["news 0", "news.dead-letters 1"])?;
+    subscriber.warren("purge", &["news.dead-letters", "--yes"], "")?;
+    wait_for_news(subscriber, &["news 0", "news.dead-letters 0"])?;
     subscriber
         .kubectl(&["delete", "queue/news", "queueaccess/operator"])
         .map(drop)
