@@ -48,7 +48,7 @@ fn purged_queue_comes_back_and_no_other_one_changes() -> Result<()> {
     let report = restore(&node, &before, &command)?;
     assert_eq!(
         report["queues"],
-        json!([{"name": "orders", "restored": 2_500, "refused": 0, "damaged": 0}])
+        json!([{"name": "orders", "restored": 2_500, "damaged": 0}])
     );
     assert_fails(restore(&node, &before, &command), "use --append");
     assert_eq!(

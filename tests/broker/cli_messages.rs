@@ -402,3 +402,57 @@ fn refused_moves_do_not_count_towards_the_delivery_limit() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn queue_with_deduplication_accepts_its_own_message_back() -> Result<()> {
+    let mut orders = OrdersBroker::start()?;
+    orders.client.declare_queue_with("unique", |arguments| {
+        arguments
+            .put("x-message-deduplication", true)
+            .put("x-dead-letter-exchange", "")
+            .put("x-dead-letter-routing-key", "unique");
+    })?;
+    let properties = json!({"headers": {"x-deduplication-header": "1"}});
+    let message = json!({"routing_key": "unique", "properties": properties, "payload": "", "payload_encoding": "string"});
+    for _ in 0..2 {
+        let path = "/api/exchanges/%2F/amq.default/publish";
+        request_as(
+            "guest:guest",
+            orders.broker.management,
+            "POST",
+            path,
+            Some(&message),
+        )?;
+    }
+    let message = orders
+        .client
+        .get_to_acknowledge("unique")?
+        .context("a message")?;
+    ensure!(
+        orders.client.get("unique")?.is_none(),
+        "the duplicate was kept"
+    );
+    let reject = basic::Reject {
+        delivery_tag: message.delivery_tag,
+        requeue: false,
+    };
+    orders.client.send(1, ToServer::BasicReject(reject))?;
+    wait_until(HANG, || {
+        Ok(orders.client.declare_queue("unique", true, true)?.0 == 1)
+    })?;
+    let ways_back: [&[&str]; 3] = [
+        &["replay", "dead"],
+        &["move", "dead", "unique"],
+        &["move", "dead", "unique", "--all"],
+    ];
+    for command in ways_back {
+        orders.output_of(&["move", "unique", "dead"])?;
+        orders.output_of(command)?;
+        assert_eq!(
+            orders.client.declare_queue("unique", true, true)?.0,
+            1,
+            "{command:?}"
+        );
+    }
+    Ok(())
+}

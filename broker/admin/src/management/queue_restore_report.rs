@@ -34,8 +34,6 @@ pub(super) struct RestoredQueue {
     name: String,
     /// The queue has confirmed them.
     restored: u64,
-    /// The queue has found them to be duplicates.
-    refused: u64,
     /// They were in damaged objects.
     damaged: u64,
 }
@@ -55,11 +53,10 @@ impl Report {
     }
 
     /// Adds messages of the last queue.
-    pub(super) fn count(&mut self, restored: u64, refused: u64, damaged: u64) {
-        self.handled += restored + refused + damaged;
+    pub(super) fn count(&mut self, restored: u64, damaged: u64) {
+        self.handled += restored + damaged;
         if let Some(queue) = self.queues.last_mut() {
             queue.restored += restored;
-            queue.refused += refused;
             queue.damaged += damaged;
         }
     }
@@ -70,7 +67,6 @@ impl RestoredQueue {
         Self {
             name: name.to_owned(),
             restored: 0,
-            refused: 0,
             damaged: 0,
         }
     }

@@ -129,11 +129,6 @@ impl QueueRestore {
             let hint = "all others are restored, so do not repeat the command";
             return Err(CommandError::new("the restore is incomplete", 1, reason, hint).into());
         }
-        if queues.iter().any(|queue| queue["refused"] != 0) {
-            let reason = "a queue has refused messages as duplicates";
-            let hint = "wait until they have left its deduplication cache";
-            return Err(CommandError::new("the restore is incomplete", 1, reason, hint).into());
-        }
         if !self.accept_loss
             && report["lost"]
                 .as_array()

@@ -188,6 +188,7 @@ impl<'a> OutgoingMessage<'a> {
             routes,
             attributes,
             properties.headers().ok().flatten().unwrap_or_default(),
+            attributes.dead_letter,
         )
     }
 }

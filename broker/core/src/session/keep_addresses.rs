@@ -2,6 +2,7 @@
 //!
 //! The client sends `warren-keep-addresses` in the reserved field of `channel.open`, and declares the queue for the messages. They
 //! go there whatever their exchange and routing key are, and consumers see both as they were first published.
+//! The queue does not deduplicate them.
 //!
 //! With `warren-keep-addresses=<id>`, a message of a stream arrives once, even if the client starts again at the beginning of the
 //! stream. Its number is the header `x-stream-offset`.

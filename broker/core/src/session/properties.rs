@@ -28,6 +28,8 @@ pub(super) struct CheckedProperties<'a> {
     copies: Copies,
     /// `reply-to` requests a direct reply.
     pub(super) wants_direct_reply: bool,
+    /// The message comes from a queue or a backup, and not from its publisher.
+    is_moved: bool,
 }
 
 /// Further routing keys of a message, in the headers `CC` and `BCC`.
@@ -74,7 +76,13 @@ impl<'a> CheckedProperties<'a> {
             wants_direct_reply: properties
                 .reply_to
                 .is_some_and(|name| name == DIRECT_REPLY_TO.as_bytes()),
+            is_moved: false,
         })
+    }
+
+    /// Sets whether the message comes from a queue or a backup.
+    pub(super) fn moved(self, is_moved: bool) -> Self {
+        Self { is_moved, ..self }
     }
 }
 
@@ -100,6 +108,7 @@ impl<'a> CheckedProperties<'a> {
             routes,
             attributes,
             self.routing_properties.headers.unwrap_or_default(),
+            self.is_moved,
         )
     }
 
@@ -125,15 +134,19 @@ impl<'a> CheckedProperties<'a> {
 }
 
 /// Adds the attributes that the queues in `routes` need from the headers.
+///
+/// `is_moved`: the message was in a queue before. It gets no deduplication key, because this queue would take the only copy for a
+/// duplicate when it returns.
 #[cold]
 pub(crate) fn attributes_for<'a>(
     routes: &Routes,
     attributes: Attributes<'a>,
     headers: Table<'a>,
+    is_moved: bool,
 ) -> Attributes<'a> {
     Attributes {
         delay: routes.delay(),
-        deduplication: if routes.deduplicates() {
+        deduplication: if routes.deduplicates() && !is_moved {
             deduplication_key(headers)
         } else {
             None

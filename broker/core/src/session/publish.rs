@@ -482,6 +482,7 @@ impl Session {
             Some(channel) if kept.is_some() => Some(channel.last_queue.clone()),
             _ => None,
         };
+        let content = &content.moved(kept.is_some());
         let headers = content.routing_properties.headers;
         let options = PublishOptions {
             number: channel

@@ -327,10 +327,10 @@ impl Restore {
             };
             // A repeated restore has to begin before these messages.
             ensure!(
-                refused == 0 || settings.deduplication.is_some(),
+                refused == 0,
                 "it has refused {refused} messages, because it is full or was deleted"
             );
-            self.report(|report| report.count(sent - refused, refused, damaged));
+            self.report(|report| report.count(sent, damaged));
             ensure!(
                 !is_full,
                 "it has reached its length limit. Raise the limit, or wait for its consumers"
