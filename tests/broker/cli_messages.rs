@@ -368,6 +368,17 @@ fn user_without_shovels_moves_all_messages_that_fit_and_purges_the_rest() -> Res
         "moved messages: 0\n"
     );
 
+    orders
+        .client
+        .get_to_acknowledge("orders")?
+        .context("the third message")?;
+    let held = as_team(&["move", "orders", "dead", "--all"])?;
+    ensure!(
+        held.code == Some(1) && held.errors.contains("left in 'orders': 1"),
+        "{}",
+        held.errors
+    );
+
     assert_eq!(as_team(&["purge", "short"])?.code, Some(2));
     assert_eq!(orders.client.declare_queue("short", true, true)?.0, 2);
     assert_eq!(as_team(&["purge", "short", "--yes"])?.code, Some(0));

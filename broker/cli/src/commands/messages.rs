@@ -100,6 +100,14 @@ pub struct Purge {
     client: ManagementClient,
 }
 
+/// The number of messages to move.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Amount {
+    /// As many as the queue has at the start.
+    All,
+    AtMost(u64),
+}
+
 impl QueueName {
     /// Returns the path of the queue's `resource`.
     fn path(&self, resource: &str) -> String {
@@ -118,7 +126,7 @@ impl QueueName {
     }
 
     /// Returns the number of messages in the queue, also of those that consumers hold.
-    pub(super) fn length(&self, client: &ManagementClient) -> Result<u64, CommandError> {
+    fn length(&self, client: &ManagementClient) -> Result<u64, CommandError> {
         let path = self.object_path();
         let call = Call::get("the queue cannot be read", &path, MANAGEMENT);
         let queue = response_json(&client.call(&call)?);
@@ -126,10 +134,46 @@ impl QueueName {
     }
 
     /// Prints the number of messages that a command has left in the queue. An error must not make a script repeat that command.
-    pub(super) fn report_rest(&self, client: &ManagementClient) {
+    fn report_rest(&self, client: &ManagementClient) {
         if let Ok(rest @ 1..) = self.length(client) {
             eprintln!("messages left in '{}': {rest}", self.queue);
         }
+    }
+
+    /// Moves messages in several requests, and prints the number of moved ones. `request`: moves at most as many
+    /// messages as its argument, and returns their number. It is 0 if the queue has no ready message.
+    pub(super) fn move_messages(
+        &self,
+        client: &ManagementClient,
+        amount: Amount,
+        request: impl Fn(u64) -> Result<u64, CommandError>,
+    ) -> anyhow::Result<()> {
+        let total = match amount {
+            Amount::All => self.length(client)?,
+            Amount::AtMost(count) => count,
+        };
+        let mut done = 0;
+        let mut result = Ok(());
+        while done < total && result.is_ok() {
+            match request((total - done).min(REQUEST_MESSAGES)) {
+                Ok(0) => break,
+                Ok(moved) => done += moved,
+                Err(error) => result = Err(error),
+            }
+        }
+        stdout::print(format!("moved messages: {done}\n").as_bytes())?;
+        result?;
+        // A script may delete the queue after a success.
+        if amount == Amount::All
+            && done < total
+            && let rest @ 1.. = self.length(client)?
+        {
+            let reason = format!("messages left in '{}': {rest}", self.queue);
+            let hint = "resume the queue if it is paused, stop its consumers, wait for its retry delays, and repeat the command";
+            return Err(CommandError::new("not all messages are moved", 1, reason, hint).into());
+        }
+        self.report_rest(client);
+        Ok(())
     }
 
     /// Changes the messages of the queue, and returns the answer.
@@ -202,18 +246,16 @@ impl Publish {
 impl Replay {
     /// Moves the first dead letters back to the queues that they came from, and prints their number.
     pub(super) fn run(&self) -> anyhow::Result<()> {
-        let total = if self.all {
-            self.queue.length(&self.client)?
+        let amount = if self.all {
+            Amount::All
         } else {
-            self.count
+            Amount::AtMost(self.count)
         };
-        move_messages(total, |count| {
+        self.queue.move_messages(&self.client, amount, |count| {
             let body = json!({ "count": count });
             let answer = self.queue.change(&self.client, "replay", &body)?;
             Ok(answer["replayed"].as_u64().unwrap_or_default())
-        })?;
-        self.queue.report_rest(&self.client);
-        Ok(())
+        })
     }
 }
 
@@ -236,23 +278,4 @@ impl Purge {
         self.queue.report_rest(&self.client);
         Ok(())
     }
-}
-
-/// Moves `total` messages in several requests, and prints the number of moved ones. `request`: moves at most as many
-/// messages as its argument, and returns their number. It is 0 if the queue is empty.
-pub(super) fn move_messages(
-    total: u64,
-    request: impl Fn(u64) -> Result<u64, CommandError>,
-) -> anyhow::Result<()> {
-    let mut done = 0;
-    let mut result = Ok(());
-    while done < total && result.is_ok() {
-        match request((total - done).min(REQUEST_MESSAGES)) {
-            Ok(0) => break,
-            Ok(moved) => done += moved,
-            Err(error) => result = Err(error),
-        }
-    }
-    stdout::print(format!("moved messages: {done}\n").as_bytes())?;
-    Ok(result?)
 }

@@ -10,7 +10,7 @@ use hyper::{Method, StatusCode};
 use serde_json::{Map, Value, json};
 use warren_contract::names::REPLACED;
 
-use super::messages::{QueueName, move_messages};
+use super::messages::{Amount, QueueName};
 use crate::error::{self, CommandError};
 use crate::management_client::{Call, MANAGEMENT, ManagementClient, encode, json as response_json};
 use crate::stdout;
@@ -76,10 +76,10 @@ impl Move {
             return Ok(self.replace()?);
         }
         if !self.all && self.to.is_none() {
-            return self.move_first(self.count);
+            return self.move_first(Amount::AtMost(self.count));
         }
         if self.to.is_none() && !self.may_use_shovels()? {
-            return self.move_first(self.queue.length(&self.client)?);
+            return self.move_first(Amount::All);
         }
         if self.state(&self.queue.queue)?["auto_delete"] == true {
             let reason = "the broker would delete this auto-delete queue with its messages if the move is interrupted";
@@ -111,14 +111,12 @@ impl Move {
     }
 
     /// Moves the first messages to another queue of the virtual host, and prints their number.
-    fn move_first(&self, total: u64) -> anyhow::Result<()> {
-        move_messages(total, |count| {
+    fn move_first(&self, amount: Amount) -> anyhow::Result<()> {
+        self.queue.move_messages(&self.client, amount, |count| {
             let body = json!({ "count": count, "destination": self.destination });
             let answer = self.queue.change(&self.client, "move", &body)?;
             Ok(answer["moved"].as_u64().unwrap_or_default())
-        })?;
-        self.queue.report_rest(&self.client);
-        Ok(())
+        })
     }
 
     fn may_use_shovels(&self) -> Result<bool, CommandError> {
