@@ -6,6 +6,7 @@
 //!
 //! Such virtual hosts belong to teams that share the broker, so the broker also hides their names from other users.
 
+use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -15,6 +16,7 @@ use super::request::{Action, Outcome, Prepared, Request};
 use super::vhost::Vhost;
 use super::{Topology, arguments};
 use crate::Exception;
+use crate::queue_settings::DeadLettering;
 
 /// Tag of a virtual host.
 const PREDECLARED_TAG: &str = "predeclared";
@@ -83,6 +85,28 @@ impl Topology {
         }
         let named = arguments::exchange_named(&current.name, &current.vhost);
         arguments::check_property("type", &named, declared.kind.as_str(), current.type_name())
+    }
+
+    /// Refuses a repeated queue with a dead-letter exchange if the existing one has none. The application would reject
+    /// messages that it wants to keep.
+    pub(super) fn check_repeated_dead_letters(
+        &self,
+        request: &Request,
+        outcome: &Outcome,
+    ) -> Result<(), Exception> {
+        let (Action::DeclareQueue(declared), Outcome::Queue(current)) = (&request.action, outcome)
+        else {
+            return Ok(());
+        };
+        let expects_dead_letters = !declared.passive
+            && string_argument(&declared.arguments, "x-dead-letter-exchange").is_some();
+        if !expects_dead_letters || self.settings(current).dead_lettering != DeadLettering::None {
+            return Ok(());
+        }
+        Err(arguments::precondition(format!(
+            "inequivalent arg 'x-dead-letter-exchange' for {}: it has none; set deadLetters or policy in its Queue",
+            arguments::queue_named(&current.name, &current.vhost)
+        )))
     }
 
     /// A permission to publish to an exchange also matches the queue with its name. Users who can read

@@ -34,6 +34,7 @@ impl Topology {
     pub fn prepare(&self, request: &Request) -> Result<Prepared, Exception> {
         if let Some(prepared) = self.repeated_declaration(request) {
             self.check_repeated_type(request)?;
+            self.check_repeated_dead_letters(request, &prepared.outcome)?;
             return Ok(prepared);
         }
         match &request.action {

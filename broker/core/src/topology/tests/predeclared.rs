@@ -67,6 +67,24 @@ fn consumer_learns_of_an_exchange_that_routes_differently() {
 }
 
 #[test]
+fn consumer_learns_that_its_dead_letters_would_be_dropped() {
+    let with_exchange = |queue, exchange: &str| {
+        declare_queue(queue, |it| {
+            it.durable = true;
+            it.arguments = table(|table| _ = table.put("x-dead-letter-exchange", exchange));
+        })
+    };
+    let mut fixture = declared("predeclared");
+    fixture.execute(with_exchange("safe", "refunds"));
+    for (queue, expected) in [("invoices", 406), ("safe", 200)] {
+        assert_eq!(
+            code(&mut fixture, ["", "", ".*"], with_exchange(queue, "own")),
+            expected
+        );
+    }
+}
+
+#[test]
 fn new_objects_and_those_of_other_users_are_refused() {
     let mut fixture = declared("predeclared");
     for action in [
