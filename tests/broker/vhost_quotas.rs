@@ -761,6 +761,23 @@ fn unroutable_publishes_are_counted_for_their_virtual_host() -> Result<()> {
 }
 
 #[test]
+fn delayed_message_without_a_queue_is_counted_when_it_is_due() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let broker = broker_with(&directory, STORED, 1 << 30)?;
+    let delayed = json!({"type": "x-delayed-message", "arguments": {"x-delayed-type": "direct"}});
+    broker.put("/api/exchanges/team/later", &delayed)?;
+    let headers = TableBuilder::build(|table| _ = table.put("x-delay", 1));
+    publish_headers(
+        &mut connect(&broker, "team")?,
+        to_exchange("later", "misspelt"),
+        &headers,
+    )?;
+    let sample = "warren_vhost_unroutable_messages_total{vhost=\"team\"} 1\n";
+    wait_until(HANG, || Ok(broker.http("/metrics")?.1.contains(sample)))?;
+    Ok(())
+}
+
+#[test]
 fn drop_at_the_default_delivery_limit_causes_a_warning_with_its_queue() -> Result<()> {
     let directory = DataDirectory::new()?;
     let broker = broker_with(&directory, STORED, 1 << 30)?;

@@ -48,8 +48,8 @@ pub(super) fn warnings(vhost: &Vhost, handles: &ApiHandles) -> Vec<VhostWarning>
                 kind: WarningKind::DeadLettersDropped { queue: queue.to_string() },
                 message: format!(
                     "the broker has dropped dead letters of the queue {queue} in the virtual host {name} in the last \
-                     {RECENT_DROP_MINUTES} minutes. Without a dead-letter exchange, a quorum queue drops messages at its delivery \
-                     limit. Check that it has such an exchange, which routes to a queue that is not full"
+                     {RECENT_DROP_MINUTES} minutes. Check that its dead-letter exchange routes them to another queue, which is not full. \
+                     Without such an exchange, a quorum queue drops messages at its delivery limit"
                 ),
             });
         }

@@ -104,14 +104,14 @@ const VHOST_FAMILIES: [VhostFamily; 12] = [
     (
         Family::counter(
             "unroutable_messages_total",
-            "Messages of AMQP clients that matched no queue, by virtual host",
+            "Unroutable messages of AMQP clients and delayed exchanges, by virtual host",
         ),
         |vhost, handles| Some(unroutable(vhost, handles)?.count),
     ),
     (
         Family::gauge(
             "last_unroutable_message_timestamp_seconds",
-            "Time of the last message of an AMQP client that matched no queue, or 0, by virtual host",
+            "Time of the last unroutable message, or 0, by virtual host",
         ),
         |vhost, handles| unroutable(vhost, handles)?.last_at.try_into().ok(),
     ),

@@ -23,7 +23,7 @@ pub struct DroppedMessages(Mutex<BTreeMap<Arc<str>, VhostDrops>>);
 pub struct VhostDrops {
     /// Copies of messages that the virtual host has subscribed to.
     pub copies: Drops,
-    /// Messages of AMQP clients that matched no queue, including returned ones.
+    /// Messages of AMQP clients that matched no queue, including returned ones, and delayed messages that no queue has accepted.
     pub unroutable: Drops,
     /// Dead letters that were unroutable, that a queue has rejected, or that have exceeded the delivery limit of a queue
     /// without a dead-letter exchange.

@@ -216,13 +216,14 @@ impl DeadLetterTask {
     fn record_drops(&mut self) {
         let topology = self.handles.topology.load();
         for (queue, count) in self.router.take_dropped() {
-            if let Some(queue) = topology.queue_by_id(queue)
-                && queue.delayed_exchange().is_none()
-            {
-                self.handles
-                    .quotas
-                    .dropped
-                    .record_dead_letters(queue, count);
+            let Some(queue) = topology.queue_by_id(queue) else {
+                continue;
+            };
+            let dropped = &self.handles.quotas.dropped;
+            if queue.delayed_exchange().is_some() {
+                dropped.record_unroutable(&queue.vhost, count);
+            } else {
+                dropped.record_dead_letters(queue, count);
             }
         }
     }
