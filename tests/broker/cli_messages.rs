@@ -467,3 +467,36 @@ fn queue_with_deduplication_accepts_its_own_message_back() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn transient_dead_letter_with_at_least_once_survives_a_kill_in_a_classic_queue() -> Result<()> {
+    let OrdersBroker {
+        mut client,
+        broker,
+        directory,
+    } = OrdersBroker::start()?;
+    client.declare_queue_with("safe", |arguments| {
+        arguments
+            .put("x-queue-type", "quorum")
+            .put("x-message-ttl", 1)
+            .put("x-overflow", "reject-publish")
+            .put("x-dead-letter-strategy", "at-least-once")
+            .put("x-dead-letter-exchange", "")
+            .put("x-dead-letter-routing-key", "dead");
+    })?;
+    client.publish(to_queue("safe"), false, b"transient")?;
+    wait_until(HANG, || {
+        let has_arrived = client.declare_queue("dead", true, true)?.0 == 1;
+        Ok(has_arrived && broker.api("/api/queues/%2F/safe")?["messages"] == 0)
+    })?;
+    // The source must not send the dead letter again.
+    client.delete_queue("safe")?;
+    broker.kill()?;
+    let broker = Broker::start(&directory)?;
+    ensure!(
+        Connection::with_channel(broker.address)?
+            .get("dead")?
+            .is_some()
+    );
+    Ok(())
+}

@@ -145,7 +145,9 @@ impl<'a> OutgoingMessage<'a> {
 
     /// Returns whether logged queues log the message.
     pub(super) fn is_persistent(&self, topology: &Topology) -> bool {
-        topology.logs_delivery_mode(self.properties().delivery_mode().ok().flatten())
+        // A quorum queue logs transient messages, too. With `at-least-once`, it deletes them only for another logged copy.
+        self.dead_letter_target.at_least_once
+            || topology.logs_delivery_mode(self.properties().delivery_mode().ok().flatten())
     }
 
     /// Returns the parts of the publish command.
