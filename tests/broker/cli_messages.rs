@@ -500,3 +500,28 @@ fn transient_dead_letter_with_at_least_once_survives_a_kill_in_a_classic_queue()
     );
     Ok(())
 }
+
+#[test]
+fn administrator_cannot_move_all_into_a_short_queue_or_past_a_consumer() -> Result<()> {
+    let mut orders = OrdersBroker::start()?;
+    orders.client.declare_queue_with("short", |arguments| {
+        arguments.put("x-max-length", 1);
+    })?;
+    for _ in 0..3 {
+        orders.publish("orders")?;
+    }
+    orders
+        .client
+        .get_to_acknowledge("orders")?
+        .context("a message")?;
+    for (destination, reason) in [("short", "is full"), ("dead", "left in 'orders': 1")] {
+        let moved = orders.run(&["move", "orders", destination, "--all"])?;
+        ensure!(
+            moved.code == Some(1) && moved.errors.contains(reason),
+            "{}",
+            moved.errors
+        );
+        assert_eq!(orders.client.declare_queue(destination, true, true)?.0, 1);
+    }
+    Ok(())
+}

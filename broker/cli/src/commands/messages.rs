@@ -134,7 +134,7 @@ impl QueueName {
     }
 
     /// Prints the number of messages that a command has left in the queue. An error must not make a script repeat that command.
-    fn report_rest(&self, client: &ManagementClient) {
+    pub(super) fn report_rest(&self, client: &ManagementClient) {
         if let Ok(rest @ 1..) = self.length(client) {
             eprintln!("messages left in '{}': {rest}", self.queue);
         }
@@ -163,17 +163,26 @@ impl QueueName {
         }
         stdout::print(format!("moved messages: {done}\n").as_bytes())?;
         result?;
-        // A script may delete the queue after a success.
-        if amount == Amount::All
-            && done < total
-            && let rest @ 1.. = self.length(client)?
-        {
-            let reason = format!("messages left in '{}': {rest}", self.queue);
-            let hint = "resume the queue if it is paused, stop its consumers, wait for its retry delays, and repeat the command";
-            return Err(CommandError::new("not all messages are moved", 1, reason, hint).into());
+        if amount == Amount::All && done < total {
+            self.check_empty(client)?;
         }
-        self.report_rest(client);
         Ok(())
+    }
+
+    /// Fails if the queue has messages. A script may delete the queue after a success.
+    pub(super) fn check_empty(&self, client: &ManagementClient) -> Result<(), CommandError> {
+        let rest = self.length(client)?;
+        if rest == 0 {
+            return Ok(());
+        }
+        let reason = format!("messages left in '{}': {rest}", self.queue);
+        let hint = "resume the queue if it is paused, stop its clients, wait for its retry delays, and repeat the command";
+        Err(CommandError::new(
+            "not all messages are moved",
+            1,
+            reason,
+            hint,
+        ))
     }
 
     /// Changes the messages of the queue, and returns the answer.
@@ -255,7 +264,10 @@ impl Replay {
             let body = json!({ "count": count });
             let answer = self.queue.change(&self.client, "replay", &body)?;
             Ok(answer["replayed"].as_u64().unwrap_or_default())
-        })
+        })?;
+        // Replayed messages can fail and return at once, so a rest is no error.
+        self.queue.report_rest(&self.client);
+        Ok(())
     }
 }
 

@@ -76,10 +76,13 @@ impl Move {
             return Ok(self.replace()?);
         }
         if !self.all && self.to.is_none() {
-            return self.move_first(Amount::AtMost(self.count));
+            self.move_first(Amount::AtMost(self.count))?;
+            self.queue.report_rest(&self.client);
+            return Ok(());
         }
-        if self.to.is_none() && !self.may_use_shovels()? {
-            return self.move_first(Amount::All);
+        if self.to.is_none() && (!self.may_use_shovels()? || self.is_destination_limited()) {
+            self.move_first(Amount::All)?;
+            return Ok(self.queue.check_empty(&self.client)?);
         }
         if self.state(&self.queue.queue)?["auto_delete"] == true {
             let reason = "the broker would delete this auto-delete queue with its messages if the move is interrupted";
@@ -103,11 +106,22 @@ impl Move {
         }
         self.move_all(&self.queue.queue, destination)?;
         // Publishers may have added messages, or an administrator may have deleted the shovel.
-        let left = self.state(&self.queue.queue)?["messages"].as_u64();
-        Ok(print(&match left.unwrap_or_default() {
-            0 => "all messages are moved\n".to_owned(),
-            left => format!("the move has ended; the queue has {left} messages now\n"),
-        })?)
+        if self.state(&self.queue.queue)?["type"] != "stream" {
+            self.queue.check_empty(&self.client)?;
+        }
+        Ok(print("all messages are moved\n")?)
+    }
+
+    /// Returns whether the destination exists with a length limit, at which a shovel would push its messages out.
+    fn is_destination_limited(&self) -> bool {
+        let Some(Ok(queue)) = self.destination.as_deref().map(|name| self.state(name)) else {
+            return false;
+        };
+        let has_setting = |key: &str| {
+            !queue["arguments"][format!("x-{key}")].is_null()
+                || !queue["effective_policy_definition"][key].is_null()
+        };
+        queue["type"] != "stream" && (has_setting("max-length") || has_setting("max-length-bytes"))
     }
 
     /// Moves the first messages to another queue of the virtual host, and prints their number.
