@@ -259,3 +259,33 @@ fn transaction_commits_although_a_subscriber_rejects_or_deletes_its_queue() -> R
     );
     Ok(())
 }
+
+#[test]
+fn drops_are_still_reported_after_a_kill() -> Result<()> {
+    let directory = DataDirectory::new()?;
+    let broker = broker_with_subscribers(&directory)?;
+    shorten_queue_of_billing(&broker)?;
+    let unroutable = json!({"pattern": "copies", "definition": {"max-length": 3, "dead-letter-exchange": "absent"}});
+    broker.put("/api/policies/audit/short", &unroutable)?;
+    publish(&broker, 4)?;
+    wait_until(HANG, || {
+        let stored = broker.api("/api/global-parameters")?.to_string();
+        Ok(stored.contains("billing") && stored.contains("audit"))
+    })?;
+    broker.kill()?;
+    let broker = Broker::start(&directory)?;
+    for (team, kind, metric) in [
+        ("billing", "copies_dropped", "copy"),
+        ("audit", "dead_letters_dropped", "dead_letter"),
+    ] {
+        assert_eq!(
+            broker.api(&format!("/api/vhosts/{team}"))?["warnings"][0]["kind"],
+            kind
+        );
+        let series =
+            format!("warren_vhost_last_dropped_{metric}_timestamp_seconds{{vhost=\"{team}\"}}");
+        ensure!(broker.metric(&series)? > 0.0);
+    }
+    assert_eq!(broker.api("/api/vhosts/shop")?["warnings"], json!([]));
+    Ok(())
+}

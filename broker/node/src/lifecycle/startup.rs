@@ -31,6 +31,7 @@ use crate::node_log::data_directory;
 use crate::node_log::log::{self, OpenedLog};
 use crate::node_log::recovery::RecoveredState;
 use crate::observability::metrics::Metrics;
+use crate::overload::recent_drops::RecentDrops;
 use crate::overload::vhost_quotas::QuotaMeter;
 
 /// A node whose tasks do not run yet.
@@ -194,6 +195,12 @@ impl Startup {
             statistics: Arc::clone(&handles.statistics),
         };
         meter.start(&handles.amqp.tasks, &handles.stopping).await;
+        let drops = RecentDrops {
+            quotas: Arc::clone(&handles.quotas),
+            topology: Arc::clone(&handles.topology),
+            metadata: handles.metadata.clone(),
+        };
+        drops.start(&handles.amqp.tasks, &handles.stopping);
         Ok(Node {
             handles,
             writer,

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 use tracing::warn;
 use warren_core::topology::{QueueRecord, Topology};
 use warren_platform::sync::Mutex;
@@ -14,9 +16,22 @@ pub const RECENT_DROP_MINUTES: i64 = 10;
 /// Maximum number of queues with dropped dead letters that the node remembers for each virtual host.
 const QUEUES_MAX: usize = 32;
 
-/// The drops in all virtual hosts since this node leads.
+/// The drops in all virtual hosts. Their numbers start at 0 when this node begins to lead.
 #[derive(Debug, Default)]
-pub struct DroppedMessages(Mutex<BTreeMap<Arc<str>, VhostDrops>>);
+pub struct DroppedMessages {
+    by_vhost: Mutex<BTreeMap<Arc<str>, VhostDrops>>,
+    changed: Notify,
+}
+
+/// The last dropped copy of a virtual host, or the last dropped dead letter of a queue.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct LastDrop {
+    pub(super) vhost: String,
+    /// `None` for a copy.
+    pub(super) queue: Option<String>,
+    /// Seconds since 1970.
+    pub(super) at: i64,
+}
 
 /// The drops in one virtual host.
 #[derive(Debug, Clone, Default)]
@@ -47,6 +62,10 @@ impl Drops {
         unix_seconds() - self.last_at < RECENT_DROP_MINUTES * 60
     }
 
+    fn advance(&mut self, at: i64) {
+        self.last_at = self.last_at.max(at);
+    }
+
     /// Counts drops, and returns true for the first ones of each minute. They get a log line, because the counter ends with this
     /// process, perhaps before a scrape.
     fn add(&mut self, count: u64) -> bool {
@@ -60,21 +79,22 @@ impl Drops {
 impl DroppedMessages {
     /// Returns the drops in a virtual host.
     pub fn of(&self, vhost: &str) -> VhostDrops {
-        self.0.lock().get(vhost).cloned().unwrap_or_default()
+        self.by_vhost.lock().get(vhost).cloned().unwrap_or_default()
     }
 
     /// Counts copies that a subscriber did not get.
     pub(crate) fn record_copies(&self, vhost: &Arc<str>, count: u64) {
-        let mut all = self.0.lock();
+        let mut all = self.by_vhost.lock();
         let copies = &mut all.entry(Arc::clone(vhost)).or_default().copies;
         if copies.add(count) {
+            self.changed.notify_one();
             warn!(%vhost, total = copies.count, "dropping messages of subscriptions, because the subscriber has reached a limit");
         }
     }
 
     /// Counts publishes that matched no queue. They get no log line, because events without a subscriber are common.
     pub(crate) fn record_unroutable(&self, vhost: &Arc<str>, count: u64) {
-        let mut all = self.0.lock();
+        let mut all = self.by_vhost.lock();
         all.entry(Arc::clone(vhost))
             .or_default()
             .unroutable
@@ -83,7 +103,7 @@ impl DroppedMessages {
 
     /// Counts dead letters of `queue` that did not reach a next queue.
     pub(crate) fn record_dead_letters(&self, queue: &QueueRecord, count: u64) {
-        let mut all = self.0.lock();
+        let mut all = self.by_vhost.lock();
         let drops = all.entry(Arc::clone(&queue.vhost)).or_default();
         if drops.dead_letters.add(count) {
             warn!(
@@ -96,16 +116,59 @@ impl DroppedMessages {
         }
         let by_queue = &mut drops.dead_letters_by_queue;
         if by_queue.len() < QUEUES_MAX || by_queue.contains_key(&queue.name) {
-            by_queue
-                .entry(Arc::clone(&queue.name))
-                .or_default()
-                .add(count);
+            let of_queue = by_queue.entry(Arc::clone(&queue.name)).or_default();
+            if of_queue.add(count) {
+                self.changed.notify_one();
+            }
         }
+    }
+
+    /// Waits until [`Self::recent`] has a new entry, or one in a later minute.
+    pub(super) async fn changed(&self) {
+        self.changed.notified().await;
+    }
+
+    /// Returns the drops that cause a warning.
+    pub(super) fn recent(&self) -> Vec<LastDrop> {
+        let mut recent = Vec::new();
+        for (vhost, all) in self.by_vhost.lock().iter() {
+            let dead_letters = all
+                .dead_letters_by_queue
+                .iter()
+                .map(|(queue, drops)| (Some(queue), drops));
+            for (queue, drops) in dead_letters.chain([(None, &all.copies)]) {
+                if drops.is_recent() {
+                    recent.push(LastDrop {
+                        vhost: vhost.to_string(),
+                        queue: queue.map(ToString::to_string),
+                        at: drops.last_at,
+                    });
+                }
+            }
+        }
+        recent
+    }
+
+    /// Adds the time of a drop that an earlier leader has counted.
+    pub(super) fn restore(&self, last: &LastDrop) {
+        // The clock of that leader may have been ahead.
+        let at = last.at.min(unix_seconds());
+        let mut all = self.by_vhost.lock();
+        let drops = all.entry(last.vhost.as_str().into()).or_default();
+        let Some(queue) = last.queue.as_deref() else {
+            return drops.copies.advance(at);
+        };
+        drops.dead_letters.advance(at);
+        drops
+            .dead_letters_by_queue
+            .entry(queue.into())
+            .or_default()
+            .advance(at);
     }
 
     /// Forgets the virtual hosts that no longer exist.
     pub(super) fn retain_existing(&self, topology: &Topology) {
-        self.0
+        self.by_vhost
             .lock()
             .retain(|vhost, _| topology.vhost(vhost).is_some());
     }
