@@ -704,3 +704,23 @@ async fn other_input_of_a_hash_exchange_is_reported() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn subscribers_outlast_the_users_of_their_source() -> Result<()> {
+    let mut managed = ManagedBroker::new()?;
+    let policy = json!({"vhost": "shop", "name": "amq.subscribers.x", "pattern": "^x$", "applyTo": "exchanges", "definition": {"subscribers": ["billing"]}});
+    let desired = namespace(&["app"], json!({"policies": [policy]}))?;
+    managed.declare(&desired).await?;
+    let mut sync = NamespaceSync::new(&managed.api, &managed.uid, "shop", &mut managed.cache);
+    sync.revoke_users().await?;
+    assert_eq!(sync.into_report().deleted, ["user app"]);
+
+    managed.declare(&desired).await?;
+    let mut sync = NamespaceSync::new(&managed.api, &managed.uid, "shop", &mut managed.cache);
+    sync.revoke().await?;
+    assert_eq!(
+        sync.into_report().deleted,
+        ["user app", "policy amq.subscribers.x in shop"]
+    );
+    Ok(())
+}

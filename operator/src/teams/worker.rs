@@ -416,7 +416,12 @@ impl Worker {
                 &self.team.namespace,
                 &mut self.cache,
             );
-            sync.revoke().await?;
+            // With other reasons, the virtual host has a new owner, who has not agreed to the subscriptions.
+            if verdict.reason == Reason::NotAllowed {
+                sync.revoke_users().await?;
+            } else {
+                sync.revoke().await?;
+            }
             log_changes(&self.team, &sync.into_report());
         }
         Ok(Outcome::Refused(verdict))

@@ -280,8 +280,9 @@ fn deletion_order(object: &BrokerObject) -> u8 {
         BrokerObject::Binding { .. } => 0,
         BrokerObject::Queue(..) => 1,
         BrokerObject::Exchange(..) => 2,
-        BrokerObject::Policy(..) => 3,
-        BrokerObject::User(_) => 4,
+        // A policy can name the subscribers of a user's messages.
+        BrokerObject::User(_) => 3,
+        BrokerObject::Policy(..) => 4,
         BrokerObject::Vhost(_) => 5,
     }
 }

@@ -422,14 +422,33 @@ impl<'a> NamespaceSync<'a> {
     /// # Errors
     /// The broker does not respond.
     pub async fn revoke(&mut self) -> Result<(), BrokerError> {
+        self.revoke_if(BrokerObject::grants_access).await
+    }
+
+    /// Like [`Self::revoke`], but subscribers stay. They need their copies as long as any client can publish.
+    ///
+    /// # Errors
+    /// The broker does not respond.
+    pub async fn revoke_users(&mut self) -> Result<(), BrokerError> {
+        self.revoke_if(BrokerObject::is_user).await
+    }
+
+    async fn revoke_if(
+        &mut self,
+        is_revoked: fn(&BrokerObject) -> bool,
+    ) -> Result<(), BrokerError> {
         let mut records = self.declared.read(self.sync.api).await?;
-        if !records.all().any(BrokerObject::grants_access) {
+        if !records.all().any(is_revoked) {
             return Ok(());
         }
-        self.delete_users(&mut records.own, &HashSet::new()).await?;
-        self.delete_users(&mut records.inherited, &HashSet::new())
-            .await?;
-        self.sync.report.inherited.retain(|it| !it.grants_access());
+        let kept = records
+            .all()
+            .filter(|it| !is_revoked(it))
+            .map(key)
+            .collect();
+        self.delete_users(&mut records.own, &kept).await?;
+        self.delete_users(&mut records.inherited, &kept).await?;
+        self.sync.report.inherited.retain(|it| !is_revoked(it));
         self.declared.write(self.sync.api, &records).await
     }
 
