@@ -491,6 +491,20 @@ async fn rejected_monitoring_objects_are_reported_and_do_not_block_the_broker() 
 }
 
 #[tokio::test]
+async fn rejected_service_is_reported_and_does_not_block_the_broker() {
+    let setup = TestNamespace::new("serviceless").await;
+    let spec = json!({"replicas": 0, "service": {"labels": {"team": "a b"}}});
+    setup.apply("hello", spec).await.unwrap();
+    reconcile(&setup.context, &setup.queue("hello"))
+        .await
+        .unwrap_err();
+    setup.await_stateful_set("hello", 0).await;
+    let status = setup.status("hello").await;
+    assert_eq!(find(&status, READY).unwrap().reason, "ApplyFailed");
+    setup.end().await;
+}
+
+#[tokio::test]
 async fn events_tell_what_happened_once() {
     let setup = TestNamespace::new("events").await;
     setup.apply("hello", json!({"replicas": 0})).await.unwrap();

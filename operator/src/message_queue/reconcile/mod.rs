@@ -259,7 +259,7 @@ async fn apply(context: &Context, plan: &Plan, observed: &Observed) -> ApplyResu
     let applied = apply_objects(context, plan, observed, &mut writer, &mut result).await;
     result.changes = writer.into_changes();
     if let Err(failure) = applied {
-        result.problem = failure.problem();
+        result.problem = failure.problem().or(result.problem);
         result.omission = failure.omission().or(result.omission);
         result.failure = Some(failure);
     }
@@ -323,11 +323,17 @@ async fn apply_objects(
     {
         set_account_uid(set, uid, result.kept_release.is_some());
     }
+    // A rejected Service must not stop the repair of brokers, or hide behind the error of an optional object.
+    let service = writer
+        .apply(Stage::ClientService, &desired, &mut current)
+        .await
+        .map_err(ReconcileError::Apply);
+    result.problem = service.as_ref().err().and_then(ReconcileError::problem);
     writer
         .apply(Stage::Broker, &desired, &mut current)
         .await
         .map_err(ReconcileError::Apply)?;
-    result.is_provisioned = true;
+    result.is_provisioned = current.client_service.is_some();
     result.stateful_set = current.stateful_set.clone();
     if let (Some(set), true) = (&mut result.stateful_set, result.expansion.is_set_deleted) {
         // The new StatefulSet adopts the pods. Until its controller has reported them, the old
@@ -383,6 +389,7 @@ async fn apply_objects(
         .apply(Stage::Route, &desired, &mut current)
         .await
         .map_err(ReconcileError::Route)?;
+    service?;
     requested.map_err(ReconcileError::Certificate)
 }
 

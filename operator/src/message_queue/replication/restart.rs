@@ -70,7 +70,8 @@ fn is_terminating(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }
 
-fn has_other_revision(pod: &Pod, revision: &str) -> bool {
+/// Returns whether `pod` has another template than that of `revision`.
+pub(crate) fn has_other_revision(pod: &Pod, revision: &str) -> bool {
     match pod.labels().get(REVISION_LABEL) {
         Some(label) => label != revision,
         None => true,

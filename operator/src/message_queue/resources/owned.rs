@@ -50,6 +50,8 @@ pub enum Stage {
     CertificateRequest,
     /// The ServiceAccount of the brokers. The pod template needs its UID.
     Account,
+    /// The Service for clients. If it fails, the later stages still run: the API server can reject its labels and ports.
+    ClientService,
     /// The broker and all other objects that its pods need.
     Broker,
     /// Scraping and alerts. A foreign object of the same name is left as it is, because brokers

@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-use super::owned::OwnedResource;
+use super::owned::{OwnedResource, Stage};
 use super::{
     AMQP_PORT, MANAGEMENT_PORT, MANAGEMENT_TLS_PORT, NODES_PORT, NODES_PORT_NAME, metadata,
 };
@@ -18,6 +18,8 @@ pub(crate) struct ClientService;
 
 impl OwnedResource for ClientService {
     type Object = Service;
+
+    const STAGE: Stage = Stage::ClientService;
 
     fn name(queue: &QueueRef) -> String {
         queue.client_service()

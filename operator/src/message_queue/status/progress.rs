@@ -1,10 +1,12 @@
 //! Conditions Ready and Progressing, which follow from the rollout of the StatefulSet.
 
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetStatus};
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 use super::{PROGRESSING, Problem, READY, Reason, StatusInput, backup, leader, pods, tls, volume};
 use crate::api::Role;
+use crate::message_queue::replication::restart::has_other_revision;
 
 /// State of the StatefulSet.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,7 +41,7 @@ pub(super) struct Progress {
 
 impl Progress {
     pub(super) fn new(input: &StatusInput<'_>) -> Self {
-        let rollout = rollout(desired_replicas(input), input.stateful_set);
+        let rollout = rollout(desired_replicas(input), input.stateful_set, input.pods);
         let missing_certificate = tls::missing_certificate(input);
         let refusal = match &input.problem {
             None if missing_certificate.is_some() => tls::problem(input),
@@ -52,8 +54,15 @@ impl Progress {
         let blocker = match rollout {
             Rollout::Complete | Rollout::Stopped | Rollout::Stopping => refusal,
             Rollout::Starting | Rollout::Applying | Rollout::Updating | Rollout::Restarting => {
-                refusal
-                    .or_else(|| pods::problem(input.pods, input.pod_refusal, input.now))
+                let of_pods = pods::problem(input.pods, input.pod_refusal, input.now);
+                let problem = match refusal {
+                    // A rejected object need not be the reason why pods fail.
+                    Some(refusal) if refusal.reason == Reason::ApplyFailed => {
+                        Some(refusal.with_further(of_pods))
+                    }
+                    refusal => refusal.or(of_pods),
+                };
+                problem
                     .map(|problem| volume::explain(problem, input.expansion))
                     .or_else(|| backup::problem(input))
             }
@@ -142,7 +151,7 @@ fn desired_replicas(input: &StatusInput<'_>) -> i32 {
         .unwrap_or(input.replicas)
 }
 
-fn rollout(desired: i32, set: Option<&StatefulSet>) -> Rollout {
+fn rollout(desired: i32, set: Option<&StatefulSet>, pods: &[Pod]) -> Rollout {
     let status = set.and_then(|set| set.status.clone()).unwrap_or_default();
     let StatefulSetStatus {
         replicas,
@@ -159,9 +168,18 @@ fn rollout(desired: i32, set: Option<&StatefulSet>) -> Rollout {
         (true, 0) if replicas == 0 => Rollout::Stopped,
         (_, 0) => Rollout::Stopping,
         (true, _) if [replicas, ready, updated] == [desired; 3] => Rollout::Complete,
-        (true, _) if status.update_revision != status.current_revision => Rollout::Updating,
+        (true, _) if is_updating(&status, desired, pods) => Rollout::Updating,
         (true, _) if updated < replicas => Rollout::Restarting,
         (false, _) if replicas > 0 => Rollout::Applying,
         _ => Rollout::Starting,
+    }
+}
+
+/// Returns whether pods of an earlier template are being replaced.
+fn is_updating(status: &StatefulSetStatus, desired: i32, pods: &[Pod]) -> bool {
+    match &status.update_revision {
+        // A cluster has the strategy OnDelete, with which Kubernetes never advances `currentRevision`.
+        Some(revision) if desired > 1 => pods.iter().any(|pod| has_other_revision(pod, revision)),
+        revision => *revision != status.current_revision,
     }
 }

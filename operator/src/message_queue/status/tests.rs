@@ -221,6 +221,16 @@ fn only_another_revision_is_called_a_new_specification() {
 }
 
 #[test]
+fn eviction_from_a_cluster_is_no_update() {
+    for (revision, expected) in [("hello-1", "Updating"), ("hello-2", "Restarting")] {
+        let mut pod = Pod::default();
+        pod.metadata.labels = Some([("controller-revision-hash".into(), revision.into())].into());
+        let status = compute_with(&queue(3), Some(&updating(set(3, 2, 2))), &[pod], None);
+        assert_eq!(find(&status, PROGRESSING).unwrap().reason, expected);
+    }
+}
+
+#[test]
 fn the_status_has_address_and_binding() {
     let status = compute_with(&queue(1), Some(&set(1, 1, 1)), &[], None);
     assert_eq!(status.observed_generation, Some(7));
