@@ -90,7 +90,7 @@ impl RecentDrops {
                 value: encode(drops),
             }),
         };
-        if let Some(Err(refusal)) = self
+        if let Ok(Err(refusal)) = self
             .metadata
             .request(MetadataRequest::Topology(request))
             .await
