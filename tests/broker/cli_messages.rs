@@ -451,17 +451,19 @@ fn queue_with_deduplication_accepts_its_own_message_back() -> Result<()> {
     wait_until(HANG, || {
         Ok(orders.client.declare_queue("unique", true, true)?.0 == 1)
     })?;
-    let ways_back: [&[&str]; 3] = [
-        &["replay", "dead"],
-        &["move", "dead", "unique"],
-        &["move", "dead", "unique", "--all"],
+    let away = ["move", "unique", "dead"];
+    let commands: [(&[&str], u32); 5] = [
+        (&["replay", "unique"], 1),
+        (&away, 0),
+        (&["move", "dead", "unique"], 1),
+        (&away, 0),
+        (&["move", "dead", "unique", "--all"], 1),
     ];
-    for command in ways_back {
-        orders.output_of(&["move", "unique", "dead"])?;
+    for (command, length) in commands {
         orders.output_of(command)?;
         assert_eq!(
             orders.client.declare_queue("unique", true, true)?.0,
-            1,
+            length,
             "{command:?}"
         );
     }
