@@ -1,6 +1,8 @@
 //! `warren-broker peek`, `publish`, `replay` and `purge`: the messages of a queue.
 
 use std::path::PathBuf;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -38,6 +40,9 @@ const SHOWN_BYTES: u32 = 100;
 
 /// Maximum number of messages in one request to the management API.
 const REQUEST_MESSAGES: u64 = 1_000;
+
+/// Time for the last acknowledgement of a move. A busy queue reports its length before it handles that.
+const SETTLE_TIME: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Args)]
 pub(super) struct QueueName {
@@ -171,7 +176,12 @@ impl QueueName {
 
     /// Fails if the queue has messages. A script may delete the queue after a success.
     pub(super) fn check_empty(&self, client: &ManagementClient) -> Result<(), CommandError> {
-        let rest = self.length(client)?;
+        let begin = Instant::now();
+        let mut rest = self.length(client)?;
+        while rest > 0 && begin.elapsed() < SETTLE_TIME {
+            sleep(SETTLE_TIME / 20);
+            rest = self.length(client)?;
+        }
         if rest == 0 {
             return Ok(());
         }

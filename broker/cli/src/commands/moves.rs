@@ -117,11 +117,13 @@ impl Move {
         let Some(Ok(queue)) = self.destination.as_deref().map(|name| self.state(name)) else {
             return false;
         };
-        let has_setting = |key: &str| {
-            !queue["arguments"][format!("x-{key}")].is_null()
-                || !queue["effective_policy_definition"][key].is_null()
+        let setting = |key: &str| {
+            let argument = queue["arguments"].get(format!("x-{key}"));
+            argument.or_else(|| queue["effective_policy_definition"].get(key))
         };
-        queue["type"] != "stream" && (has_setting("max-length") || has_setting("max-length-bytes"))
+        let has_limit = setting("max-length").is_some() || setting("max-length-bytes").is_some();
+        let rejects = setting("overflow").is_some_and(|it| it == "reject-publish");
+        queue["type"] != "stream" && has_limit && !rejects
     }
 
     /// Moves the first messages to another queue of the virtual host, and prints their number.
