@@ -211,8 +211,9 @@ impl Worker {
         let namespaces: Api<Namespace> = Api::all(self.options.client.clone());
         let namespace = namespaces.get_metadata(&self.team.namespace);
         let namespace = with_timeout(REQUEST_TIMEOUT, namespace).await?;
+        let uid = namespace.uid().unwrap_or_default();
         if let Err(verdict) = admit(&self.team, &broker.settings, namespace.labels()) {
-            return self.refuse(broker, verdict).await;
+            return self.refuse(broker, uid, verdict).await;
         }
         // The kubelet adds a ConfigMap to a running pod only after a minute, so it comes first.
         let ca_problem = self.copy_ca(broker, input).await;
@@ -220,10 +221,9 @@ impl Worker {
         let retained = self.retained.snapshot(&self.team);
         plan.desired.protected.extend(retained.stores());
         plan.desired.home = home_uid(&self.options, &self.team).await?;
-        let uid = namespace.uid().unwrap_or_default();
-        let report = match self.declare(broker, uid, &plan).await? {
+        let report = match self.declare(broker, uid.clone(), &plan).await? {
             Ok(report) => report,
-            Err(verdict) => return self.refuse(broker, verdict).await,
+            Err(verdict) => return self.refuse(broker, uid, verdict).await,
         };
         self.retained.forget(retained, input);
         self.scale(broker, &plan);
@@ -400,10 +400,11 @@ impl Worker {
         events::publish(&self.options.recorder, &regarding, &[event]).await;
     }
 
-    /// Ends the access of a team. Its queues stay.
+    /// Ends the access of a team. Its queues stay. `uid` is that of its namespace.
     async fn refuse(
         &mut self,
         broker: &SharedBroker,
+        uid: String,
         verdict: Verdict,
     ) -> Result<Outcome, SyncError> {
         self.scaling.remove(&self.scaling_key());
@@ -416,8 +417,10 @@ impl Worker {
                 &self.team.namespace,
                 &mut self.cache,
             );
-            // With other reasons, the virtual host has a new owner, who has not agreed to the subscriptions.
-            if verdict.reason == Reason::NotAllowed {
+            // A new owner of the virtual host has not agreed to the subscriptions.
+            let is_owner = !broker.settings.own_vhosts.contains(&self.team.namespace)
+                && sync.owner().await? == VhostOwner::Namespace(uid);
+            if is_owner {
                 sync.revoke_users().await?;
             } else {
                 sync.revoke().await?;
