@@ -3,6 +3,9 @@
 /// The global parameter that keeps shovels and the migration from running after a restore.
 pub const SHOVELS_STOPPED: &str = "warren_shovels_stopped";
 
+/// The global parameter with the times of the last dropped messages of teams. Its prefix hides it from them.
+pub const RECENT_DROPS: &str = "warren_recent_drops";
+
 /// The text between the name and the id of a queue that another one has replaced.
 pub const REPLACED: &str = ".replaced-";
 

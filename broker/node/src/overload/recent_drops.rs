@@ -10,6 +10,7 @@ use serde_json::json;
 use tokio::time::sleep;
 use tokio_util::task::TaskTracker;
 use tracing::warn;
+use warren_contract::names::RECENT_DROPS;
 use warren_core::ConnectionId;
 use warren_core::limits::GLOBAL_PARAMETER_BYTES;
 use warren_core::session::MetadataRequest;
@@ -19,9 +20,6 @@ use super::dropped_messages::LastDrop;
 use super::vhost_quotas::VhostQuotas;
 use crate::mailbox::metadata::MetadataHandle;
 use crate::mailbox::stopping::Stopping;
-
-/// The global parameter with a list of [`LastDrop`]. Its prefix hides it from teams.
-const PARAMETER: &str = "warren_recent_drops";
 
 /// Minimum time between two writes. Each one changes the topology, which empties the route caches of connections.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
@@ -73,7 +71,7 @@ impl RecentDrops {
         let topology = self.topology.load();
         let Some((_, value)) = topology
             .global_parameters()
-            .find(|(name, _)| &***name == PARAMETER)
+            .find(|(name, _)| &***name == RECENT_DROPS)
         else {
             return Vec::new();
         };
@@ -86,7 +84,7 @@ impl RecentDrops {
             identity: Identity::Node(Arc::from("recent drops")),
             vhost: Arc::from("/"),
             action: Action::Administer(Administration::PutGlobalParameter {
-                name: PARAMETER.to_owned(),
+                name: RECENT_DROPS.to_owned(),
                 value: encode(drops),
             }),
         };
