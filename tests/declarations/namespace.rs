@@ -724,3 +724,38 @@ async fn subscribers_outlast_the_users_of_their_source() -> Result<()> {
     );
     Ok(())
 }
+
+#[tokio::test]
+async fn route_stays_for_the_retries_of_an_application_and_for_an_alternate_exchange() -> Result<()>
+{
+    let route =
+        json!({"exchanges": [{"vhost": "shop", "name": "x"}], "queues": [bound_queue("x")]});
+    let binding = "/api/bindings/shop/e/x/q/q/k";
+    let mut managed = ManagedBroker::new()?;
+    managed.declare(&namespace(&[], route)?).await?;
+    let source =
+        json!({"vhost": "shop", "name": "source", "arguments": {"alternate-exchange": "x"}});
+    managed
+        .declare(&namespace(&[], json!({"exchanges": [source]}))?)
+        .await?;
+    assert!(managed.exists(binding).await?);
+
+    let retry = json!({"durable": true, "arguments": {"x-dead-letter-exchange": "x"}});
+    managed
+        .request_by_user(Method::PUT, "/api/queues/shop/retry", retry)
+        .await?;
+    publish(&managed, "amq.default", "retry").await?;
+    managed.release(&BTreeSet::new()).await?;
+    assert!(managed.exists(binding).await?);
+
+    managed
+        .request_by_user(
+            Method::DELETE,
+            "/api/queues/shop/retry/contents",
+            Value::Null,
+        )
+        .await?;
+    managed.release(&BTreeSet::new()).await?;
+    assert!(!managed.exists("/api/queues/shop/q").await?);
+    Ok(())
+}

@@ -4,6 +4,8 @@
 //! are ready, and records that in a tag of the virtual host. The broker exports it for an alert: its metrics need a token, while
 //! those of the operator would show the names of teams to each pod.
 
+use std::sync::Arc;
+
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
@@ -70,8 +72,14 @@ impl VhostHealth {
         }
     }
 
-    /// Returns the verdict for a QueueAccess without a problem of its own, if a limit affects its applications.
-    pub(super) fn of_access(&self) -> Option<Verdict> {
+    /// Returns the verdict for a QueueAccess without a problem of its own, if a limit affects its applications, or if a queue
+    /// loses messages and is not among the team's `queues`.
+    pub(super) fn of_access(&self, queues: &[Arc<NamespaceQueue>]) -> Option<Verdict> {
+        for warning in self.warnings("dead_letters_dropped") {
+            if queues.iter().all(|it| warning["queue"] != it.queue_name()) {
+                return verdict(warning, Reason::MessagesDropped);
+            }
+        }
         self.warning("connection_limit", Reason::LimitReached)
             .or_else(|| self.warning("queue_limit", Reason::LimitReached))
     }
@@ -168,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn dropped_dead_letters_concern_only_their_queue() {
+    fn dropped_dead_letters_concern_their_queue_or_else_the_accesses() {
         let warning = json!({"kind": "dead_letters_dropped", "queue": "a", "message": "dropped"});
         let health = health(json!({ "warnings": [warning] }));
         for (name, expected) in [("a", Some(Reason::MessagesDropped)), ("b", None)] {
@@ -176,6 +184,10 @@ mod tests {
             let queue = serde_json::from_value(queue).unwrap();
             let verdict = health.of_queue(&queue, &VhostLimits::default());
             assert_eq!(verdict.map(|it| it.reason), expected);
+            assert_eq!(
+                health.of_access(&[Arc::new(queue)]).is_some(),
+                expected.is_none()
+            );
         }
     }
 
@@ -192,6 +204,6 @@ mod tests {
             let verdict = health.of_queue(&queue, &VhostLimits::default());
             assert_eq!(verdict.map(|it| it.reason), expected);
         }
-        assert_eq!(health.of_access(), None);
+        assert_eq!(health.of_access(&[]), None);
     }
 }

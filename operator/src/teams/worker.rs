@@ -297,7 +297,7 @@ impl Worker {
                 replace_ready(verdicts, std::slice::from_ref(queue), &verdict);
             }
         }
-        if let Some(verdict) = health.of_access() {
+        if let Some(verdict) = health.of_access(&input.queues) {
             replace_ready(verdicts, &input.accesses, &verdict);
         }
         let is_ready = verdicts.values().all(Verdict::is_ready);

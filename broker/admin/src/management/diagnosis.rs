@@ -332,7 +332,9 @@ impl Diagnosis {
             Self::RejectsPublishes | Self::DropsOldest => {
                 "Add consumers, or raise the limit in the queue's arguments or policy."
             }
-            Self::DeadLetters => "Read why they failed, then replay or delete them.",
+            Self::DeadLetters => {
+                "Unless they wait for a retry, read why they failed, then replay or delete them."
+            }
             Self::BusyKeys => {
                 "Make the work on these keys faster, or use a finer key. More consumers do not help."
             }
@@ -341,7 +343,7 @@ impl Diagnosis {
                 "The application may hang: check its log. If you close its connection, the messages return to the queue."
             }
             Self::Requeues => {
-                "Read the first message and check why its consumers return it. A delivery limit would make it a dead letter."
+                "Read the first message and check why its consumers return it. A delivery limit ends a loop of basic.reject, but not of basic.nack."
             }
             Self::Grows => "Add consumers.",
             Self::PrefetchLimit => "Add consumers, or raise their prefetch limit if they are idle.",

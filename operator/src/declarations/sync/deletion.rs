@@ -3,6 +3,8 @@
 //! The broker checks that during the deletion. After a separate check, a message could arrive
 //! before the deletion.
 
+use std::collections::BTreeSet;
+
 use http::{Method, StatusCode};
 use serde_json::Value;
 
@@ -17,8 +19,11 @@ pub(crate) const DELAYED_EXCHANGE: &str = "x-delayed-message";
 /// Start of the name of the queue with the messages of a delayed exchange.
 const DELAYED_QUEUE_PREFIX: &str = "amq.delayed.";
 
+/// Number of queues of a virtual host whose dead letters are considered without a declaration. Each one costs a request.
+const LONGEST_QUEUES: usize = 200;
+
 /// Explanation of an object on a route in use, with the remedy.
-const AWAITED: &str = "it is no longer declared, but dead letters or delayed messages can still reach it. Declare it again, or remove \
+const AWAITED: &str = "it is no longer declared, but dead letters, delayed or unroutable messages can still reach it. Declare it again, or remove \
                        their source and consume its messages";
 
 impl Sync<'_> {
@@ -59,7 +64,7 @@ impl Sync<'_> {
         Ok(kept)
     }
 
-    /// Returns the objects among `leftovers` that dead letters and delayed messages can still reach.
+    /// Returns the objects among `leftovers` that dead letters, delayed messages and alternate exchanges can still reach.
     async fn routes_in_use(
         &self,
         leftovers: &[BrokerObject],
@@ -77,6 +82,16 @@ impl Sync<'_> {
                 reached.push(object.clone());
             }
         }
+        for queue in self.longest_queues(leftovers).await? {
+            if !reached.contains(&queue) {
+                reached.push(queue);
+            }
+        }
+        for exchange in &desired.topology.exchanges {
+            if let Some(Value::String(name)) = exchange.arguments.get("alternate-exchange") {
+                reached.push(BrokerObject::Exchange(exchange.vhost.clone(), name.clone()));
+            }
+        }
         let mut pending = reached.clone();
         while let Some(object) = pending.pop() {
             // The search ends at a declared exchange, because its bindings would fill the retained queues with new messages.
@@ -92,6 +107,40 @@ impl Sync<'_> {
             }
         }
         Ok(routes)
+    }
+
+    /// Returns the queues with the most messages in the virtual hosts of `leftovers`. Applications declare retry queues, too.
+    async fn longest_queues(
+        &self,
+        leftovers: &[BrokerObject],
+    ) -> Result<Vec<BrokerObject>, BrokerError> {
+        let mut vhosts = BTreeSet::new();
+        for object in leftovers {
+            if let BrokerObject::Queue(vhost, _) | BrokerObject::Exchange(vhost, _) = object {
+                vhosts.insert(vhost);
+            }
+        }
+        let mut queues = Vec::new();
+        for vhost in vhosts {
+            let path = format!(
+                "/api/queues/{}?columns=name,messages&sort=messages&sort_reverse=true&page=1&page_size={LONGEST_QUEUES}",
+                encoded(vhost)
+            );
+            let page = self.get(&path).await?.unwrap_or_default();
+            for queue in page["items"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .take(LONGEST_QUEUES)
+            {
+                if let (Some(name), Some(1..)) =
+                    (queue["name"].as_str(), queue["messages"].as_u64())
+                {
+                    queues.push(BrokerObject::Queue(vhost.clone(), name.to_owned()));
+                }
+            }
+        }
+        Ok(queues)
     }
 
     /// Returns whether `object` is a queue or a delayed exchange with messages or consumers.
