@@ -36,8 +36,8 @@ pub struct Metrics {
     pub(crate) watch_errors: IntCounter,
     /// 1 while this operator is the leader, otherwise 0.
     pub(crate) leader: IntGauge,
-    /// Teams whose objects report that their MessageQueue does not exist. Labels would reveal their names.
-    pub(crate) teams_without_broker: IntGauge,
+    /// Teams that cannot use their broker, by the `reason` of their objects. Further labels would reveal their names.
+    pub(crate) teams_without_broker: IntGaugeVec,
     /// MessageQueues, by the `result` of their last reconcile.
     queues: IntGaugeVec,
     /// Result of the last reconcile of each MessageQueue.
@@ -79,7 +79,7 @@ impl Metrics {
         );
         let teams_without_broker = Opts::new(
             "warren_operator_teams_without_broker",
-            "Namespaces whose Queues or QueueAccesses name a missing MessageQueue, once for each such name.",
+            "Namespaces whose Queues or QueueAccesses cannot use a MessageQueue, once for each MessageQueue, by reason.",
         );
         let queues = Opts::new(
             "warren_operator_message_queues",
@@ -105,7 +105,10 @@ impl Metrics {
             writes: register(&registry, IntCounterVec::new(writes, &["kind"])?)?,
             watch_errors: register(&registry, IntCounter::with_opts(watch_errors)?)?,
             leader: register(&registry, IntGauge::with_opts(leader)?)?,
-            teams_without_broker: register(&registry, IntGauge::with_opts(teams_without_broker)?)?,
+            teams_without_broker: register(
+                &registry,
+                IntGaugeVec::new(teams_without_broker, &["reason"])?,
+            )?,
             queues: register(&registry, IntGaugeVec::new(queues, &["result"])?)?,
             registry,
             results: Mutex::default(),
@@ -191,7 +194,7 @@ impl Metrics {
     /// Records that another operator is the leader. Its metrics contain the MessageQueues.
     pub(crate) fn set_standby(&self) {
         self.leader.set(0);
-        self.teams_without_broker.set(0);
+        self.teams_without_broker.reset();
         self.results().clear();
         self.queues.reset();
         self.retain_degradations(|_| false);
@@ -256,6 +259,10 @@ mod tests {
         metrics.reconcile_errors.with_label_values(&["apply"]).inc();
         metrics.writes.with_label_values(&["Service"]).inc();
         metrics.watch_errors.inc();
+        metrics
+            .teams_without_broker
+            .with_label_values(&["NotAllowed"])
+            .set(1);
         metrics.reconcile_duration.observe(0.1);
         let text = String::from_utf8(metrics.encode().unwrap()).unwrap();
         let names: Vec<_> = text

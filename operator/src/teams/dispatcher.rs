@@ -36,6 +36,13 @@ const PAGE_SIZE: u32 = 50;
 /// starts again.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
+/// Reasons for which a team cannot use its broker, possibly without a degraded MessageQueue.
+const WITHOUT_BROKER: [Reason; 3] = [
+    Reason::MessageQueueMissing,
+    Reason::BrokerUnavailable,
+    Reason::NotAllowed,
+];
+
 type Changes = BoxStream<'static, Result<(), watcher::Error>>;
 
 /// Keeps the Queues and QueueAccesses of all scopes in their brokers. Never returns.
@@ -203,14 +210,14 @@ fn add_offer(
     }
 }
 
-/// Returns whether the objects of a team report a missing MessageQueue. The alerts of that broker are deleted with it.
-fn lacks_broker(input: &TeamInput) -> bool {
+/// Returns whether an object of a team reports `reason`.
+fn reports(input: &TeamInput, reason: Reason) -> bool {
     let queues = input.queues.iter().flat_map(|it| &it.status);
     let accesses = input.accesses.iter().flat_map(|it| &it.status);
     queues
         .map(|status| &status.conditions)
         .chain(accesses.map(|status| &status.conditions))
-        .any(|conditions| has_reason(conditions, Reason::MessageQueueMissing))
+        .any(|conditions| has_reason(conditions, reason))
 }
 
 struct Dispatcher {
@@ -265,11 +272,13 @@ impl Dispatcher {
     fn dispatch(&mut self, brokers: &Brokers, found: Vec<Team>) {
         self.inputs.retain(|_, input| !input.is_closed());
         let mut teams = self.stores.teams();
-        let without_broker = teams.values().filter(|it| lacks_broker(it)).count();
-        self.options
-            .metrics
-            .teams_without_broker
-            .set(without_broker as i64);
+        for reason in WITHOUT_BROKER {
+            let count = teams.values().filter(|it| reports(it, reason)).count();
+            let gauges = &self.options.metrics.teams_without_broker;
+            gauges
+                .with_label_values(&[&reason.name()])
+                .set(count as i64);
+        }
         // The objects of other namespaces are unknown, and not deleted.
         let scopes = &self.options.scopes;
         let is_watched = |team: &Team| scopes.iter().any(|it| it.contains(&team.namespace));

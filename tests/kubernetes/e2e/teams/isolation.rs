@@ -3,9 +3,8 @@
 use anyhow::{Result, ensure};
 use serde_json::json;
 use warren_testkit::applications::client::{Account, Client, Program};
-use warren_testkit::installation;
 
-use super::{PLATFORM, Team, object, operators};
+use super::{PLATFORM, Team, object, operator_metrics};
 use crate::check_rejected;
 
 /// Reply codes and attempts of `intruder.py`. The two with 200 are permitted.
@@ -88,17 +87,11 @@ fn token_of_the_secret_reads_all_metrics(team: Team<'_>) -> Result<()> {
 
 /// All pods can read the metrics of the operator. It scales a consumer of `victim`.
 pub(super) fn operator_reports_no_names(victim: Team<'_>) -> Result<()> {
-    for pod in operators(victim.kubernetes)?.split_whitespace() {
-        let path = format!(
-            "/api/v1/namespaces/{}/pods/{pod}:8080/proxy/metrics",
-            installation::NAMESPACE
-        );
-        let metrics = victim.kubernetes.kubectl(&["get", "--raw", &path])?;
-        ensure!(
-            metrics.contains("warren_operator_leader") && !metrics.contains(victim.name),
-            "{metrics}"
-        );
-    }
+    let metrics = operator_metrics(victim.kubernetes)?;
+    ensure!(
+        metrics.contains("warren_operator_leader") && !metrics.contains(victim.name),
+        "{metrics}"
+    );
     Ok(())
 }
 

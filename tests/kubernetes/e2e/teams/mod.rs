@@ -299,6 +299,29 @@ impl Team<'_> {
     }
 }
 
+/// Returns the metrics of all pods of the operator.
+fn operator_metrics(kubernetes: &Kubernetes) -> Result<String> {
+    let mut metrics = String::new();
+    for pod in operators(kubernetes)?.split_whitespace() {
+        let path = format!(
+            "/api/v1/namespaces/{}/pods/{pod}:8080/proxy/metrics",
+            installation::NAMESPACE
+        );
+        metrics += &kubernetes.kubectl(&["get", "--raw", &path])?;
+    }
+    Ok(metrics)
+}
+
+/// Waits for the metric of the alert `TeamsWithoutBroker`.
+fn wait_for_teams_without_broker(kubernetes: &Kubernetes, reason: &str, count: u32) -> Result<()> {
+    let expected = format!(r#"warren_operator_teams_without_broker{{reason="{reason}"}} {count}"#);
+    retry(KUBERNETES_HANG, || {
+        let metrics = operator_metrics(kubernetes)?;
+        ensure!(metrics.lines().any(|line| line == expected), "{metrics}");
+        Ok(())
+    })
+}
+
 fn refused_queue_recovers(team: Team<'_>) -> Result<()> {
     team.set_allowed(false)?;
     // The answer to the creation has no status of the operator yet.
@@ -309,6 +332,7 @@ fn refused_queue_recovers(team: Team<'_>) -> Result<()> {
     let access = json!({"serviceAccount": "default", "consume": ["parts"]});
     team.apply(&object("QueueAccess", "parts", access))?;
     team.wait_for("queue/parts", "MessageQueueMissing")?;
+    wait_for_teams_without_broker(team.kubernetes, "MessageQueueMissing", 1)?;
     team.check_health("queue/parts", "InProgress Progressing")?;
     let limits = json!({"queues": 3, "connections": 20, "storedBytes": "8Gi", "publishedBytesPerSecond": 20_000_000});
     apply_broker(team.kubernetes, &limits)?;
@@ -323,7 +347,9 @@ fn refused_queue_recovers(team: Team<'_>) -> Result<()> {
     let message = team.wait_for("queue/parts", "NotAllowed")?;
     ensure!(message.contains("must match messaging=yes"), "{message}");
     team.check_health("queue/parts", "Failed Degraded")?;
+    wait_for_teams_without_broker(team.kubernetes, "NotAllowed", 1)?;
     team.set_allowed(true)?;
+    wait_for_teams_without_broker(team.kubernetes, "NotAllowed", 0)?;
     for object in ["queue/parts", "queueaccess/parts"] {
         team.wait_for(object, "Declared")?;
         team.check_health(object, "Current Healthy")?;
