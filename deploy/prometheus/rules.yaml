@@ -61,6 +61,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The virtual host {{ $labels.vhost }} loses dead letters that no queue accepts. `kubectl warren doctor` names their queue."
+      - alert: UndeliverableDeadLetters
+        expr: warren_vhost_queues_with_undeliverable_dead_letters > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Dead letters or retries in the virtual host {{ $labels.vhost }} wait for a queue that accepts them. `kubectl warren doctor` names their queue."
       - alert: LowDiskWatermarkPredicted
         expr: predict_linear(rabbitmq_disk_space_available_bytes[6h], 86400) < rabbitmq_disk_space_available_limit_bytes and rabbitmq_disk_space_available_bytes > rabbitmq_disk_space_available_limit_bytes
         for: 1h

@@ -362,6 +362,17 @@ tests:
       - {eval_time: 30m, alertname: DeadLettersDropped}
   - interval: 1m
     input_series:
+      - {series: 'warren_vhost_queues_with_undeliverable_dead_letters{instance="a", vhost="billing"}', values: "0x9 1x10"}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: UndeliverableDeadLetters}
+      - eval_time: 15m
+        alertname: UndeliverableDeadLetters
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, vhost: billing}
+            exp_annotations:
+              summary: "Dead letters or retries in the virtual host billing wait for a queue that accepts them. `kubectl warren doctor` names their queue."
+  - interval: 1m
+    input_series:
       - {series: 'warren_vhost_queues{instance="a", vhost="billing"}', values: "8x5 9x20"}
       - {series: 'warren_vhost_max_queues{instance="a", vhost="billing"}', values: "10x26"}
       - {series: 'warren_vhost_connections{instance="a", vhost="billing"}', values: "8x5 9x20"}

@@ -90,10 +90,18 @@ fn dead_letters_without_a_binding_are_counted_diagnosed_and_purged() -> Result<(
     );
     ensure!(broker.api("/api/overview")?["queue_totals"]["messages"] == 50);
     broker.wait_for_metric("rabbitmq_queue_messages", |count| count == 50.0)?;
+    let warning = || anyhow::Ok(broker.api("/api/vhosts/%2F")?["warnings"][0].clone());
+    wait_until(HANG, || {
+        let warning = warning()?;
+        Ok(warning["kind"] == "undeliverable_dead_letters" && warning["queue"] == "orders")
+    })?;
+    let metric = r#"warren_vhost_queues_with_undeliverable_dead_letters{vhost="/"} 1"#;
+    wait_until(HANG, || Ok(broker.http("/metrics")?.1.contains(metric)))?;
     connection.publish(to_queue("orders"), true, b"more")?;
     connection.expect(1, |method| matches!(method, ToClient::BasicNack(_)))?;
 
     ensure!(connection.purge_queue("orders")? == 50);
+    wait_until(HANG, || Ok(warning()?.is_null()))?;
     connection.publish(to_queue("orders"), true, b"more")?;
     confirmed(&mut connection)
 }

@@ -46,7 +46,7 @@ impl VhostHealth {
         })
     }
 
-    /// Returns the verdict for a Queue without a problem of its own, if a limit affects it or it loses messages.
+    /// Returns the verdict for a Queue without a problem of its own, if a limit affects it, or if its messages do not arrive.
     pub(super) fn of_queue(&self, queue: &NamespaceQueue, limits: &VhostLimits) -> Option<Verdict> {
         if let Some(limit) = &limits.stored_bytes
             && self.found["publishers_blocked"] == true
@@ -54,34 +54,57 @@ impl VhostHealth {
             return Some(Verdict::publishers_blocked(&limit.0));
         }
         let name = queue.queue_name();
-        if let Some(warning) = self
-            .warnings("dead_letters_dropped")
-            .find(|it| it["queue"] == name)
-        {
-            return verdict(warning, Reason::MessagesDropped);
-        }
+        let is_own = |queue: &Value| *queue == name;
         let bindings = &queue.spec.settings.bindings;
         let subscribes = bindings
             .iter()
             .flat_map(|it| &it.namespace)
             .any(|source| *source != self.name);
-        if subscribes {
-            self.warning("copies_dropped", Reason::MessagesDropped)
-        } else {
-            None
-        }
+        self.queue_warning("dead_letters_dropped", Reason::MessagesDropped, is_own)
+            .or_else(|| {
+                self.warning("copies_dropped", Reason::MessagesDropped)
+                    .filter(|_| subscribes)
+            })
+            .or_else(|| {
+                self.queue_warning(
+                    "undeliverable_dead_letters",
+                    Reason::UndeliverableDeadLetters,
+                    is_own,
+                )
+            })
     }
 
-    /// Returns the verdict for a QueueAccess without a problem of its own, if a limit affects its applications, or if a queue
-    /// loses messages and is not among the team's `queues`.
+    /// Returns the verdict for a QueueAccess without a problem of its own, if a limit affects its applications, or if the dead
+    /// letters of a queue outside the team's `queues` do not arrive.
     pub(super) fn of_access(&self, queues: &[Arc<NamespaceQueue>]) -> Option<Verdict> {
-        for warning in self.warnings("dead_letters_dropped") {
-            if queues.iter().all(|it| warning["queue"] != it.queue_name()) {
-                return verdict(warning, Reason::MessagesDropped);
-            }
-        }
-        self.warning("connection_limit", Reason::LimitReached)
-            .or_else(|| self.warning("queue_limit", Reason::LimitReached))
+        let is_undeclared = |queue: &Value| queues.iter().all(|it| *queue != it.queue_name());
+        self.queue_warning(
+            "dead_letters_dropped",
+            Reason::MessagesDropped,
+            is_undeclared,
+        )
+        .or_else(|| self.warning("connection_limit", Reason::LimitReached))
+        .or_else(|| self.warning("queue_limit", Reason::LimitReached))
+        .or_else(|| {
+            self.queue_warning(
+                "undeliverable_dead_letters",
+                Reason::UndeliverableDeadLetters,
+                is_undeclared,
+            )
+        })
+    }
+
+    /// Like [`Self::warning`], for the queues whose name `is_selected` accepts.
+    fn queue_warning(
+        &self,
+        kind: &str,
+        reason: Reason,
+        is_selected: impl Fn(&Value) -> bool,
+    ) -> Option<Verdict> {
+        verdict(
+            self.warnings(kind).find(|it| is_selected(&it["queue"]))?,
+            reason,
+        )
     }
 
     fn warning(&self, kind: &str, reason: Reason) -> Option<Verdict> {
@@ -176,10 +199,19 @@ mod tests {
     }
 
     #[test]
-    fn dropped_dead_letters_concern_their_queue_or_else_the_accesses() {
-        let warning = json!({"kind": "dead_letters_dropped", "queue": "a", "message": "dropped"});
-        let health = health(json!({ "warnings": [warning] }));
-        for (name, expected) in [("a", Some(Reason::MessagesDropped)), ("b", None)] {
+    fn dead_letters_concern_their_queue_or_else_the_accesses() {
+        for (kind, name, expected) in [
+            ("dead_letters_dropped", "a", Some(Reason::MessagesDropped)),
+            ("dead_letters_dropped", "b", None),
+            (
+                "undeliverable_dead_letters",
+                "a",
+                Some(Reason::UndeliverableDeadLetters),
+            ),
+            ("undeliverable_dead_letters", "b", None),
+        ] {
+            let health =
+                health(json!({"warnings": [{"kind": kind, "queue": "a", "message": "the cause"}]}));
             let queue = json!({"metadata": {"name": name}, "spec": {"messageQueue": {"name": "shared", "namespace": "platform"}}});
             let queue = serde_json::from_value(queue).unwrap();
             let verdict = health.of_queue(&queue, &VhostLimits::default());

@@ -15,6 +15,7 @@ pub(super) enum Reason {
     Declared,
     PublishersBlocked,
     MessagesDropped,
+    UndeliverableDeadLetters,
     LimitReached,
     MessageQueueMissing,
     BrokerUnavailable,
@@ -41,6 +42,7 @@ impl Reason {
             Self::Declared
             | Self::PublishersBlocked
             | Self::MessagesDropped
+            | Self::UndeliverableDeadLetters
             | Self::LimitReached => None,
             Self::MessageQueueMissing
             | Self::BrokerUnavailable

@@ -7,6 +7,9 @@ use warren_node::overload::dropped_messages::RECENT_DROP_MINUTES;
 
 use super::ApiHandles;
 
+/// Maximum number of warnings about undeliverable dead letters in one virtual host.
+const UNDELIVERABLE_WARNINGS_MAX: usize = 32;
+
 /// An entry of `warnings` in the management API.
 #[derive(Debug, Serialize)]
 pub(super) struct VhostWarning {
@@ -21,6 +24,7 @@ pub(super) struct VhostWarning {
 enum WarningKind {
     CopiesDropped,
     DeadLettersDropped { queue: String },
+    UndeliverableDeadLetters { queue: String },
     ConnectionLimit,
     QueueLimit,
     DeclarationsNotReady,
@@ -54,6 +58,7 @@ pub(super) fn warnings(vhost: &Vhost, handles: &ApiHandles) -> Vec<VhostWarning>
             });
         }
     }
+    warnings.extend(undeliverable_dead_letters(name, handles));
     if let Some(limit) = limits.max_connections
         && handles.connections.count_in_vhost(name) >= limit as usize
     {
@@ -85,4 +90,21 @@ pub(super) fn warnings(vhost: &Vhost, handles: &ApiHandles) -> Vec<VhostWarning>
         });
     }
     warnings
+}
+
+fn undeliverable_dead_letters(vhost: &str, handles: &ApiHandles) -> Vec<VhostWarning> {
+    let rates = handles.statistics.rates();
+    let queues = rates
+        .undeliverable_dead_letters
+        .get(vhost)
+        .into_iter()
+        .flatten();
+    let warnings = queues.map(|queue| VhostWarning {
+        kind: WarningKind::UndeliverableDeadLetters { queue: queue.to_string() },
+        message: format!(
+            "dead letters or retries wait in the queue {queue} of the virtual host {vhost}, because no queue accepts them. Bind a \
+             queue to its dead-letter exchange with their routing key, or make room for them"
+        ),
+    });
+    warnings.take(UNDELIVERABLE_WARNINGS_MAX).collect()
 }

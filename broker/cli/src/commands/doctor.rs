@@ -155,6 +155,8 @@ impl Doctor {
                 ));
             }
             let warnings = vhost["warnings"].as_array().into_iter().flatten();
+            // The diagnosis of their queue reports these.
+            let warnings = warnings.filter(|it| it["kind"] != "undeliverable_dead_letters");
             lines.extend(warnings.map(|warning| text(&warning["message"])));
         }
         Ok(lines)

@@ -148,6 +148,8 @@ pub struct QueueSample {
     /// Time in milliseconds during which messages were ready, but all consumers were at their
     /// limits.
     pub stalled_ms: u64,
+    /// Set if dead letters wait, because no queue accepts them.
+    pub has_undeliverable_dead_letters: bool,
 }
 
 /// Counters of the first settlement after each time without unacknowledged messages.
@@ -421,6 +423,7 @@ impl Queue {
             ready: change(before.messages.ready, now.messages.ready),
             unacked: change(before.messages.unacked, now.messages.unacked),
             stalled_ms: now.stalled_ms - before.stalled_ms,
+            has_undeliverable_dead_letters: self.has_undeliverable_dead_letters(now_ms),
         }
     }
 }

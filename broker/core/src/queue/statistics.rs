@@ -279,7 +279,7 @@ impl Shard {
         statistics
     }
 
-    /// Returns the activity of each queue that was used since the last call, ascending by id.
+    /// Returns the activity of each queue that was used since the last call or had undeliverable dead letters, ascending by id.
     ///
     /// Also frees the lists that these queues have emptied. They keep them until now, because a queue whose consumers keep
     /// up becomes empty thousands of times a second.
@@ -289,7 +289,12 @@ impl Shard {
             if let Some(queue) = self.queues.get_mut(&id) {
                 queue.store.shrink();
                 queue.consumers.shrink();
-                samples.push(queue.sample(&before, self.now_ms));
+                let sample = queue.sample(&before, self.now_ms);
+                // Their next attempt can come after the next sample.
+                if sample.has_undeliverable_dead_letters {
+                    queue.prepare_activity(&mut self.used, self.now_ms);
+                }
+                samples.push(sample);
             }
         }
         samples
@@ -302,6 +307,13 @@ impl Shard {
 }
 
 impl Queue {
+    /// Returns true if dead letters wait, because no queue accepts them.
+    pub(super) fn has_undeliverable_dead_letters(&self, now_ms: u64) -> bool {
+        self.features
+            .as_ref()
+            .is_some_and(|features| features.dead.are_undeliverable(now_ms))
+    }
+
     fn add_to(&self, summary: &mut ShardSummary) {
         let in_memory = self.store.in_memory();
         let consumers = self.consumers.consumer_count() as u64;
@@ -338,8 +350,7 @@ impl Queue {
             bytes: self.bytes(),
             length: self.length(),
             is_full: self.has_no_room(),
-            has_undeliverable_dead_letters: features
-                .is_some_and(|features| features.dead.are_undeliverable(now_ms)),
+            has_undeliverable_dead_letters: self.has_undeliverable_dead_letters(now_ms),
             stored_bytes: stream_bytes.unwrap_or_else(|| self.store.stored_bytes()),
             memory_messages: in_memory.messages,
             memory_bytes: in_memory.bytes,

@@ -49,7 +49,7 @@ const QUOTA_FAMILIES: [QuotaFamily; 5] = [
 /// A metric of virtual hosts. A virtual host without a value has no sample.
 type VhostFamily = (Family, fn(&Vhost, &MonitoringHandles) -> Option<u64>);
 
-const VHOST_FAMILIES: [VhostFamily; 12] = [
+const VHOST_FAMILIES: [VhostFamily; 13] = [
     (
         Family::gauge(
             "predeclared",
@@ -99,6 +99,20 @@ const VHOST_FAMILIES: [VhostFamily; 12] = [
                 .last_at
                 .try_into()
                 .ok()
+        },
+    ),
+    (
+        Family::gauge(
+            "queues_with_undeliverable_dead_letters",
+            "Queues whose dead letters wait for a queue that accepts them, by virtual host",
+        ),
+        |vhost, handles| {
+            let rates = handles.statistics.rates();
+            let count = rates
+                .undeliverable_dead_letters
+                .get(vhost.name())
+                .map_or(0, |queues| queues.len() as u64);
+            (count > 0 || vhost.belongs_to_team()).then_some(count)
         },
     ),
     (

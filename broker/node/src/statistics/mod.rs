@@ -508,6 +508,7 @@ impl QueueReport {
             ready: 0,
             unacked: 0,
             stalled_ms: 0,
+            has_undeliverable_dead_letters: false,
         };
         let sample = rates.queues.get(&record.id).copied();
         let consumer_capacity = match sample {

@@ -1,6 +1,6 @@
 //! Samples the activity of queues, connections, channels and exchanges every [`SAMPLE_INTERVAL`].
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +22,8 @@ pub struct Rates {
     pub(crate) seconds: f64,
     /// The activity of queues.
     pub queues: HashMap<QueueId, QueueSample>,
+    /// Names of the queues that had undeliverable dead letters at the end of the interval, by virtual host.
+    pub undeliverable_dead_letters: HashMap<Arc<str>, BTreeSet<Arc<str>>>,
     /// Traffic in bytes. 0 for a connection that began in the interval.
     pub(crate) connections: HashMap<ConnectionId, MeterReading>,
     /// The activity of channels, by connection and channel number.
@@ -91,9 +93,25 @@ impl Statistics {
         let traffic = self.traffic();
         rates.traffic = traffic.since(&std::mem::replace(&mut before.traffic, traffic));
         rates.queues = self.sample_queues().await;
+        self.find_undeliverable_dead_letters(&mut rates);
         self.sample_connections(before, &mut rates).await;
         rates.exchanges = self.exchanges.sample(&self.topology.load());
         rates
+    }
+
+    fn find_undeliverable_dead_letters(&self, rates: &mut Rates) {
+        let topology = self.topology.load();
+        for sample in rates.queues.values() {
+            if sample.has_undeliverable_dead_letters
+                && let Some(queue) = topology.queue_by_id(sample.queue)
+                && queue.delayed_exchange().is_none()
+            {
+                let of_vhost = rates
+                    .undeliverable_dead_letters
+                    .entry(Arc::clone(&queue.vhost));
+                of_vhost.or_default().insert(Arc::clone(&queue.name));
+            }
+        }
     }
 
     async fn sample_connections(&self, before: &mut PreviousSample, rates: &mut Rates) {

@@ -211,3 +211,19 @@ fn dead_letters_are_undeliverable_from_their_return_until_they_arrive() {
     world.settle_position(positions[0], Settlement::Ack);
     assert!(!statistics(&mut world).has_undeliverable_dead_letters);
 }
+
+#[test]
+fn undeliverable_dead_letters_are_in_each_sample_until_they_arrive() {
+    let mut world = World::with(careful());
+    world.publish_bodies(&["x"]);
+    settle_next(&mut world, Settlement::Reject);
+    let positions = return_all_dead_letters(&mut world);
+    for _ in 0..2 {
+        assert!(world.shard.needs_sample());
+        assert!(world.shard.sample()[0].has_undeliverable_dead_letters);
+    }
+    world.tick(NOW + DEAD_LETTER_RETRY_MILLIS);
+    world.settle_position(positions[0], Settlement::Ack);
+    assert!(!world.shard.sample()[0].has_undeliverable_dead_letters);
+    assert!(!world.shard.needs_sample());
+}

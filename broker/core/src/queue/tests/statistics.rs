@@ -280,7 +280,8 @@ fn sample_holds_the_changes_of_active_queues() {
             total: 3,
             ready: 2,
             unacked: 1,
-            stalled_ms: 0
+            stalled_ms: 0,
+            has_undeliverable_dead_letters: false
         }]
     );
     assert_eq!(world.shard.sample(), []);
@@ -297,7 +298,8 @@ fn sample_holds_the_changes_of_active_queues() {
             total: -1,
             ready: 0,
             unacked: -1,
-            stalled_ms: 0
+            stalled_ms: 0,
+            has_undeliverable_dead_letters: false
         }]
     );
 }
