@@ -759,3 +759,28 @@ async fn route_stays_for_the_retries_of_an_application_and_for_an_alternate_exch
     assert!(!managed.exists("/api/queues/shop/q").await?);
     Ok(())
 }
+
+#[tokio::test]
+async fn queue_of_an_application_keeps_its_dead_letters_while_it_is_in_use() -> Result<()> {
+    let mut managed = ManagedBroker::new()?;
+    let nothing = namespace(&[], json!({}))?;
+    managed.declare(&nothing).await?;
+    managed
+        .request_by_user(Method::PUT, "/api/queues/shop/q", json!({"durable": true}))
+        .await?;
+    assert!(publish(&managed, "amq.default", "q").await?);
+    let queue = json!({"vhost": "shop", "name": "q", "type": "classic", "deadLetters": {}});
+    managed
+        .declare(&namespace(&[], json!({"queues": [queue]}))?)
+        .await?;
+    for has_messages in [true, false] {
+        managed.declare(&nothing).await?;
+        for path in ["/api/policies/shop/q", "/api/queues/shop/q.dead-letters"] {
+            assert_eq!(managed.exists(path).await?, has_messages, "{path}");
+        }
+        managed
+            .request_by_user(Method::DELETE, "/api/queues/shop/q/contents", Value::Null)
+            .await?;
+    }
+    Ok(())
+}

@@ -29,11 +29,11 @@ const AWAITED: &str = "it is no longer declared, but dead letters, delayed or un
 impl Sync<'_> {
     /// Like [`Self::delete_all`], but a queue that stays keeps its policy and its queue for dead
     /// letters, because its consumers can still reject messages. Objects also stay while the broker refuses their
-    /// replacement, and while dead letters or delayed messages can reach them.
+    /// replacement, and while dead letters or delayed messages can reach them. `staying`: further undeclared objects that stay.
     pub(super) async fn delete_leftovers(
         &mut self,
         leftovers: Vec<BrokerObject>,
-        inherited: &[BrokerObject],
+        staying: &[BrokerObject],
         desired: &DesiredState,
     ) -> Result<Vec<BrokerObject>, BrokerError> {
         let mut refused = desired.objects();
@@ -53,12 +53,12 @@ impl Sync<'_> {
             matches!(object, BrokerObject::Vhost(_))
                 || serves_one_of(object, &leftovers)
                 || serves_one_of(object, &kept)
-                || serves_one_of(object, inherited)
+                || serves_one_of(object, staying)
         });
         kept.extend(self.delete_all(first, desired).await?);
         let (needed, unused): (Vec<_>, Vec<_>) = later
             .into_iter()
-            .partition(|object| serves_one_of(object, &kept) || serves_one_of(object, inherited));
+            .partition(|object| serves_one_of(object, &kept) || serves_one_of(object, staying));
         kept.extend(needed);
         kept.extend(self.delete_all(unused, desired).await?);
         Ok(kept)
@@ -144,7 +144,7 @@ impl Sync<'_> {
     }
 
     /// Returns whether `object` is a queue or a delayed exchange with messages or consumers.
-    async fn is_in_use(&self, object: &BrokerObject) -> Result<bool, BrokerError> {
+    pub(super) async fn is_in_use(&self, object: &BrokerObject) -> Result<bool, BrokerError> {
         let queue = match object {
             BrokerObject::Queue(..) => object.clone(),
             BrokerObject::Exchange(vhost, name) => {

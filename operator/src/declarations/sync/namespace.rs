@@ -538,9 +538,36 @@ impl<'a> NamespaceSync<'a> {
         if desired.keeps_topology {
             return Ok(leftovers);
         }
+        let mut staying = self.foreign_queues_in_use(&leftovers, desired).await?;
+        staying.extend_from_slice(inherited);
         self.sync
-            .delete_leftovers(leftovers, inherited, &desired.state)
+            .delete_leftovers(leftovers, &staying, &desired.state)
             .await
+    }
+
+    /// Returns the queues with messages or consumers that an application has declared first, and whose deleted Queue has left a policy.
+    async fn foreign_queues_in_use(
+        &self,
+        leftovers: &[BrokerObject],
+        desired: &DesiredNamespace,
+    ) -> Result<Vec<BrokerObject>, BrokerError> {
+        let mut queues = Vec::new();
+        for object in leftovers {
+            let BrokerObject::Policy(vhost, name) = object else {
+                continue;
+            };
+            let queue = BrokerObject::Queue(vhost.clone(), name.clone());
+            let is_declared = desired
+                .state
+                .topology
+                .queues
+                .iter()
+                .any(|it| it.name == *name);
+            if !is_declared && !leftovers.contains(&queue) && self.sync.is_in_use(&queue).await? {
+                queues.push(queue);
+            }
+        }
+        Ok(queues)
     }
 
     /// Deletes the disposable objects among `leftovers`, and updates their list.
