@@ -90,6 +90,22 @@ use super::topology::Arguments;
     validation = Rule::new("has(self.name) ? has(oldSelf.name) && self.name == oldSelf.name : !has(oldSelf.name)").message(
         "name cannot be changed: create another Queue"
     ),
+    validation = Rule::new(
+        "has(self.deadLetters) || !has(oldSelf.deadLetters) || has(self.type) && self.type != 'quorum' || \
+         has(self.policy) && 'overflow' in self.policy || has(self.arguments) && 'x-overflow' in self.arguments || \
+         !(has(self.policy) && ('max-length' in self.policy || 'max-length-bytes' in self.policy)) && \
+         !(has(self.arguments) && ('x-max-length' in self.arguments || 'x-max-length-bytes' in self.arguments))"
+    ).message(
+        "without deadLetters, the length limit would drop the oldest messages: set policy.overflow to reject-publish as before, or to drop-head"
+    ),
+    validation = Rule::new(
+        "!has(self.policy) || !('dead-letter-strategy' in self.policy) || self.policy['dead-letter-strategy'] != 'at-least-once' || \
+         (has(self.deadLetters) || 'dead-letter-exchange' in self.policy || has(self.arguments) && 'x-dead-letter-exchange' in self.arguments) && \
+         ('overflow' in self.policy ? self.policy['overflow'] == 'reject-publish' : \
+         has(self.arguments) && 'x-overflow' in self.arguments ? self.arguments['x-overflow'] == 'reject-publish' : has(self.deadLetters))"
+    ).message(
+        "at-least-once has no effect without a dead-letter-exchange and the overflow reject-publish: set both in policy"
+    ),
     validation = Rule::new("!has(self.type) || self.type != 'stream' || !has(self.consumers)").message(
         "a stream cannot have consumers: it keeps consumed messages"
     )

@@ -103,7 +103,8 @@ fn undeliverable_dead_letters(vhost: &str, handles: &ApiHandles) -> Vec<VhostWar
         kind: WarningKind::UndeliverableDeadLetters { queue: queue.to_string() },
         message: format!(
             "dead letters or retries wait in the queue {queue} of the virtual host {vhost}, because no queue accepts them. Bind a \
-             queue to its dead-letter exchange with their routing key, or make room for them"
+             queue to its dead-letter exchange with their routing key, or make room for them. An expired message cannot return to \
+             the queue in which it has expired"
         ),
     });
     warnings.take(UNDELIVERABLE_WARNINGS_MAX).collect()

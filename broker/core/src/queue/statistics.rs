@@ -342,7 +342,6 @@ impl Queue {
         let in_memory = self.store.in_memory();
         let paged = self.store.paged();
         let messages = self.messages();
-        let features = self.features.as_ref();
         let stream_bytes = self.stream.as_ref().map(|stream| stream.messages.bytes());
         QueueStatistics {
             queue: self.id,

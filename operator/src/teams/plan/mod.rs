@@ -15,7 +15,7 @@ use super::{Team, TeamInput};
 use crate::api::names::FIELD_MANAGER;
 use crate::api::{
     Consumer, DeletionPolicy, Exchange, NamespaceExchange, NamespaceQueue, ObjectProblem,
-    ObjectReason, Queue, QueueAccess, QueueSettings, QueueType,
+    ObjectReason, Queue, QueueAccess, QueueBinding, QueueSettings, QueueType,
 };
 use crate::declarations::desired::{DesiredState, DesiredUser, Login};
 use crate::declarations::object::BrokerObject;
@@ -302,12 +302,17 @@ impl TeamPlan {
         let QueueSettings {
             arguments, policy, ..
         } = &queue.spec.settings;
-        let name = arguments
-            .get("x-dead-letter-exchange")
-            .or_else(|| policy.get("dead-letter-exchange"))?
-            .as_str()?;
+        let setting = |key: &str| {
+            let argument = arguments.get(&format!("x-{key}"));
+            argument.or_else(|| policy.get(key))?.as_str()
+        };
+        let name = setting("dead-letter-exchange")?;
+        let key = setting("dead-letter-routing-key");
         let topology = &self.desired.state.topology;
-        let is_bound = topology.bindings.iter().any(|it| it.source == name);
+        let is_bound = topology
+            .bindings
+            .iter()
+            .any(|it| it.source == name && key.is_none_or(|key| self.may_route(it, key)));
         let has_alternate = topology
             .exchanges
             .iter()
@@ -316,10 +321,25 @@ impl TeamPlan {
         if !self.has_exchange(name) || is_bound || has_alternate || self.is_declarable(name) {
             return None;
         }
+        let with_key = key
+            .map(|key| format!(" with the routing key '{key}'"))
+            .unwrap_or_default();
         let message = format!(
-            "no Queue of this namespace is bound to the dead-letter exchange {name}, so dead letters can be dropped: bind one, or use deadLetters"
+            "no Queue of this namespace is bound to the dead-letter exchange {name}{with_key}, so dead letters can be dropped: bind one, or use deadLetters"
         );
         Some(Verdict::accepted(Reason::QueueMissing, message))
+    }
+
+    /// Returns false if `binding` cannot match a message with this routing key. Wildcards count as a match.
+    fn may_route(&self, binding: &QueueBinding, key: &str) -> bool {
+        let exchanges = &self.desired.state.topology.exchanges;
+        let declared = exchanges.iter().find(|it| it.name == binding.source);
+        let built_in = binding.source.strip_prefix("amq.");
+        match declared.map(|it| it.type_.as_str()).or(built_in) {
+            Some("direct") => binding.routing_key == key,
+            Some("topic") => binding.routing_key == key || binding.routing_key.contains(['*', '#']),
+            _ => true,
+        }
     }
 
     /// Gives a verdict to a Queue that has no problem yet.

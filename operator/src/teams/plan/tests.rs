@@ -453,6 +453,33 @@ fn dead_letter_exchange_without_a_binding_is_reported() {
 }
 
 #[test]
+fn routing_key_of_dead_letters_needs_a_binding() {
+    for (exchange, bound_key, expected) in [
+        ("failed", "job", Reason::Declared),
+        ("failed", "*", Reason::Declared),
+        ("failed", "jbo", Reason::QueueMissing),
+        ("amq.direct", "#", Reason::QueueMissing),
+        ("amq.fanout", "", Reason::Declared),
+    ] {
+        let policy = json!({"dead-letter-exchange": exchange, "dead-letter-routing-key": "job"});
+        let binding = json!({"exchange": exchange, "routingKey": bound_key});
+        let queues = vec![
+            object(
+                "jobs",
+                0,
+                json!({"exchanges": [{"name": "failed"}], "policy": policy}),
+            ),
+            object("letters", 1, json!({"bindings": [binding]})),
+        ];
+        assert_eq!(
+            reason(&plan_of(queues, vec![]), "jobs"),
+            expected,
+            "{binding}"
+        );
+    }
+}
+
+#[test]
 fn producer_reaches_a_queue_that_its_worker_declares() {
     for (name, has_default_exchange) in [("jobs", true), ("events", false)] {
         let queue = object("q", 1, json!({"exchanges": [{"name": "events"}]}));

@@ -445,7 +445,28 @@ fn queues_report_blocked_publishers(full: Team<'_>, empty: Team<'_>) -> Result<(
     full.wait_for("queue/invoices", "Declared").map(drop)
 }
 
+fn edits_that_weaken_dead_letters_are_refused(team: Team<'_>) -> Result<()> {
+    let spec = json!({"deadLetters": {}, "policy": {"max-length": 9}});
+    team.apply(&object("Queue", "limited", spec))?;
+    let refused = team.patch("queue/limited", &json!({"deadLetters": null}));
+    crate::check_rejected(refused, "limited", "set policy.overflow")?;
+    team.patch(
+        "queue/limited",
+        &json!({"deadLetters": null, "policy": {"overflow": "reject-publish"}}),
+    )?;
+    let retry = json!({"dead-letter-exchange": "", "dead-letter-routing-key": "parts", "dead-letter-strategy": "at-least-once"});
+    team.patch("queue/limited", &json!({ "policy": retry }))?;
+    for key in ["overflow", "dead-letter-exchange"] {
+        let refused = team.patch("queue/limited", &json!({"policy": {key: null}}));
+        crate::check_rejected(refused, "limited", "at-least-once has no effect")?;
+    }
+    team.wait_for("queue/limited", "Declared")?;
+    team.kubectl(&["delete", "queue/limited"])?;
+    team.wait_for_queues(&["parts 0"])
+}
+
 fn changes_are_applied_or_reported(team: Team<'_>) -> Result<()> {
+    edits_that_weaken_dead_letters_are_refused(team)?;
     let key = json!({"orderingKey": {"type": "Header", "header": "part"}});
     for edit in [
         &key,
