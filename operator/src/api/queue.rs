@@ -106,6 +106,13 @@ use super::topology::Arguments;
     ).message(
         "at-least-once has no effect without a dead-letter-exchange and the overflow reject-publish: set both in policy"
     ),
+    validation = Rule::new(
+        "!has(oldSelf.policy) || !('message-ttl' in oldSelf.policy) || !has(oldSelf.deadLetters) && !('dead-letter-exchange' in oldSelf.policy) || \
+         has(self.deadLetters) || has(self.policy) && ('dead-letter-exchange' in self.policy || \
+         'message-ttl' in self.policy && self.policy['message-ttl'] == oldSelf.policy['message-ttl'])"
+    ).message(
+        "stored messages keep their message-ttl, and would be dropped: change it first, and remove deadLetters or dead-letter-exchange when they have left the queue"
+    ),
     validation = Rule::new("!has(self.type) || self.type != 'stream' || !has(self.consumers)").message(
         "a stream cannot have consumers: it keeps consumed messages"
     )

@@ -179,7 +179,7 @@ impl Problems {
         lines.extend(self.queues.iter().map(explain));
         if self.others > 0 {
             lines.push(format!(
-                "{} other queues need attention, too\n",
+                "{} other queues need attention, too; the command `queues` lists them\n",
                 self.others
             ));
         }

@@ -446,10 +446,15 @@ fn queues_report_blocked_publishers(full: Team<'_>, empty: Team<'_>) -> Result<(
 }
 
 fn edits_that_weaken_dead_letters_are_refused(team: Team<'_>) -> Result<()> {
-    let spec = json!({"deadLetters": {}, "policy": {"max-length": 9}});
+    let spec = json!({"deadLetters": {}, "policy": {"max-length": 9, "message-ttl": 60_000}});
     team.apply(&object("Queue", "limited", spec))?;
     let refused = team.patch("queue/limited", &json!({"deadLetters": null}));
     crate::check_rejected(refused, "limited", "set policy.overflow")?;
+    let refused = team.patch(
+        "queue/limited",
+        &json!({"deadLetters": null, "policy": null}),
+    );
+    crate::check_rejected(refused, "limited", "keep their message-ttl")?;
     team.patch(
         "queue/limited",
         &json!({"deadLetters": null, "policy": {"overflow": "reject-publish"}}),

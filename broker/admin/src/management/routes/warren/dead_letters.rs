@@ -123,7 +123,9 @@ async fn first_dead_letters(
                 "the next message is not a dead letter: a client published it to this queue",
             ),
             Some(Origin { queue: name, .. }) if vhost.queue(&name).is_none() => {
-                format!("the next message came from queue '{name}', which no longer exists")
+                format!(
+                    "the next message came from queue '{name}', which no longer exists: declare it again, or move the message to another queue"
+                )
             }
             Some(origin) => {
                 let digest = digest(&delivery.header(), delivery.message.body());
