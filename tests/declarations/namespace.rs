@@ -784,3 +784,32 @@ async fn queue_of_an_application_keeps_its_dead_letters_while_it_is_in_use() -> 
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn operator_policy_with_a_length_limit_needs_an_overflow_for_a_team() -> Result<()> {
+    let mut managed = ManagedBroker::new()?;
+    managed.declare(&namespace(&[], json!({}))?).await?;
+    for (vhost, target, definition, is_refused) in [
+        ("shop", "queues", json!({"max-length": 5}), true),
+        ("shop", "queues", json!({"max-length-bytes": 5}), true),
+        (
+            "shop",
+            "queues",
+            json!({"max-length": 5, "overflow": "reject-publish"}),
+            false,
+        ),
+        ("shop", "streams", json!({"max-length-bytes": 5}), false),
+        ("%2F", "queues", json!({"max-length": 5}), false),
+    ] {
+        let path = format!("/api/operator-policies/{vhost}/limit");
+        let policy = json!({"pattern": ".*", "apply-to": target, "definition": definition});
+        match managed.request_by_user(Method::PUT, &path, policy).await {
+            Ok(_) => assert!(!is_refused, "{definition}"),
+            Err(error) => assert!(
+                is_refused && error.to_string().contains("set overflow"),
+                "{error}"
+            ),
+        }
+    }
+    Ok(())
+}

@@ -6,6 +6,8 @@
 //! merges the values. As in RabbitMQ, a policy with a key that a queue type does not support does
 //! not match queues of this type.
 
+use alloc::format;
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -49,6 +51,22 @@ impl Policy {
     /// Returns the value of a key in the definition.
     pub fn get(&self, key: &str) -> Option<Value<'_>> {
         Table::new(&self.definition).get(key).ok().flatten()
+    }
+
+    /// Checks that a length limit comes with an overflow, except for streams, which have none.
+    ///
+    /// # Errors
+    /// The default `drop-head` would apply.
+    pub(super) fn check_explicit_overflow(&self) -> Result<(), String> {
+        let has_limit = self.get("max-length").is_some() || self.get("max-length-bytes").is_some();
+        if has_limit && self.get("overflow").is_none() && self.apply_to != ApplyTo::Streams {
+            return Err(format!(
+                "the length limit of policy '{}' would drop the oldest messages and dead letters of a team: set overflow to \
+                 reject-publish, or to drop-head",
+                self.name
+            ));
+        }
+        Ok(())
     }
 
     fn matches(&self, target: PolicyTarget, name: &str) -> bool {
