@@ -17,8 +17,8 @@ groups:
           summary: "The MessageQueue {{ $labels.messagequeue }} is degraded. `kubectl describe messagequeue` shows the reason and the remedy."
       # The alerts of a broker are deleted with its MessageQueue. One that is stopped or selects the wrong namespaces is not degraded.
       - alert: TeamsWithoutBroker
-        expr: max by (reason) (warren_operator_teams_without_broker) > 0
+        expr: max(warren_operator_teams_without_broker) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Queues or QueueAccesses cannot use their MessageQueue: {{ $labels.reason }}. `kubectl get wq,wqa --all-namespaces` shows them."
+          summary: "Queues or QueueAccesses cannot use their MessageQueue. `kubectl get wq,wqa --all-namespaces` shows them."

@@ -24,13 +24,13 @@ tests:
               summary: "The MessageQueue orders is degraded. `kubectl describe messagequeue` shows the reason and the remedy."
   - interval: 1m
     input_series:
-      - {series: 'warren_operator_teams_without_broker{instance="a", reason="NotAllowed"}', values: "0x9 2x10"}
-      - {series: 'warren_operator_teams_without_broker{instance="a", reason="BrokerUnavailable"}', values: "0x12 1x2 0x5"}
+      - {series: 'warren_operator_teams_without_broker{instance="a", reason="NotAllowed"}', values: "0x9 2x2 0x7"}
+      - {series: 'warren_operator_teams_without_broker{instance="a", reason="BrokerUnavailable"}', values: "0x12 2x7"}
     alert_rule_test:
       - {eval_time: 14m, alertname: TeamsWithoutBroker}
       - eval_time: 15m
         alertname: TeamsWithoutBroker
         exp_alerts:
-          - exp_labels: {severity: warning, reason: NotAllowed}
+          - exp_labels: {severity: warning}
             exp_annotations:
-              summary: "Queues or QueueAccesses cannot use their MessageQueue: NotAllowed. `kubectl get wq,wqa --all-namespaces` shows them."
+              summary: "Queues or QueueAccesses cannot use their MessageQueue. `kubectl get wq,wqa --all-namespaces` shows them."

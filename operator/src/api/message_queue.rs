@@ -16,7 +16,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, LabelSelector};
 use kube::core::PartialObjectMeta;
 use kube::{CustomResource, KubeSchema};
-use schemars::JsonSchema;
+use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
 
 use super::auth::Auth;
@@ -170,6 +170,7 @@ pub struct MessageQueueSpec {
     /// with its name. `{}` selects all namespaces. The broker restarts when the field is added or
     /// removed, unless `auth.serviceAccounts` has entries. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(transform = valid_selector)]
     pub allowed_namespaces: Option<LabelSelector>,
 
     /// Limits for each namespace of `allowedNamespaces`. Default: none.
@@ -391,6 +392,22 @@ pub enum UpgradePolicy {
     OnChange,
     /// Immediately.
     Automatic,
+}
+
+/// Adds the rules of a label selector, which the API server checks only in its own kinds.
+fn valid_selector(schema: &mut Schema) {
+    let Some(expressions) = schema
+        .get_mut("properties")
+        .and_then(|it| it.get_mut("matchExpressions"))
+    else {
+        return;
+    };
+    // The limit keeps the rule within the cost that the API server accepts.
+    expressions["maxItems"] = 64.into();
+    expressions["items"]["x-kubernetes-validations"] = serde_json::json!([{
+        "rule": "has(self.values) && size(self.values) > 0 ? self.operator in ['In', 'NotIn'] : self.operator in ['Exists', 'DoesNotExist']",
+        "message": "operator must be In or NotIn with values, or Exists or DoesNotExist without values",
+    }]);
 }
 
 /// Volume of each broker pod.

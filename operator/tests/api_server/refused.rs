@@ -430,6 +430,20 @@ fn certificates_of_cert_manager() -> Vec<(Value, &'static str)> {
 }
 
 /// Invalid settings of pods and Services, with their error messages.
+fn selectors() -> [(Value, &'static str); 3] {
+    let expressions = [
+        json!({"key": "team", "operator": "in", "values": ["a"]}),
+        json!({"key": "team", "operator": "In"}),
+        json!({"key": "team", "operator": "Exists", "values": ["a"]}),
+    ];
+    expressions.map(|it| {
+        (
+            json!({"allowedNamespaces": {"matchExpressions": [it]}}),
+            "operator must be In or NotIn with values",
+        )
+    })
+}
+
 fn pods_and_services() -> Vec<(Value, &'static str)> {
     vec![
         (
@@ -471,6 +485,7 @@ async fn invalid_declarations_are_refused_with_a_reason() {
         .chain(oauth())
         .chain(topology)
         .chain(consumers())
+        .chain(selectors())
         .chain(pods_and_services());
     let all: Vec<_> = all.chain(certificates_of_cert_manager()).collect();
     assert!(all.len() >= 30, "{}", all.len());
