@@ -926,6 +926,12 @@ spec:
                       - key
                       - operator
                       type: object
+                      x-kubernetes-validations:
+                      - message: >-
+                          operator must be In or NotIn with values, or Exists or DoesNotExist without
+                          values
+                        rule: "has(self.values) && size(self.values) > 0 ? self.operator in ['In', 'NotIn'] : self.operator in ['Exists', 'DoesNotExist']"
+                    maxItems: 64
                     type: array
                   matchLabels:
                     additionalProperties:

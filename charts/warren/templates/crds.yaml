@@ -927,6 +927,12 @@ spec:
                       - key
                       - operator
                       type: object
+                      x-kubernetes-validations:
+                      - message: >-
+                          operator must be In or NotIn with values, or Exists or DoesNotExist without
+                          values
+                        rule: "has(self.values) && size(self.values) > 0 ? self.operator in ['In', 'NotIn'] : self.operator in ['Exists', 'DoesNotExist']"
+                    maxItems: 64
                     type: array
                   matchLabels:
                     additionalProperties:
@@ -4653,6 +4659,8 @@ spec:
                 ('x-max-length' in self.arguments || 'x-max-length-bytes' in self.arguments))
             - message: "at-least-once has no effect without a dead-letter-exchange and the overflow reject-publish: set both in policy"
               rule: "!has(self.policy) || !('dead-letter-strategy' in self.policy) || self.policy['dead-letter-strategy'] != 'at-least-once' || (has(self.deadLetters) || 'dead-letter-exchange' in self.policy || has(self.arguments) && 'x-dead-letter-exchange' in self.arguments) && ('overflow' in self.policy ? self.policy['overflow'] == 'reject-publish' : has(self.arguments) && 'x-overflow' in self.arguments ? self.arguments['x-overflow'] == 'reject-publish' : has(self.deadLetters))"
+            - message: "stored messages keep their message-ttl, and would be dropped: change it first, and remove deadLetters or dead-letter-exchange when they have left the queue"
+              rule: "!has(oldSelf.policy) || !('message-ttl' in oldSelf.policy) || !has(oldSelf.deadLetters) && !('dead-letter-exchange' in oldSelf.policy) || has(self.deadLetters) || has(self.policy) && ('dead-letter-exchange' in self.policy || 'message-ttl' in self.policy && self.policy['message-ttl'] == oldSelf.policy['message-ttl'])"
             - message: "a stream cannot have consumers: it keeps consumed messages"
               rule: "!has(self.type) || self.type != 'stream' || !has(self.consumers)"
           status:
