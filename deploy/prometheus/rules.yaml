@@ -61,8 +61,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The virtual host {{ $labels.vhost }} loses dead letters that no queue accepts. `kubectl warren doctor` names their queue."
+      # A new leader reports 0 in its first seconds.
       - alert: UndeliverableDeadLetters
-        expr: warren_vhost_queues_with_undeliverable_dead_letters > 0
+        expr: max_over_time(warren_vhost_queues_with_undeliverable_dead_letters[2m]) > 0
         for: 5m
         labels: {severity: warning}
         annotations:

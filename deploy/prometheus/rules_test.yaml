@@ -362,7 +362,7 @@ tests:
       - {eval_time: 30m, alertname: DeadLettersDropped}
   - interval: 1m
     input_series:
-      - {series: 'warren_vhost_queues_with_undeliverable_dead_letters{instance="a", vhost="billing"}', values: "0x9 1x10"}
+      - {series: 'warren_vhost_queues_with_undeliverable_dead_letters{instance="a", vhost="billing"}', values: "0x9 1x2 0 1x6"}
     alert_rule_test:
       - {eval_time: 14m, alertname: UndeliverableDeadLetters}
       - eval_time: 15m

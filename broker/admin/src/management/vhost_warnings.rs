@@ -4,6 +4,7 @@ use serde::Serialize;
 use warren_core::limits::SUBSCRIBER_ROUTING_COST;
 use warren_core::topology::Vhost;
 use warren_node::overload::dropped_messages::RECENT_DROP_MINUTES;
+use warren_node::statistics::QueueNames;
 
 use super::ApiHandles;
 
@@ -30,8 +31,12 @@ enum WarningKind {
     DeclarationsNotReady,
 }
 
-/// Returns the warnings of a virtual host, the most severe one first.
-pub(super) fn warnings(vhost: &Vhost, handles: &ApiHandles) -> Vec<VhostWarning> {
+/// Returns the warnings of a virtual host, the most severe one first. `undeliverable`: the queues with such dead letters.
+pub(super) fn warnings(
+    vhost: &Vhost,
+    handles: &ApiHandles,
+    undeliverable: &QueueNames,
+) -> Vec<VhostWarning> {
     let name = vhost.name();
     let limits = vhost.record().limits;
     let mut warnings = Vec::new();
@@ -58,7 +63,7 @@ pub(super) fn warnings(vhost: &Vhost, handles: &ApiHandles) -> Vec<VhostWarning>
             });
         }
     }
-    warnings.extend(undeliverable_dead_letters(name, handles));
+    warnings.extend(undeliverable_dead_letters(name, undeliverable));
     if let Some(limit) = limits.max_connections
         && handles.connections.count_in_vhost(name) >= limit as usize
     {
@@ -92,13 +97,8 @@ pub(super) fn warnings(vhost: &Vhost, handles: &ApiHandles) -> Vec<VhostWarning>
     warnings
 }
 
-fn undeliverable_dead_letters(vhost: &str, handles: &ApiHandles) -> Vec<VhostWarning> {
-    let rates = handles.statistics.rates();
-    let queues = rates
-        .undeliverable_dead_letters
-        .get(vhost)
-        .into_iter()
-        .flatten();
+fn undeliverable_dead_letters(vhost: &str, queues: &QueueNames) -> Vec<VhostWarning> {
+    let queues = queues.get(vhost).into_iter().flatten();
     let warnings = queues.map(|queue| VhostWarning {
         kind: WarningKind::UndeliverableDeadLetters { queue: queue.to_string() },
         message: format!(

@@ -43,8 +43,8 @@ use node::NodeProbe;
 use sessions::{Descriptions, SessionCache};
 use watch::Watchers;
 
-pub use rates::Rates;
 pub(crate) use rates::sample;
+pub use rates::{QueueNames, Rates};
 
 /// Collects statistics and samples rates.
 pub struct Statistics {

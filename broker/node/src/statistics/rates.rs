@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
-use warren_core::queue::QueueSample;
+use warren_core::queue::{QueueFilter, QueueSample};
 use warren_core::session::{ChannelCounters, SessionStatistics};
 use warren_core::{ConnectionId, QueueId};
 
@@ -15,6 +15,9 @@ use crate::connections::info::MeterReading;
 use crate::limits::SAMPLE_INTERVAL;
 use crate::observability::metrics::Traffic;
 
+/// Names of queues by virtual host.
+pub type QueueNames = HashMap<Arc<str>, BTreeSet<Arc<str>>>;
+
 /// Activity in the last complete interval. Idle objects are not included.
 #[derive(Debug, Default)]
 pub struct Rates {
@@ -22,8 +25,8 @@ pub struct Rates {
     pub(crate) seconds: f64,
     /// The activity of queues.
     pub queues: HashMap<QueueId, QueueSample>,
-    /// Names of the queues that had undeliverable dead letters at the end of the interval, by virtual host.
-    pub undeliverable_dead_letters: HashMap<Arc<str>, BTreeSet<Arc<str>>>,
+    /// The queues that had undeliverable dead letters at the end of the interval.
+    pub(crate) undeliverable_dead_letters: Arc<QueueNames>,
     /// Traffic in bytes. 0 for a connection that began in the interval.
     pub(crate) connections: HashMap<ConnectionId, MeterReading>,
     /// The activity of channels, by connection and channel number.
@@ -93,25 +96,44 @@ impl Statistics {
         let traffic = self.traffic();
         rates.traffic = traffic.since(&std::mem::replace(&mut before.traffic, traffic));
         rates.queues = self.sample_queues().await;
-        self.find_undeliverable_dead_letters(&mut rates);
+        let undeliverable = rates
+            .queues
+            .values()
+            .filter(|it| it.has_undeliverable_dead_letters);
+        rates.undeliverable_dead_letters = self.names(undeliverable.map(|it| it.queue));
         self.sample_connections(before, &mut rates).await;
         rates.exchanges = self.exchanges.sample(&self.topology.load());
         rates
     }
 
-    fn find_undeliverable_dead_letters(&self, rates: &mut Rates) {
+    /// Returns the queues with undeliverable dead letters at the last sample. A new leader has no sample yet, and asks its shards.
+    pub async fn undeliverable_dead_letters(&self) -> Arc<QueueNames> {
+        let rates = self.rates();
+        if rates.seconds > 0.0 {
+            return Arc::clone(&rates.undeliverable_dead_letters);
+        }
+        let in_use = QueueFilter {
+            in_use: true,
+            ..QueueFilter::default()
+        };
+        let mut reports = self.queues(&self.topology.load_full(), &in_use).await;
+        reports.retain(|it| it.statistics.has_undeliverable_dead_letters);
+        self.names(reports.iter().map(|it| it.record.id))
+    }
+
+    /// Returns the names of queues, except those of delayed exchanges.
+    fn names(&self, queues: impl Iterator<Item = QueueId>) -> Arc<QueueNames> {
         let topology = self.topology.load();
-        for sample in rates.queues.values() {
-            if sample.has_undeliverable_dead_letters
-                && let Some(queue) = topology.queue_by_id(sample.queue)
-                && queue.delayed_exchange().is_none()
-            {
-                let of_vhost = rates
-                    .undeliverable_dead_letters
-                    .entry(Arc::clone(&queue.vhost));
-                of_vhost.or_default().insert(Arc::clone(&queue.name));
+        let mut names = QueueNames::new();
+        for queue in queues.filter_map(|id| topology.queue_by_id(id)) {
+            if queue.delayed_exchange().is_none() {
+                names
+                    .entry(Arc::clone(&queue.vhost))
+                    .or_default()
+                    .insert(Arc::clone(&queue.name));
             }
         }
+        Arc::new(names)
     }
 
     async fn sample_connections(&self, before: &mut PreviousSample, rates: &mut Rates) {

@@ -9,6 +9,7 @@ use serde_json::{Value as Json, json};
 use warren_contract::node;
 use warren_core::queue::QueueFilter;
 use warren_core::topology::{Administration, Topology, Vhost};
+use warren_node::statistics::QueueNames;
 
 use super::overview;
 use crate::json::fields;
@@ -91,10 +92,11 @@ async fn one(request: ApiRequest) -> ApiResult {
 /// Converts virtual hosts to JSON with the totals of their queues.
 async fn with_totals(request: &ApiRequest, vhosts: Vec<&Vhost>) -> Vec<Json> {
     let statistics = &request.handles.statistics;
+    let undeliverable = statistics.undeliverable_dead_letters().await;
     if request.query.flag("disable_stats") {
         return vhosts
             .into_iter()
-            .map(|vhost| Json::Object(to_json(request, vhost)))
+            .map(|vhost| Json::Object(to_json(request, vhost, &undeliverable)))
             .collect();
     }
     let mut by_vhost: HashMap<_, Vec<_>> = HashMap::new();
@@ -110,7 +112,7 @@ async fn with_totals(request: &ApiRequest, vhosts: Vec<&Vhost>) -> Vec<Json> {
     let exchanges = statistics.exchanges();
     let rates = statistics.rates();
     let shown = vhosts.into_iter().map(|vhost| {
-        let mut out = to_json(request, vhost);
+        let mut out = to_json(request, vhost, &undeliverable);
         let own = exchanges
             .iter()
             .filter(|((of, _), _)| of == vhost.name())
@@ -130,7 +132,7 @@ async fn with_totals(request: &ApiRequest, vhosts: Vec<&Vhost>) -> Vec<Json> {
     shown.collect()
 }
 
-fn to_json(request: &ApiRequest, vhost: &Vhost) -> Fields {
+fn to_json(request: &ApiRequest, vhost: &Vhost, undeliverable: &QueueNames) -> Fields {
     let record = vhost.record();
     let quota = request.handles.quotas.get(vhost.name());
     let kind = request.topology.default_queue_type_of(vhost).name();
@@ -146,7 +148,7 @@ fn to_json(request: &ApiRequest, vhost: &Vhost) -> Fields {
         "topology_memory": vhost.memory_bytes(),
         "publishers_blocked": quota.is_some_and(|quota| quota.alarm().is_some()),
         "dropped_copies": request.handles.quotas.dropped.of(vhost.name()).copies.count,
-        "warnings": warnings(vhost, &request.handles),
+        "warnings": warnings(vhost, &request.handles, undeliverable),
     });
     object.as_object().cloned().unwrap_or_default()
 }
