@@ -786,7 +786,7 @@ async fn queue_of_an_application_keeps_its_dead_letters_while_it_is_in_use() -> 
 }
 
 #[tokio::test]
-async fn operator_policy_with_a_length_limit_needs_an_overflow_for_a_team() -> Result<()> {
+async fn operator_policy_cannot_drop_the_messages_of_a_team() -> Result<()> {
     let mut managed = ManagedBroker::new()?;
     managed.declare(&namespace(&[], json!({}))?).await?;
     for (vhost, target, definition, is_refused) in [
@@ -798,6 +798,9 @@ async fn operator_policy_with_a_length_limit_needs_an_overflow_for_a_team() -> R
             json!({"max-length": 5, "overflow": "reject-publish"}),
             false,
         ),
+        ("shop", "queues", json!({"overflow": "drop-head"}), true),
+        ("shop", "queues", json!({"expires": 20_000}), true),
+        ("shop", "queues", json!({"message-ttl": 20_000}), true),
         ("shop", "streams", json!({"max-length-bytes": 5}), false),
         ("%2F", "queues", json!({"max-length": 5}), false),
     ] {
@@ -806,7 +809,7 @@ async fn operator_policy_with_a_length_limit_needs_an_overflow_for_a_team() -> R
         match managed.request_by_user(Method::PUT, &path, policy).await {
             Ok(_) => assert!(!is_refused, "{definition}"),
             Err(error) => assert!(
-                is_refused && error.to_string().contains("set overflow"),
+                is_refused && error.to_string().contains("would drop messages"),
                 "{error}"
             ),
         }

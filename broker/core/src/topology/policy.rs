@@ -53,20 +53,32 @@ impl Policy {
         Table::new(&self.definition).get(key).ok().flatten()
     }
 
-    /// Checks that a length limit comes with an overflow, except for streams, which have none.
+    /// Checks a policy in the virtual host of a team. An operator policy overrides the team's settings, so it must not drop
+    /// messages, except by the retention of streams. No policy may delete queues, because those for dead letters are always unused.
     ///
     /// # Errors
-    /// The default `drop-head` would apply.
-    pub(super) fn check_explicit_overflow(&self) -> Result<(), String> {
-        let has_limit = self.get("max-length").is_some() || self.get("max-length-bytes").is_some();
-        if has_limit && self.get("overflow").is_none() && self.apply_to != ApplyTo::Streams {
-            return Err(format!(
-                "the length limit of policy '{}' would drop the oldest messages and dead letters of a team: set overflow to \
-                 reject-publish, or to drop-head",
-                self.name
-            ));
-        }
-        Ok(())
+    /// Returns the text for the user, with the remedy.
+    pub(super) fn check_for_team(&self) -> Result<(), String> {
+        let has = |key| self.get(key).is_some();
+        let drops_when_full = match self.get("overflow") {
+            Some(overflow) => overflow.as_str() != Some("reject-publish"),
+            None => {
+                self.apply_to != ApplyTo::Streams && (has("max-length") || has("max-length-bytes"))
+            }
+        };
+        let remedy = if has("expires") {
+            "remove expires, and limit the number of queues instead"
+        } else if self.operator && has("message-ttl") {
+            "remove message-ttl, and limit the stored bytes instead"
+        } else if self.operator && drops_when_full {
+            "set overflow to reject-publish"
+        } else {
+            return Ok(());
+        };
+        Err(format!(
+            "policy '{}' would drop messages and dead letters of a team: {remedy}",
+            self.name
+        ))
     }
 
     fn matches(&self, target: PolicyTarget, name: &str) -> bool {

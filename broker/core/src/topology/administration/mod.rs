@@ -580,8 +580,8 @@ impl Topology {
             priority: declared.priority,
             definition: declared.definition.clone(),
         };
-        if policy.operator && vhost.belongs_to_team() {
-            policy.check_explicit_overflow().map_err(precondition)?;
+        if vhost.belongs_to_team() {
+            policy.check_for_team().map_err(precondition)?;
         }
         let freed = replaced.map_or(0, |replaced| replaced.memory_bytes());
         self.check_policy_memory(&policy, freed)?;
