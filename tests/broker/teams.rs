@@ -50,7 +50,8 @@ impl TwoTeams {
             broker.put(&format!("/api/users/{team}"), &user)?;
             broker.put(&format!("/api/permissions/{team}/{team}"), &all)?;
         }
-        let policy = json!({"pattern": "", "definition": {"max-length": 1}});
+        let policy =
+            json!({"pattern": "", "definition": {"max-length": 1, "overflow": "reject-publish"}});
         for (path, body) in [
             ("queues/hidden/hidden-queue", json!({"durable": true})),
             ("exchanges/hidden/hidden-exchange", json!({"type": "topic"})),
@@ -277,7 +278,8 @@ fn team_cannot_raise_its_own_limits_or_permissions() -> Result<()> {
     teams.broker.put(limit, &json!({"value": 1}))?;
     let parameter = "/api/parameters/vhost-limits/own/limits";
     let all = json!({"configure": ".*", "write": ".*", "read": ".*"});
-    let policy = json!({"pattern": "", "definition": {"max-length": 1}});
+    let policy =
+        json!({"pattern": "", "definition": {"max-length": 1, "overflow": "reject-publish"}});
     for (method, path, body) in [
         ("PUT", limit, json!({"value": 9})),
         ("DELETE", limit, Value::Null),
