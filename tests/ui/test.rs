@@ -205,7 +205,8 @@ fn dead_letters_return_to_their_queue_in_order() -> Result<()> {
     let mut ui = UiSession::start()?;
     ui.reject_orders()?;
     ui.browser.click("Dead letters")?;
-    ui.browser.wait_for("2 dead letters wait")?;
+    ui.browser
+        .wait_for("2 messages wait. The queue can receive dead letters")?;
     ui.browser.click("orders.dead")?;
     ui.browser.click("Replay all")?;
     ui.browser.wait_for("2 messages replayed")?;

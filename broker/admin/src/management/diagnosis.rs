@@ -229,7 +229,9 @@ impl QueueCondition {
                 "The queue is at its length limit with {ready}: each new message removes the oldest one."
             ),
             Diagnosis::DeadLetters => {
-                format!("{} {wait}.", counted(self.messages.ready, "dead letter"))
+                format!(
+                    "No consumer is connected, and {ready} {wait}. The queue can receive dead letters."
+                )
             }
             Diagnosis::NoConsumers if self.published > 0.0 => format!(
                 "No consumer is connected. {ready} {wait}, and {} arrive each second.",
@@ -333,7 +335,7 @@ impl Diagnosis {
                 "Add consumers, or raise the limit in the queue's arguments or policy."
             }
             Self::DeadLetters => {
-                "Unless they wait for a retry, read why they failed, then replay or delete them."
+                "Start a consumer if the queue needs one. If it has failed messages that wait for no retry, read and replay them."
             }
             Self::BusyKeys => {
                 "Make the work on these keys faster, or use a finer key. More consumers do not help."
@@ -426,6 +428,11 @@ mod tests {
         );
         queue.collects_dead_letters = true;
         assert_eq!(queue.diagnosis(), Diagnosis::DeadLetters);
+        assert!(
+            queue
+                .explanation()
+                .starts_with("No consumer is connected, and 12,340 messages wait.")
+        );
         assert_eq!(condition(0, 0, 0).diagnosis(), Diagnosis::Idle);
     }
 
