@@ -18,6 +18,9 @@ const PROGRESS_PATH: &str = "/restore";
 /// Minimum time between two reports that differ only in times and sizes. Each of them writes the status.
 const REFRESH_PERIOD: Duration = Duration::from_secs(60);
 
+/// Time without a response after which the last report no longer counts. A restart or an election takes less.
+const PATIENCE: Duration = Duration::from_secs(30);
+
 /// Limit for a text of the broker, in bytes.
 const TEXT_LENGTH_MAX: usize = 2 << 10;
 
@@ -60,13 +63,28 @@ pub enum BackupReport {
     },
     /// The cluster has a leader.
     Running {
-        /// `starting`, `archiving`, `damaged`, `failing` or `refused`, with the status. `None`: the leader writes no backup.
-        backup: Option<(String, BackupStatus)>,
+        /// `None`: the leader writes no backup.
+        backup: Option<Box<RunningBackup>>,
         /// `None`: the cluster began without messages.
         restored: Option<RestoreStatus>,
         /// True if the broker refuses clients.
         is_demoted: bool,
     },
+    /// No broker has responded for some time.
+    Unreachable,
+}
+
+/// The backup that a leader writes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RunningBackup {
+    /// `starting`, `archiving`, `damaged`, `failing` or `refused`.
+    pub state: String,
+    /// Its URL, which differs from that of the specification until the leader restarts.
+    pub destination: String,
+    /// The reason why it is late, or why its verification fails.
+    pub problem: Option<String>,
+    /// The fields for the status.
+    pub status: BackupStatus,
 }
 
 impl BackupReport {
@@ -76,11 +94,13 @@ impl BackupReport {
         let mut report = self.clone();
         match &mut report {
             Self::Downloading { status, .. } => blank(&mut status.time),
-            Self::Running { backup: None, .. } => {}
+            Self::Running { backup: None, .. } | Self::Unreachable => {}
             Self::Running {
-                backup: Some((_, status)),
+                backup: Some(backup),
                 ..
             } => {
+                blank(&mut backup.problem);
+                let status = &mut backup.status;
                 blank(&mut status.earliest);
                 blank(&mut status.latest);
                 blank(&mut status.last_failure);
@@ -96,9 +116,20 @@ impl BackupReport {
 #[derive(Debug, Default)]
 pub(super) struct ReportLimiter {
     last: Option<Instant>,
+    /// The time of the first request after the last response.
+    failing_since: Option<Instant>,
 }
 
 impl ReportLimiter {
+    /// Notes the result of a request, and returns whether the last report is too old by now.
+    pub(super) fn has_expired(&mut self, has_response: bool, now: Instant) -> bool {
+        if has_response {
+            self.failing_since = None;
+            return false;
+        }
+        now - *self.failing_since.get_or_insert(now) >= PATIENCE
+    }
+
     /// Returns whether `next` should replace the `current` report.
     pub(super) fn accepts(&mut self, current: Option<&BackupReport>, next: &BackupReport) -> bool {
         let is_recent = self.last.is_some_and(|at| at.elapsed() < REFRESH_PERIOD);
@@ -152,7 +183,14 @@ async fn running(api: &BrokerApi, spec: &BackupSpec) -> Result<BackupReport, Bro
         demotion_token,
     };
     Ok(BackupReport::Running {
-        backup: text(&backup["state"]).map(|state| (state, status)),
+        backup: text(&backup["state"]).map(|state| {
+            Box::new(RunningBackup {
+                state,
+                destination: text(&backup["destination"]).unwrap_or_default(),
+                problem: text(&backup["problem"]),
+                status,
+            })
+        }),
         restored: text(&restored["source"]).map(|source| RestoreStatus {
             source,
             time: text(&restored["time"]),
@@ -200,10 +238,23 @@ mod tests {
             ..BackupStatus::default()
         };
         BackupReport::Running {
-            backup: Some(("archiving".to_owned(), status)),
+            backup: Some(Box::new(RunningBackup {
+                status,
+                ..RunningBackup::default()
+            })),
             restored: None,
             is_demoted: false,
         }
+    }
+
+    #[test]
+    fn report_expires_without_responses() {
+        let mut limiter = ReportLimiter::default();
+        let start = Instant::now();
+        assert!(!limiter.has_expired(false, start));
+        assert!(limiter.has_expired(false, start + PATIENCE));
+        assert!(!limiter.has_expired(true, start + PATIENCE));
+        assert!(!limiter.has_expired(false, start + 2 * PATIENCE));
     }
 
     #[test]

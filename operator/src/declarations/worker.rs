@@ -29,7 +29,7 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 use tracing::{debug, info, warn};
 
-use super::backup::{self, ReportLimiter};
+use super::backup::{self, BackupReport, ReportLimiter};
 use super::desired::{DesiredState, DesiredUser, Login};
 use super::migration::{self, MigrationReport, continue_migration, end_migration};
 use super::object::BrokerObject;
@@ -438,14 +438,19 @@ impl Worker {
         Ok(())
     }
 
-    /// Writes the state of the backup or restore to the output. It stays the same while the broker does not respond.
+    /// Writes the state of the backup or restore to the output.
     async fn check_backup(&mut self, spec: &DeclarationSpec) {
         if spec.endpoint.is_none() && spec.backup.restores() {
             // A standby is not ready, and reads its promotion from the configuration.
             self.check_mounted_objects(spec).await;
         }
-        let report = match backup::check(&self.queue, &spec.backup, spec.endpoint.as_ref()).await {
+        let checked = backup::check(&self.queue, &spec.backup, spec.endpoint.as_ref()).await;
+        let has_expired = self
+            .backup_reports
+            .has_expired(checked.is_ok(), Instant::now());
+        let report = match checked {
             Ok(report) => report,
+            Err(_) if has_expired => Some(BackupReport::Unreachable),
             Err(error) => return debug!(object = %self.queue, %error, "cannot check the backup"),
         };
         let mut output = lock(&self.channels.output);

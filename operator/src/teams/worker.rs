@@ -358,7 +358,7 @@ impl Worker {
                 .as_ref()
                 .is_some_and(|it| admit(&self.team, &broker.settings, it.labels()).is_ok());
             if sync.has_inherited_users() && !is_admitted {
-                sync.revoke().await?;
+                sync.revoke_users().await?;
             }
             // The namespaces of a restored broker can arrive later. One that was deleted here never returns.
             if namespace.is_none()

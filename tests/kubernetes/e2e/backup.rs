@@ -92,7 +92,8 @@ fn new_volume_waits_for_a_restore(broker: Queue<'_>) -> Result<()> {
     broker.kubectl(&["delete", "mq", broker.name, TIMEOUT])?;
     let volume = format!("pvc/data-{}-0", broker.name);
     broker.kubectl(&["wait", "--for=delete", &volume, TIMEOUT])?;
-    broker.apply(json!({"backup": broker.backup()}))?;
+    // With several replicas, only the operator can restart the pods for the next change.
+    broker.apply(json!({"replicas": 3, "backup": broker.backup()}))?;
     broker.wait_for_reason("Ready", "WaitingForRestore")?;
     broker.patch(json!({"backup": {"ifExists": "Restore"}}))?;
     broker.wait_for_reason("Restored", "Restored")?;

@@ -250,11 +250,11 @@ pub(crate) fn next_restart<'a>(observed: &'a Observed, set: &StatefulSet) -> Opt
     let mut members = replication.members.iter().flatten();
     let leader = members.find(|member| member.role == Role::Leader);
     let status = observed.queue.status.as_ref();
+    let joined = status.and_then(|status| status.joined_replicas);
     let pods = restart::Pods {
         all: &replication.pods,
-        joined: status
-            .and_then(|status| status.joined_replicas)
-            .unwrap_or(1),
+        joined: joined.unwrap_or(1),
+        is_new: joined.is_none(),
         leader: leader.and_then(|leader| leader.ordinal),
         has_problem: find_problem(replication.members.as_deref().unwrap_or_default()).is_some(),
     };

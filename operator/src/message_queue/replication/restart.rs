@@ -21,6 +21,8 @@ pub(crate) struct Pods<'a> {
     /// Number of brokers that have joined the cluster. Brokers after them need not be ready: they may wait
     /// for the leader, which accepts them after its restart.
     pub(crate) joined: i32,
+    /// True if no broker has been ready yet.
+    pub(crate) is_new: bool,
     /// Ordinal of the leader, if it is known.
     pub(crate) leader: Option<i32>,
     /// True if a follower reports a problem. It may lack messages, so no other broker can restart.
@@ -43,6 +45,10 @@ impl<'a> Pods<'a> {
             if !is_running(pod) {
                 return Some(pod);
             }
+        }
+        // Brokers that wait for a backup or download one become ready only later, and may need the new template for that.
+        if self.is_new && !self.all.iter().any(is_ready) {
+            return outdated.first().copied();
         }
         if self.has_problem || !self.has_all_joined_brokers() {
             return None;
@@ -136,6 +142,7 @@ mod tests {
         let pods = Pods {
             all,
             joined,
+            is_new: false,
             leader,
             has_problem: false,
         };
@@ -172,7 +179,21 @@ mod tests {
         let pods = Pods {
             all: &all,
             joined: 1,
+            is_new: false,
             leader: Some(0),
+            has_problem: false,
+        };
+        assert_eq!(pods.next_restart(&set(2)).map(ordinal), Some(0));
+    }
+
+    #[test]
+    fn brokers_that_wait_for_a_restore_get_the_new_template() {
+        let all = [0, 1, 2].map(|ordinal| pod(ordinal, OLD, false));
+        let pods = Pods {
+            all: &all,
+            joined: 1,
+            is_new: true,
+            leader: None,
             has_problem: false,
         };
         assert_eq!(pods.next_restart(&set(2)).map(ordinal), Some(0));
@@ -196,6 +217,7 @@ mod tests {
         let pods = Pods {
             all: &all,
             joined: 3,
+            is_new: false,
             leader: None,
             has_problem: false,
         };
@@ -209,6 +231,7 @@ mod tests {
             let pods = Pods {
                 all: &all,
                 joined: 3,
+                is_new: false,
                 leader: Some(0),
                 has_problem,
             };

@@ -4,16 +4,16 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 use super::{BACKUP_READY, Problem, RESTORED, Reason, StatusInput};
 use crate::api::{BackupStatus, RestoreStatus, Takeover};
-use crate::declarations::backup::BackupReport;
+use crate::declarations::backup::{BackupReport, RunningBackup};
 
 /// State of the backup. The last one stays while the broker does not respond.
 pub(super) fn status(input: &StatusInput<'_>) -> Option<BackupStatus> {
     input.queue.spec.backup.as_ref()?;
     match &input.backup {
         Some(BackupReport::Running {
-            backup: Some((_, status)),
+            backup: Some(backup),
             ..
-        }) => Some(status.clone()),
+        }) => Some(backup.status.clone()),
         _ => input.queue.status.as_ref()?.backup.clone(),
     }
 }
@@ -26,7 +26,7 @@ pub(super) fn restore_status(input: &StatusInput<'_>) -> Option<RestoreStatus> {
         }) => None,
         Some(BackupReport::Downloading { status, .. }) => Some(status.clone()),
         Some(BackupReport::Running { restored, .. }) => restored.clone(),
-        None => input.queue.status.as_ref()?.restore.clone(),
+        None | Some(BackupReport::Unreachable) => input.queue.status.as_ref()?.restore.clone(),
     }
 }
 
@@ -36,26 +36,46 @@ pub(super) fn conditions(input: &StatusInput<'_>) -> impl Iterator<Item = Condit
 }
 
 fn backup_ready(input: &StatusInput<'_>) -> Option<Condition> {
-    input.queue.spec.backup.as_ref()?;
-    let Some(BackupReport::Running {
-        backup: Some((state, status)),
-        ..
-    }) = &input.backup
-    else {
-        // A broker that has lost its volume does not continue the backup.
-        if !is_downloading(input)
-            && let Some(previous) = input.previous_condition(BACKUP_READY)
-        {
-            return Some(previous.clone());
-        }
-        let message = "no broker writes the backup yet";
-        return Some(input.condition(BACKUP_READY, false, Reason::Starting, message));
+    let destination = &input.queue.spec.backup.as_ref()?.destination;
+    // The operator has just started.
+    if input.backup.is_none()
+        && let Some(previous) = input.previous_condition(BACKUP_READY)
+    {
+        return Some(previous.clone());
+    }
+    let (is_ready, reason, message) = match &input.backup {
+        Some(BackupReport::Running {
+            backup: Some(backup),
+            ..
+        }) if backup.destination == *destination => health(backup),
+        Some(BackupReport::Unreachable) => (
+            false,
+            Reason::BackupUnknown,
+            "no broker reports the state of the backup",
+        ),
+        _ => (
+            false,
+            Reason::Starting,
+            "no broker writes to this destination yet",
+        ),
     };
+    Some(input.condition(BACKUP_READY, is_ready, reason, message))
+}
+
+/// Returns the status, the reason and the message of BackupReady.
+fn health(backup: &RunningBackup) -> (bool, Reason, &str) {
+    let status = &backup.status;
     let failure = status.last_failure_reason.as_deref().unwrap_or_default();
-    let (is_ready, reason, message) = match state.as_str() {
-        "archiving" => match &status.damage {
-            Some(damage) => (true, Reason::BackupDamaged, damage.as_str()),
-            None => (true, Reason::Archiving, "the broker uploads new messages"),
+    match backup.state.as_str() {
+        "archiving" => match (&backup.problem, &status.damage) {
+            (Some(problem), _) => (false, Reason::BackupUnhealthy, problem),
+            (None, Some(damage)) => (true, Reason::BackupDamaged, damage),
+            (None, None) if status.demotion_token.is_some() => (
+                true,
+                Reason::Demoted,
+                "the backup has all messages of the demoted broker",
+            ),
+            (None, None) => (true, Reason::Archiving, "the broker uploads new messages"),
         },
         "damaged" => (
             false,
@@ -65,14 +85,13 @@ fn backup_ready(input: &StatusInput<'_>) -> Option<Condition> {
         "failing" => (false, Reason::UploadFailed, failure),
         "refused" => (false, Reason::DestinationInUse, failure),
         _ => (false, Reason::Starting, "the first upload is running"),
-    };
-    Some(input.condition(BACKUP_READY, is_ready, reason, message))
+    }
 }
 
 fn restored(input: &StatusInput<'_>) -> Option<Condition> {
     let source = input.queue.spec.restore_source();
     let restored = match &input.backup {
-        None => {
+        None | Some(BackupReport::Unreachable) => {
             if source.is_none() && input.queue.spec.backup.is_none() {
                 return None;
             }
@@ -139,6 +158,7 @@ pub(super) fn state(input: &StatusInput<'_>) -> Option<Problem> {
         return None;
     }
     let (reason, message) = match input.backup.as_ref()? {
+        BackupReport::Unreachable => return None,
         BackupReport::Running { is_demoted, .. } if !is_demoted => return None,
         BackupReport::Running { .. } => (
             Reason::Demoted,
@@ -163,4 +183,48 @@ pub(super) fn is_standby(input: &StatusInput<'_>) -> bool {
 /// Returns whether the first broker downloads a backup. The others wait for it.
 pub(super) fn is_downloading(input: &StatusInput<'_>) -> bool {
     matches!(input.backup, Some(BackupReport::Downloading { .. }))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::api::MessageQueue;
+
+    fn running(destination: &str, problem: Option<&str>) -> BackupReport {
+        let backup = RunningBackup {
+            state: "archiving".to_owned(),
+            destination: destination.to_owned(),
+            problem: problem.map(str::to_owned),
+            status: BackupStatus::default(),
+        };
+        BackupReport::Running {
+            backup: Some(Box::new(backup)),
+            restored: None,
+            is_demoted: false,
+        }
+    }
+
+    #[test]
+    fn backup_is_ready_only_with_a_healthy_report_for_its_destination() {
+        let spec = json!({"backup": {"destination": "s3://backups/new"}});
+        let queue = MessageQueue::new("orders", serde_json::from_value(spec).unwrap());
+        for (report, expected) in [
+            (running("s3://backups/new", None), "True Archiving"),
+            (running("s3://backups/old", None), "False Starting"),
+            (
+                running("s3://backups/new", Some("late")),
+                "False BackupUnhealthy",
+            ),
+            (BackupReport::Unreachable, "False BackupUnknown"),
+        ] {
+            let input = StatusInput {
+                backup: Some(report),
+                ..StatusInput::of(&queue)
+            };
+            let found = backup_ready(&input).unwrap();
+            assert_eq!(format!("{} {}", found.status, found.reason), expected);
+        }
+    }
 }

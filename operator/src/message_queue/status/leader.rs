@@ -26,6 +26,11 @@ pub(super) fn lost_volumes(input: &StatusInput<'_>) -> Option<Problem> {
                 "most brokers have lost their data, and none that answers has all messages. {RESTORE}. Brokers: {brokers}"
             ),
         ),
+        (LeaderProblem::NoCluster, _) if input.queue.spec.backup.is_some() => (
+            Reason::AllVolumesLost,
+            "the volumes of all brokers are empty. To restore the backup, delete this MessageQueue and its \
+             PersistentVolumeClaims, and create it again with spec.backup.ifExists: Restore".to_owned(),
+        ),
         (LeaderProblem::NoCluster, _) => (
             Reason::AllVolumesLost,
             format!(

@@ -132,6 +132,10 @@ pub(crate) enum Reason {
     Archiving,
     /// The last upload has failed.
     UploadFailed,
+    /// The backup lacks recent messages, or its verification fails.
+    BackupUnhealthy,
+    /// No broker reports the state of the backup.
+    BackupUnknown,
     /// Some moments of the backup cannot be restored.
     BackupDamaged,
     /// The destination has the backup of another broker.
